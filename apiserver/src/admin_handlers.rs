@@ -69,7 +69,7 @@ impl ServerState {
             created: jiff::Timestamp::now().to_string(),
             ca: keyring.ca.current.certificate,
             ca_key: keyring.ca.current.key,
-            token_seed: keyring.token_key.current.seed,
+            token_seed: keyring.token_key.current.private_key,
             cluster: self.join_info.clone(),
         };
         let metadata = serde_json::to_vec(&metadata).map_err(|error| errors::internal(&error.to_string()))?;

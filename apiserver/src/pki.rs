@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{Issuer, KeyPair};
+use ring::rand::SystemRandom;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
@@ -288,17 +289,22 @@ impl CertificateAuthority {
 /// # Errors
 /// If the key cannot be created.
 pub fn new_token_key() -> Result<TokenKey, PkiError> {
-    let mut seed = Zeroizing::new([0; 32]);
-    rand::Rng::fill(&mut rand::rng(), &mut seed[..]);
-    token_key(&seed)
+    Ok(token_key(&generate_token_key()?)?)
 }
 
-/// Returns the token signing key for a seed.
+/// Creates a P-256 key in PKCS#8 format.
+fn generate_token_key() -> Result<Zeroizing<Vec<u8>>, PkiError> {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|_| JwtError::Random)?;
+    Ok(Zeroizing::new(key.serialize_der()))
+}
+
+/// Returns the token signing key for a private key in a format of [`SigningKey::parse`].
 ///
 /// # Errors
-/// If the seed is invalid.
-pub fn token_key(seed: &[u8; 32]) -> Result<TokenKey, PkiError> {
-    Ok(TokenKey { id: SigningKey::from_seed(seed)?.id().to_owned(), seed: STANDARD.encode(seed) })
+/// If the key is invalid.
+pub fn token_key(private_key: &[u8]) -> Result<TokenKey, JwtError> {
+    let id = SigningKey::parse(private_key, SystemRandom::new())?.id().to_owned();
+    Ok(TokenKey { id, private_key: STANDARD.encode(private_key) })
 }
 
 /// Returns the CA with this certificate and private key (PEM).
@@ -329,9 +335,10 @@ impl LoadedKeys {
             std::iter::once(pem).chain(retired.iter().map(|retired| &retired.key)).take(retired.len());
         let cross_signed_pems = newer.filter_map(|ca| ca.cross_signed.as_deref());
         let cross_signed = cross_signed_pems.map(|pem| parse_cert(&path, pem)).collect::<Result<_, _>>()?;
-        let seeds =
-            keyring.token_key.trusted_keys().map(|key| STANDARD.decode(&key.seed).unwrap_or_default());
-        let signing_keys = seeds.map(|seed| SigningKey::from_seed(&seed)).collect::<Result<_, _>>()?;
+        let private_keys =
+            keyring.token_key.trusted_keys().map(|key| STANDARD.decode(&key.private_key).unwrap_or_default());
+        let signing_keys =
+            private_keys.map(|key| SigningKey::parse(&key, SystemRandom::new())).collect::<Result<_, _>>()?;
         Ok(LoadedKeys { issuer, trusted_cas, cross_signed, signing_keys, store_keys, keyring })
     }
 }

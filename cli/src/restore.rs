@@ -92,14 +92,12 @@ pub fn restore(
         }
     }
     let networks = serde_json::from_value(metadata.cluster).context("unsupported backup format")?;
-    let seed = base64::engine::general_purpose::STANDARD
+    let token_key = base64::engine::general_purpose::STANDARD
         .decode(&metadata.token_seed)
-        .ok()
-        .and_then(|seed| <[u8; 32]>::try_from(seed).ok())
         .context("unsupported backup format: tokenSeed")?;
     let keyring = Keyring {
         ca: KeyRotation::of(pki::authority_key(&metadata.ca, &metadata.ca_key)?),
-        token_key: KeyRotation::of(pki::token_key(&seed)?),
+        token_key: KeyRotation::of(pki::token_key(&token_key)?),
         store_key: 0,
     };
     let layout = DataDir::prepare(data_dir)?;

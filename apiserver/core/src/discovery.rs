@@ -1,5 +1,7 @@
 //! Discovery: documents with the served groups, versions and resources.
 
+use std::collections::BTreeSet;
+
 use api::registry::{ApiGroup, Resource, api_version};
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -35,7 +37,9 @@ pub(crate) fn respond(state: &ClusterState<'_>, request: &ParsedRequest) -> Resu
         ["apis", group, version] => resources(state, group, version)?,
         [".well-known", "openid-configuration"] => issuer(state),
         ["openid", "v1", "jwks"] => {
-            json!({"keys": state.config.signing_keys.iter().map(|key| key.jwk()).collect::<Vec<_>>()})
+            let keys: Vec<Value> = state.config.signing_keys.iter().map(|key| key.jwk()).collect();
+            let response = Response::document(StatusCode::OK, &json!({"keys": keys}));
+            return Ok(Response { content_type: "application/jwk-set+json", ..response });
         }
         [] => paths(&all),
         _ => return Err(errors::no_such_path()),
@@ -206,9 +210,10 @@ fn resource_discovery(resource: &Resource) -> Value {
 }
 
 fn issuer(state: &ClusterState<'_>) -> Value {
+    let algorithms: BTreeSet<&str> = state.config.signing_keys.iter().map(|key| key.algorithm()).collect();
     let issuer = &state.config.issuer;
     json!({"issuer": issuer, "jwks_uri": format!("{issuer}/openid/v1/jwks"), "response_types_supported": ["id_token"],
-        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["EdDSA"]})
+        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": algorithms})
 }
 
 fn paths(all: &[ApiGroup]) -> Value {

@@ -89,8 +89,9 @@ pub struct CaKey {
 pub struct TokenKey {
     /// Id of the key.
     pub id: String,
-    /// Seed of the Ed25519 key, base64.
-    pub seed: String,
+    /// Private key as [`SigningKey::parse`](crate::jwt::SigningKey::parse) reads it, base64.
+    #[serde(rename = "seed")]
+    pub private_key: String,
 }
 
 /// A key that has an id.

@@ -2,15 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
-use apiserver_core::keyring::{KeyRotation, Keyring};
+use apiserver_core::keyring::{KeyRotation, Keyring, TokenKey};
 use zeroize::Zeroizing;
 
 use super::files::{
-    check_pair, damaged, load_or_create_key, load_or_create_secret, parse_cert, parse_secret, read_optional,
-    remove, utf8, write_private,
+    check_pair, damaged, load_or_create_key, parse_cert, parse_secret, read_optional, remove, utf8,
+    write_private,
 };
 use super::issue::ca_params;
-use super::{PkiError, authority_key, issue_error, token_key};
+use super::{PkiError, authority_key, generate_token_key, issue_error, token_key};
 
 /// Encryption key of this server's store.
 #[derive(Clone)]
@@ -66,12 +66,23 @@ pub(super) fn first_keyring(dir: &Path, was_complete: bool) -> Result<Keyring, P
         }
     };
     check_pair(&cert_path, &parse_cert(&cert_path, &pem)?, &key)?;
-    let seed = load_or_create_secret(&dir.join("sa.key"))?;
     Ok(Keyring {
         ca: KeyRotation::of(authority_key(&pem, &key.serialize_pem())?),
-        token_key: KeyRotation::of(token_key(&seed)?),
+        token_key: KeyRotation::of(load_or_create_token_key(&dir.join("sa.key"))?),
         store_key: 0,
     })
+}
+
+fn load_or_create_token_key(path: &Path) -> Result<TokenKey, PkiError> {
+    let private_key = match read_optional(path)? {
+        Some(bytes) => Zeroizing::new(bytes),
+        None => {
+            let created = generate_token_key()?;
+            write_private(path, &created)?;
+            created
+        }
+    };
+    token_key(&private_key).map_err(|error| damaged(path, error))
 }
 
 /// Writes all keys to one file, because they change together. `ca.crt` still lists the trusted CAs, for people only.

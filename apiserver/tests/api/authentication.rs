@@ -130,3 +130,40 @@ async fn server_reports_port_in_use() {
     assert_eq!(error.to_string(), format!("cannot listen on {}", cluster.address()));
     cluster.stop().await;
 }
+
+#[test]
+fn tokens_of_an_ed25519_key_stay_valid_during_the_rotation_to_es256() {
+    use apiserver::pki::{CertificateAuthority, new_token_key};
+    use apiserver_core::jwt::{JwtError, verify};
+
+    let dir = tempfile::tempdir().expect("temporary folder");
+    std::fs::write(dir.path().join("sa.key"), [7; 32]).expect("written");
+    let ca = CertificateAuthority::load_or_create(dir.path()).expect("loaded");
+    let mut keyring = ca.keyring();
+    keyring.token_key.stage(new_token_key().expect("created"), 0);
+    ca.apply_keyring(&keyring).expect("applied");
+    let (keys, claims) = (ca.signing_keys(), json!({"sub": "robot"}));
+    assert_eq!([keys[0].algorithm(), keys[1].algorithm()], ["EdDSA", "ES256"]);
+    let tokens: Vec<String> = keys.iter().map(|key| key.sign(&claims).expect("signed")).collect();
+    assert!(tokens.iter().all(|token| verify(&keys, token).as_ref() == Ok(&claims)));
+    assert_eq!(verify(&keys[1..], &tokens[0]), Err(JwtError::Algorithm));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn published_key_verifies_tokens() {
+    use base64::Engine as _;
+    use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
+
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin_client().await;
+    let (_, issuer) = admin.get("/.well-known/openid-configuration").await;
+    assert_eq!(issuer["id_token_signing_alg_values_supported"], json!(["ES256"]));
+    let (_, published) = admin.get("/openid/v1/jwks").await;
+    let decode = |text: &str| base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(text).expect("base64");
+    let [x, y] = ["x", "y"].map(|name| decode(published["keys"][0][name].as_str().expect("a coordinate")));
+    let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, [vec![4], x, y].concat());
+    let token = cluster.ca.signing_keys()[0].sign(&json!({})).expect("signed");
+    let (message, signature) = token.rsplit_once('.').expect("a signature");
+    key.verify(message.as_bytes(), &decode(signature)).expect("valid");
+    cluster.stop().await;
+}

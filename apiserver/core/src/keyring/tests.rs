@@ -7,7 +7,7 @@ fn ca_key(id: &str) -> CaKey {
 }
 
 fn keyring() -> Keyring {
-    let token = TokenKey { id: "t1".to_owned(), seed: String::new() };
+    let token = TokenKey { id: "t1".to_owned(), private_key: String::new() };
     Keyring { ca: KeyRotation::of(ca_key("a")), token_key: KeyRotation::of(token), store_key: 0 }
 }
 
@@ -89,7 +89,7 @@ fn overlap_can_be_ended_early() {
 #[test]
 fn token_key_is_used_when_all_servers_accept_it() {
     let mut keyring = keyring();
-    keyring.token_key.stage(TokenKey { id: "t2".to_owned(), seed: String::new() }, 60);
+    keyring.token_key.stage(TokenKey { id: "t2".to_owned(), private_key: String::new() }, 60);
     let mut users = KeyUsers {
         servers: vec![user("server s1", &["a"], "a", &["t1", "t2"]), user("server s2", &["a"], "a", &["t1"])],
         // Nodes do not verify tokens.

@@ -69,6 +69,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         "jti": ids.uid(),
         "kubernetes.io": private_claims,
     }));
+    let token = token.map_err(|error| errors::internal(&error.to_string()))?;
     let end = call.now.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(call.now);
     request["status"] = json!({"token": token, "expirationTimestamp": api::time::format(end)});
     let headers = create::warnings_headers(&warnings);
