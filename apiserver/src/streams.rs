@@ -34,7 +34,7 @@ pub(crate) async fn serve_stream(
     let ConnectPlan { node, namespace, name, uid, stream } = plan;
     match stream {
         ConnectKind::Logs(logs) => {
-            logs::serve_logs(state, &node, logs::request(namespace, name, uid, logs), guard).await
+            logs::serve_logs(state, &node, logs::request(namespace, name, uid, logs), parts, guard).await
         }
         ConnectKind::Exec { container, command, streams } => {
             let request = session_request::Request::Exec(Exec {

@@ -1,21 +1,33 @@
-//! Streams a container's log as plain text.
+//! Streams a container's log as plain text, or over a WebSocket.
 
 use std::{
     pin::Pin,
     task::{Context, Poll},
 };
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use futures::StreamExt as _;
-use http::{HeaderValue, Response, header};
+use futures::{SinkExt as _, StreamExt as _};
+use http::{HeaderValue, Response, header, request::Parts};
 use hyper::body::{Body as HttpBody, Frame};
+use hyper::upgrade::Upgraded;
 use proto::tunnel::{Logs, frame, session_request};
+use tokio_tungstenite::tungstenite::Message;
 
-use super::open_failure;
+use super::{open_failure, upgrade, websocket};
+use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::ServerState;
 use crate::tunnel::SessionSender;
+
+/// WebSocket protocol with base64 in text messages. The others use binary messages.
+const BASE64_PROTOCOL: &str = "base64.binary.k8s.io";
+/// WebSocket protocols for a stream of bytes, as in `wsstream` of Kubernetes.
+const PROTOCOLS: &[&str] = &["binary.k8s.io", BASE64_PROTOCOL, ""];
+
+type Lines = Pin<Box<dyn futures::Stream<Item = Result<Bytes, BodyError>> + Send>>;
 
 /// Returns the request to the node agent.
 pub(super) fn request(
@@ -44,8 +56,15 @@ pub(super) async fn serve_logs(
     state: &ServerState,
     node: &str,
     request: session_request::Request,
+    parts: Parts,
     guard: LongRunningGuard,
 ) -> Response<ServerBody> {
+    let handshake =
+        websocket::is_requested(&parts.headers).then(|| websocket::accept(&parts.headers, PROTOCOLS));
+    let handshake = match handshake.transpose() {
+        Ok(handshake) => handshake,
+        Err(error) => return error.into_http(),
+    };
     let session = match state.tunnels.open(node, request).await {
         Ok(session) => session,
         Err(error) => return open_failure(&error),
@@ -61,6 +80,13 @@ pub(super) async fn serve_logs(
         };
         Some((item, receiver))
     });
+    if let Some(handshake) = handshake {
+        let as_base64 = handshake.protocol == BASE64_PROTOCOL;
+        upgrade(state, parts, guard, move |upgraded| {
+            send_messages(upgraded, Box::pin(lines), as_base64, sender)
+        });
+        return handshake.response();
+    }
     // A stopping server ends followed logs.
     let lines = lines.take_until(state.stop.clone().cancelled_owned());
     let body = LogStream { lines: Box::pin(lines), _session: sender, _guard: guard };
@@ -69,9 +95,34 @@ pub(super) async fn serve_logs(
     response
 }
 
+/// Sends the log over a WebSocket, until it ends or the client disconnects.
+async fn send_messages(upgraded: Upgraded, mut lines: Lines, as_base64: bool, _session: SessionSender) {
+    let (mut sink, mut incoming) = websocket::socket(upgraded).await.split();
+    let message = |bytes: Bytes| match as_base64 {
+        true => Message::Text(BASE64.encode(bytes).into()),
+        false => Message::Binary(bytes),
+    };
+    let send = async {
+        // As in Kubernetes, an empty message tells the client that the log is open.
+        let mut next = Some(Bytes::new());
+        while let Some(bytes) = next
+            && sink.send(message(bytes)).await.is_ok()
+        {
+            next = lines.next().await.and_then(Result::ok);
+        }
+    };
+    // Reading answers pings, and detects that the client has closed the connection.
+    let receive = async { while let Some(Ok(_)) = incoming.next().await {} };
+    tokio::select! {
+        () = send => {}
+        () = receive => {}
+    }
+    websocket::close(sink).await;
+}
+
 /// Body with the bytes of a log. Dropping it closes the session.
 struct LogStream {
-    lines: Pin<Box<dyn futures::Stream<Item = Result<Bytes, BodyError>> + Send>>,
+    lines: Lines,
     _session: SessionSender,
     _guard: LongRunningGuard,
 }

@@ -178,3 +178,22 @@ async fn agent_needs_the_certificate_of_its_node() {
     drop(agent);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_are_sent_over_websockets() {
+    let cluster = cluster_with_pod().await;
+    let _agent = Agent::start(&cluster, "node-1").await;
+    let path = format!("{POD}/log?tailLines=1");
+    for (protocol, expected) in [
+        ("binary.k8s.io", Message::binary("line 0\n")),
+        ("", Message::binary("line 0\n")),
+        ("base64.binary.k8s.io", Message::text("bGluZSAwCg==")),
+    ] {
+        let socket = socket(&cluster, &path, protocol).await.expect("a socket");
+        let messages: Vec<Message> =
+            socket.take(3).map(|message| message.expect("a message")).collect().await;
+        assert!(messages[0].is_empty() && messages[1] == expected && messages[2].is_close(), "{messages:?}");
+    }
+    assert!(socket(&cluster, &path, "unknown").await.is_err());
+    cluster.stop().await;
+}
