@@ -23,6 +23,7 @@ use crate::metrics::LongRunningGuard;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::ServerState;
 
+mod page;
 mod tls;
 
 /// Forwards the request and returns the backend's response.
@@ -48,10 +49,7 @@ pub(super) async fn serve_proxy(
     };
     let (mut backend_response, connection) = match result {
         Ok(response) => response,
-        Err(error) => {
-            let message = format!("error trying to reach service: {error}");
-            return ApiError::from(Status::unavailable(message)).into_http();
-        }
+        Err(error) => return unreachable_backend(error),
     };
     let host = host(&parts);
     let headers = headers::response_headers(backend_response.headers(), &proxied, &host);
@@ -67,15 +65,14 @@ pub(super) async fn serve_proxy(
         let mut response = Response::new(ServerBody::stream(body));
         *response.status_mut() = status;
         *response.headers_mut() = headers;
-        return response;
+        return page::rewrite_links(response, proxied, host).await.unwrap_or_else(unreachable_backend);
     }
     let requested = headers::upgrade(&parts.headers);
     let accepted = headers::upgrade(backend_response.headers());
     let (Some(client), Some(protocol)) =
         (client, accepted.filter(|accepted| is_same_protocol(requested, accepted)).cloned())
     else {
-        let message = "error trying to reach service: backend switched to a protocol that was not requested";
-        return ApiError::from(Status::unavailable(message)).into_http();
+        return unreachable_backend("backend switched to a protocol that was not requested".into());
     };
     let backend = hyper::upgrade::on(&mut backend_response);
     copy_upgraded(state, client, backend, connection, guard);
@@ -85,6 +82,10 @@ pub(super) async fn serve_proxy(
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     response.headers_mut().insert(header::UPGRADE, protocol);
     response
+}
+
+fn unreachable_backend(error: BodyError) -> Response<ServerBody> {
+    ApiError::from(Status::unavailable(format!("error trying to reach service: {error}"))).into_http()
 }
 
 fn is_same_protocol(requested: Option<&HeaderValue>, accepted: &HeaderValue) -> bool {

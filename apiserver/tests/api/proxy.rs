@@ -1,6 +1,7 @@
 //! Proxied requests to a pod, through a simulated node agent.
 
 use std::convert::Infallible;
+use std::io::Read as _;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -46,6 +47,14 @@ async fn respond(mut request: Request<Incoming>) -> BackendResponse {
         "/moved" => {
             *response.status_mut() = StatusCode::FOUND;
             response.headers_mut().insert(header::LOCATION, "/elsewhere".parse().expect("a value"));
+        }
+        // Echo the body as an HTML page. The query is its encoding.
+        "/page" => {
+            let headers = response.headers_mut();
+            headers.insert(header::CONTENT_TYPE, "text/html; charset=utf-8".parse().expect("a value"));
+            let encoding = request.uri().query().map(|query| query.parse().expect("a value"));
+            headers.extend(encoding.map(|encoding| (header::CONTENT_ENCODING, encoding)));
+            *response.body_mut() = full_body(request.into_body().collect().await.expect("a body").to_bytes());
         }
         // Echo the body as a stream.
         "/stream" => *response.body_mut() = request.into_body().boxed(),
@@ -190,5 +199,21 @@ async fn unreachable_backend_is_unavailable() {
         cluster.ca.issue_client("nobody", None, apiserver::pki::COMPONENT_LIFETIME).expect("issued");
     let (status, _) = cluster.client(Some(&unprivileged)).await.get(&format!("{POD}/proxy/")).await;
     assert_eq!(status, StatusCode::FORBIDDEN);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn links_in_pages_lead_through_the_proxy() {
+    let (cluster, _agent) = cluster_with_backend().await;
+    let mut admin = cluster.admin_client().await;
+    let (page, rewritten) = ("<a href=/x>", format!("<a href={POD}/proxy/x>"));
+    let mut compressed = Vec::new();
+    let mut encoder = flate2::read::GzEncoder::new(page.as_bytes(), flate2::Compression::fast());
+    encoder.read_to_end(&mut compressed).expect("compressed");
+    for (query, body, expected) in
+        [("", page.into(), &*rewritten), ("?gzip", compressed, &rewritten), ("?br", page.into(), page)]
+    {
+        assert_eq!(admin.text(Method::POST, &format!("{POD}/proxy/page{query}"), body).await.1, expected);
+    }
     cluster.stop().await;
 }

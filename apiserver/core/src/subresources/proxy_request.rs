@@ -20,6 +20,7 @@ use crate::subresources::pod_connect::{self, connect};
 use crate::webhook_calls::Endpoint;
 
 pub mod headers;
+pub mod html;
 
 /// Port of the kubelet API. The agent serves it through its tunnel.
 const AGENT_PORT: u16 = 10250;

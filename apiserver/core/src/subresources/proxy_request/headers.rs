@@ -85,9 +85,9 @@ fn without_hop_by_hop(headers: &HeaderMap) -> HeaderMap {
     out
 }
 
-/// Rewrites a `Location` of the backend so that it leads through the proxy. Other hosts and relative references
+/// Rewrites a URL of the backend so that it leads through the proxy. Other hosts and relative references
 /// stay unchanged.
-fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &str) -> String {
+pub(super) fn rewrite_location(location: &str, proxied: &ProxyRequest, host: &str) -> String {
     let authority_at = match location.split_once("://") {
         Some((scheme, _)) if scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()) => scheme.len() + 3,
         _ if location.starts_with("//") => 2,

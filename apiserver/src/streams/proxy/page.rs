@@ -1,0 +1,73 @@
+//! Reads and decompresses proxied HTML pages, to rewrite their links.
+
+use std::io::Read;
+
+use apiserver_core::plan_types::connect_plan::ProxyRequest;
+use apiserver_core::subresources::proxy_request::html::{self, MAX_PAGE_BYTES};
+use bytes::{Bytes, BytesMut};
+use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
+use futures::StreamExt as _;
+use http::{HeaderValue, Response, StatusCode, header};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use hyper::body::{Body as _, Frame};
+
+use crate::response_body::{BodyError, ServerBody};
+
+/// Rewrites the links of an HTML page. Returns other responses, large pages and unknown encodings unchanged.
+pub(super) async fn rewrite_links(
+    response: Response<ServerBody>,
+    proxied: ProxyRequest,
+    host: String,
+) -> Result<Response<ServerBody>, BodyError> {
+    if !is_page(&response) {
+        return Ok(response);
+    }
+    let (mut parts, mut body) = response.into_parts();
+    let mut page = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        page.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        if page.len() > MAX_PAGE_BYTES {
+            let frames = futures::stream::iter([Ok(Frame::data(page.freeze()))]).chain(BodyStream::new(body));
+            return Ok(Response::from_parts(parts, ServerBody::stream(StreamBody::new(frames))));
+        }
+    }
+    let rewrite = move || {
+        let page = page.freeze();
+        let decoded = decode(&page, parts.headers.get(header::CONTENT_ENCODING));
+        let Some(rewritten) = decoded.and_then(|page| html::rewrite_links(&page, &proxied, &host)) else {
+            return Response::from_parts(parts, ServerBody::one(page));
+        };
+        parts.headers.remove(header::CONTENT_ENCODING);
+        parts.headers.remove(header::CONTENT_LENGTH);
+        Response::from_parts(parts, ServerBody::one(rewritten))
+    };
+    Ok(tokio::task::spawn_blocking(rewrite).await?)
+}
+
+/// Whether the response contains a complete HTML page, and is not a redirect.
+fn is_page(response: &Response<ServerBody>) -> bool {
+    let content_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();
+    media_type.trim().eq_ignore_ascii_case("text/html")
+        && response.status() != StatusCode::PARTIAL_CONTENT
+        && !response.headers().contains_key(header::LOCATION)
+        && !response.body().is_end_stream()
+}
+
+/// Decompresses a page; `None` if it is damaged or too large, or if the encoding is unknown.
+fn decode(page: &Bytes, encoding: Option<&HeaderValue>) -> Option<Bytes> {
+    fn read(decoder: impl Read) -> Option<Bytes> {
+        let mut decoded = Vec::new();
+        let length = decoder.take(MAX_PAGE_BYTES as u64 + 1).read_to_end(&mut decoded).ok()?;
+        (length <= MAX_PAGE_BYTES).then(|| decoded.into())
+    }
+    match encoding.map(HeaderValue::as_bytes) {
+        None => Some(page.clone()),
+        Some(b"gzip") => read(MultiGzDecoder::new(&page[..])),
+        // Some servers leave out the zlib header that RFC 9110 requires.
+        Some(b"deflate") => {
+            read(ZlibDecoder::new(&page[..])).or_else(|| read(DeflateDecoder::new(&page[..])))
+        }
+        Some(_) => None,
+    }
+}
