@@ -26,6 +26,13 @@ mod rbac_policy;
 
 const NAMESPACES: &[&str] = &["default", "kube-node-lease", "kube-public", "kube-system"];
 
+/// Keys of objects that version 0.1.0 has created, and that metrics-server brings too. Helm refuses to install a chart
+/// whose objects exist.
+const OBSOLETE: &[&str] = &[
+    "/apiregistration.k8s.io/apiservices/v1beta1.metrics.k8s.io",
+    "/rbac.authorization.k8s.io/clusterroles/system:aggregated-metrics-reader",
+];
+
 /// Prefixes below which a created or deleted object can require reconciliation.
 const WATCHED: &[&str] = &[
     "/apiregistration.k8s.io/apiservices/",
@@ -72,7 +79,7 @@ pub fn reconcile_txns(
     for (kind, role) in rbac_policy::namespaced::all() {
         planner.role(kind, role);
     }
-    planner.api_services(api_services::desired(&input.derived.groups()));
+    planner.api_services(api_services::desired(&input.derived.crds().groups()));
     planner.service_addresses();
     let mut config_maps = vec![cluster_info::authentication(input.authority)];
     config_maps.extend(cluster_info::cluster_info(input.config, input.authority));
@@ -92,6 +99,7 @@ pub fn bootstrap_txns(
 ) -> Vec<Txn> {
     let mut planner = BootstrapPlanner { snapshot, now, ids, txns: Vec::new() };
     planner.common_objects(config);
+    planner.delete_obsolete();
     for class in priority_classes() {
         planner.create("scheduling.k8s.io/v1", "PriorityClass", class);
     }
@@ -152,6 +160,23 @@ impl BootstrapPlanner<'_, '_, '_> {
         self.kubernetes_service(config);
         self.service_range(config);
         self.flow_control();
+    }
+
+    /// Deletes the [`OBSOLETE`] objects, unless a client has created or changed them.
+    fn delete_obsolete(&mut self) {
+        for key in OBSOLETE {
+            let Some(entry) = self.snapshot.get(key.as_bytes()) else { continue };
+            let stored = object::parse(&entry.value).unwrap_or_default();
+            if matches!(object::items(&stored["metadata"]["managedFields"]), [only] if only["manager"] == MANAGER)
+            {
+                self.delete(Bytes::from_static(key.as_bytes()), entry);
+            }
+        }
+    }
+
+    fn delete(&mut self, key: Bytes, entry: &KeyValue) {
+        let compares = vec![Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) }];
+        self.txns.push(Txn { compares, ops: vec![Op::Delete { key }] });
     }
 
     /// Creates an object if it does not exist.
@@ -329,13 +354,7 @@ impl BootstrapPlanner<'_, '_, '_> {
             let is_ours =
                 object::parse(&entry.value).is_some_and(|object| label(&object) == api_services::DYNAMIC);
             if is_ours {
-                self.txns.push(Txn {
-                    compares: vec![Compare {
-                        key: key.clone(),
-                        expect: Condition::Revision(entry.mod_revision),
-                    }],
-                    ops: vec![Op::Delete { key: key.clone() }],
-                });
+                self.delete(key.clone(), entry);
             }
         }
     }

@@ -1,5 +1,5 @@
-//! APIServices for the groups and versions that the server serves itself: built-in ones, resource metrics and
-//! custom resources.
+//! APIServices for the groups and versions that the server serves itself: built-in ones and custom resources. The
+//! resource metrics have none, because metrics-server and prometheus-adapter bring theirs.
 //!
 //! Like kube-aggregator, the server marks the APIServices that it manages with a label. It does not change others.
 
@@ -40,8 +40,6 @@ const PRIORITIES: &[(&str, u32)] = &[
 ];
 /// Priorities of the groups of custom resources, and of their versions.
 const CUSTOM: (u32, u32) = (1000, 100);
-/// Priorities of the resource metrics API, as metrics-server sets them.
-const METRICS: (u32, u32) = (100, 100);
 
 /// Returns the APIServices of these groups.
 pub(super) fn desired(groups: &[ApiGroup]) -> Vec<Value> {
@@ -52,15 +50,13 @@ pub(super) fn desired(groups: &[ApiGroup]) -> Vec<Value> {
 fn api_service(group: &str, version: &str) -> Value {
     let builtin = ResourceRegistry::builtin().groups().iter().find(|known| known.name == group);
     let is_builtin = builtin.is_some_and(|known| known.versions.iter().any(|known| known == version));
-    let is_metrics = group == crate::cluster_state::metrics_registry::GROUP;
     let group_priority = PRIORITIES.iter().find(|(known, _)| *known == group);
     let (group_priority, version_priority) = match group_priority {
         // The core group has only one version.
         Some((_, priority)) if is_builtin => (*priority, version_priority(group, version)),
-        _ if is_metrics => METRICS,
         _ => CUSTOM,
     };
-    let label = if is_builtin || is_metrics { "onstart" } else { DYNAMIC };
+    let label = if is_builtin { "onstart" } else { DYNAMIC };
     let mut spec = json!({"version": version, "groupPriorityMinimum": group_priority, "versionPriority": version_priority});
     if !group.is_empty() {
         spec["group"] = group.into();

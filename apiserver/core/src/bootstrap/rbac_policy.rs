@@ -25,6 +25,12 @@ const IMPERSONATE: RoleRuleSpec = (&[""], &["serviceaccounts"], &["impersonate"]
 
 const METRICS: &[RoleRuleSpec] = &[(&["metrics.k8s.io"], &["nodes", "pods"], READ)];
 
+/// Permissions of servers that delegate authentication and authorization to the cluster.
+const AUTH_DELEGATOR: &[RoleRuleSpec] = &[
+    (&["authentication.k8s.io"], &["tokenreviews"], &["create"]),
+    (&["authorization.k8s.io"], &["subjectaccessreviews"], &["create"]),
+];
+
 const SCHEDULER: &[RoleRuleSpec] = &[
     EVENTS,
     (&["coordination.k8s.io"], &["leases"], &["create", "get", "list", "patch", "update", "watch"]),
@@ -181,7 +187,7 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
         ("system:aggregate-to-edit", edit, aggregate("edit")),
         ("system:aggregate-to-view", view, aggregate("view")),
         (
-            "system:aggregated-metrics-reader",
+            "system:orlop:metrics-reader",
             metrics(),
             json!({
                 "rbac.authorization.k8s.io/aggregate-to-admin": "true",
@@ -206,6 +212,7 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
             ])],
             json!({}),
         ),
+        ("system:auth-delegator", rules_of(&[AUTH_DELEGATOR]), json!({})),
         ("system:basic-user", basic, json!({})),
         ("system:kube-controller-manager", rules_of(&[CONTROLLER_MANAGER]), json!({})),
         ("system:kube-scheduler", rules_of(&[SCHEDULER]), json!({})),
