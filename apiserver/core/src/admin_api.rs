@@ -110,7 +110,7 @@ pub struct BackupMetadata {
     /// Private key of the CA, PEM.
     #[serde(alias = "authorityKey")]
     pub ca_key: String,
-    /// Seed of the key that signs tokens, base64.
+    /// Private key that signs tokens, base64.
     pub token_seed: String,
     /// Settings that are the same on all machines of the cluster.
     pub cluster: Value,

@@ -8,6 +8,8 @@ use api::schema::TypeId;
 
 /// API group of the resource metrics.
 pub(crate) const GROUP: &str = "metrics.k8s.io";
+/// Served versions, the preferred one first. They have the same fields.
+const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 // Metrics are computed from the statistics of the nodes.
 const NODE_METRICS: Kind = Kind { computed_by: Some(Action::NodeMetrics), ..Kind::COMPUTED };
@@ -21,10 +23,11 @@ pub(crate) fn registry() -> &'static ResourceRegistry {
             ("NodeMetrics", "nodes", ResourceScope::Cluster, &NODE_METRICS),
             ("PodMetrics", "pods", ResourceScope::Namespaced, &POD_METRICS),
         ];
-        for (kind, plural, scope, behavior) in entries {
+        let entries = VERSIONS.into_iter().flat_map(|version| entries.map(|entry| (version, entry)));
+        for (version, (kind, plural, scope, behavior)) in entries {
             registry.insert(Resource {
                 group: GROUP.into(),
-                version: "v1beta1".into(),
+                version: version.into(),
                 kind: kind.into(),
                 list_kind: format!("{kind}List").into(),
                 plural: plural.into(),

@@ -11,11 +11,10 @@ use serde_json::{Value, json};
 use crate::object::meta;
 use crate::response::Response;
 
-const API_VERSION: &str = "metrics.k8s.io/v1beta1";
-
 /// Query for the resource usage of nodes or pods.
 #[derive(Debug)]
 pub struct MetricsPlan {
+    pub(crate) api_version: String,
     pub(crate) kind: MetricsKind,
     pub(crate) targets: Vec<MetricsTarget>,
     /// The 404 response for a GET of one object without metrics; `None` for a list.
@@ -142,14 +141,14 @@ impl MetricsPlan {
             Some(missing) => match items.next() {
                 Some(mut item) => {
                     item["kind"] = kind_name.into();
-                    item["apiVersion"] = API_VERSION.into();
+                    item["apiVersion"] = self.api_version.into();
                     Response::document(StatusCode::OK, &item)
                 }
                 None => *missing,
             },
             None => {
                 let items: Vec<Value> = items.collect();
-                let list = json!({"kind": format!("{kind_name}List"), "apiVersion": API_VERSION, "metadata": {},
+                let list = json!({"kind": format!("{kind_name}List"), "apiVersion": self.api_version, "metadata": {},
                     "items": items});
                 Response::document(StatusCode::OK, &list)
             }
@@ -222,7 +221,8 @@ mod tests {
     fn lists_pods_whose_containers_all_have_metrics() {
         assert!(pod("1", "Succeeded").is_none());
         let targets = ["1", "2", "3"].into_iter().filter_map(|uid| pod(uid, "Running")).collect();
-        let plan = MetricsPlan { kind: MetricsKind::Pods, targets, not_found: None };
+        let plan =
+            MetricsPlan { api_version: String::new(), kind: MetricsKind::Pods, targets, not_found: None };
         assert_eq!(plan.nodes(), BTreeSet::from(["n"]));
         let (_, list) = render(plan);
         let expected = json!([{"metadata": {"name": "pod-1", "namespace": "d", "labels": {"a": "b"},
@@ -235,6 +235,7 @@ mod tests {
     #[test]
     fn object_without_metrics_returns_404() {
         let plan = |uid: &str| MetricsPlan {
+            api_version: String::new(),
             kind: MetricsKind::Pods,
             targets: pod(uid, "Running").into_iter().collect(),
             not_found: Some(Box::new(Response::text(StatusCode::NOT_FOUND, "{}"))),
@@ -247,7 +248,12 @@ mod tests {
     fn lists_usage_of_whole_nodes() {
         let node = |name: &str| MetricsTarget::of(MetricsKind::Nodes, &json!({"metadata": {"name": name}}));
         let targets = ["n", "away"].into_iter().filter_map(node).collect();
-        let (_, list) = render(MetricsPlan { kind: MetricsKind::Nodes, targets, not_found: None });
+        let (_, list) = render(MetricsPlan {
+            api_version: String::new(),
+            kind: MetricsKind::Nodes,
+            targets,
+            not_found: None,
+        });
         assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
         assert_eq!(list["items"][0]["usage"], json!({"cpu": "250000000n", "memory": "2048Ki"}));
         assert_eq!(list["items"][0]["timestamp"], "2026-01-01T00:00:10Z");

@@ -25,7 +25,8 @@ pub(crate) fn plan(call: &RequestContext<'_>, kind: MetricsKind) -> PlanResult {
             None => return Err(missing.into()),
         }
     };
-    Ok(RequestPlan::QueryMetrics(Box::new(MetricsPlan { kind, targets, not_found })))
+    let api_version = call.resource.api_version().into_owned();
+    Ok(RequestPlan::QueryMetrics(Box::new(MetricsPlan { api_version, kind, targets, not_found })))
 }
 
 fn selected_targets(
