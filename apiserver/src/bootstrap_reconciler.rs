@@ -44,12 +44,17 @@ pub(crate) async fn run(state: Arc<ServerState>) {
 
 /// Reconciles once.
 pub(crate) async fn reconcile(state: &ServerState) -> Result<(), PlannedWriteError> {
-    let ca_pem = state.ca.ca_pem();
+    let (ca_pem, front_proxy_pem) = (state.ca.ca_pem(), state.ca.front_proxy_pem());
     commit_until_done(state, |snapshot, now, ids| {
         let (config, derived) = (state.config.load(), state.derived.load());
         bootstrap::reconcile_txns(
             snapshot,
-            &ReconcileInput { config: &config, derived: &derived, authority: &ca_pem },
+            &ReconcileInput {
+                config: &config,
+                derived: &derived,
+                authority: &ca_pem,
+                front_proxy_authority: &front_proxy_pem,
+            },
             now,
             ids,
         )

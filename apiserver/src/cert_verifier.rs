@@ -32,6 +32,16 @@ pub(crate) trait CertVerifier: Debug + Send + Sync + 'static {
     fn verify(&self, cert: &ServerCert<'_>) -> Result<ServerCertVerified, Error>;
 }
 
+/// Accepts all certificates.
+#[derive(Debug)]
+pub(crate) struct AnyCertificate;
+
+impl CertVerifier for AnyCertificate {
+    fn verify(&self, _: &ServerCert<'_>) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+}
+
 /// Returns a TLS client configuration that accepts the certificates that `verifier` accepts.
 pub(crate) fn client_config(verifier: impl CertVerifier) -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());

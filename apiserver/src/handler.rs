@@ -6,6 +6,7 @@ use std::{
 };
 
 use api::status::Status;
+use apiserver_core::aggregator::discovered;
 use apiserver_core::authn::{self, TokenError, impersonation};
 use apiserver_core::authz::{AuthzAttributes, check};
 use apiserver_core::errors::{self, ApiError};
@@ -284,7 +285,9 @@ impl ServerState {
         let (state, path) = (self.clone(), info.path.clone());
         let headers = std::mem::take(&mut request.headers);
         let crds = self.derived.load().crds().clone();
-        let respond = move || state.openapi.respond(&state.config.load(), &crds, &path, &headers);
+        let aggregated = discovered::openapi_documents(&self.store.snapshot(), &self.derived.load());
+        let respond =
+            move || state.openapi.respond(&state.config.load(), &crds, &aggregated, &path, &headers);
         let Some(permit) = caller.limit.acquire_expensive().await else {
             return self.too_many_requests().into_http();
         };

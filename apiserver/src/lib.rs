@@ -3,6 +3,8 @@
 //! `apiserver-core` decides what a request does. This crate does not interpret objects.
 
 mod admin_handlers;
+mod aggregator_client;
+mod api_service_checker;
 mod bootstrap_reconciler;
 mod cert_verifier;
 mod connection;

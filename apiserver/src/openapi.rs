@@ -43,11 +43,13 @@ pub(crate) fn is_openapi(path: &str) -> bool {
 // === impl OpenApiCache ===
 
 impl OpenApiCache {
-    /// Responds to a request. The first request of a document is slow.
+    /// Responds to a request. The first request of a document is slow. `aggregated` has the path and hash of each v3
+    /// document that another server serves.
     pub(crate) fn respond(
         &self,
         config: &ApiServerConfig,
         crds: &CrdIndex,
+        aggregated: &[(String, String)],
         path: &str,
         headers: &HeaderMap,
     ) -> CoreResponse {
@@ -57,7 +59,7 @@ impl OpenApiCache {
             values.iter().filter_map(|value| value.to_str().ok()).any(|value| value.contains(part))
         };
         if path == "/openapi/v3" {
-            return v3_index(config, crds);
+            return v3_index(config, crds, aggregated);
         }
         let as_protobuf = path == "/openapi/v2" && accepts(V2_PROTOBUF_PART);
         let key = if as_protobuf { "/openapi/v2 protobuf" } else { path };
@@ -91,7 +93,7 @@ fn crd_revision(crds: &CrdIndex, path: &str) -> u64 {
 }
 
 /// Lists the v3 documents, each with a hash that changes whenever the document may have changed.
-fn v3_index(config: &ApiServerConfig, crds: &CrdIndex) -> CoreResponse {
+fn v3_index(config: &ApiServerConfig, crds: &CrdIndex, aggregated: &[(String, String)]) -> CoreResponse {
     let paths: Vec<String> = v3_paths(crds).map(|(path, ..)| path).collect();
     let hash = |path: &String| {
         let crd_revision = crd_revision(crds, &format!("/openapi/v3/{path}"));
@@ -100,6 +102,7 @@ fn v3_index(config: &ApiServerConfig, crds: &CrdIndex) -> CoreResponse {
     };
     let hashes: Vec<String> = paths.iter().map(hash).collect();
     let documents = paths.iter().map(String::as_str).zip(hashes.iter().map(String::as_str));
+    let documents = documents.chain(aggregated.iter().map(|(path, hash)| (path.as_str(), hash.as_str())));
     CoreResponse::document(StatusCode::OK, &openapi::v3_index(documents))
 }
 
@@ -183,8 +186,9 @@ mod tests {
     fn indexed_documents_exist_and_support_etags() {
         let config = ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).expect("a key")]);
         let documents = OpenApiCache::default();
-        let get =
-            |path: &str, headers: &HeaderMap| documents.respond(&config, &CrdIndex::default(), path, headers);
+        let get = |path: &str, headers: &HeaderMap| {
+            documents.respond(&config, &CrdIndex::default(), &[], path, headers)
+        };
         let index: serde_json::Value =
             serde_json::from_slice(&get("/openapi/v3", &HeaderMap::new()).body.to_bytes()).expect("JSON");
         let paths = index["paths"].as_object().expect("paths");
@@ -204,7 +208,7 @@ mod tests {
         let config = ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).expect("a key")]);
         let documents = OpenApiCache::default();
         let get = |crds: &CrdIndex, path: &str| {
-            documents.respond(&config, crds, path, &HeaderMap::new()).body.to_bytes()
+            documents.respond(&config, crds, &[], path, &HeaderMap::new()).body.to_bytes()
         };
         let definition = |color: &str| {
             let definition = serde_json::json!({

@@ -18,6 +18,7 @@ use zeroize::Zeroizing;
 
 mod ca_ids;
 mod files;
+mod front_proxy;
 mod issue;
 mod key_files;
 pub mod kubeconfig;
@@ -29,6 +30,7 @@ pub use key_files::StoreKey;
 
 use ca_ids::id;
 use files::{check_pair, create_private_dir, damaged, load_or_create_secret, parse_cert};
+use front_proxy::FrontProxyCa;
 use issue::ca_params;
 use key_files::{
     first_keyring, keyring_file, read_keyring, store_key_file, store_key_numbers, store_keys, write_keyring,
@@ -64,6 +66,7 @@ struct LoadedKeys {
     trusted_cas: Vec<CertificateDer<'static>>,
     /// Cross-signed certificates: clients that trust only the previous CA can verify the current one.
     cross_signed: Vec<CertificateDer<'static>>,
+    front_proxy: FrontProxyCa,
     signing_keys: Vec<SigningKey>,
     store_keys: Vec<StoreKey>,
 }
@@ -339,7 +342,9 @@ impl LoadedKeys {
             keyring.token_key.trusted_keys().map(|key| STANDARD.decode(&key.private_key).unwrap_or_default());
         let signing_keys =
             private_keys.map(|key| SigningKey::parse(&key, SystemRandom::new())).collect::<Result<_, _>>()?;
-        Ok(LoadedKeys { issuer, trusted_cas, cross_signed, signing_keys, store_keys, keyring })
+        let front_proxy =
+            FrontProxyCa::derive(&keyring.ca).map_err(|source| issue_error("the front proxy CA", source))?;
+        Ok(LoadedKeys { issuer, front_proxy, trusted_cas, cross_signed, signing_keys, store_keys, keyring })
     }
 }
 

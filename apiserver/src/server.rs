@@ -20,6 +20,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use crate::aggregator_client::AggregatorClients;
 use crate::connection::{self, ConnectionAcceptor, HttpBuilders};
 use crate::conversion_cache::ConversionCache;
 use crate::in_process::InProcessService;
@@ -37,7 +38,7 @@ use crate::tunnel::TunnelRegistry;
 use crate::unauthenticated::UnauthenticatedConnections;
 use crate::watch_hub::{EventSource, HistoryExpired, WatchHub};
 use crate::webhook_client::WebhookClients;
-use crate::{bootstrap_reconciler, endpoint_reconciler, key_rotation};
+use crate::{api_service_checker, bootstrap_reconciler, endpoint_reconciler, key_rotation};
 
 /// How long connections and streams have to end when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -150,6 +151,7 @@ impl Server {
             tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
             stats: StatsCache::default(),
             webhooks: WebhookClients::default(),
+            aggregator: AggregatorClients::default(),
             conversions: ConversionCache::default(),
             store,
             config: ArcSwap::from_pointee(config),
@@ -199,6 +201,7 @@ impl Server {
         key_rotation::reconcile(state, &mut key_rotation::RotationState::default()).await;
         state.ready.store(true, Ordering::Release);
         state.tasks.spawn(endpoint_reconciler::run(state.clone()));
+        state.tasks.spawn(api_service_checker::run(state.clone()));
         state.tasks.spawn(key_rotation::run(state.clone()));
         state.tasks.spawn(bootstrap_reconciler::run(state.clone()));
         Ok(())

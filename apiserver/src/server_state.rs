@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use store::Store;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use crate::aggregator_client::AggregatorClients;
 use crate::conversion_cache::ConversionCache;
 use crate::inflight_limit::{InflightLimiter, UserLimit};
 use crate::keyed_mutex::KeyedMutex;
@@ -51,6 +52,7 @@ pub(crate) struct ServerState {
     pub(crate) tunnels: Arc<TunnelRegistry>,
     pub(crate) stats: StatsCache,
     pub(crate) webhooks: WebhookClients,
+    pub(crate) aggregator: AggregatorClients,
     pub(crate) conversions: ConversionCache,
     pub(crate) metrics: Metrics,
     pub(crate) limits: ConnectionLimits,

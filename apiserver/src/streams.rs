@@ -14,6 +14,7 @@ use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
 use crate::tunnel::SessionOpenError;
 
+pub(crate) mod aggregated;
 mod channel_protocol;
 mod logs;
 mod port_forward;

@@ -20,13 +20,13 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use crate::tunnel::TunnelRegistry;
 use connector::WebhookConnector;
 
-mod ca_bundle;
-mod connector;
+pub(crate) mod ca_bundle;
+pub(crate) mod connector;
 
 /// Maximum number of concurrent webhook calls per API request.
 const MAX_INFLIGHT_CALLS: usize = 16;
 /// How long an unused connection stays open.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of cached clients. When it is reached, all of them are dropped.
 const MAX_CLIENTS: usize = 128;
 /// Maximum size of a response.
@@ -144,7 +144,7 @@ impl WebhookClients {
 }
 
 /// Returns an error with its causes.
-fn error_chain(error: &(dyn Error + 'static)) -> String {
+pub(crate) fn error_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

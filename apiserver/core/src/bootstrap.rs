@@ -54,6 +54,8 @@ pub struct ReconcileInput<'a> {
     pub derived: &'a StateIndexes,
     /// Certificates of the cluster's CAs, PEM.
     pub authority: &'a str,
+    /// Certificates of the front proxy CAs, PEM.
+    pub front_proxy_authority: &'a str,
 }
 
 /// Cheap marker of changes. While it stays the same, the bootstrap objects rarely need reconciliation.
@@ -81,7 +83,7 @@ pub fn reconcile_txns(
     }
     planner.api_services(api_services::desired(&input.derived.crds().groups()));
     planner.service_addresses();
-    let mut config_maps = vec![cluster_info::authentication(input.authority)];
+    let mut config_maps = vec![cluster_info::authentication(input.authority, input.front_proxy_authority)];
     config_maps.extend(cluster_info::cluster_info(input.config, input.authority));
     for map in config_maps {
         planner.reconcile("v1", "ConfigMap", map, copy_field("data"));

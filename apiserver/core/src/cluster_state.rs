@@ -14,6 +14,7 @@ use crate::{json_scan, storage_keys};
 
 pub(crate) mod admission_policies;
 pub(crate) mod admission_webhooks;
+pub mod aggregated_apis;
 pub mod crd_index;
 mod list_cache;
 pub(crate) mod match_constraints;
@@ -22,6 +23,7 @@ pub mod rbac;
 
 use admission_policies::AdmissionPolicies;
 use admission_webhooks::WebhookIndex;
+use aggregated_apis::AggregatedApis;
 use crd_index::CrdIndex;
 use list_cache::ListCache;
 use rbac::RbacIndex;
@@ -51,6 +53,8 @@ pub struct StateIndexes {
     counts: OrdMap<Bytes, u64>,
     /// Resources that CRDs serve.
     crds: Arc<CrdIndex>,
+    /// APIs that other servers serve.
+    aggregated: AggregatedApis,
     /// Admission webhooks.
     webhooks: WebhookIndex,
     /// Admission policies.
@@ -107,7 +111,7 @@ impl<'a> ClusterState<'a> {
         builtin.chain(crds.of_version(group, version)).chain(metrics)
     }
 
-    /// Returns all served groups: of built-in resources, custom resources and resource metrics.
+    /// Returns all served groups: of built-in resources, custom resources, aggregated APIs and resource metrics.
     pub(crate) fn groups(&self) -> Vec<ApiGroup> {
         self.derived.groups()
     }
@@ -130,6 +134,7 @@ impl StateIndexes {
         }
         indexes.rules = Arc::new(rules);
         indexes.crds = Arc::new(CrdIndex::build(snapshot));
+        indexes.aggregated = AggregatedApis::build(snapshot);
         indexes.webhooks = WebhookIndex::build(snapshot);
         indexes.policies = AdmissionPolicies::build(snapshot);
         for (key, _) in snapshot.prefix(b"/") {
@@ -172,6 +177,11 @@ impl StateIndexes {
                         self.policies.remove(&event.key);
                     }
                 }
+            } else if event.key.starts_with(storage_keys::API_SERVICES) {
+                match &event.change {
+                    KvChange::Put { value, .. } => self.aggregated.put(&event.key, value),
+                    KvChange::Delete { .. } => self.aggregated.remove(&event.key),
+                }
             } else if event.key.starts_with(storage_keys::DEFINITIONS) {
                 let crds = Arc::make_mut(&mut self.crds);
                 match &event.change {
@@ -201,9 +211,17 @@ impl StateIndexes {
 
     /// Returns all served groups.
     pub(crate) fn groups(&self) -> Vec<ApiGroup> {
-        let mut groups = self.crds.groups();
-        groups.extend(metrics_registry::registry().groups().iter().cloned());
+        let mut groups = self.aggregated.merge_groups(self.crds.groups());
+        // Clients must not prefer a built-in version of the metrics to the one of an installed server.
+        if groups.iter().all(|group| group.name != metrics_registry::GROUP) {
+            groups.extend(metrics_registry::registry().groups().iter().cloned());
+        }
         groups
+    }
+
+    /// Returns the APIs that other servers serve.
+    pub fn aggregated(&self) -> &AggregatedApis {
+        &self.aggregated
     }
 
     /// Returns the admission webhooks.

@@ -6,6 +6,7 @@ use api::registry::{ApiGroup, Resource, api_version};
 use http::StatusCode;
 use serde_json::{Value, json};
 
+use crate::aggregator::discovered;
 use crate::cluster_state::ClusterState;
 use crate::errors::{self, ApiError};
 use crate::request::{ParsedRequest, RequestVerb};
@@ -167,6 +168,9 @@ fn group_discovery(state: &ClusterState<'_>, group: &ApiGroup) -> Value {
         .versions
         .iter()
         .map(|version| {
+            if let Some(api) = state.derived.aggregated().get(&group.name, version) {
+                return discovered::version_discovery(state.snapshot, api);
+            }
             let resources: Vec<Value> =
                 state.of_version(&group.name, version).map(resource_discovery).collect();
             json!({"version": version, "resources": resources, "freshness": "Current"})

@@ -6,6 +6,7 @@
 
 pub mod admin_api;
 mod admission;
+pub mod aggregator;
 mod allocations;
 pub mod authn;
 mod authorizer;

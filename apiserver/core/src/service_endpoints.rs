@@ -53,20 +53,25 @@ pub(crate) fn port_name(service: &Value, number: u64) -> Option<&str> {
     Some(port["name"].as_str().unwrap_or_default())
 }
 
+/// Returns the EndpointSlices of a service.
+pub(crate) fn slices(snapshot: &Snapshot, namespace: &str, name: &str) -> Vec<Value> {
+    let prefix = storage_keys::namespace_prefix("discovery.k8s.io", "endpointslices", namespace);
+    let label = ["metadata", "labels", "kubernetes.io/service-name"];
+    snapshot
+        .prefix(prefix.as_bytes())
+        .filter(|(_, entry)| json_scan::text(&entry.value, &label).as_deref() == Some(name))
+        .filter_map(|(_, entry)| object::parse(&entry.value))
+        .collect()
+}
+
 /// Returns the ready endpoints of a service port.
 ///
 /// An endpoint that refers to a pod counts only if the pod has its address. The server connects to it through the
 /// node of the pod. Users who can write EndpointSlices must not be able to choose other addresses in the network of
 /// that node.
 pub(crate) fn ready_endpoints(snapshot: &Snapshot, namespace: &str, name: &str, port: &str) -> Vec<Endpoint> {
-    let prefix = storage_keys::namespace_prefix("discovery.k8s.io", "endpointslices", namespace);
     let mut found = Vec::new();
-    for (_, entry) in snapshot.prefix(prefix.as_bytes()) {
-        let label = json_scan::text(&entry.value, &["metadata", "labels", "kubernetes.io/service-name"]);
-        if label.as_deref() != Some(name) {
-            continue;
-        }
-        let Some(slice) = object::parse(&entry.value) else { continue };
+    for slice in slices(snapshot, namespace, name) {
         let has_name = |it: &&Value| it["name"].as_str().unwrap_or_default() == port;
         let number = items(&slice["ports"]).iter().find(has_name).and_then(|it| as_port(it["port"].as_u64()));
         let Some(port) = number else { continue };

@@ -102,3 +102,18 @@ pub const QUOTAS: &[u8] = b"/core/resourcequotas/";
 
 /// Prefix of all pods.
 pub const PODS: &[u8] = b"/core/pods/";
+
+/// Prefix of APIServices.
+pub const API_SERVICES: &[u8] = b"/apiregistration.k8s.io/apiservices/";
+/// Prefix of what the servers of aggregated APIs have published, by the name of the APIService.
+pub const DISCOVERED_APIS: &[u8] = b"/discovered-apis/";
+
+/// Returns the key of an APIService.
+pub fn api_service(name: &str) -> Bytes {
+    [API_SERVICES, name.as_bytes()].concat().into()
+}
+
+/// Returns the key of what the server of an APIService has published.
+pub fn discovered_api(name: &str) -> Bytes {
+    [DISCOVERED_APIS, name.as_bytes()].concat().into()
+}

@@ -43,6 +43,8 @@ pub struct WebhookCall {
 pub enum WebhookRoute {
     /// Connect to the host in the URL.
     Host,
+    /// Connect to the host that a service of type `ExternalName` refers to.
+    ExternalName(String),
     /// Connect to one of the ready endpoints of the service.
     Endpoints(Vec<Endpoint>),
 }

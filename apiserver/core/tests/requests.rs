@@ -13,6 +13,7 @@
 //! - `let NAME = PATH`: store a field, for use as `${NAME}`.
 //! - `webhook URL RESPONSE`: set the response of a webhook. A string is a connection error.
 //! - `called URL…`: check which webhooks the last request has called. Then `/calls` contains the calls.
+//! - `check [DOCUMENT]`: check the aggregated APIs, whose servers respond with this discovery document or not at all.
 //! - `reconcile`: reconcile the bootstrap objects, as the leader does while it runs.
 
 #[cfg(test)]
@@ -132,6 +133,11 @@ fn invalid_requests_are_rejected() {
 }
 
 #[test]
+fn aggregated_apis_are_checked_discovered_and_forwarded() {
+    check(include_str!("fixtures/aggregation.txt"));
+}
+
+#[test]
 fn discovery_lists_served_resources() {
     check(include_str!("fixtures/discovery.txt"));
 }
@@ -148,8 +154,12 @@ fn bootstrap_objects_are_valid() {
     let now = jiff::Timestamp::UNIX_EPOCH;
     let mut txns = apiserver_core::bootstrap::bootstrap_txns(&snapshot, &config, now, &mut ids);
     let derived = apiserver_core::StateIndexes::build(&snapshot);
-    let input =
-        apiserver_core::bootstrap::ReconcileInput { config: &config, derived: &derived, authority: "PEM" };
+    let input = apiserver_core::bootstrap::ReconcileInput {
+        config: &config,
+        derived: &derived,
+        authority: "PEM",
+        front_proxy_authority: "PROXY",
+    };
     txns.extend(apiserver_core::bootstrap::reconcile_txns(&snapshot, &input, now, &mut ids));
     for op in txns.iter().flat_map(|txn| &txn.ops) {
         let store_core::Op::Put { key, value, .. } = op else { continue };

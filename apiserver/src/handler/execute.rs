@@ -24,6 +24,7 @@ use crate::inflight_limit::InflightPermit;
 use crate::response_body::ServerBody;
 use crate::response_body::compression::{self, GzipStream};
 use crate::server_state::{AuthenticatedUser, ServerState};
+use crate::streams::aggregated;
 use crate::watch_hub::WatchError;
 use crate::worker_pool::{Aborted, UserKey};
 use crate::{admin_handlers, openapi, streams, watch_response};
@@ -70,6 +71,11 @@ impl ServerState {
         body: ServerBody,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
+        match aggregated::plan(self, request, &caller.user) {
+            Ok(Some(plan)) => return Box::pin(aggregated::forward(self, plan, request, parts, body)).await,
+            Ok(None) => {}
+            Err(error) => return error.into_http(),
+        }
         let info = &request.info;
         let is_server_endpoint = info.path == "/metrics"
             || openapi::is_openapi(&info.path)

@@ -154,7 +154,7 @@ impl IssuedCert {
 }
 
 /// Sets what all issued certificates have in common.
-fn set_common_params(
+pub(super) fn set_common_params(
     params: &mut CertificateParams,
     subject: &Subject<'_>,
     issued_at: SystemTime,

@@ -120,6 +120,7 @@ fn second_load_returns_the_same_keys() {
     let first = CertificateAuthority::load_or_create(dir.path()).expect("created");
     let second = CertificateAuthority::load_or_create(dir.path()).expect("loaded");
     assert_eq!(first.ca_pem(), second.ca_pem());
+    assert_eq!(first.front_proxy_pem(), second.front_proxy_pem());
     assert!(first.keyring() == second.keyring());
     assert_eq!(first.store_keys()[0].material, second.store_keys()[0].material);
     for file in ["ca.key", "sa.key", "store.key"] {

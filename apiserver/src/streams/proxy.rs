@@ -26,6 +26,12 @@ use crate::server_state::ServerState;
 mod page;
 mod tls;
 
+/// Upgrade that a client requests.
+pub(super) struct RequestedUpgrade {
+    connection: OnUpgrade,
+    protocol: HeaderValue,
+}
+
 /// Forwards the request and returns the backend's response.
 pub(super) async fn serve_proxy(
     state: &ServerState,
@@ -35,47 +41,57 @@ pub(super) async fn serve_proxy(
     body: ServerBody,
     guard: LongRunningGuard,
 ) -> Response<ServerBody> {
-    let client = match parts.extensions.remove::<OnUpgrade>() {
-        Some(client) if parts.version == Version::HTTP_11 => Some(client),
-        _ => None,
-    };
-    // HTTP/2 streams and other connections cannot be upgraded: do not ask the backend for an upgrade.
-    if client.is_none() {
-        parts.headers.remove(header::UPGRADE);
-    }
+    let client = take_upgrade(&mut parts);
     let result = tokio::select! {
         result = forward(state, node, &proxied, &parts, body) => result,
         () = state.stop.cancelled() => Err("the server is stopping".into()),
     };
-    let (mut backend_response, connection) = match result {
+    let (backend_response, connection) = match result {
         Ok(response) => response,
         Err(error) => return unreachable_backend(error),
     };
     let host = host(&parts);
     let headers = headers::response_headers(backend_response.headers(), &proxied, &host);
+    let response = relay(state, client, backend_response, headers, Box::new((connection, guard)));
+    page::rewrite_links(response, proxied, host).await.unwrap_or_else(unreachable_backend)
+}
+
+/// Returns the upgrade that the client requests. Removes the request if its connection cannot be upgraded.
+pub(super) fn take_upgrade(parts: &mut Parts) -> Option<RequestedUpgrade> {
+    let connection = parts.extensions.remove::<OnUpgrade>().filter(|_| parts.version == Version::HTTP_11);
+    let Some(connection) = connection else {
+        parts.headers.remove(header::UPGRADE);
+        return None;
+    };
+    Some(RequestedUpgrade { connection, protocol: headers::upgrade(&parts.headers)?.clone() })
+}
+
+/// Passes a backend's response to the client, with these headers. The connections are joined only if both sides agree
+/// on an upgrade (CVE-2018-1002105). `guards` is dropped when the response or the upgraded connection ends.
+pub(super) fn relay(
+    state: &ServerState,
+    client: Option<RequestedUpgrade>,
+    mut backend_response: Response<Incoming>,
+    headers: HeaderMap,
+    guards: Box<dyn Send>,
+) -> Response<ServerBody> {
     if backend_response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = backend_response.status();
         let stop = state.stop.clone().cancelled_owned();
-        let body = ProxiedBody {
-            body: backend_response.into_body(),
-            stop: Box::pin(stop),
-            _connection: connection,
-            _guard: guard,
-        };
+        let body = ProxiedBody { body: backend_response.into_body(), stop: Box::pin(stop), _guards: guards };
         let mut response = Response::new(ServerBody::stream(body));
         *response.status_mut() = status;
         *response.headers_mut() = headers;
-        return page::rewrite_links(response, proxied, host).await.unwrap_or_else(unreachable_backend);
+        return response;
     }
-    let requested = headers::upgrade(&parts.headers);
+    let requested = client.as_ref().map(|client| &client.protocol);
     let accepted = headers::upgrade(backend_response.headers());
-    let (Some(client), Some(protocol)) =
-        (client, accepted.filter(|accepted| is_same_protocol(requested, accepted)).cloned())
-    else {
+    let protocol = accepted.filter(|accepted| is_same_protocol(requested, accepted)).cloned();
+    let (Some(client), Some(protocol)) = (client, protocol) else {
         return unreachable_backend("backend switched to a protocol that was not requested".into());
     };
     let backend = hyper::upgrade::on(&mut backend_response);
-    copy_upgraded(state, client, backend, connection, guard);
+    copy_upgraded(state, client.connection, backend, guards);
     let mut response = Response::new(ServerBody::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;
@@ -84,7 +100,8 @@ pub(super) async fn serve_proxy(
     response
 }
 
-fn unreachable_backend(error: BodyError) -> Response<ServerBody> {
+/// Returns the response if the request to a backend has failed.
+pub(super) fn unreachable_backend(error: BodyError) -> Response<ServerBody> {
     ApiError::from(Status::unavailable(format!("error trying to reach service: {error}"))).into_http()
 }
 
@@ -160,16 +177,10 @@ async fn send(
 }
 
 /// Copies data between two upgraded connections, until one of them ends or the server stops.
-fn copy_upgraded(
-    state: &ServerState,
-    client: OnUpgrade,
-    backend: OnUpgrade,
-    connection: DropGuard,
-    guard: LongRunningGuard,
-) {
+fn copy_upgraded(state: &ServerState, client: OnUpgrade, backend: OnUpgrade, guards: Box<dyn Send>) {
     let stop = state.stop.clone();
     state.tasks.spawn(async move {
-        let _guards = (connection, guard);
+        let _guards = guards;
         let copy = async {
             match tokio::try_join!(client, backend) {
                 Ok((client, backend)) => {
@@ -192,8 +203,7 @@ fn copy_upgraded(
 struct ProxiedBody {
     body: Incoming,
     stop: Pin<Box<dyn Future<Output = ()> + Send>>,
-    _connection: DropGuard,
-    _guard: LongRunningGuard,
+    _guards: Box<dyn Send>,
 }
 
 impl HttpBody for ProxiedBody {

@@ -16,7 +16,7 @@ use x509_parser::time::ASN1Time;
 use crate::cert_verifier::{self, CertVerifier, ServerCert};
 
 /// Returns the TLS configuration for a webhook. The bundle is PEM; if it is empty, the machine's trusted CAs are used.
-pub(super) fn client_config(ca_bundle: &[u8]) -> Result<Arc<ClientConfig>, Error> {
+pub(crate) fn client_config(ca_bundle: &[u8]) -> Result<Arc<ClientConfig>, Error> {
     let pinned: Vec<CertificateDer<'static>> =
         CertificateDer::pem_slice_iter(ca_bundle).filter_map(Result::ok).collect();
     let roots = match ca_bundle.is_empty() {

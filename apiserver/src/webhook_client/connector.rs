@@ -1,4 +1,4 @@
-//! Connections to webhooks: TLS over TCP, or over the tunnel of the node that runs the webhook.
+//! Connections to webhooks and aggregated APIs: TLS over TCP, or over the tunnel of the node that runs the pod.
 
 use std::io;
 use std::pin::Pin;
@@ -23,7 +23,7 @@ use crate::tunnel::TunnelRegistry;
 
 /// Opens connections for one webhook.
 #[derive(Clone)]
-pub(super) struct WebhookConnector {
+pub(crate) struct WebhookConnector {
     tunnels: Arc<TunnelRegistry>,
     route: Arc<ArcSwap<WebhookRoute>>,
     tls: Arc<ClientConfig>,
@@ -35,12 +35,12 @@ trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 /// Open connection to a webhook.
-pub(super) struct WebhookStream(TlsStream<Box<dyn ByteStream>>);
+pub(crate) struct WebhookStream(TlsStream<Box<dyn ByteStream>>);
 
 // === impl WebhookConnector ===
 
 impl WebhookConnector {
-    pub(super) fn new(
+    pub(crate) fn new(
         tunnels: Arc<TunnelRegistry>,
         route: Arc<ArcSwap<WebhookRoute>>,
         tls: Arc<ClientConfig>,
@@ -54,6 +54,7 @@ impl WebhookConnector {
         let route = self.route.load_full();
         let transport: Box<dyn ByteStream> = match &*route {
             WebhookRoute::Host => Box::new(TcpStream::connect((host.as_str(), port)).await?),
+            WebhookRoute::ExternalName(name) => Box::new(TcpStream::connect((name.as_str(), port)).await?),
             WebhookRoute::Endpoints(endpoints) => self.connect_to_any(endpoints).await?,
         };
         let name = ServerName::try_from(host).map_err(io::Error::other)?;

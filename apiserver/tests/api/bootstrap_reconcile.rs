@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::{Client, Cluster};
 
 /// Waits until a path returns the expected status.
-async fn wait_for_status(client: &mut Client, path: &str, expected: StatusCode) -> Value {
+pub async fn wait_for_status(client: &mut Client, path: &str, expected: StatusCode) -> Value {
     for _ in 0..600 {
         let (status, response) = client.get(path).await;
         if status == expected {

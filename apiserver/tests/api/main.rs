@@ -2,6 +2,7 @@
 #![allow(clippy::expect_used, clippy::panic, clippy::unwrap_used, reason = "helpers of tests")]
 
 mod agent;
+mod aggregation;
 mod authentication;
 mod bootstrap_reconcile;
 mod cluster;

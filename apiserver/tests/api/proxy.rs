@@ -37,11 +37,11 @@ async fn start_backend() -> SocketAddr {
     address
 }
 
-fn full_body(text: impl Into<Bytes>) -> BoxBody<Bytes, hyper::Error> {
+pub fn full_body(text: impl Into<Bytes>) -> BoxBody<Bytes, hyper::Error> {
     Full::new(text.into()).map_err(|never| match never {}).boxed()
 }
 
-async fn respond(mut request: Request<Incoming>) -> BackendResponse {
+pub async fn respond(mut request: Request<Incoming>) -> BackendResponse {
     let mut response = Response::new(full_body(""));
     match request.uri().path() {
         "/moved" => {
@@ -88,7 +88,7 @@ async fn respond(mut request: Request<Incoming>) -> BackendResponse {
     response
 }
 
-async fn cluster_with_backend() -> (Cluster, Agent) {
+pub async fn cluster_with_running_pod() -> Cluster {
     let cluster = cluster_with_pod().await;
     let mut admin = cluster.admin_client().await;
     let status =
@@ -97,6 +97,11 @@ async fn cluster_with_backend() -> (Cluster, Agent) {
     let patch = "application/merge-patch+json".parse().expect("a value");
     request.headers_mut().insert(header::CONTENT_TYPE, patch);
     assert_eq!(admin.send(request).await.status(), StatusCode::OK);
+    cluster
+}
+
+async fn cluster_with_backend() -> (Cluster, Agent) {
+    let cluster = cluster_with_running_pod().await;
     let agent = Agent::start_with_backend(&cluster, "node-1", start_backend().await).await;
     (cluster, agent)
 }
@@ -150,7 +155,7 @@ async fn bodies_are_streamed() {
     cluster.stop().await;
 }
 
-async fn exchange(cluster: &Cluster, text: &str) -> String {
+pub async fn exchange(cluster: &Cluster, text: &str) -> String {
     let mut stream = cluster.connect(Some(&cluster.admin()), "http/1.1").await;
     stream.write_all(text.as_bytes()).await.expect("sent");
     let mut response = Vec::new();

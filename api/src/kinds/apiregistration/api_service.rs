@@ -12,7 +12,6 @@ pub const KIND: Kind = Kind {
         categories: &["api-extensions"],
     },
     subresources: &[STATUS],
-    no_controller: true,
     set_defaults,
     prepare_for_create,
     check_name: names::path_segment,

@@ -6,6 +6,8 @@
 use api::registry::{ApiGroup, ResourceRegistry};
 use serde_json::{Value, json};
 
+use crate::cluster_state::aggregated_apis::CRD_PRIORITIES;
+
 /// Label of APIServices that the server manages: `onstart` if they always exist, `true` if they depend on CRDs.
 pub(super) const LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// Label value of APIServices that are created and deleted with the versions of CRDs.
@@ -38,8 +40,6 @@ const PRIORITIES: &[(&str, u32)] = &[
     ("resource.k8s.io", 15900),
     ("storagemigration.k8s.io", 15800),
 ];
-/// Priorities of the groups of custom resources, and of their versions.
-const CUSTOM: (u32, u32) = (1000, 100);
 
 /// Returns the APIServices of these groups.
 pub(super) fn desired(groups: &[ApiGroup]) -> Vec<Value> {
@@ -54,7 +54,7 @@ fn api_service(group: &str, version: &str) -> Value {
     let (group_priority, version_priority) = match group_priority {
         // The core group has only one version.
         Some((_, priority)) if is_builtin => (*priority, version_priority(group, version)),
-        _ => CUSTOM,
+        _ => CRD_PRIORITIES,
     };
     let label = if is_builtin { "onstart" } else { DYNAMIC };
     let mut spec = json!({"version": version, "groupPriorityMinimum": group_priority, "versionPriority": version_priority});

@@ -5,12 +5,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
+use crate::aggregator::front_proxy;
 use crate::config::ApiServerConfig;
 
-/// Returns the ConfigMap with the CA for client certificates. Extension API servers need it to authenticate users.
-pub(super) fn authentication(authority: &str) -> Value {
+/// Returns the ConfigMap with the CAs for client certificates. Extension API servers need it to authenticate users.
+pub(super) fn authentication(authority: &str, front_proxy_authority: &str) -> Value {
+    let mut data = front_proxy::config_map_data(front_proxy_authority);
+    data["client-ca-file"] = authority.into();
     json!({"metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
-        "data": {"client-ca-file": authority}})
+        "data": data})
 }
 
 /// Returns the ConfigMap `cluster-info`, as kubeadm publishes it: a kubeconfig without a user. `None` if the server

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::rbac::{ComponentRole, READ, Rule};
+use apiserver_core::aggregator::availability::{self, Unavailable};
+use apiserver_core::aggregator::{self, discovered::DiscoveredApi};
 use apiserver_core::bootstrap::{self, ReconcileInput};
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::webhook_calls::{ReviewKind, WebhookCall, WebhookError};
@@ -105,7 +107,12 @@ impl Cluster {
     /// Reconciles the bootstrap objects, as the leader does while it runs.
     fn reconcile(&mut self) {
         for round in 0..2 {
-            let input = ReconcileInput { config: &self.config, derived: &self.derived, authority: "PEM" };
+            let input = ReconcileInput {
+                config: &self.config,
+                derived: &self.derived,
+                authority: "PEM",
+                front_proxy_authority: "PROXY",
+            };
             let mut ids = IdGenerator::new(&mut self.rng);
             let txns = bootstrap::reconcile_txns(self.machine.snapshot(), &input, self.now, &mut ids);
             assert!(round == 0 || txns.is_empty(), "reconcile_txns is not idempotent: {txns:?}");
@@ -113,6 +120,40 @@ impl Cluster {
                 self.commit(&txn);
             }
         }
+    }
+
+    /// Checks the aggregated APIs, as the leader does while it runs.
+    fn check_aggregated_apis(&mut self, document: &str) {
+        for round in 0..2 {
+            let snapshot = self.machine.snapshot();
+            let mut txns = availability::cleanup_txns(snapshot, self.now);
+            for api in self.derived.aggregated().all() {
+                let result = availability::route(snapshot, &api.service).and_then(|_| match document {
+                    "" => Err(Unavailable::failed_discovery("URL", "timeout")),
+                    document => Ok(DiscoveredApi::new(api, document.as_bytes(), b"")),
+                });
+                txns.extend(availability::record_txn(snapshot, api, &result, self.now));
+            }
+            assert!(round == 0 || txns.is_empty(), "checks are not idempotent: {txns:?}");
+            for txn in txns {
+                self.commit(&txn);
+            }
+        }
+    }
+
+    /// Returns the error or a description of the forwarded request, if the request is for an aggregated API.
+    fn forward(&self, request: &ParsedRequest) -> Option<(u16, Value)> {
+        let state =
+            ClusterState { snapshot: self.machine.snapshot(), derived: &self.derived, config: &self.config };
+        let forwarded = match aggregator::plan(&state, request, &self.user) {
+            Ok(forwarded) => forwarded?,
+            Err(error) => return Some(response_json(&error)),
+        };
+        let mut headers: Vec<String> =
+            forwarded.headers.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
+        headers.sort();
+        let route = format!("{:?}", forwarded.route);
+        Some((200, json!({"url": forwarded.url, "headers": headers.join(" "), "route": route})))
     }
 
     fn commit(&mut self, txn: &store_core::Txn) -> store_core::TxnOutcome {
@@ -154,6 +195,10 @@ impl Cluster {
             "->" => self.expect_status(rest),
             "reconcile" => {
                 self.reconcile();
+                Ok(())
+            }
+            "check" => {
+                self.check_aggregated_apis(rest);
                 Ok(())
             }
             "race" => {
@@ -239,6 +284,10 @@ impl Cluster {
             }
         };
         self.calls.clear();
+        if let Some(response) = self.forward(&request) {
+            self.response = response;
+            return Ok(());
+        }
         let delayed = self.delayed.take().map(|delayed| {
             let planned = self.plan(&delayed, &PlanProgress::default());
             (delayed, planned)

@@ -5,13 +5,11 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use rustls::Error;
-use rustls::client::danger::ServerCertVerified;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::cert_verifier::{self, CertVerifier, ServerCert};
+use crate::cert_verifier::{self, AnyCertificate};
 
 /// Performs the TLS handshake over `io`.
 pub(super) async fn connect<S>(io: S, ip: IpAddr) -> io::Result<TlsStream<S>>
@@ -20,13 +18,4 @@ where
 {
     let config = cert_verifier::client_config(AnyCertificate).map_err(io::Error::other)?;
     TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress(ip.into()), io).await
-}
-
-#[derive(Debug)]
-struct AnyCertificate;
-
-impl CertVerifier for AnyCertificate {
-    fn verify(&self, _: &ServerCert<'_>) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
 }

@@ -19,23 +19,9 @@ const HOP_BY_HOP: [HeaderName; 9] = [
 ];
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
-/// Returns the headers of the request to the backend, without credentials and impersonation. `Connection: Upgrade`
-/// is set if the client requests an upgrade.
+/// Returns the headers of the request to the backend.
 pub fn request_headers(headers: &HeaderMap, proxied: &ProxyRequest) -> HeaderMap {
-    let mut out = without_hop_by_hop(headers);
-    // The HTTP client sets the length of the body. The server has answered `Expect` already.
-    for name in [header::AUTHORIZATION, header::CONTENT_LENGTH, header::EXPECT] {
-        out.remove(name);
-    }
-    let impersonation: Vec<HeaderName> =
-        out.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
-    for name in impersonation {
-        out.remove(name);
-    }
-    if let Some(upgrade) = upgrade(headers) {
-        out.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        out.insert(header::UPGRADE, upgrade.clone());
-    }
+    let mut out = forwarded_request_headers(headers);
     let path = proxied.target.split_once('?').map_or(&*proxied.target, |(path, _)| path);
     if let Ok(uri) = HeaderValue::from_str(&format!("{}{path}", proxied.prefix)) {
         out.insert(FORWARDED_URI, uri);
@@ -43,15 +29,42 @@ pub fn request_headers(headers: &HeaderMap, proxied: &ProxyRequest) -> HeaderMap
     out
 }
 
-/// Returns the headers of the response to the client, without those of an upgrade.
-pub fn response_headers(headers: &HeaderMap, proxied: &ProxyRequest, host: &str) -> HeaderMap {
+/// Returns the headers of a client that a backend may see, without credentials and impersonation. `Connection: Upgrade`
+/// is set if the client requests an upgrade.
+pub(crate) fn forwarded_request_headers(headers: &HeaderMap) -> HeaderMap {
     let mut out = without_hop_by_hop(headers);
-    // The backend must not allow other origins to read the API.
-    let cors: Vec<HeaderName> =
-        out.keys().filter(|name| name.as_str().starts_with("access-control-")).cloned().collect();
-    for name in cors {
+    // The HTTP client sets the length of the body. The server has answered `Expect` already.
+    for name in [header::AUTHORIZATION, header::CONTENT_LENGTH, header::EXPECT] {
         out.remove(name);
     }
+    remove_prefixed(&mut out, "impersonate-");
+    if let Some(upgrade) = upgrade(headers) {
+        out.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        out.insert(header::UPGRADE, upgrade.clone());
+    }
+    out
+}
+
+/// Returns the headers of a backend that the client may see, without those of an upgrade.
+pub fn forwarded_response_headers(headers: &HeaderMap) -> HeaderMap {
+    let mut out = without_hop_by_hop(headers);
+    // The backend must not allow other origins to read the API.
+    remove_prefixed(&mut out, "access-control-");
+    out
+}
+
+/// Removes all headers whose names start with `prefix`, in lower case.
+pub(crate) fn remove_prefixed(headers: &mut HeaderMap, prefix: &str) {
+    let names: Vec<HeaderName> =
+        headers.keys().filter(|name| name.as_str().starts_with(prefix)).cloned().collect();
+    for name in names {
+        headers.remove(name);
+    }
+}
+
+/// Returns the headers of the response to the client, with a `Location` that leads through the proxy.
+pub fn response_headers(headers: &HeaderMap, proxied: &ProxyRequest, host: &str) -> HeaderMap {
+    let mut out = forwarded_response_headers(headers);
     let location = out.get(header::LOCATION).and_then(|location| location.to_str().ok());
     if let Some(rewritten) = location.map(|location| rewrite_location(location, proxied, host))
         && let Ok(rewritten) = HeaderValue::from_str(&rewritten)

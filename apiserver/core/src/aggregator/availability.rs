@@ -1,0 +1,149 @@
+//! Condition `Available` of APIServices, with the reasons of kube-aggregator (`pkg/controllers/status`).
+
+use api::registry::ResourceRegistry;
+use http::{HeaderMap, HeaderValue, header};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use store_core::{Compare, Condition, Op, Snapshot, Txn, Value as Stored};
+
+use super::discovered::DiscoveredApi;
+use super::{AggregatedApi, ServiceBackend, front_proxy};
+use crate::resource_ops::{self, FieldWriter, ObjectPart};
+use crate::system_objects::MANAGER;
+use crate::user::{MASTERS, User};
+use crate::webhook_calls::WebhookRoute;
+use crate::{object, service_endpoints, storage_keys};
+
+/// Why an aggregated API is not available.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unavailable {
+    reason: &'static str,
+    message: String,
+}
+
+// === impl Unavailable ===
+
+impl Unavailable {
+    /// Returns the result of a request for the discovery document at `url` that has failed.
+    pub fn failed_discovery(url: &str, error: &str) -> Unavailable {
+        let message = format!("failing or missing response from {url}: {error}");
+        Unavailable { reason: "FailedDiscoveryCheck", message }
+    }
+}
+
+/// Returns how to connect to the Service of an aggregated API.
+pub fn route(snapshot: &Snapshot, backend: &ServiceBackend) -> Result<WebhookRoute, Unavailable> {
+    let ServiceBackend { namespace, name, port, .. } = backend;
+    let subject = format!("service/{name} in {namespace:?}");
+    let entry = snapshot.get(&storage_keys::object("", "services", namespace, name));
+    let Some(service) = entry.and_then(|entry| object::parse(&entry.value)) else {
+        return Err(Unavailable { reason: "ServiceNotFound", message: format!("{subject} is not present") });
+    };
+    if service["spec"]["type"] == "ExternalName"
+        && let Some(host) = service["spec"]["externalName"].as_str()
+    {
+        return Ok(WebhookRoute::ExternalName(host.to_owned()));
+    }
+    let Some(port_name) = service_endpoints::port_name(&service, (*port).into()) else {
+        let message = format!("{subject} is not listening on port {port}");
+        return Err(Unavailable { reason: "ServicePortError", message });
+    };
+    let endpoints = service_endpoints::ready_endpoints(snapshot, namespace, name, port_name);
+    if !endpoints.is_empty() {
+        return Ok(WebhookRoute::Endpoints(endpoints));
+    }
+    let (reason, message) = match service_endpoints::slices(snapshot, namespace, name).is_empty() {
+        true => ("EndpointsNotFound", format!("cannot find endpointslices for {subject}")),
+        false => (
+            "MissingEndpoints",
+            format!("endpointslices for {subject} have no addresses with port name {port_name:?}"),
+        ),
+    };
+    Err(Unavailable { reason, message })
+}
+
+/// Returns the headers of the requests that check a server.
+pub fn check_headers() -> HeaderMap {
+    let mut headers = HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json"))]);
+    // Cannot fail for these names.
+    let _ = front_proxy::set_user(
+        &mut headers,
+        &User::authenticated("system:kube-aggregator", &[MASTERS.into()]),
+    );
+    headers
+}
+
+/// Returns the transaction that stores the result of a check. `None` if it is stored already, or if the APIService
+/// refers to another server by now.
+pub fn record_txn(
+    snapshot: &Snapshot,
+    checked: &AggregatedApi,
+    result: &Result<DiscoveredApi, Unavailable>,
+    now: Timestamp,
+) -> Option<Txn> {
+    let (stored, unchanged) = read(snapshot, &checked.name);
+    AggregatedApi::read(&stored).filter(|current| current.service == checked.service)?;
+    let (condition, discovered) = match result {
+        Ok(discovered) => (["True", "Passed", "all checks passed"], discovered.clone()),
+        Err(Unavailable { reason, message }) => (["False", reason, message], DiscoveredApi::empty()),
+    };
+    let mut ops = Vec::from_iter(set_condition(&stored, condition, now));
+    let key = storage_keys::discovered_api(&checked.name);
+    if snapshot.get(&key).is_none_or(|entry| entry.value != discovered.0) {
+        ops.push(Op::Put { key, value: Stored::plain(discovered.0), expires_at_ms: None });
+    }
+    (!ops.is_empty()).then(|| Txn { compares: vec![unchanged], ops })
+}
+
+/// Returns transactions that remove the results of checks for APIServices that were deleted or have become local.
+pub fn cleanup_txns(snapshot: &Snapshot, now: Timestamp) -> Vec<Txn> {
+    let mut txns = Vec::new();
+    for (key, _) in snapshot.prefix(storage_keys::DISCOVERED_APIS) {
+        let name = String::from_utf8_lossy(&key[storage_keys::DISCOVERED_APIS.len()..]);
+        let (stored, unchanged) = read(snapshot, &name);
+        if AggregatedApi::read(&stored).is_none() {
+            let mut ops = vec![Op::Delete { key: key.clone() }];
+            ops.extend(set_condition(
+                &stored,
+                ["True", "Local", "Local APIServices are always available"],
+                now,
+            ));
+            txns.push(Txn { compares: vec![unchanged], ops });
+        }
+    }
+    txns
+}
+
+/// Returns an APIService (null if it does not exist), and the precondition that it has not changed.
+fn read(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
+    let key = storage_keys::api_service(name);
+    let entry = snapshot.get(&key);
+    let expect = entry.map_or(Condition::Absent, |entry| Condition::Revision(entry.mod_revision));
+    (entry.and_then(|entry| object::parse(&entry.value)).unwrap_or_default(), Compare { key, expect })
+}
+
+/// Returns the write that sets the condition and leaves the others; `None` if nothing changes, or `old` is null.
+fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timestamp) -> Option<Op> {
+    let resource = ResourceRegistry::builtin().by_type(old["apiVersion"].as_str()?, old["kind"].as_str()?)?;
+    let mut conditions = object::items(&old["status"]["conditions"]).to_vec();
+    let mut condition = json!({"type": "Available", "status": status, "reason": reason, "message": message,
+        "lastTransitionTime": api::time::format(now)});
+    match conditions.iter_mut().find(|each| each["type"] == "Available") {
+        Some(previous) => {
+            if previous["status"] == status {
+                condition["lastTransitionTime"] = previous["lastTransitionTime"].take();
+            }
+            *previous = condition;
+        }
+        None => conditions.push(condition),
+    }
+    if conditions == object::items(&old["status"]["conditions"]) {
+        return None;
+    }
+    let mut new = old.clone();
+    new["status"] = json!({"conditions": conditions});
+    let writer = FieldWriter { manager: MANAGER, part: ObjectPart::Sub("status"), now };
+    resource_ops::update_managed_fields(resource, Some(old), &mut new, &writer);
+    let key = storage_keys::api_service(object::meta(old, "name"));
+    Some(Op::Put { key, value: object::encode(&mut new), expires_at_ms: None })
+}

@@ -1,0 +1,86 @@
+//! Request header authentication: how the server of an aggregated API learns the user of a request.
+//!
+//! See <https://kubernetes.io/docs/tasks/extend-kubernetes/configure-aggregation-layer/>.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use serde_json::{Value, json};
+
+use crate::errors::{self, ApiError};
+use crate::subresources::proxy_request::headers::remove_prefixed;
+use crate::user::User;
+
+/// Common name of the client certificate whose requests may contain the headers.
+pub const CLIENT_NAME: &str = "front-proxy-client";
+
+const USER: &str = "X-Remote-User";
+const UID: &str = "X-Remote-Uid";
+const GROUP: &str = "X-Remote-Group";
+const EXTRA_PREFIX: &str = "X-Remote-Extra-";
+
+/// Returns the entries of the ConfigMap `extension-apiserver-authentication` that describe the headers. `authority`
+/// contains the front proxy CAs in PEM format.
+pub(crate) fn config_map_data(authority: &str) -> Value {
+    let list = |item: &str| json!([item]).to_string();
+    json!({
+        "requestheader-client-ca-file": authority,
+        "requestheader-allowed-names": list(CLIENT_NAME),
+        "requestheader-username-headers": list(USER),
+        "requestheader-uid-headers": list(UID),
+        "requestheader-group-headers": list(GROUP),
+        "requestheader-extra-headers-prefix": list(EXTRA_PREFIX),
+    })
+}
+
+/// Replaces all identity headers with those of `user`.
+pub(super) fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
+    remove_prefixed(headers, "x-remote-");
+    append(headers, USER, &user.name)?;
+    if !user.uid.is_empty() {
+        append(headers, UID, &user.uid)?;
+    }
+    user.groups.iter().try_for_each(|group| append(headers, GROUP, group))?;
+    for (key, values) in &user.extra {
+        let name = format!("{EXTRA_PREFIX}{}", escape(key));
+        values.iter().try_for_each(|value| append(headers, &name, value))?;
+    }
+    Ok(())
+}
+
+fn append(headers: &mut HeaderMap, name: &str, text: &str) -> Result<(), ApiError> {
+    // The receiver removes white space around a value, which would result in another user or group.
+    let value = HeaderValue::from_bytes(text.as_bytes()).ok().filter(|_| text.trim_ascii() == text);
+    let header = HeaderName::try_from(name).ok().zip(value);
+    match header.and_then(|(name, value)| headers.try_append(name, value).ok()) {
+        Some(_) => Ok(()),
+        None => Err(errors::bad_request(&format!(
+            "cannot forward the user's identity: {text:?} is not valid in the header {name}"
+        ))),
+    }
+}
+
+/// Percent-encodes a key for the name of a header.
+fn escape(key: &str) -> String {
+    let escape_byte = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    key.bytes().map(escape_byte).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn identity_is_forwarded_exactly_or_not_at_all() {
+        let extra = [("k8s.io/pod%".to_owned(), vec!["web".to_owned()])].into();
+        let user = User { uid: "1".into(), extra, ..User::authenticated("zoë", &[]) };
+        let mut headers = HeaderMap::new();
+        set_user(&mut headers, &user).expect("valid");
+        let found = [USER, UID, "x-remote-extra-k8s.io%2fpod%25"].map(|name| headers[name].as_bytes());
+        assert_eq!(found, ["zoë", "1", "web"].map(str::as_bytes));
+        for name in ["admin ", "\tadmin", "a\r\nX-Remote-Group: system:masters"] {
+            assert!(set_user(&mut headers, &User::authenticated(name, &[])).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! HTTPS client for the servers of aggregated APIs. It presents the front proxy certificate, and reuses connections.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+
+use apiserver_core::aggregator::{ForwardedRequest, ServiceBackend};
+use apiserver_core::webhook_calls::WebhookRoute;
+use arc_swap::ArcSwap;
+use http::{Method, Request, Response};
+use hyper::body::Incoming;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::ClientConfig;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio::sync::watch;
+
+use crate::cert_verifier::{self, AnyCertificate};
+use crate::pki::{COMPONENT_LIFETIME, CertificateAuthority};
+use crate::response_body::{BodyError, ServerBody};
+use crate::tunnel::TunnelRegistry;
+use crate::webhook_client::connector::WebhookConnector;
+use crate::webhook_client::{IDLE_TIMEOUT, ca_bundle, error_chain};
+
+/// Connection pools by the name of the APIService.
+#[derive(Default)]
+pub(crate) struct AggregatorClients(Mutex<HashMap<String, Pool>>);
+
+/// Connections to one server. The pool is replaced when the endpoints or the certificates change.
+struct Pool {
+    client: Client<WebhookConnector, ServerBody>,
+    service: ServiceBackend,
+    route: WebhookRoute,
+    ca_changes: watch::Receiver<()>,
+    renew_at: SystemTime,
+}
+
+// === impl AggregatorClients ===
+
+impl AggregatorClients {
+    /// Sends a request, and returns the start of the response.
+    pub(crate) async fn send(
+        &self,
+        ca: &CertificateAuthority,
+        tunnels: &Arc<TunnelRegistry>,
+        forwarded: ForwardedRequest,
+        method: Method,
+        body: ServerBody,
+    ) -> Result<Response<Incoming>, BodyError> {
+        let client = self.client(ca, tunnels, &forwarded)?;
+        let mut request = Request::builder().method(method).uri(forwarded.url).body(body)?;
+        *request.headers_mut() = forwarded.headers;
+        client.request(request).await.map_err(|error| error_chain(&error).into())
+    }
+
+    fn client(
+        &self,
+        ca: &CertificateAuthority,
+        tunnels: &Arc<TunnelRegistry>,
+        ForwardedRequest { api, route, .. }: &ForwardedRequest,
+    ) -> Result<Client<WebhookConnector, ServerBody>, BodyError> {
+        let now = SystemTime::now();
+        let mut pools = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pools.retain(|_, pool| now < pool.renew_at && matches!(pool.ca_changes.has_changed(), Ok(false)));
+        if let Some(pool) =
+            pools.get(&api.name).filter(|pool| pool.service == api.service && pool.route == *route)
+        {
+            return Ok(pool.client.clone());
+        }
+        let ca_changes = ca.changes();
+        let tls = Arc::new(tls_config(ca, &api.service)?);
+        let connector =
+            WebhookConnector::new(tunnels.clone(), Arc::new(ArcSwap::from_pointee(route.clone())), tls);
+        let client = Client::builder(TokioExecutor::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_timer(TokioTimer::new())
+            .build(connector);
+        let pool = Pool {
+            client: client.clone(),
+            service: api.service.clone(),
+            route: route.clone(),
+            ca_changes,
+            renew_at: now + COMPONENT_LIFETIME * 2 / 3,
+        };
+        pools.insert(api.name.clone(), pool);
+        Ok(client)
+    }
+}
+
+fn tls_config(ca: &CertificateAuthority, service: &ServiceBackend) -> Result<ClientConfig, BodyError> {
+    let mut config = match &service.ca_bundle {
+        Some(bundle) => Arc::unwrap_or_clone(ca_bundle::client_config(bundle)?),
+        None => cert_verifier::client_config(AnyCertificate)?,
+    };
+    let (certificate, key) = ca.issue_front_proxy()?;
+    let identity = CertifiedKey::from_der(vec![certificate], key, config.crypto_provider())?;
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+    Ok(config)
+}

@@ -1,0 +1,128 @@
+//! Checks the servers of aggregated APIs on the leader, and stores the results. Each API has its own task, so a server
+//! that does not respond delays no other check.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use apiserver_core::aggregator::availability::{self, Unavailable};
+use apiserver_core::aggregator::discovered::DiscoveredApi;
+use apiserver_core::aggregator::{AggregatedApi, ForwardedRequest};
+use apiserver_core::webhook_calls::WebhookRoute;
+use bytes::Bytes;
+use http::Method;
+use http_body_util::{BodyExt as _, Limited};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::planned_writes::commit_until_done;
+use crate::response_body::{BodyError, ServerBody};
+use crate::server_state::ServerState;
+
+/// Interval for detecting changes of APIServices and of their endpoints.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time until the next check of an available server.
+const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+/// Time until the next check after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of consecutive failed requests after which a server is unavailable.
+const MAX_ATTEMPTS: usize = 3;
+/// Maximum size of a discovery document.
+const MAX_DOCUMENT_BYTES: usize = 16 * 1024 * 1024;
+
+/// What a task checks. The task is restarted when this changes.
+#[derive(Clone, PartialEq)]
+struct Check {
+    api: Arc<AggregatedApi>,
+    route: Result<WebhookRoute, Unavailable>,
+}
+
+/// Runs the checks until the server stops.
+pub(crate) async fn run(state: Arc<ServerState>) {
+    let mut tasks: HashMap<String, (Check, AbortOnDropHandle<()>)> = HashMap::new();
+    loop {
+        tokio::select! {
+            () = state.stop.cancelled() => return,
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+        let mut previous = std::mem::take(&mut tasks);
+        if !state.store.leadership().borrow().leads() {
+            continue;
+        }
+        for api in state.derived.load().aggregated().all() {
+            let check =
+                Check { api: api.clone(), route: availability::route(&state.store.snapshot(), &api.service) };
+            let task = match previous.remove(&api.name) {
+                Some((running, task)) if running == check => task,
+                _ => AbortOnDropHandle::new(state.tasks.spawn(check.clone().repeat(state.clone()))),
+            };
+            tasks.insert(api.name.clone(), (check, task));
+        }
+        if let Err(error) =
+            commit_until_done(&state, |snapshot, now, _| availability::cleanup_txns(snapshot, now)).await
+        {
+            tracing::debug!(%error, "cannot clean up after removed APIServices, will retry");
+        }
+    }
+}
+
+// === impl Check ===
+
+impl Check {
+    async fn repeat(self, state: Arc<ServerState>) {
+        loop {
+            let result = self.discover(&state).await;
+            let recorded = commit_until_done(&state, |snapshot, now, _| {
+                Vec::from_iter(availability::record_txn(snapshot, &self.api, &result, now))
+            })
+            .await;
+            if let Err(error) = &recorded {
+                tracing::debug!(%error, name = self.api.name, "cannot update the APIService, will retry");
+            }
+            tokio::time::sleep(if result.is_ok() && recorded.is_ok() {
+                CHECK_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    async fn discover(&self, state: &ServerState) -> Result<DiscoveredApi, Unavailable> {
+        let route = self.route.clone()?;
+        let url = self.api.service.url(&format!("/{}", self.api.path()));
+        let mut attempts = 1;
+        let resources = loop {
+            match self.get(state, &route, &url).await {
+                Ok(resources) => break resources,
+                Err(_) if attempts < MAX_ATTEMPTS => attempts += 1,
+                Err(error) => return Err(Unavailable::failed_discovery(&url, &error.to_string())),
+            }
+        };
+        // OpenAPI is optional.
+        let openapi = self.get(state, &route, &self.api.service.url("/openapi/v3")).await.unwrap_or_default();
+        let api = self.api.clone();
+        let converted = state.workers.run(None, move || DiscoveredApi::new(&api, &resources, &openapi)).await;
+        converted.map_err(|error| Unavailable::failed_discovery(&url, &error.to_string()))
+    }
+
+    async fn get(&self, state: &ServerState, route: &WebhookRoute, url: &str) -> Result<Bytes, BodyError> {
+        let headers = availability::check_headers();
+        let request =
+            ForwardedRequest { api: self.api.clone(), route: route.clone(), url: url.to_owned(), headers };
+        let exchange = async {
+            let response = state
+                .aggregator
+                .send(&state.ca, &state.tunnels, request, Method::GET, ServerBody::empty())
+                .await?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect().await?;
+            match status.is_success() {
+                true => Ok(body.to_bytes()),
+                false => Err(format!("bad status {status}").into()),
+            }
+        };
+        tokio::time::timeout(REQUEST_TIMEOUT, exchange).await?
+    }
+}

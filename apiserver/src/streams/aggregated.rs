@@ -1,0 +1,52 @@
+//! Proxies requests to the servers of aggregated APIs, including watches and protocol upgrades.
+
+use apiserver_core::aggregator::{self, ForwardedRequest};
+use apiserver_core::errors::ApiError;
+use apiserver_core::{ClusterState, ParsedRequest, User};
+use http::{Response, header, request::Parts};
+
+use super::proxy::{relay, take_upgrade, unreachable_backend};
+use crate::http_response::IntoHttp as _;
+use crate::response_body::ServerBody;
+use crate::server_state::ServerState;
+
+/// Plans a request for an aggregated API; `None` for other requests.
+pub(crate) fn plan(
+    state: &ServerState,
+    request: &ParsedRequest,
+    user: &User,
+) -> Result<Option<ForwardedRequest>, ApiError> {
+    let derived = state.derived.load();
+    if derived.aggregated().is_empty() {
+        return Ok(None);
+    }
+    let (snapshot, config) = (state.store.snapshot(), state.config.load());
+    aggregator::plan(&ClusterState { snapshot: &snapshot, derived: &derived, config: &config }, request, user)
+}
+
+/// Forwards the request and returns the server's response. `streamed` is the body, unless `request` contains it.
+pub(crate) async fn forward(
+    state: &ServerState,
+    mut forwarded: ForwardedRequest,
+    request: &ParsedRequest,
+    mut parts: Parts,
+    streamed: ServerBody,
+) -> Response<ServerBody> {
+    parts.headers = std::mem::take(&mut forwarded.headers);
+    let upgrade = take_upgrade(&mut parts);
+    forwarded.headers = parts.headers;
+    if upgrade.is_none() {
+        forwarded.headers.remove(header::CONNECTION);
+    }
+    let body = if request.body.is_empty() { streamed } else { ServerBody::one(request.body.clone()) };
+    let sent = state.aggregator.send(&state.ca, &state.tunnels, forwarded, parts.method, body);
+    let response = match state.stop.run_until_cancelled(sent).await {
+        Some(Ok(response)) => response,
+        Some(Err(error)) => return unreachable_backend(error),
+        None => return unreachable_backend("the server is stopping".into()),
+    };
+    match aggregator::response_headers(response.status(), response.headers()) {
+        Ok(headers) => relay(state, upgrade, response, headers, Box::new(())),
+        Err(error) => error.into_http(),
+    }
+}
