@@ -8,7 +8,6 @@ use std::sync::LazyLock;
 use crate::kind::Kind;
 
 pub use core::persistent_volume_claim::storage_class_name;
-pub use core::pod::update_qos_class;
 
 mod admissionregistration {
     pub mod match_rules;
@@ -229,12 +228,20 @@ pub const ALL: &[&Kind] = &[
 
 // Kinds that admission and authorization have rules for.
 
+/// Binding.
+pub const BINDING: &Kind = &core::binding::KIND;
 /// CertificateSigningRequest.
 pub const CERTIFICATE_SIGNING_REQUEST: &Kind = &certificates::certificate_signing_request::KIND;
 /// ClusterRole.
 pub const CLUSTER_ROLE: &Kind = &rbac::cluster_role::KIND;
 /// ClusterRoleBinding.
 pub const CLUSTER_ROLE_BINDING: &Kind = &rbac::cluster_role_binding::KIND;
+/// ClusterTrustBundle.
+pub const CLUSTER_TRUST_BUNDLE: &Kind = &certificates::cluster_trust_bundle::KIND;
+/// Ingress.
+pub const INGRESS: &Kind = &networking::ingress::KIND;
+/// IngressClass.
+pub const INGRESS_CLASS: &Kind = &networking::ingress_class::KIND;
 /// Lease.
 pub const LEASE: &Kind = &coordination::lease::KIND;
 /// Namespace.
@@ -251,10 +258,14 @@ pub const PRIORITY_CLASS: &Kind = &scheduling::priority_class::KIND;
 pub const ROLE: &Kind = &rbac::role::KIND;
 /// RoleBinding.
 pub const ROLE_BINDING: &Kind = &rbac::role_binding::KIND;
+/// RuntimeClass.
+pub const RUNTIME_CLASS: &Kind = &node::runtime_class::KIND;
 /// Secret.
 pub const SECRET: &Kind = &core::secret::KIND;
 /// Service.
 pub const SERVICE: &Kind = &core::service::KIND;
+/// StorageClass.
+pub const STORAGE_CLASS: &Kind = &storage::storage_class::KIND;
 /// ValidatingAdmissionPolicy.
 pub const VALIDATING_ADMISSION_POLICY: &Kind = &admissionregistration::validating_admission_policy::KIND;
 

@@ -14,7 +14,7 @@ const CHECKED: &[&str] = &["api/src/", "apiserver/core/src/", "apiserver/src/"];
 /// Files that may compare names, with the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("api/src/quota/scope.rs", "the names of scopes look like kinds"),
-    ("apiserver/core/src/admission/limit_range.rs", "the types of limits look like kinds"),
+    ("apiserver/core/src/admission/limit_ranger.rs", "the types of limits look like kinds"),
     ("apiserver/core/src/admission/node_restriction.rs", "pods refer to objects by plural names"),
     ("apiserver/core/src/authz/node.rs", "rules for nodes name resources, as RBAC roles do"),
     ("apiserver/core/src/bootstrap/api_services.rs", "APIServices order the API groups"),

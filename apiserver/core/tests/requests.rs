@@ -68,6 +68,11 @@ fn pods_are_admitted_bound_and_evicted() {
 }
 
 #[test]
+fn default_admission_plugins_mutate_and_validate() {
+    check(include_str!("fixtures/admission.txt"));
+}
+
+#[test]
 fn limit_ranges_set_defaults_and_limits() {
     check(include_str!("fixtures/limit_ranges.txt"));
 }

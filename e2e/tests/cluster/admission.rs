@@ -171,11 +171,8 @@ fn resize(ctx: &TestContext) -> Result<()> {
         kubectl.until("pod/server", actual, size)?;
         ensure!(limit()? == bytes.to_string(), "{size}: {}", limit()?);
     }
-    let pending = "{.status.conditions[?(@.type==\"PodResizePending\")].reason}";
-    resize(r#"{"requests":{"cpu":"5000"},"limits":{"cpu":"5000"}}"#)?;
-    kubectl.until("pod/server", pending, "Infeasible")?;
-    resize(r#"{"requests":{"cpu":"50m"},"limits":{"cpu":"300m"}}"#)?;
-    kubectl.until("pod/server", pending, "")?;
+    let too_large = format!("{:?}", resize(r#"{"requests":{"cpu":"5000"},"limits":{"cpu":"5000"}}"#));
+    ensure!(too_large.contains("enough allocatable resources"), "{too_large}");
     let restarts = kubectl.path("pod/server", "{.status.containerStatuses[0].restartCount}")?;
     ensure!(restarts == "0", "the container was restarted {restarts} times");
     Ok(())

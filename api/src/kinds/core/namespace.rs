@@ -45,7 +45,7 @@ fn prepare_for_create(namespace: &mut JsonObject, _: &CreateContext<'_>) {
     namespace.insert("status".to_owned(), json!({"phase": "Active"}));
     let metadata = object_in(namespace, "metadata");
     if let Some(name) = metadata.get("name").cloned() {
-        object_in(metadata, "labels").entry("kubernetes.io/metadata.name").or_insert(name);
+        object_in(metadata, "labels").insert("kubernetes.io/metadata.name".to_owned(), name);
     }
     let finalizers = object_in(namespace, "spec").entry("finalizers").or_insert_with(|| json!([]));
     if let Value::Array(list) = finalizers

@@ -46,14 +46,6 @@ fn prepare_for_create(pod: &mut JsonObject, _: &CreateContext<'_>) {
     pod.insert("status".to_owned(), json!({"phase": "Pending", "qosClass": class.as_str()}));
 }
 
-/// Updates `status.qosClass`, after admission has changed the resources of containers.
-pub fn update_qos_class(pod: &mut Value) {
-    let class = component::json::qos_class(&pod["spec"]);
-    if let Some(Value::Object(status)) = pod.get_mut("status") {
-        status.insert("qosClass".to_owned(), class.as_str().into());
-    }
-}
-
 const POD_UPDATE_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 /// Sets the defaults of a Pod: those of pod templates, and those that only Pods have.

@@ -1,18 +1,15 @@
 //! NodeRestriction: node agents may write only their own Node and the pods that are bound to it.
 
-use api::kinds;
-use serde_json::{Value, json};
 use store_core::Txn;
 
+use super::plugin::certificates::Subject;
+use super::plugin::prelude::*;
 use crate::authz::{self, AuthzAttributes};
-use crate::errors::ApiError;
-use crate::object::{self, items, meta};
 use crate::pod_references::{self, is_mirror};
-use crate::request_context::RequestContext;
-use crate::resource_ops::ObjectPart;
 use crate::{json_scan, node_names, storage_keys};
 
-const NOT_READY: &str = "node.kubernetes.io/not-ready";
+pub const PLUGIN: Plugin =
+    Plugin { handles: |admission| admission.call.user.node().is_some(), mutate, ..Plugin::NO_OP };
 
 /// Labels below kubernetes.io and k8s.io that a node may set on itself.
 const OWN_LABELS: &[&str] = &[
@@ -30,22 +27,51 @@ const OWN_LABELS: &[&str] = &[
 ];
 const OWN_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
 
-/// Taints a new node as not ready, so that no pods are scheduled to it before it reports ready.
-pub(super) fn taint_new(node: &mut Value) {
-    let present =
-        items(&node["spec"]["taints"]).iter().any(|t| t["key"] == NOT_READY && t["effect"] == "NoSchedule");
-    if present {
-        return;
+/// Signers of the certificates of nodes.
+const NODE_SIGNERS: &[&str] =
+    &["kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"];
+
+/// Checks the request as the node has sent it, before other plugins and webhooks change it.
+fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
+    use AdmissionOperation::{Create, Delete, Update};
+    let (call, old) = (admission.call, admission.attributes.old);
+    let (is_pod, is_node) = (call.is(kinds::POD), call.is(kinds::NODE));
+    match (admission.attributes.operation, admission.attributes.subresource) {
+        (Create, "") if is_pod => create_pod(call, new)?,
+        (Create, "eviction") if is_pod => check_pod_access(call, &call.stored()?.1, "evict")?,
+        (Create, subresource) if is_pod || call.is(kinds::BINDING) => {
+            let why = format!(
+                "unexpected pod subresource {subresource:?}, only 'status' and 'eviction' are allowed"
+            );
+            return Err(admission.forbidden(new, why));
+        }
+        (Update, _) if is_pod => update_pod(call, new, old)?,
+        (Delete, _) if is_pod => check_pod_access(call, old, "delete")?,
+        (Create, _) if is_node => create_node(call, new, &mut admission.txn)?,
+        (Update, _) if is_node => update_node(call, new, old)?,
+        (Create, _) if call.is(kinds::LEASE) => create_lease(call, new)?,
+        (Create, _) if call.is(kinds::CERTIFICATE_SIGNING_REQUEST) => create_csr(call, new)?,
+        _ => {}
     }
-    let taints = object::object_field_mut(node, "spec").entry("taints").or_insert_with(|| json!([]));
-    if let Value::Array(taints) = taints {
-        taints.push(json!({"key": NOT_READY, "effect": "NoSchedule"}));
+    Ok(())
+}
+
+/// A node may request node certificates only for its own name.
+fn create_csr(call: &RequestContext<'_>, request: &Value) -> Result<(), ApiError> {
+    if !NODE_SIGNERS.iter().any(|signer| request["spec"]["signerName"] == *signer) {
+        return Ok(());
+    }
+    let reject = |why: String| call.forbidden(display_name(request), why);
+    let subject = Subject::of(request).map_err(|why| reject(format!("unable to parse csr: {why}")))?;
+    match subject.common_name == call.user.name {
+        true => Ok(()),
+        false => Err(reject(format!("can only create a node CSR with CN={}", call.user.name))),
     }
 }
 
 /// A node may create only its own Node object, without restricted labels and without a subnet. After the object was
 /// deleted, its host has to join again first.
-pub(super) fn create_node(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Result<(), ApiError> {
+fn create_node(call: &RequestContext<'_>, new: &Value, txn: &mut Txn) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     let name = meta(new, "name");
     if name != own {
@@ -73,19 +99,23 @@ fn check_subnet(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) 
 }
 
 /// A node may not change its taints, its subnet, its owner references or restricted labels.
-pub(super) fn update_node(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
+fn update_node(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     let name = meta(old, "name");
     if name != own {
         return Err(call.forbidden(name, format!("node {own:?} is not allowed to modify node {name:?}")));
     }
-    if new["spec"]["taints"] != old["spec"]["taints"] {
+    // A write of the status ignores the spec.
+    let writes_spec = call.subresource().is_empty();
+    if writes_spec && new["spec"]["taints"] != old["spec"]["taints"] {
         return Err(call.forbidden(name, format!("node {own:?} is not allowed to modify taints")));
     }
     if new["metadata"]["ownerReferences"] != old["metadata"]["ownerReferences"] {
         return Err(call.forbidden(name, format!("node {own:?} is not allowed to modify ownerReferences")));
     }
-    check_subnet(call, own, new, old)?;
+    if writes_spec {
+        check_subnet(call, own, new, old)?;
+    }
     check_labels(call, own, new, old)
 }
 
@@ -118,7 +148,7 @@ fn is_allowed_label(label: &str) -> bool {
 
 /// A node may create only mirror pods. They may not refer to other API objects, because a node may read what its pods
 /// refer to.
-pub(super) fn create_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
+fn create_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     let name = meta(pod, "name");
     if !is_mirror(pod) {
@@ -159,23 +189,18 @@ fn check_owner(call: &RequestContext<'_>, own: &str, pod: &Value) -> Result<(), 
 }
 
 /// A node may update only pods that are bound to it, and not their labels.
-pub(super) fn update_pod(
-    call: &RequestContext<'_>,
-    new: &Value,
-    old: &Value,
-    part: ObjectPart,
-) -> Result<(), ApiError> {
+fn update_pod(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     // Status updates do not parse the spec, so read the node name from the stored object.
     let node = call.entry()?;
     let node = json_scan::text(&node.value, &["spec", "nodeName"]);
     check_pod_access_by_node(call, node.as_deref(), meta(old, "name"), "update status for")?;
-    if part == ObjectPart::Sub("status") && new["metadata"]["labels"] != old["metadata"]["labels"] {
+    if call.subresource() == "status" && new["metadata"]["labels"] != old["metadata"]["labels"] {
         return Err(call
             .forbidden(meta(old, "name"), format!("node {own:?} cannot update labels through pod status")));
     }
     // A node may read the claims that the status names.
-    if part == ObjectPart::Sub("status")
+    if call.subresource() == "status"
         && items(&new["status"]["resourceClaimStatuses"]) != items(&old["status"]["resourceClaimStatuses"])
     {
         return Err(
@@ -186,12 +211,12 @@ pub(super) fn update_pod(
 }
 
 /// A node may access only pods that are bound to it.
-pub(crate) fn check_pod_access(call: &RequestContext<'_>, pod: &Value, verb: &str) -> Result<(), ApiError> {
+fn check_pod_access(call: &RequestContext<'_>, pod: &Value, verb: &str) -> Result<(), ApiError> {
     check_pod_access_by_node(call, pod["spec"]["nodeName"].as_str(), meta(pod, "name"), verb)
 }
 
 /// Like [`check_pod_access`], for a pod called `name` that is bound to `node`.
-pub(crate) fn check_pod_access_by_node(
+fn check_pod_access_by_node(
     call: &RequestContext<'_>,
     node: Option<&str>,
     name: &str,
@@ -208,7 +233,7 @@ pub(crate) fn check_pod_access_by_node(
 }
 
 /// A node may create only its own Lease.
-pub(super) fn create_lease(call: &RequestContext<'_>, lease: &Value) -> Result<(), ApiError> {
+fn create_lease(call: &RequestContext<'_>, lease: &Value) -> Result<(), ApiError> {
     let Some(own) = call.user.node() else { return Ok(()) };
     match meta(lease, "name") == own && call.namespace() == "kube-node-lease" {
         true => Ok(()),

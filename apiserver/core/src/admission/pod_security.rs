@@ -1,16 +1,11 @@
-//! PodSecurity admission: checks pods against the Pod Security Standards that the labels of their namespace select.
+//! PodSecurity: checks pods against the Pod Security Standards that the labels of their namespace select.
 //!
 //! Pods that violate the `enforce` level are rejected. Pods and workloads that violate the `warn` level cause a
 //! warning. There is no audit log, so `audit` labels are only validated.
 
-use serde_json::Value;
-
 use self::checks::{PodView, Violation};
 use self::policy::{LevelVersion, NamespacePolicy, SecurityLevel};
-use crate::errors::ApiError;
-use crate::object::{items, meta};
-use crate::request_context::RequestContext;
-use crate::resource_ops::ObjectPart;
+use super::plugin::prelude::*;
 use crate::{json_scan, storage_keys};
 
 mod baseline;
@@ -20,8 +15,35 @@ mod restricted;
 #[cfg(test)]
 mod tests;
 
+pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+
 /// Maximum number of existing pods to check when a namespace gets a stricter level.
 const MAX_CHECKED: usize = 3000;
+
+fn handles(admission: &Admission<'_>) -> bool {
+    let kind = admission.call.resource.behavior;
+    admission.writes(kinds::POD)
+        || admission.updates_subresource(kinds::POD, "ephemeralcontainers")
+        || admission.writes(kinds::NAMESPACE)
+        || (!kind.pod_template.is_empty() && admission.writes(kind))
+}
+
+fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
+    let (call, old, warnings) = (admission.call, admission.attributes.old, &mut admission.warnings);
+    if call.is(kinds::NAMESPACE) {
+        match old.is_null() {
+            true => create_namespace(call, new)?,
+            false => update_namespace(call, new, old, warnings)?,
+        }
+    } else if !call.is(kinds::POD) {
+        workload(call, new, warnings)?;
+    } else if (old.is_null() || is_significant(new, old))
+        && let Some(policy) = namespace_policy(call)?
+    {
+        check(call, &policy, new, warnings)?;
+    }
+    Ok(())
+}
 
 /// Returns the Pod Security levels of the request's namespace; `None` if it has no such labels.
 fn namespace_policy(call: &RequestContext<'_>) -> Result<Option<NamespacePolicy>, ApiError> {
@@ -36,33 +58,6 @@ fn namespace_policy(call: &RequestContext<'_>) -> Result<Option<NamespacePolicy>
     // Invalid labels count as the strictest level: they may have been written before labels were validated.
     let (policy, _) = NamespacePolicy::of(&call.parsed(entry)?);
     Ok(Some(policy))
-}
-
-/// Checks a new pod.
-pub(super) fn create_pod(
-    call: &RequestContext<'_>,
-    pod: &Value,
-    warnings: &mut Vec<String>,
-) -> Result<(), ApiError> {
-    match namespace_policy(call)? {
-        Some(policy) => check(call, &policy, pod, warnings),
-        None => Ok(()),
-    }
-}
-
-/// Checks a changed pod if the change is relevant to the standards.
-pub(super) fn update_pod(
-    call: &RequestContext<'_>,
-    new: &Value,
-    old: &Value,
-    part: ObjectPart,
-    warnings: &mut Vec<String>,
-) -> Result<(), ApiError> {
-    let is_checked = matches!(part, ObjectPart::Main | ObjectPart::Sub("ephemeralcontainers" | "resize"));
-    match is_checked && is_significant(new, old) {
-        true => create_pod(call, new, warnings),
-        false => Ok(()),
-    }
 }
 
 fn check(
@@ -121,11 +116,7 @@ fn is_significant(new: &Value, old: &Value) -> bool {
 }
 
 /// Warns about a workload whose pods would violate the `warn` level.
-pub(super) fn workload(
-    call: &RequestContext<'_>,
-    workload: &Value,
-    warnings: &mut Vec<String>,
-) -> Result<(), ApiError> {
+fn workload(call: &RequestContext<'_>, workload: &Value, warnings: &mut Vec<String>) -> Result<(), ApiError> {
     let Some(template) = template(call, workload) else { return Ok(()) };
     if let Some(policy) = namespace_policy(call)? {
         warn(&policy, template, warnings);
@@ -141,13 +132,13 @@ fn template<'w>(call: &RequestContext<'_>, workload: &'w Value) -> Option<&'w Va
 }
 
 /// Checks the labels of a new namespace.
-pub(super) fn create_namespace(call: &RequestContext<'_>, new: &Value) -> Result<(), ApiError> {
+fn create_namespace(call: &RequestContext<'_>, new: &Value) -> Result<(), ApiError> {
     let (_, errors) = NamespacePolicy::of(new);
     reject_invalid(call, new, &errors)
 }
 
 /// Checks the changed labels of a namespace. Warns about existing pods that violate a stricter level.
-pub(super) fn update_namespace(
+fn update_namespace(
     call: &RequestContext<'_>,
     new: &Value,
     old: &Value,

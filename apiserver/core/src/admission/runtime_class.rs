@@ -1,50 +1,41 @@
-//! RuntimeClass admission: sets a pod's overhead, node selector and tolerations from its runtime class.
+//! RuntimeClass: sets a pod's overhead, node selector and tolerations from its runtime class.
 
-use serde_json::{Value, json};
+use super::plugin::prelude::*;
 
-use crate::errors::ApiError;
-use crate::object::{self, items, meta};
-use crate::request_context::RequestContext;
-use crate::storage_keys;
+pub const PLUGIN: Plugin = Plugin { handles: |admission| admission.creates(kinds::POD), mutate, validate };
 
-/// Applies the runtime class of a new pod. Rejects a pod whose class does not exist.
-pub(super) fn apply_runtime_class(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiError> {
-    let reject = |pod: &Value, why: String| Err(call.forbidden(meta(pod, "name"), why));
-    let name = pod["spec"]["runtimeClassName"].as_str().unwrap_or_default().to_owned();
-    let overhead_of = |value: &Value| api::quota::amounts(value);
-    let has_overhead = pod["spec"]["overhead"].is_object();
+const OVERHEAD_DIFFERS: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+const OVERHEAD_UNDEFINED: &str =
+    "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
+
+fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
+    let class = class_of(admission, pod)?;
+    if let Some(overhead) = class["overhead"].get("podFixed") {
+        object::object_field_mut(pod, "spec").entry("overhead").or_insert_with(|| overhead.clone());
+    }
+    merge_scheduling(&class["scheduling"], pod).map_err(|why| admission.forbidden(pod, why))
+}
+
+fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
+    let class = class_of(admission, pod)?;
+    let (defined, own) = (&class["overhead"]["podFixed"], &pod["spec"]["overhead"]);
+    match defined.is_object() {
+        true if api::quota::amounts(defined) != api::quota::amounts(own) => {
+            Err(admission.forbidden(pod, OVERHEAD_DIFFERS))
+        }
+        false if own.is_object() => Err(admission.forbidden(pod, OVERHEAD_UNDEFINED)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the class of a pod; null if it names none. Rejects a pod whose class does not exist.
+fn class_of(admission: &Admission<'_>, pod: &Value) -> PlanResult<Value> {
+    let name = pod["spec"]["runtimeClassName"].as_str().unwrap_or_default();
     if name.is_empty() {
-        return match has_overhead {
-            true => reject(
-                pod,
-                "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into(),
-            ),
-            false => Ok(()),
-        };
+        return Ok(Value::Null);
     }
-    let key = storage_keys::object("node.k8s.io", "runtimeclasses", "", &name);
-    let Some(entry) = call.state.snapshot.get(&key) else {
-        return reject(pod, format!("pod rejected: RuntimeClass {name:?} not found"));
-    };
-    let class = call.parsed(entry)?;
-    let overhead = &class["overhead"]["podFixed"];
-    match (overhead.is_object(), has_overhead) {
-        (true, true) if overhead_of(overhead) != overhead_of(&pod["spec"]["overhead"]) => {
-            return reject(
-                pod,
-                "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into(),
-            );
-        }
-        (false, true) => {
-            return reject(
-                pod,
-                "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into(),
-            );
-        }
-        (true, _) => drop(object::object_field_mut(pod, "spec").insert("overhead".into(), overhead.clone())),
-        (false, false) => {}
-    }
-    merge_scheduling(&class["scheduling"], pod).or_else(|why| reject(pod, why))
+    let class = admission.stored(kinds::RUNTIME_CLASS, name).and_then(|class| object::parse(class));
+    class.ok_or_else(|| admission.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found")))
 }
 
 /// Merges the node selector and the tolerations of a class into a pod.

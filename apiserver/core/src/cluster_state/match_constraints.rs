@@ -20,7 +20,7 @@ pub(crate) enum AdmissionOperation {
     Connect,
 }
 
-/// Attributes of one request that rules are matched against.
+/// Attributes of a request in admission. The new object is passed separately, because plugins change it.
 #[derive(Clone, Copy)]
 pub(crate) struct AdmissionAttributes<'a> {
     pub operation: AdmissionOperation,
@@ -29,12 +29,8 @@ pub(crate) struct AdmissionAttributes<'a> {
     pub subresource: &'a str,
     /// Empty if not known yet: for an object created with `generateName`.
     pub name: &'a str,
-    /// The new object; null for a deletion.
-    pub object: &'a Value,
     /// The previous object; null for a creation.
     pub old: &'a Value,
-    /// The Namespace of the object; null for cluster-scoped objects.
-    pub namespace: &'a Value,
 }
 
 /// Rules and selectors of a webhook, or the `matchConstraints` or `matchResources` of a policy.
@@ -118,9 +114,6 @@ impl MatchConstraints {
         target: &AdmissionAttributes<'r>,
         others: &[&'r Resource],
     ) -> Option<&'r Resource> {
-        if !self.matches_namespace(target) || !self.matches_object(target) {
-            return None;
-        }
         let any = |rules: &[MatchRule], resource: &Resource| {
             rules.iter().any(|rule| rule.matches(target, resource))
         };
@@ -142,9 +135,8 @@ impl MatchConstraints {
         if !self.rules.is_empty() {
             return self.matching_version(target, others);
         }
-        let selected = self.matches_namespace(target) && self.matches_object(target);
         let excluded = self.excluded.iter().any(|rule| rule.matches(target, target.resource));
-        (selected && !excluded).then_some(target.resource)
+        (!excluded).then_some(target.resource)
     }
 
     /// Returns the resources that the rules name completely, without `*` and without subresources.
@@ -167,26 +159,31 @@ impl MatchConstraints {
         named
     }
 
-    fn matches_namespace(&self, target: &AdmissionAttributes<'_>) -> bool {
+    /// Whether the selectors match. `object` is null for a deletion, `namespace` for a cluster-scoped object.
+    pub fn selects(&self, target: &AdmissionAttributes<'_>, object: &Value, namespace: &Value) -> bool {
+        self.matches_namespace(target, object, namespace) && self.matches_object(target, object)
+    }
+
+    fn matches_namespace(&self, target: &AdmissionAttributes<'_>, object: &Value, namespace: &Value) -> bool {
         if self.namespaces.is_everything() {
             return true;
         }
         let labels = |object: &Value| self.namespaces.matches(&object["metadata"]["labels"]);
         match target.resource.namespaced() {
-            true => labels(target.namespace),
+            true => labels(namespace),
             // The selector applies to the labels of the Namespace itself.
-            false if target.resource.behavior.is(kinds::NAMESPACE) => match target.object.is_null() {
+            false if target.resource.behavior.is(kinds::NAMESPACE) => match object.is_null() {
                 true => labels(target.old),
-                false => labels(target.object),
+                false => labels(object),
             },
             false => true,
         }
     }
 
-    fn matches_object(&self, target: &AdmissionAttributes<'_>) -> bool {
+    fn matches_object(&self, target: &AdmissionAttributes<'_>, object: &Value) -> bool {
         let matches =
             |object: &Value| object.is_object() && self.objects.matches(&object["metadata"]["labels"]);
-        self.objects.is_everything() || matches(target.object) || matches(target.old)
+        self.objects.is_everything() || matches(object) || matches(target.old)
     }
 }
 
@@ -255,11 +252,12 @@ mod tests {
             resource,
             subresource,
             name: "a",
-            object: &object,
             old: &Value::Null,
-            namespace: &json!({"metadata": {"labels": {"env": "test"}}}),
         };
-        MatchConstraints::read(&spec, "rules").matching_version(&target, &others).is_some()
+        let namespace = json!({"metadata": {"labels": {"env": "test"}}});
+        let constraints = MatchConstraints::read(&spec, "rules");
+        constraints.selects(&target, &object, &namespace)
+            && constraints.matching_version(&target, &others).is_some()
     }
 
     fn rule(groups: &str, versions: &str, resources: &str) -> Value {

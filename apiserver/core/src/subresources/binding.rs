@@ -8,7 +8,7 @@ use http::StatusCode;
 use serde_json::{Map, Value, json};
 use store_core::{Compare, Condition, Op, Txn, Value as Stored};
 
-use crate::admission::{self, UnstoredObject};
+use crate::admission::Admission;
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::json_edit::JsonEdits;
@@ -35,16 +35,14 @@ pub(crate) fn plan(call: &RequestContext<'_>, _ids: &mut IdGenerator<'_>) -> Pla
         (path, name) if path == name => name.to_owned(),
         _ => return Err(errors::bad_request("name in URL does not match name in Binding object").into()),
     };
-    let attributes = UnstoredObject::for_create(&name, expected);
-    attributes.mutate(call, &mut binding)?;
+    let mut admission = Admission::create(call, &name);
+    admission.mutate(&mut binding)?;
     let node = target(&binding, &name)?;
-    let warnings = attributes.validate(call, &binding)?;
+    let warnings = admission.validate(&binding)?;
     let key = storage_keys::object("", "pods", call.namespace(), &name);
     let missing = GroupResource { group: "", resource: "pods" };
     let entry = call.state.snapshot.get(&key).ok_or_else(|| Status::not_found(missing, &name))?;
     check(&binding, &entry.value, &name)?;
-    let bound = json_scan::text(&entry.value, &["spec", "nodeName"]);
-    admission::check_pod_access_by_node(call, bound.as_deref(), &name, "bind")?;
     let value = with_node(&entry.value, &binding, &node, &api::time::format(call.now))
         .ok_or_else(|| errors::internal("a stored object is not valid JSON"))?;
     let mut response = errors::response(&Status::success(StatusCode::CREATED.as_u16()));

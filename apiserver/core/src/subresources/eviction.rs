@@ -4,7 +4,7 @@ use api::schema;
 use api::status::Status;
 use http::StatusCode;
 
-use crate::admission::UnstoredObject;
+use crate::admission::Admission;
 use crate::errors;
 use crate::object::meta;
 use crate::plan_types::{CommitPlan, PlanResult, RequestPlan, ResponseTemplate};
@@ -23,7 +23,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     if !meta(&eviction, "name").is_empty() && meta(&eviction, "name") != call.name() {
         return Err(errors::bad_request("name in URL does not match name in Eviction object").into());
     }
-    let warnings = UnstoredObject::for_create(call.name(), expected).admit(call, &mut eviction)?;
+    let warnings = Admission::create(call, call.name()).admit(&mut eviction)?;
     let mut options = DeleteOptions {
         grace: call.options().grace_period_seconds,
         dry_run: call.options().dry_run,

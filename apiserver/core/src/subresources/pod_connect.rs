@@ -5,9 +5,8 @@ use api::status::Status;
 use http::StatusCode;
 use serde_json::Value;
 
-use crate::admission::UnstoredObject;
+use crate::admission::Admission;
 use crate::authz::{self, AuthzAttributes};
-use crate::cluster_state::match_constraints::AdmissionOperation;
 use crate::errors::{self, ApiError};
 use crate::object::{items, meta};
 use crate::plan_types::connect_plan::{ConnectKind, ConnectPlan, PodLogOptions, StdioFlags};
@@ -38,10 +37,7 @@ fn admit_connect(call: &RequestContext<'_>) -> PlanResult<Option<ParsedRequest>>
 /// Runs policies and webhooks on the options of a connection. Returns the resulting options. Warnings are dropped,
 /// because streams cannot transfer them.
 pub(crate) fn admit_options(call: &RequestContext<'_>, mut options: Value) -> PlanResult<Value> {
-    let name = call.name();
-    let attributes =
-        UnstoredObject { operation: AdmissionOperation::Connect, name, old: &Value::Null, body_type: None };
-    attributes.admit(call, &mut options)?;
+    Admission::connect(call).admit(&mut options)?;
     Ok(options)
 }
 

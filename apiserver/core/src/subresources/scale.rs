@@ -6,8 +6,7 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use store_core::{Compare, Condition, Op, Txn};
 
-use crate::admission::UnstoredObject;
-use crate::cluster_state::match_constraints::AdmissionOperation;
+use crate::admission::Admission;
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, meta};
@@ -43,13 +42,9 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     if meta(&requested, "name") != call.name() {
         return Err(errors::bad_request("the name of the object does not match the name on the URL").into());
     }
-    let attributes = UnstoredObject {
-        operation: AdmissionOperation::Update,
-        name: call.name(),
-        old: &scale_of(call, &old),
-        body_type: Some(expected()),
-    };
-    attributes.mutate(call, &mut requested)?;
+    let old_scale = scale_of(call, &old);
+    let mut admission = Admission::update(call, &old_scale);
+    admission.mutate(&mut requested)?;
     let replicas = requested["spec"]["replicas"].as_i64().unwrap_or(0);
     if replicas < 0 {
         let error = api::field_error::FieldError::invalid(
@@ -74,7 +69,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     };
     let parts = (ObjectPart::Sub("scale"), ownership);
     let changed = update::prepare_update(call, ids, (&mut new, &old), parts, &mut txn, &mut warnings)?;
-    warnings.extend(attributes.validate(call, &scale_of(call, &new))?);
+    warnings.extend(admission.validate(&scale_of(call, &new))?);
     let headers = create::warnings_headers(&warnings);
     if !changed || call.options().dry_run {
         return Ok(RequestPlan::Respond(Response {

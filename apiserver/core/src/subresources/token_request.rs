@@ -8,7 +8,7 @@ use http::StatusCode;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 
-use crate::admission::{self, UnstoredObject};
+use crate::admission::{self, Admission};
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, meta};
@@ -37,14 +37,14 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     object::object_field_mut(&mut request, "spec")
         .entry("expirationSeconds")
         .or_insert(DEFAULT_SECONDS.into());
-    let attributes = UnstoredObject::for_create(call.name(), expected);
-    attributes.mutate(call, &mut request)?;
+    let mut admission = Admission::create(call, call.name());
+    admission.mutate(&mut request)?;
     let (_, account) = call.stored()?;
     let audiences = object::items(&request["spec"]["audiences"]).to_vec();
     set_defaults(call, &mut request);
     let seconds = request["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_SECONDS);
     check_seconds(seconds)?;
-    let warnings = attributes.validate(call, &request)?;
+    let warnings = admission.validate(&request)?;
     let mut private_claims = json!({
         "namespace": call.namespace(),
         "serviceaccount": {"name": call.name(), "uid": meta(&account, "uid")},

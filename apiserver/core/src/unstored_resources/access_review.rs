@@ -4,7 +4,6 @@ use api::kind::Action;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use crate::admission::UnstoredObject;
 use crate::authn;
 use crate::authz::{self, AuthzAttributes, AuthzDecision};
 use crate::cluster_state::rbac::PolicyRule;
@@ -22,7 +21,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, action: Action) -> PlanResult {
     if call.resource.namespaced() {
         call.check_namespace(&mut review)?;
     }
-    UnstoredObject::for_create("", ExpectedKind::of(call.resource)).admit(call, &mut review)?;
+    // Reviews skip admission: a policy or webhook that rejects them would lock everyone out.
     let status = match action {
         Action::SelfSubjectReview => json!({"userInfo": call.user.to_json()}),
         Action::TokenReview => token(call, &review),

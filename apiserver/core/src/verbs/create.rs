@@ -1,17 +1,15 @@
 //! Creates objects: assigns a name, sets defaults, runs admission and validation, and writes the object if its name
 //! is free.
 
-use api::conversion;
 use api::status::Status;
+use api::{conversion, kinds};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::Value;
 use store_core::{Compare, Condition, Op, Txn};
 
-use crate::admission;
-use crate::admission::policies::{self, PolicyInput};
+use crate::admission::{self, Admission};
 use crate::authz::escalation;
-use crate::cluster_state::match_constraints::AdmissionOperation;
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, meta, meta_mut};
@@ -49,18 +47,25 @@ pub(crate) fn create_object(
         warnings.push(format!("no controller handles {kind} yet: the object is stored but has no effect"));
     }
     call.check_namespace(&mut new)?;
-    admission::mutate_new(call, ids, &mut new, &mut ownership)?;
     conversion::to_storage_version(call.resource, &mut new);
-    call.check_namespace(&mut new)?;
-    assign_name(call, ids, &mut new)?;
     resource_ops::default(resource, &mut new)?;
+    let requested_name = meta(&new, "name").to_owned();
+    let mut admission = Admission::create(call, &requested_name);
+    admission.name_suffix = ids.suffix(SUFFIX_LENGTH);
+    if admission.mutate_managed(&mut new, ObjectPart::Main, &mut ownership)? && !call.name().is_empty() {
+        call.check_name(&new)?;
+    }
+    assign_name(call, ids, &mut new)?;
     resource_ops::before_create(resource, &mut new, &ids.uid(), call.now);
+    if call.is(kinds::CERTIFICATE_SIGNING_REQUEST) {
+        set_requestor(call, &mut new);
+    }
     let name = meta(&new, "name").to_owned();
+    admission.attributes.name = &name;
     let key = call.key(&name);
     let mut txn =
         Txn { compares: vec![Compare { key: key.clone(), expect: Condition::Absent }], ops: Vec::new() };
-    admission::mutate_create(call, ids, &mut new, &mut txn)?;
-    policies::update_status(call, &mut new, None);
+    admission::update_policy_status(call, &mut new, None);
     escalation::check(call, &new, None)?;
     // Report an existing name before allocating anything for the new object.
     if call.state.snapshot.get(&key).is_some() {
@@ -73,10 +78,6 @@ pub(crate) fn create_object(
         let name_or_base = if name.is_empty() { meta(&new, "generateName") } else { &name };
         return Err(Status::invalid(&call.resource.group, &call.resource.kind, name_or_base, &errors).into());
     }
-    let write =
-        PolicyInput { operation: AdmissionOperation::Create, name: &name, object: &new, old: &Value::Null };
-    warnings.extend(policies::validate(call, &write)?);
-    admission::validate_create(call, &new, &mut claims, &mut warnings)?;
     match ownership {
         FieldOwnership::Tracked => {
             let manager = call.field_manager();
@@ -85,7 +86,8 @@ pub(crate) fn create_object(
         }
         FieldOwnership::Settled(entries) => resource_ops::set_managed_fields(&mut new, entries),
     }
-    admission::validate_new(call, &new)?;
+    warnings.extend(admission.validate(&new)?);
+    admission.append_to(&mut claims);
     let headers = warnings_headers(&warnings);
     if call.options().dry_run {
         meta_mut(&mut new).remove("resourceVersion");
@@ -165,6 +167,14 @@ pub(crate) fn expiry(call: &RequestContext<'_>) -> Option<i64> {
         .behavior
         .expires
         .then(|| call.now.as_millisecond() + call.state.config.event_ttl.as_millis() as i64)
+}
+
+/// Records the requesting user in the spec of a CertificateSigningRequest.
+fn set_requestor(call: &RequestContext<'_>, new: &mut Value) {
+    let (spec, user) = (object::object_field_mut(new, "spec"), call.user.to_json());
+    for field in ["username", "groups", "uid", "extra"] {
+        object::set_or_remove(spec, field, user[field].clone());
+    }
 }
 
 /// Generates a name if the object has only `generateName`.

@@ -1,6 +1,5 @@
 //! Deletes objects: immediately, after a grace period, or after the last finalizer is removed.
 
-use api::conversion;
 use api::kind::Deletion;
 use api::status::Status;
 use bytes::Bytes;
@@ -9,10 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use store_core::{Compare, Condition, KeyValue, Op, Txn, Value as Stored};
 
-use crate::admission;
-use crate::admission::policies::{self, PolicyInput};
-use crate::admission::webhooks::{self, PatchHooks};
-use crate::cluster_state::match_constraints::AdmissionOperation;
+use crate::admission::{self, Admission};
 use crate::errors::{self, ApiError};
 use crate::object::{self, finalizers, is_terminating, meta, meta_mut};
 use crate::plan_types::{CommitPlan, PlanResult, RequestPlan, ResponseTemplate};
@@ -41,44 +37,36 @@ enum DeletionStep {
 /// Plans the deletion of one object.
 pub(crate) fn delete_object(call: &RequestContext<'_>) -> PlanResult {
     let options = delete_options::of_request(call.request)?;
-    if !has_delete_admission(call) {
-        return delete_with_options(call, &options);
-    }
-    admission::admit_delete(call, call.name())?;
-    let (_, old) = call.stored()?;
+    let (entry, old) = call.stored()?;
     check_preconditions(call, &options, &old)?;
-    let warnings = admit_delete(call, old)?;
-    let planned = delete_with_options(call, &options)?;
+    let warnings = admit_delete(call, &old)?;
+    let planned = delete_stored(call, &options, entry, old)?;
     Ok(planned.warn(&warnings.iter().map(String::as_str).collect::<Vec<_>>()))
 }
 
-/// Whether policies or webhooks could apply to a deletion.
-fn has_delete_admission(call: &RequestContext<'_>) -> bool {
-    policies::has_validating(call) || webhooks::has_webhooks(call)
+/// Runs admission on the deletion of an object. Returns the warnings.
+fn admit_delete(call: &RequestContext<'_>, old: &Value) -> PlanResult<Vec<String>> {
+    // Only policies and webhooks need the conversion of a custom object.
+    if !admission::has_policies_or_webhooks(call) {
+        return Admission::delete(call, old).admit(&mut Value::Null);
+    }
+    let old = call.convert_from_storage_version(old.clone())?;
+    Admission::delete(call, &old).admit(&mut Value::Null)
 }
 
-/// Runs policies and webhooks on the deletion of an object. Returns the warnings of policies.
-fn admit_delete(call: &RequestContext<'_>, old: Value) -> PlanResult<Vec<String>> {
-    const OPERATION: AdmissionOperation = AdmissionOperation::Delete;
-    let name = meta(&old, "name").to_owned();
-    let old = call.convert_from_storage_version(old)?;
-    let mut served = old.clone();
-    conversion::from_storage_version(call.resource, &mut served);
-    let mut webhook_input =
-        webhooks::WebhookInput { operation: OPERATION, name: name.clone(), object: Value::Null, old: served };
-    let mut callbacks = PatchHooks { decode: &|_| Ok(()), readmit: &mut |_| Ok(()) };
-    webhooks::mutate(call, &mut webhook_input, &mut callbacks)?;
-    let write = PolicyInput { operation: OPERATION, name: &name, object: &Value::Null, old: &old };
-    let warnings = policies::validate(call, &write)?;
-    webhooks::validate(call, &webhook_input)?;
-    Ok(warnings)
-}
-
-/// Plans the deletion of the request's object with these options.
+/// Plans the deletion of the request's object with these options, without admission.
 pub(crate) fn delete_with_options(call: &RequestContext<'_>, options: &DeleteOptions) -> PlanResult {
-    admission::admit_delete(call, call.name())?;
     let (entry, old) = call.stored()?;
     check_preconditions(call, options, &old)?;
+    delete_stored(call, options, entry, old)
+}
+
+fn delete_stored(
+    call: &RequestContext<'_>,
+    options: &DeleteOptions,
+    entry: &KeyValue,
+    old: Value,
+) -> PlanResult {
     let key = call.key(call.name());
     let mut txn = Txn {
         compares: vec![Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) }],

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 use store_core::{KeyValue, Value as Stored};
 
-use crate::admission::{policies, webhooks};
+use crate::admission;
 use crate::request_context::RequestContext;
 use crate::{json_scan, object};
 
@@ -39,9 +39,7 @@ impl UnparsedFields {
             && call.resource.behavior.deletion != Deletion::NamespaceContent
             && !call.options().dry_run
             // Policies and webhooks get whole objects.
-            && !policies::has_validating(call)
-            && !policies::has_mutating(call)
-            && !webhooks::has_webhooks(call)
+            && !admission::has_policies_or_webhooks(call)
             && patch.as_object().is_some_and(changes_status_only);
         if !is_supported {
             return None;

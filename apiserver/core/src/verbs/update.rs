@@ -7,11 +7,9 @@ use http::StatusCode;
 use serde_json::Value;
 use store_core::{Compare, Condition, KeyValue, Op, Txn};
 
-use crate::admission;
-use crate::admission::policies::{self, PolicyInput};
+use crate::admission::{self, Admission};
 use crate::allocations;
 use crate::authz::{self, AuthzAttributes, escalation};
-use crate::cluster_state::match_constraints::AdmissionOperation;
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, is_unchanged, meta, meta_mut};
@@ -135,9 +133,6 @@ pub(crate) fn replace_owned(
         ops: Vec::new(),
     };
     let changed = prepare_update(call, ids, (&mut new, &old), (part, ownership), &mut txn, &mut warnings)?;
-    let write =
-        PolicyInput { operation: AdmissionOperation::Update, name: call.name(), object: &new, old: &old };
-    warnings.extend(policies::validate(call, &write)?);
     let headers = warnings_headers(&warnings);
     if !changed {
         return respond(call, StatusCode::OK, entry.value.clone(), headers);
@@ -172,13 +167,17 @@ pub(crate) fn prepare_update(
     // Set defaults first. A field that is omitted and gets its default again does not count as a change, and
     // must not increase the generation.
     resource_ops::default(resource, new)?;
-    if admission::mutate_changed(call, new, old, part, &mut ownership)? {
+    // For `scale`, the caller runs admission on the Scale.
+    let mut admission = (part != ObjectPart::Sub("scale")).then(|| Admission::update(call, old));
+    if let Some(admission) = &mut admission
+        && admission.mutate_managed(new, part, &mut ownership)?
+    {
+        check_name_unchanged(call, new)?;
         copy_server_fields(new, old);
     }
     resource_ops::before_update(resource, part, new, old, call.now);
-    admission::admit_update(call, new, old, part)?;
     if part == ObjectPart::Main {
-        policies::update_status(call, new, Some(old));
+        admission::update_policy_status(call, new, Some(old));
         escalation::check(call, new, Some(old))?;
         allocations::update(call, ids, new, old, txn)?;
     }
@@ -186,7 +185,6 @@ pub(crate) fn prepare_update(
     if !errors.is_empty() {
         return Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &errors).into());
     }
-    admission::validate_update(call, (new, old), part, txn, warnings)?;
     match ownership {
         FieldOwnership::Settled(entries) => set_managed_fields(new, entries),
         FieldOwnership::Tracked if !is_unchanged(new, old) || changes_managed_fields(new, old) => {
@@ -198,13 +196,23 @@ pub(crate) fn prepare_update(
                 &FieldWriter { manager: &manager, part, now: call.now },
             );
         }
-        FieldOwnership::Tracked => {
-            admission::validate_changed(call, new, old, part)?;
-            return Ok(false);
-        }
+        FieldOwnership::Tracked => set_managed_fields(new, object::items(managed_fields(old)).to_vec()),
     }
-    admission::validate_changed(call, new, old, part)?;
+    if let Some(mut admission) = admission {
+        warnings.extend(admission.validate(new)?);
+        admission.append_to(txn);
+    }
     Ok(!is_unchanged(new, old) || !same_managed_fields(new, old))
+}
+
+/// Checks that admission has not renamed the object.
+fn check_name_unchanged(call: &RequestContext<'_>, new: &Value) -> Result<(), ApiError> {
+    if meta(new, "name") == call.name() {
+        return Ok(());
+    }
+    let error =
+        api::field_error::FieldError::invalid("metadata.name", meta(new, "name"), "field is immutable");
+    Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &[error]).into())
 }
 
 fn managed_fields(object: &Value) -> &Value {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use store_core::{Compare, Condition, KeyValue, Op, Txn, Value as Stored};
 
 use super::{DeletionStep, deletion_step};
-use crate::object::{self, meta};
+use crate::object;
 use crate::plan_types::deletion_batch::{BatchResponse, DeletedObjects, DeletionBatch, DeletionCursor};
 use crate::plan_types::{CommitPlan, PlanError, PlanResult, RequestPlan, ResponseTemplate};
 use crate::request::delete_options;
@@ -13,19 +13,16 @@ use crate::request::selectors::ObjectSelector;
 use crate::request_context::RequestContext;
 use crate::verbs::{create, read};
 use crate::webhook_calls::{WebhookCall, WebhookCalls};
-use crate::{admission, allocations, served_resource};
+use crate::{allocations, served_resource};
 
 /// Maximum number of objects that one transaction changes.
 const MAX_BATCH_OBJECTS: usize = 500;
 /// Size in bytes at which a transaction gets no more objects.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Runs policies and webhooks on the deletion of one object. Adds required webhook calls to `pending`.
+/// Runs admission on the deletion of one object. Adds required webhook calls to `pending`.
 fn run_admission(call: &RequestContext<'_>, old: &Value, pending: &mut Vec<WebhookCall>) -> PlanResult<()> {
-    if !super::has_delete_admission(call) {
-        return Ok(());
-    }
-    match super::admit_delete(call, old.clone()) {
+    match super::admit_delete(call, old) {
         Err(PlanError::NeedsWebhooks(webhooks)) => {
             pending.extend(webhooks.calls);
             Ok(())
@@ -102,9 +99,6 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
         }
         last = Some(key);
         let old = call.parsed(entry)?;
-        if admission::admit_delete(call, meta(&old, "name")).is_err() {
-            continue;
-        }
         run_admission(call, &old, &mut pending)?;
         let (op, value) = add_deletion(call, key, entry, deletion_step(call, &options, &old), old, &mut txn);
         if op.is_some() {

@@ -1,18 +1,16 @@
-//! ResourceQuota admission: charges a write to all quotas that count its object, in the same transaction.
+//! ResourceQuota: charges a write to all quotas that count its object, in the same transaction.
 //!
 //! The transaction updates the quota's `status.used`, and fails if the quota has changed meanwhile. So concurrent
 //! writes cannot exceed a quota, not even through different servers. The quota controller subtracts released
 //! resources: it recalculates the usage from the existing objects.
 
-use api::kinds;
 use api::quota::{self, Quota, QuotaResource, ResourceList};
-use serde_json::Value;
 use store_core::{Compare, Condition, KeyValue, Op, Txn};
 
-use crate::errors::ApiError;
-use crate::object::{self, meta};
-use crate::request_context::RequestContext;
+use super::plugin::prelude::*;
 use crate::storage_keys;
+
+pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
 
 /// A quota and its stored entry.
 struct StoredQuota<'a> {
@@ -22,8 +20,27 @@ struct StoredQuota<'a> {
     quota: Quota,
 }
 
+fn handles(admission: &Admission<'_>) -> bool {
+    let resource = admission.call.resource;
+    (resource.is_stored() && admission.creates(resource.behavior))
+        || admission.updates_subresource(kinds::POD, "resize")
+        || [kinds::POD, kinds::PERSISTENT_VOLUME_CLAIM, kinds::SERVICE]
+            .iter()
+            .any(|kind| admission.updates(kind))
+}
+
+fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
+    let old = admission.attributes.old;
+    // An update of a pod matters only if it moves the pod into the scope `Terminating`.
+    let has_deadline = |pod: &Value| !pod["spec"]["activeDeadlineSeconds"].is_null();
+    if admission.updates(kinds::POD) && has_deadline(new) == has_deadline(old) {
+        return Ok(());
+    }
+    Ok(charge_quotas(admission.call, new, Some(old).filter(|old| !old.is_null()), &mut admission.txn)?)
+}
+
 /// Charges the quotas of the namespace for `new`, which replaces `old`. Rejects an object that exceeds a quota.
-pub(super) fn charge_quotas(
+fn charge_quotas(
     call: &RequestContext<'_>,
     new: &Value,
     old: Option<&Value>,

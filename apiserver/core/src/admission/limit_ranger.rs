@@ -5,14 +5,37 @@ use std::collections::BTreeSet;
 use api::component::json::{amounts, pod_resources};
 use api::component::resources::{ResourceKind, ResourceList};
 use api::quantity::Quantity;
-use serde_json::{Map, Value};
+use serde_json::Map;
 
-use crate::errors::ApiError;
-use crate::object::{self, items, meta, meta_mut};
-use crate::request_context::RequestContext;
+use super::plugin::prelude::*;
+use crate::object::meta_mut;
 use crate::storage_keys;
 
+pub const PLUGIN: Plugin = Plugin { handles, mutate, validate };
+
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+
+fn handles(admission: &Admission<'_>) -> bool {
+    let is_limited = admission.creates(kinds::POD)
+        || admission.updates_subresource(kinds::POD, "resize")
+        || admission.writes(kinds::PERSISTENT_VOLUME_CLAIM);
+    // A new LimitRange must not block the removal of finalizers.
+    is_limited && !object::is_terminating(admission.attributes.old)
+}
+
+fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
+    if admission.call.is(kinds::POD) {
+        apply_defaults(admission.call, object)?;
+    }
+    Ok(())
+}
+
+fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
+    match admission.call.is(kinds::POD) {
+        true => Ok(check_pod(admission.call, object)?),
+        false => Ok(check_claim(admission.call, object)?),
+    }
+}
 
 /// The LimitRanges of the request's namespace.
 fn limit_ranges(call: &RequestContext<'_>) -> Result<Vec<Value>, ApiError> {
@@ -20,8 +43,8 @@ fn limit_ranges(call: &RequestContext<'_>) -> Result<Vec<Value>, ApiError> {
     call.state.snapshot.prefix(prefix.as_bytes()).map(|(_, entry)| call.parsed(entry)).collect()
 }
 
-/// Adds the default requests and limits to the containers of a new pod.
-pub(super) fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiError> {
+/// Adds the default requests and limits to the containers of a pod.
+fn apply_defaults(call: &RequestContext<'_>, pod: &mut Value) -> Result<(), ApiError> {
     for range in limit_ranges(call)? {
         let defaults = |field: &str| -> Map<String, Value> {
             let limits = items(&range["spec"]["limits"]).iter().filter(|limit| limit["type"] == "Container");
@@ -71,7 +94,7 @@ fn add_missing(container: &mut Value, field: &str, defaults: &Map<String, Value>
 }
 
 /// Rejects a pod whose requests or limits violate a LimitRange.
-pub(super) fn check_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
+fn check_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), ApiError> {
     for range in limit_ranges(call)? {
         let mut errors = Vec::new();
         for limit in items(&range["spec"]["limits"]) {
@@ -97,7 +120,7 @@ pub(super) fn check_pod(call: &RequestContext<'_>, pod: &Value) -> Result<(), Ap
 }
 
 /// Rejects a claim whose storage request violates a LimitRange.
-pub(super) fn check_claim(call: &RequestContext<'_>, claim: &Value) -> Result<(), ApiError> {
+fn check_claim(call: &RequestContext<'_>, claim: &Value) -> Result<(), ApiError> {
     for range in limit_ranges(call)? {
         let mut errors = Vec::new();
         let requests = amounts(&claim["spec"]["resources"]["requests"]);

@@ -7,13 +7,10 @@ use api::cel::{
     AccessAttributes, AccessChecker, AccessDecision, Activation, CelValue as Cel, EvalError, EvalResult,
     PER_CALL_LIMIT, Program, RUNTIME_COST_BUDGET,
 };
-use api::conversion;
-use api::kinds;
-use api::registry::Resource;
 use serde_json::{Value, json};
 
-use super::{MatchContext, PolicyInput};
-use crate::admission::admission_request::{self, RequestKind};
+use super::versions::VersionedObjects;
+use super::{Matcher, admission_request};
 use crate::authz::{self, AuthzAttributes};
 use crate::request_context::RequestContext;
 use crate::user::User;
@@ -24,7 +21,7 @@ const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
 /// Input of a policy's expressions: the request in the version that the policy matches, and related data.
-pub(super) struct CelInput<'a> {
+pub(in crate::admission) struct CelInput<'a> {
     object: Value,
     old: Value,
     request: Value,
@@ -34,14 +31,14 @@ pub(super) struct CelInput<'a> {
 }
 
 /// Variables of one evaluation. Those that the policy defines are computed at first use.
-pub(super) struct CelVariables<'a> {
+pub(in crate::admission) struct CelVariables<'a> {
     compiled: &'a CompiledPolicy,
     fixed: [Cel<'a>; variable_index::VARIABLES],
     found: RefCell<Vec<Option<EvalResult<'a>>>>,
 }
 
 /// Remaining cost budget for the expressions of a policy.
-pub(super) struct CelBudget {
+pub(in crate::admission) struct CelBudget {
     left: u64,
 }
 
@@ -54,42 +51,19 @@ struct UserAuthorizer<'a> {
 // === impl CelInput ===
 
 impl<'a> CelInput<'a> {
-    pub fn new(
-        call: &RequestContext<'a>,
-        write: &PolicyInput<'_>,
-        context: &MatchContext,
-        matched: &Resource,
-    ) -> CelInput<'a> {
-        let is_own = RequestKind::of(call, matched).is_own;
-        let in_matched_version = |object: &Value| {
-            let mut object = object.clone();
-            if is_own && object.is_object() {
-                conversion::from_storage_version(matched, &mut object);
-            }
-            object
-        };
-        // `namespaceObject` is null for Namespaces.
-        let namespace =
-            if call.is(kinds::NAMESPACE) { Value::Null } else { visible_fields(&context.namespace) };
-        let (object, old) = (in_matched_version(write.object), in_matched_version(write.old));
-        CelInput { object, old, namespace, ..CelInput::of_request(call, write, matched) }
+    /// Creates the input of a policy.
+    pub fn of_policy(matcher: &Matcher<'a>, objects: VersionedObjects<'_>) -> CelInput<'a> {
+        CelInput { namespace: visible_fields(&matcher.namespace), ..CelInput::of_webhook(matcher, objects) }
     }
 
-    /// Creates the input from objects that have the matched version already. `namespaceObject` is null.
-    pub fn of_request(
-        call: &RequestContext<'a>,
-        write: &PolicyInput<'_>,
-        matched: &Resource,
-    ) -> CelInput<'a> {
+    /// Creates the input of the `matchConditions` of a webhook. `namespaceObject` is null.
+    pub fn of_webhook(matcher: &Matcher<'a>, objects: VersionedObjects<'_>) -> CelInput<'a> {
+        let (call, attributes) = (matcher.call, &matcher.attributes);
         let info = &call.request.info;
         CelInput {
-            object: write.object.clone(),
-            old: write.old.clone(),
-            request: Value::Object(admission_request::build_request(
-                call,
-                (write.operation, write.name),
-                matched,
-            )),
+            object: objects.object,
+            old: objects.old,
+            request: Value::Object(admission_request::build_request(call, attributes, objects.resource)),
             namespace: Value::Null,
             authorizer: UserAuthorizer { call: *call },
             request_attributes: AccessAttributes {
@@ -97,7 +71,7 @@ impl<'a> CelInput<'a> {
                 resource: info.resource.clone(),
                 subresource: info.subresource.clone(),
                 namespace: info.namespace.clone(),
-                name: write.name.to_owned(),
+                name: attributes.name.to_owned(),
                 ..AccessAttributes::default()
             },
         }
@@ -105,10 +79,6 @@ impl<'a> CelInput<'a> {
 
     pub fn object_mut(&mut self) -> &mut Value {
         &mut self.object
-    }
-
-    pub fn object(&self) -> &Value {
-        &self.object
     }
 
     /// Returns the variables, with `params` as the parameters.

@@ -17,7 +17,7 @@ use crate::request_context::RequestContext;
 const MAX_TYPES: usize = 10;
 
 /// Writes the type checking result into the status of a policy. `old` is the previous policy.
-pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: Option<&Value>) {
+pub(crate) fn update_policy_status(call: &RequestContext<'_>, new: &mut Value, old: Option<&Value>) {
     if !call.is(kinds::VALIDATING_ADMISSION_POLICY) {
         return;
     }

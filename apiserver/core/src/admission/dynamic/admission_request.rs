@@ -5,7 +5,7 @@ use api::registry::Resource;
 use api::schema::{self, Schemas, TypeId};
 use serde_json::{Map, Value, json};
 
-use crate::cluster_state::match_constraints::AdmissionOperation;
+use crate::cluster_state::match_constraints::{AdmissionAttributes, AdmissionOperation};
 use crate::object;
 use crate::request::delete_options;
 use crate::request_context::RequestContext;
@@ -59,11 +59,10 @@ impl<'r> RequestKind<'r> {
 /// Empty fields are left out.
 pub(crate) fn build_request(
     call: &RequestContext<'_>,
-    (operation, name): (AdmissionOperation, &str),
+    &AdmissionAttributes { operation, name, subresource, .. }: &AdmissionAttributes<'_>,
     matched: &Resource,
 ) -> Map<String, Value> {
     let path = |resource: &Resource| json!({"group": resource.group, "version": resource.version, "resource": resource.plural});
-    let subresource = call.subresource();
     // The namespace of a Namespace is its own name.
     let namespace = if call.is(kinds::NAMESPACE) { name } else { call.namespace() };
     let fields = [

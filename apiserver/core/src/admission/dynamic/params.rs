@@ -11,7 +11,7 @@ use crate::{object, storage_keys};
 /// parameters: the policy has no `paramKind`, or the binding has no `paramRef`.
 ///
 /// Errors have the wording of Kubernetes.
-pub(super) fn collect(
+pub(crate) fn collect(
     call: &RequestContext<'_>,
     policy: &AdmissionPolicy,
     binding: &PolicyBinding,

@@ -1,14 +1,21 @@
-//! Validating admission policies: reject a request that violates one, or warn the client.
+//! ValidatingAdmissionPolicy: rejects a request that violates a policy, or warns the client.
 
 use api::admission_policy::{CompiledPolicy, Validation};
 use api::cel::CelValue as Cel;
 use api::status::{Status, StatusCause};
 
-use super::evaluate::{CelBudget, CelInput, CelVariables};
-use super::{MatchContext, PolicyInput, has_validating, params};
+use super::dynamic::evaluate::{CelBudget, CelInput, CelVariables};
+use super::dynamic::{Matcher, params};
+use super::plugin::prelude::*;
 use crate::cluster_state::admission_policies::{AdmissionPolicy, PolicyBinding};
-use crate::errors::ApiError;
-use crate::request_context::RequestContext;
+
+pub(super) mod type_checking;
+
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| !admission.call.state.derived.policies().validating.is_empty(),
+    validate,
+    ..Plugin::NO_OP
+};
 
 /// Maximum length of a message from `messageExpression`, in bytes.
 const MAX_MESSAGE: usize = 5 * 1024;
@@ -20,33 +27,22 @@ struct Denial {
     reason: String,
 }
 
-/// Checks a request against the validating policies. Returns the warnings of bindings with the action `Warn`.
-///
-/// # Errors
-///
-/// Returns the rejection of the first policy that denies the request.
-pub(crate) fn validate(call: &RequestContext<'_>, write: &PolicyInput<'_>) -> Result<Vec<String>, ApiError> {
-    let mut warnings = Vec::new();
-    if !has_validating(call) {
-        return Ok(warnings);
-    }
-    let context = MatchContext::of(call)?;
-    for (policy, bindings) in call.state.derived.policies().validating.with_bindings() {
+fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
+    let (call, matcher) = (admission.call, Matcher::new(admission));
+    for (policy, mut bindings) in call.state.derived.policies().validating.with_bindings() {
+        let Some(matched) = matcher.matching_version(&policy.constraints, object) else { continue };
+        bindings.retain(|binding| matcher.matches_binding(&binding.constraints, object));
         if bindings.is_empty() {
             continue;
         }
-        let Some(matched) = context.match_version(call, write, &policy.constraints, false) else { continue };
-        let input = CelInput::new(call, write, &context, matched);
+        let input = CelInput::of_policy(&matcher, matcher.in_version(matched, object)?);
         for binding in bindings {
-            if context.match_version(call, write, &binding.constraints, true).is_none() {
-                continue;
-            }
             for denial in denials(call, policy, binding, &input) {
                 if denial.is_configuration || binding.has_action("Deny") {
-                    return Err(rejection(call, write, policy, binding, denial.denial));
+                    return Err(rejection(admission, policy, binding, denial.denial).into());
                 }
                 if binding.has_action("Warn") {
-                    warnings.push(format!(
+                    admission.warnings.push(format!(
                         "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {}",
                         policy.name, binding.name, denial.denial.message
                     ));
@@ -54,7 +50,7 @@ pub(crate) fn validate(call: &RequestContext<'_>, write: &PolicyInput<'_>) -> Re
             }
         }
     }
-    Ok(warnings)
+    Ok(())
 }
 
 /// A denial. Configuration errors reject the request whatever the actions of the binding are.
@@ -164,8 +160,7 @@ fn annotate(compiled: &CompiledPolicy, variables: &CelVariables<'_>) -> Result<(
 }
 
 fn rejection(
-    call: &RequestContext<'_>,
-    write: &PolicyInput<'_>,
+    admission: &Admission<'_>,
     policy: &AdmissionPolicy,
     binding: &PolicyBinding,
     denial: Denial,
@@ -180,7 +175,7 @@ fn rejection(
         "RequestEntityTooLarge" => (413, "RequestEntityTooLarge"),
         _ => (422, "Invalid"),
     };
-    let mut status = Status::forbidden(call.resource, write.name, &message);
+    let mut status = Status::forbidden(admission.call.resource, admission.attributes.name, &message);
     (status.code, status.reason) = (code, reason);
     if let Some(details) = &mut status.details {
         details.causes.push(StatusCause { message, ..StatusCause::default() });

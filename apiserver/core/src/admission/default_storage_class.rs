@@ -1,0 +1,22 @@
+//! DefaultStorageClass: sets the class of new claims that name none.
+
+use super::plugin::default_class::default_class;
+use super::plugin::prelude::*;
+
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.creates(kinds::PERSISTENT_VOLUME_CLAIM),
+    mutate,
+    ..Plugin::NO_OP
+};
+
+const DEFAULT: &[&str] =
+    &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+
+fn mutate(admission: &mut Admission<'_>, claim: &mut Value) -> PlanResult<()> {
+    if kinds::storage_class_name(claim).is_none()
+        && let Some(class) = default_class(admission.call, kinds::STORAGE_CLASS, DEFAULT)
+    {
+        object::object_field_mut(claim, "spec").insert("storageClassName".into(), class.into());
+    }
+    Ok(())
+}

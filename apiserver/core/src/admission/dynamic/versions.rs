@@ -1,0 +1,84 @@
+//! Converts objects to the version that a policy or webhook matches, and decodes the objects that they have changed.
+
+use api::conversion;
+use api::registry::Resource;
+
+use super::Matcher;
+use super::admission_request::RequestKind;
+use crate::admission::plugin::prelude::*;
+use crate::request::body::ExpectedKind;
+use crate::{crd_conversion, errors, resource_ops, served_resource};
+
+/// The objects of a request in the version that a policy or webhook matches.
+#[derive(Clone)]
+pub(crate) struct VersionedObjects<'r> {
+    pub resource: &'r Resource,
+    /// Null for a deletion.
+    pub object: Value,
+    /// Null for a creation.
+    pub old: Value,
+}
+
+// === impl Matcher ===
+
+impl Matcher<'_> {
+    /// Converts the object and the previous one. Bodies of subresources, such as `Scale`, have only one version.
+    pub fn in_version<'r>(&self, resource: &'r Resource, object: &Value) -> PlanResult<VersionedObjects<'r>> {
+        let call = self.call;
+        let convert = |object: &Value| {
+            if object.is_null() || !RequestKind::of(call, resource).is_own {
+                return Ok(object.clone());
+            }
+            if needs_webhook(call, resource) {
+                return crd_conversion::convert_object(call, resource, object);
+            }
+            let mut object = object.clone();
+            conversion::from_storage_version(resource, &mut object);
+            // A custom object may be stored in a former storage version.
+            object::map_of(&mut object).insert("apiVersion".to_owned(), resource.api_version().into());
+            Ok(object)
+        };
+        Ok(VersionedObjects { resource, object: convert(object)?, old: convert(self.attributes.old)? })
+    }
+
+    /// Decodes a changed object in the version `matched` as if a client had sent it, converts it back, and sets its
+    /// defaults.
+    pub fn decode_changed(&self, matched: &Resource, mut object: Value) -> PlanResult<Value> {
+        let call = self.call;
+        let RequestKind { group, version, kind, schemas, schema, is_own } = RequestKind::of(call, matched);
+        let Some(schema) = schema else { return Ok(object) };
+        let expected = ExpectedKind { group, version, kind, schemas, schema };
+        // Custom objects are pruned with the schema of the requested version.
+        let is_custom = is_own && matched.crd_version.is_some();
+        if is_custom && needs_webhook(call, matched) {
+            object = crd_conversion::convert_object(call, call.resource, &object)?;
+        }
+        redecode(if is_custom { ExpectedKind::of(call.resource) } else { expected }, &mut object)?;
+        if is_own {
+            call.check_namespace(&mut object)?;
+            conversion::to_storage_version(if is_custom { call.resource } else { matched }, &mut object);
+            resource_ops::default(call.storage_resource(), &mut object)?;
+        }
+        Ok(object)
+    }
+}
+
+/// Whether only a conversion webhook can convert between the requested version and `matched`.
+fn needs_webhook(call: &RequestContext<'_>, matched: &Resource) -> bool {
+    served_resource::uses_webhook(matched) && matched.version != call.resource.version
+}
+
+/// Decodes a document that policies or webhooks have changed. Fields that its schema does not have are dropped.
+fn redecode(expected: ExpectedKind<'_>, object: &mut Value) -> Result<(), ApiError> {
+    let map = object::map_of(object);
+    map.insert("apiVersion".to_owned(), expected.api_version().into());
+    map.insert("kind".to_owned(), expected.kind.into());
+    let errors = expected.schemas.decode(expected.schema, object).errors;
+    match errors.is_empty() {
+        true => Ok(()),
+        false => {
+            let why: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            Err(errors::internal(&why.join("; ")))
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! MutatingAdmissionWebhook: calls the matching webhooks one after the other. Each may patch the object.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+use super::dynamic::Matcher;
+use super::dynamic::reinvocation::Mutator;
+use super::dynamic::versions::VersionedObjects;
+use super::dynamic::webhook::{CallState, apply_failure_policy, check_allowed};
+use super::plugin::prelude::*;
+use crate::cluster_state::admission_webhooks::AdmissionWebhook;
+use crate::errors;
+use crate::plan_types::PlanError;
+use crate::webhook_calls::{WebhookCalls, WebhookError};
+
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| !admission.call.state.derived.webhooks().mutating.is_empty(),
+    mutate,
+    ..Plugin::NO_OP
+};
+
+fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
+    let matcher = Matcher::new(admission);
+    for (index, hook) in admission.call.state.derived.webhooks().mutating().enumerate() {
+        let mutator = Mutator::Webhook(index);
+        if !admission.reinvocation.should_run(mutator, object) {
+            continue;
+        }
+        let Some(objects) = matcher.match_webhook(hook, object)? else { continue };
+        let result = call_webhook(&matcher, hook, objects)?;
+        admission.reinvocation.record(mutator, hook.is_reinvoked, object, result);
+    }
+    Ok(())
+}
+
+/// Calls one webhook. Returns the patched object; `None` if there is no patch.
+fn call_webhook(
+    matcher: &Matcher<'_>,
+    hook: &AdmissionWebhook,
+    objects: VersionedObjects<'_>,
+) -> PlanResult<Option<Value>> {
+    let (matched, object) = (objects.resource, objects.object.clone());
+    let response = match matcher.call_webhook(hook, objects) {
+        CallState::Completed(response) => response,
+        CallState::Pending(call) => return Err(PlanError::NeedsWebhooks(WebhookCalls { calls: vec![call] })),
+    };
+    let (response, patch) = match response.and_then(|response| Ok((response, parse_patch(response)?))) {
+        Ok(parsed) => parsed,
+        Err(error) => {
+            apply_failure_policy(hook, &error)?;
+            return Ok(None);
+        }
+    };
+    check_allowed(hook, response)?;
+    let Some(patch) = patch else { return Ok(None) };
+    matcher.decode_changed(matched, apply(hook, object, &patch)?).map(Some)
+}
+
+/// Returns the patch of a response; `None` if it has no operations.
+fn parse_patch(response: &Value) -> Result<Option<Value>, WebhookError> {
+    let patch = response["patch"].as_str().unwrap_or_default();
+    let kind = &response["patchType"];
+    match (patch.is_empty(), kind.is_null()) {
+        (true, true) => return Ok(None),
+        (false, true) => {
+            let why = "webhook returned response.patch but not response.patchType";
+            return Err(WebhookError::Response(why.to_owned()));
+        }
+        (true, false) => {
+            let why = "webhook returned response.patchType but not response.patch";
+            return Err(WebhookError::Response(why.to_owned()));
+        }
+        (false, false) => {}
+    }
+    match kind.as_str() {
+        Some("JSONPatch") => {}
+        Some("") | None => {
+            let why = format!("webhook returned invalid response.patchType of {kind}");
+            return Err(WebhookError::Response(why));
+        }
+        Some(other) => return Err(WebhookError::Response(format!("unsupported patch type {other:?}"))),
+    }
+    let undecodable = |error: String| {
+        WebhookError::Response(format!("received undecodable patch in webhook response: {error}"))
+    };
+    let bytes = BASE64.decode(patch).map_err(|error| undecodable(error.to_string()))?;
+    let patch: Value = serde_json::from_slice(&bytes).map_err(|error| undecodable(error.to_string()))?;
+    Ok(Some(patch).filter(|patch| patch.as_array().is_none_or(|operations| !operations.is_empty())))
+}
+
+fn apply(hook: &AdmissionWebhook, mut object: Value, patch: &Value) -> Result<Value, PlanError> {
+    if object.is_null() {
+        let why = format!(
+            "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
+            hook.name
+        );
+        return Err(errors::internal(&why).into());
+    }
+    match api::patch::json(&mut object, patch) {
+        Ok(()) => Ok(object),
+        Err(error) => Err(errors::internal(&error.to_string()).into()),
+    }
+}

@@ -1,0 +1,29 @@
+//! PersistentVolumeClaimResize: a claim may grow only if it is bound and its StorageClass allows expansion.
+
+use api::component::json::amounts;
+
+use super::plugin::prelude::*;
+
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| admission.updates(kinds::PERSISTENT_VOLUME_CLAIM),
+    validate,
+    ..Plugin::NO_OP
+};
+
+fn validate(admission: &mut Admission<'_>, claim: &Value) -> PlanResult<()> {
+    let old = admission.attributes.old;
+    let size = |claim: &Value| amounts(&claim["spec"]["resources"]["requests"]).get("storage").copied();
+    if size(claim) <= size(old) {
+        return Ok(());
+    }
+    if old["status"]["phase"] != "Bound" {
+        return Err(admission.forbidden(claim, "Only bound persistent volume claims can be expanded"));
+    }
+    let name = kinds::storage_class_name(claim).filter(|name| kinds::storage_class_name(old) == Some(name));
+    let class = name.and_then(|name| object::parse(admission.stored(kinds::STORAGE_CLASS, name)?));
+    if class.is_some_and(|class| class["allowVolumeExpansion"] == true) {
+        return Ok(());
+    }
+    let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
+    Err(admission.forbidden(claim, why))
+}

@@ -1,0 +1,186 @@
+//! ServiceAccount: sets the service account of a new pod, mounts its token, and limits the Secrets of the pod.
+
+use super::plugin::prelude::*;
+use crate::pod_references::{self, is_mirror};
+use crate::storage_keys;
+
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| {
+        admission.creates(kinds::POD) || admission.updates_subresource(kinds::POD, "ephemeralcontainers")
+    },
+    mutate,
+    validate,
+};
+
+const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const VOLUME: &str = "kube-api-access-";
+const TOKEN_SECONDS: i64 = 3607;
+/// Annotation of a service account whose pods may use only the Secrets that it lists.
+const ENFORCE_MOUNTABLE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
+
+fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
+    if !admission.creates(kinds::POD) || is_mirror(pod) {
+        return Ok(());
+    }
+    let name = match pod["spec"]["serviceAccountName"].as_str().unwrap_or_default() {
+        "" => "default".to_owned(),
+        name => name.to_owned(),
+    };
+    let account = admission.call.parsed(account_entry(admission, pod, &name)?)?;
+    let spec = object::object_field_mut(pod, "spec");
+    spec.insert("serviceAccountName".into(), name.clone().into());
+    spec.insert("serviceAccount".into(), name.into());
+    let pull_secrets = &account["imagePullSecrets"];
+    if spec.get("imagePullSecrets").is_none_or(|own| items(own).is_empty()) && !items(pull_secrets).is_empty()
+    {
+        spec.insert("imagePullSecrets".into(), pull_secrets.clone());
+    }
+    let own = spec.get("automountServiceAccountToken").and_then(Value::as_bool);
+    if own.or(account["automountServiceAccountToken"].as_bool()).unwrap_or(true) {
+        mount_token(&admission.name_suffix, spec);
+    }
+    Ok(())
+}
+
+fn account_entry<'a>(
+    admission: &Admission<'a>,
+    pod: &Value,
+    name: &str,
+) -> PlanResult<&'a store_core::KeyValue> {
+    let namespace = admission.call.namespace();
+    let key = storage_keys::object("", "serviceaccounts", namespace, name);
+    admission.call.state.snapshot.get(&key).ok_or_else(|| {
+        let why =
+            format!("error looking up service account {namespace}/{name}: serviceaccount {name:?} not found");
+        admission.forbidden(pod, why)
+    })
+}
+
+fn mount_token(suffix: &str, spec: &mut serde_json::Map<String, Value>) {
+    let volumes = spec.get("volumes").map(items).unwrap_or_default();
+    let is_token = |volume: &&Value| volume["name"].as_str().is_some_and(|name| name.starts_with(VOLUME));
+    let existing =
+        volumes.iter().find(is_token).and_then(|volume| volume["name"].as_str()).map(str::to_owned);
+    let name = existing.clone().unwrap_or_else(|| format!("{VOLUME}{suffix}"));
+    let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
+    let mut mounted = false;
+    for field in ["initContainers", "containers"] {
+        for container in spec.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten() {
+            if items(&container["volumeMounts"]).iter().any(|m| m["mountPath"].as_str() == Some(MOUNT_PATH)) {
+                continue;
+            }
+            let Some(container) = container.as_object_mut() else { continue };
+            let mounts = container.entry("volumeMounts").or_insert_with(|| json!([]));
+            if let Value::Array(mounts) = mounts {
+                mounts.push(mount.clone());
+                mounted = true;
+            }
+        }
+    }
+    if mounted && existing.is_none() {
+        let volumes = spec.entry("volumes").or_insert_with(|| json!([]));
+        if let Value::Array(volumes) = volumes {
+            volumes.push(token_volume(&name));
+        }
+    }
+}
+
+fn token_volume(name: &str) -> Value {
+    json!({"name": name, "projected": {"defaultMode": 420, "sources": [
+        {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
+        {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+        {"downwardAPI": {"items": [
+            {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}
+        ]}}
+    ]}})
+}
+
+fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
+    let is_new = admission.creates(kinds::POD);
+    let name = pod["spec"]["serviceAccountName"].as_str().unwrap_or_default();
+    if is_new && is_mirror(pod) {
+        return check_mirror_pod(pod, name).map_err(|why| admission.forbidden(pod, why));
+    }
+    if name.is_empty() {
+        let (namespace, name) = (admission.call.namespace(), meta(pod, "name"));
+        return Err(
+            admission.forbidden(pod, format!("no service account specified for pod {namespace}/{name}"))
+        );
+    }
+    let entry = account_entry(admission, pod, name)?;
+    let enforce =
+        crate::json_scan::text(&entry.value, &["metadata", "annotations", ENFORCE_MOUNTABLE_SECRETS]);
+    if !matches!(enforce.as_deref(), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
+        return Ok(());
+    }
+    let (account, spec) = (admission.call.parsed(entry)?, &pod["spec"]);
+    let result = match is_new {
+        true => check_secrets(&account, spec),
+        false => check_environment(&account, &spec["ephemeralContainers"], "ephemeral container"),
+    };
+    result.map_err(|why| admission.forbidden(pod, why))
+}
+
+fn check_mirror_pod(pod: &Value, account: &str) -> Result<(), &'static str> {
+    if !account.is_empty() {
+        return Err("a mirror pod may not reference service accounts");
+    }
+    if pod_references::references(pod)
+        .iter()
+        .any(|reference| reference.resource == kinds::SECRET.names.plural)
+    {
+        return Err("a mirror pod may not reference secrets");
+    }
+    let mut sources =
+        items(&pod["spec"]["volumes"]).iter().flat_map(|volume| items(&volume["projected"]["sources"]));
+    match sources.any(|source| source["serviceAccountToken"].is_object()) {
+        true => Err("a mirror pod may not use ServiceAccountToken volume projections"),
+        false => Ok(()),
+    }
+}
+
+/// Checks that a pod uses only Secrets that its service account lists.
+fn check_secrets(account: &Value, spec: &Value) -> Result<(), String> {
+    for volume in items(&spec["volumes"]) {
+        check_mountable(account, &volume["secret"]["secretName"], "volume with")?;
+    }
+    check_environment(account, &spec["initContainers"], "init container")?;
+    check_environment(account, &spec["containers"], "container")?;
+    for (index, secret) in items(&spec["imagePullSecrets"]).iter().enumerate() {
+        if !items(&account["imagePullSecrets"]).contains(secret) {
+            return Err(format!(
+                "imagePullSecrets[{index}].name={} is not allowed because service account {} does not reference that imagePullSecret",
+                secret["name"],
+                meta(account, "name")
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_environment(account: &Value, containers: &Value, container_type: &str) -> Result<(), String> {
+    for container in items(containers) {
+        let name = container["name"].as_str().unwrap_or_default();
+        for variable in items(&container["env"]) {
+            let variable_name = variable["name"].as_str().unwrap_or_default();
+            let usage = format!("{container_type} {name} with envVar {variable_name} referencing");
+            check_mountable(account, &variable["valueFrom"]["secretKeyRef"]["name"], &usage)?;
+        }
+        for source in items(&container["envFrom"]) {
+            let usage = format!("{container_type} {name} with envFrom referencing");
+            check_mountable(account, &source["secretRef"]["name"], &usage)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the account lists a Secret. `secret` is its name, or null if `usage` refers to none.
+fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), String> {
+    if secret.is_null() || items(&account["secrets"]).iter().any(|listed| listed["name"] == *secret) {
+        return Ok(());
+    }
+    Err(format!(
+        "{usage} secret.secretName={secret} is not allowed because service account {} does not reference that secret",
+        meta(account, "name")
+    ))
+}

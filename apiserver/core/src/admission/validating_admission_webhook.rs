@@ -1,0 +1,47 @@
+//! ValidatingAdmissionWebhook: calls all matching webhooks in parallel. Each of them can reject the request.
+
+use super::dynamic::Matcher;
+use super::dynamic::webhook::{CallState, apply_failure_policy, check_allowed};
+use super::plugin::prelude::*;
+use crate::plan_types::PlanError;
+use crate::webhook_calls::{WebhookCalls, WebhookError};
+
+pub const PLUGIN: Plugin = Plugin {
+    handles: |admission| !admission.call.state.derived.webhooks().validating.is_empty(),
+    validate,
+    ..Plugin::NO_OP
+};
+
+fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
+    let matcher = Matcher::new(admission);
+    let (mut pending, mut result) = (Vec::new(), Ok(()));
+    for hook in admission.call.state.derived.webhooks().validating() {
+        let Some(objects) = matcher.match_webhook(hook, object)? else { continue };
+        let response = match matcher.call_webhook(hook, objects) {
+            CallState::Completed(response) => response.and_then(check_no_patch),
+            CallState::Pending(webhook_call) => {
+                pending.push(webhook_call);
+                continue;
+            }
+        };
+        // Report the first rejection in the order of the webhooks, whichever response arrived first.
+        result = result.and(match response {
+            Ok(response) => check_allowed(hook, response),
+            Err(error) => apply_failure_policy(hook, &error),
+        });
+    }
+    match pending.is_empty() {
+        true => Ok(result?),
+        false => Err(PlanError::NeedsWebhooks(WebhookCalls { calls: pending })),
+    }
+}
+
+/// Checks that a response has no patch: validating webhooks may not change objects.
+fn check_no_patch(response: &Value) -> Result<&Value, WebhookError> {
+    match ["patch", "patchType"].into_iter().find(|field| !response[*field].is_null()) {
+        Some(field) => {
+            Err(WebhookError::Response(format!("validating webhook may not return response.{field}")))
+        }
+        None => Ok(response),
+    }
+}
