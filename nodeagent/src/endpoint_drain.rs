@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{self as core, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::pod;
 
-use crate::executor::KubeletContext;
+use crate::context::KubeletContext;
 
 /// Annotation of a node's Lease: revision of the Services and EndpointSlices that the node's proxy has programmed.
 const SYNCED_REVISION_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";

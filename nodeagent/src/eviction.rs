@@ -21,7 +21,7 @@ pub(crate) async fn evict_pods_over_limit(pods: &PodManager) {
         if state != PodWorkerState::Syncing {
             continue;
         }
-        let dir = volumes::pod_dir(&pods.node, pod::uid(&pod));
+        let dir = pods.node.pod_dir(pod::uid(&pod));
         let exceeded = tokio::task::spawn_blocking(move || exceeded_limit(&pod, &dir)).await;
         if let Ok(Some(message)) = exceeded {
             handle.send(PodEvent::Evicted { message });

@@ -2,37 +2,30 @@
 
 mod status_writer;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use client::ListScope;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
-use client::{Client, InformerFactory, ListScope};
-use cri::{
-    AuthConfig, ContainerId, ContainerRuntime, Image, Mount, MountPropagation, RuntimeError, SandboxStatus,
-};
+use cri::{AuthConfig, ContainerId, Image, Mount, MountPropagation, RuntimeError, SandboxStatus};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret, Service};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use nodeagent_core::cri_config::{self, RunContainerOptions};
-use nodeagent_core::fieldpath::FieldContext;
 use nodeagent_core::lifecycle::{
-    CreateContainerError, ImagePullError, LifecycleHook, NodeSettings, PodAction, PodEvent, PodEventInfo,
-    PodWorkerState, ResizeError, RuntimePodStatus,
+    CreateContainerError, ImagePullError, LifecycleHook, PodAction, PodEvent, PodEventInfo, ResizeError,
+    RuntimePodStatus,
 };
 use nodeagent_core::network_files::{self, DnsConfig};
-use nodeagent_core::stats::StatsCollector;
 use nodeagent_core::{env, pod, pod_fields, qos, security_context};
 use serde_json::Value;
 
-use crate::object_cache::ReferencedObjects;
-use crate::pod_manager::PodManager;
+use crate::context::KubeletContext;
 use crate::pod_worker::{ActionExecutor, EventQueue};
-use crate::token_manager::TokenManager;
-use crate::{agent, container_log, endpoint_drain, node_status, prober, userns_manager, volumes};
+use crate::{container_log, endpoint_drain, prober, userns_manager, volumes};
 
 pub(crate) use status_writer::{delete_pod, patch_status};
 
@@ -42,93 +35,21 @@ const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(2);
 const NETWORK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_NETWORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Configuration, clients and caches that all parts of the agent share.
-pub(crate) struct KubeletContext {
-    pub(crate) config: agent::KubeletConfig,
-    pub(crate) client: Client,
-    pub(crate) informers: InformerFactory,
-    pub(crate) runtime: Arc<dyn ContainerRuntime>,
-    pub(crate) recorder: EventRecorder,
-    pub(crate) objects: ReferencedObjects,
-    pub(crate) tokens: TokenManager,
-    pub(crate) settings: Arc<NodeSettings>,
-    pub(crate) machine: nodeagent_core::node_status::MachineInfo,
-    /// Pod IPs by pod uid, so that they need not be requested from the runtime.
-    pub(crate) pod_ips: Mutex<BTreeMap<String, Vec<IpAddr>>>,
-    stats: Mutex<StatsCollector>,
+/// What actions need from the pod manager, which knows all pods of the node.
+pub(crate) trait NodePods: Send + Sync {
+    /// Whether a pod should still run.
+    fn is_syncing(&self, uid: &str) -> bool;
+
+    /// Checks whether the node has enough resources for a running pod's new resource requests.
+    fn fits(&self, pod: &Pod) -> Result<(), ResizeError>;
+
+    /// Relists a single pod.
+    fn relist_pod<'a>(&'a self, uid: &'a str) -> BoxFuture<'a, ()>;
 }
 
 // === impl KubeletContext ===
 
 impl KubeletContext {
-    /// Returns the resource usage of the node and its containers.
-    pub(crate) fn stats(&self) -> MutexGuard<'_, StatsCollector> {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn new(
-        config: agent::KubeletConfig,
-        client: Client,
-        informers: InformerFactory,
-        runtime: Arc<dyn ContainerRuntime>,
-        recorder: EventRecorder,
-    ) -> Arc<Self> {
-        let settings = Arc::new(NodeSettings {
-            host_ips: config.addresses.clone(),
-            endpoint_drain_timeout: config.endpoint_drain_timeout,
-        });
-        Arc::new(Self {
-            machine: node_status::machine_info(&config, &runtime.version()),
-            objects: ReferencedObjects::new(&client),
-            tokens: TokenManager::new(client.clone()),
-            config,
-            client,
-            informers,
-            runtime,
-            recorder,
-            settings,
-            pod_ips: Mutex::default(),
-            stats: Mutex::default(),
-        })
-    }
-
-    pub(crate) fn pod_ips(&self, pod: &Pod) -> Vec<IpAddr> {
-        self.pod_ips
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(pod::uid(pod))
-            .cloned()
-            .unwrap_or_default()
-    }
-
-    pub(crate) fn fields<'a>(&'a self, pod: &'a Pod, pod_ips: &'a [IpAddr]) -> FieldContext<'a> {
-        FieldContext {
-            pod,
-            pod_ips,
-            host_ips: &self.config.addresses,
-            node_name: &self.config.node_name,
-            node_cpu_milli: self.machine.cpu_milli,
-            node_memory: self.machine.memory_bytes,
-        }
-    }
-
-    /// Returns the log directory of a pod.
-    pub(crate) fn log_dir(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
-        self.config.data_dir.join("logs").join(format!("{namespace}_{name}_{uid}"))
-    }
-
-    /// Returns the log file of a container. `attempt` is the container's restart count.
-    pub(crate) fn log_path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        self.log_dir(pod::namespace(pod), pod::name(pod), pod::uid(pod))
-            .join(container)
-            .join(format!("{attempt}.log"))
-    }
-
-    /// Returns the host file that is mounted at the container's `terminationMessagePath`.
-    pub(crate) fn termination_message_path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        volumes::pod_dir(self, pod::uid(pod)).join("containers").join(container).join(attempt.to_string())
-    }
-
     /// Pulls a container's image, as its pull policy requires. Returns the image and the duration of the pull, if
     /// there was one.
     async fn pull_image(
@@ -200,8 +121,8 @@ impl KubeletContext {
         )
         .map_err(|error| config_error(error.to_string()))?;
         let env = self.environment(pod, spec, &sandbox.ips, first_seen).await?;
-        let mut mounts = volumes::container_mounts(&volumes::pod_dir(self, pod::uid(pod)), pod, spec, &env)
-            .map_err(config_error)?;
+        let mut mounts =
+            volumes::container_mounts(&self.pod_dir(pod::uid(pod)), pod, spec, &env).map_err(config_error)?;
         self.managed_files(pod, spec, attempt, &sandbox.ips, &mut mounts).map_err(|error| {
             CreateContainerError::Runtime(format!(
                 "cannot write the pod's hosts, hostname, resolv.conf or termination message file: {error}"
@@ -282,7 +203,7 @@ impl KubeletContext {
         ips: &[IpAddr],
         mounts: &mut Vec<Mount>,
     ) -> std::io::Result<()> {
-        let dir = volumes::pod_dir(self, pod::uid(pod));
+        let dir = self.pod_dir(pod::uid(pod));
         std::fs::create_dir_all(&dir)?;
         let settings = DnsConfig {
             cluster_dns: self.config.cluster_dns.clone(),
@@ -348,7 +269,7 @@ fn credentials(secret: &Secret, image: &str) -> Option<AuthConfig> {
 /// Action executor of one pod on a real node.
 pub(crate) struct PodActionExecutor {
     pub(crate) node: Arc<KubeletContext>,
-    pub(crate) pods: Weak<PodManager>,
+    pub(crate) pods: Weak<dyn NodePods>,
     /// Time when the agent first saw the pod. ConfigMaps and Secrets cached before are refetched.
     pub(crate) first_seen: Instant,
 }
@@ -382,7 +303,7 @@ fn error_to_string<T>(outcome: Result<T, impl std::fmt::Display>) -> Result<T, S
 
 async fn execute(
     node: &Arc<KubeletContext>,
-    pods: &Weak<PodManager>,
+    pods: &Weak<dyn NodePods>,
     pod: &Arc<Pod>,
     action: PodAction,
     events: &EventQueue,
@@ -470,7 +391,7 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
 
 /// Removes a pod's volumes, logs and cached data.
 async fn clean_up_pod(node: &KubeletContext, pod: &Arc<Pod>) -> Result<(), String> {
-    let dir = volumes::pod_dir(node, pod::uid(pod));
+    let dir = node.pod_dir(pod::uid(pod));
     let torn_down = pod.clone();
     let outcome = tokio::task::spawn_blocking(move || volumes::tear_down(&torn_down, &dir)).await;
     node.tokens.forget(pod::uid(pod));
@@ -502,7 +423,7 @@ async fn check_runtime_class(node: &KubeletContext, pod: &Pod) -> Result<(), Str
 /// Waits for the pod network and creates a sandbox.
 async fn run_sandbox(
     node: &KubeletContext,
-    pods: &Weak<PodManager>,
+    pods: &Weak<dyn NodePods>,
     pod: &Pod,
     attempt: u32,
 ) -> Result<SandboxStatus, String> {
@@ -524,7 +445,7 @@ async fn run_sandbox(
     if config.host_network && node.is_local_node() {
         config.hostname.clone_from(&settings.node_name);
     }
-    let pod_dir = volumes::pod_dir(node, pod::uid(pod));
+    let pod_dir = node.pod_dir(pod::uid(pod));
     config.user_namespace = userns_manager::id_mapping(&pod_dir, pod)
         .map_err(|error| format!("cannot assign user ids to the pod: {error}"))?;
     let status = error_to_string(node.runtime.run_sandbox(config).await)?;
@@ -536,7 +457,7 @@ async fn run_sandbox(
 /// Resizes a container in place to the resources in its spec, if the node has enough resources.
 async fn resize(
     node: &KubeletContext,
-    pods: &Weak<PodManager>,
+    pods: &Weak<dyn NodePods>,
     pod: &Pod,
     container: &str,
     id: &ContainerId,
@@ -555,12 +476,10 @@ async fn resize(
 }
 
 /// Waits until the pod network is ready. Returns an error if the pod is terminated meanwhile.
-async fn wait_for_network(node: &KubeletContext, pods: &Weak<PodManager>, pod: &Pod) -> Result<(), String> {
+async fn wait_for_network(node: &KubeletContext, pods: &Weak<dyn NodePods>, pod: &Pod) -> Result<(), String> {
     let (started_at, mut reported, mut poll_interval) = (Instant::now(), false, NETWORK_POLL_INTERVAL);
     while let Some(problem) = node.runtime.network_not_ready().await {
-        let found =
-            pods.upgrade().and_then(|pods| pods.find(pod::namespace(pod), pod::name(pod), pod::uid(pod)));
-        if found.is_none_or(|handle| handle.state_machine().state() != PodWorkerState::Syncing) {
+        if !pods.upgrade().is_some_and(|pods| pods.is_syncing(pod::uid(pod))) {
             return Err(problem);
         }
         if !reported && started_at.elapsed() >= NETWORK_READY_TIMEOUT {

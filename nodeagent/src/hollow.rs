@@ -22,9 +22,10 @@ use nodeagent_core::probe_worker::ProbeResult;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::{KubeletConfig, KubeletError};
+use crate::agent::KubeletError;
+use crate::config::KubeletConfig;
 use crate::pod_worker::{ActionExecutor, EventQueue, PodHandle};
-use crate::{executor, node_status};
+use crate::{executor, machine, node_status};
 
 const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of nodes that register at the same time.
@@ -145,7 +146,7 @@ async fn run_nodes(hollow: Arc<HollowContext>) {
                 config.cpu_milli = Some(hollow.config.cpu_milli);
                 config.memory_bytes = Some(hollow.config.memory_bytes);
                 config.max_pods = hollow.config.max_pods;
-                let machine = node_status::machine_info(&config, "hollow://1");
+                let machine = machine::machine_info(&config, "hollow://1");
                 let node =
                     node_status::register(&hollow.client, &machine, &config, &NodeHealth::default(), &[])
                         .await;

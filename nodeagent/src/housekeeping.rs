@@ -11,9 +11,9 @@ use nodeagent_core::lifecycle::PodWorkerState;
 use nodeagent_core::pod;
 use nodeagent_core::stats::StatsSample;
 
-use crate::executor::KubeletContext;
+use crate::context::KubeletContext;
 use crate::pod_manager::PodManager;
-use crate::{container_log, eviction, node_status, volumes};
+use crate::{container_log, eviction, machine, volumes};
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval of resource usage samples.
@@ -101,7 +101,7 @@ async fn refresh_volumes(pods: &PodManager) {
 }
 
 async fn collect_images(pods: &PodManager) {
-    let Some(disk) = node_status::disk(&pods.node.config) else { return };
+    let Some(disk) = machine::disk(&pods.node.config) else { return };
     let runtime = &pods.node.runtime;
     let (Ok(images), Ok(containers)) = (runtime.list_images().await, runtime.list_containers().await) else {
         return;

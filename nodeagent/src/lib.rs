@@ -1,12 +1,15 @@
 //! Node agent (kubelet): runs the pods of one node with a container runtime.
 
 pub mod agent;
+mod config;
 mod container_log;
+mod context;
 mod endpoint_drain;
 mod eviction;
 mod executor;
 pub mod hollow;
 mod housekeeping;
+mod machine;
 mod netns_tcp;
 mod node_shutdown;
 mod node_status;
@@ -20,4 +23,5 @@ mod tunnel;
 mod userns_manager;
 mod volumes;
 
-pub use self::agent::{KubeletConfig, KubeletError, TunnelConfig, run};
+pub use self::agent::{KubeletError, run};
+pub use self::config::{KubeletConfig, TunnelConfig};

@@ -7,7 +7,6 @@ use nodeagent_core::lifecycle::{NodeStopReason, PodEvent};
 use nodeagent_core::node_shutdown::{priority, shutdown_groups};
 use nodeagent_core::pod;
 
-use crate::executor::KubeletContext;
 use crate::node_status;
 use crate::pod_manager::PodManager;
 use crate::pod_worker::PodHandle;
@@ -18,23 +17,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const KILL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to wait until the API server has the last status of the node and its pods.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-
-// === impl KubeletContext ===
-
-impl KubeletContext {
-    /// Returns why the node stops. `None` while it runs.
-    pub(crate) fn stop_reason(&self) -> Option<NodeStopReason> {
-        *self.config.stop.borrow()
-    }
-
-    /// Returns why the node is not ready. `None` if it is ready.
-    pub(crate) async fn not_ready(&self) -> Option<String> {
-        match self.stop_reason() {
-            Some(NodeStopReason::HostShutdown) => Some("node is shutting down".to_owned()),
-            _ => self.runtime.network_not_ready().await,
-        }
-    }
-}
 
 // === impl PodManager ===
 

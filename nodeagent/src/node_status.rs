@@ -11,15 +11,15 @@ use client::params::Patch;
 use client::{Client, ListScope};
 use cri::Image;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{self as core, NodeSpec, NodeSystemInfo};
+use k8s_openapi::api::core::v1::{self as core, NodeSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use nodeagent_core::disk_pressure::FsStats;
 use nodeagent_core::lifecycle::strategic_list;
 use nodeagent_core::node_status::{self, MachineInfo, NodeHealth};
 use serde_json::{Value, json};
 
-use crate::agent::KubeletConfig;
-use crate::executor::KubeletContext;
+use crate::config::KubeletConfig;
+use crate::context::KubeletContext;
+use crate::machine::health;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,56 +31,10 @@ const LEASE_RENEW_TIMEOUT: Duration = Duration::from_secs(10);
 const STATUS_CHECK_RENEWALS: u32 = 3;
 /// Maximum time between two status updates, even without changes.
 const STATUS_UPDATE_INTERVAL: Duration = Duration::from_secs(300);
-/// Share of the host's processes from which on a node has `PIDPressure`. The runtime lets containers have 90%.
-const PID_PRESSURE_PERCENT: u64 = 85;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// First interval at which a node that is not ready checks its runtime. It doubles up to the maximum.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-fn read_trimmed(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
-}
-
-/// Detects CPU, memory, disk and operating system of the host.
-pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> MachineInfo {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let memory = meminfo("MemTotal:").unwrap_or(0);
-    let bytes = disk(config).map_or(0, |disk| disk.capacity);
-    let release = read_trimmed("/etc/os-release");
-    let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    let uname = nix::sys::utsname::uname().ok();
-    let kernel = uname.as_ref().map(|it| it.release().to_string_lossy().into_owned());
-    MachineInfo {
-        name: config.node_name.clone(),
-        cpu_milli: config.cpu_milli.unwrap_or_else(|| i64::try_from(cores).unwrap_or(1) * 1000),
-        memory_bytes: config.memory_bytes.unwrap_or(memory),
-        disk_bytes: i64::try_from(bytes).unwrap_or(i64::MAX),
-        max_pods: config.max_pods,
-        reserved_cpu_milli: 0,
-        reserved_memory_bytes: 100 << 20,
-        addresses: config.addresses.clone(),
-        info: NodeSystemInfo {
-            architecture: node_status::go_arch(std::env::consts::ARCH).to_owned(),
-            boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
-            container_runtime_version: runtime_version.to_owned(),
-            kernel_version: kernel.unwrap_or_default(),
-            kube_proxy_version: String::new(),
-            kubelet_version: format!("v1.37.0+orlop.{}", env!("CARGO_PKG_VERSION")),
-            machine_id: read_trimmed("/etc/machine-id"),
-            operating_system: "linux".to_owned(),
-            os_image: name.unwrap_or("Linux").trim_matches('"').to_owned(),
-            system_uuid: read_trimmed("/sys/class/dmi/id/product_uuid"),
-            ..NodeSystemInfo::default()
-        },
-    }
-}
-
-fn meminfo(field: &str) -> Option<i64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
-    line.trim().trim_end_matches("kB").trim().parse::<i64>().ok().map(|kib| kib * 1024)
-}
 
 /// Registers the node, renews its Lease and updates its status. Runs until the task is dropped.
 pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
@@ -185,30 +139,6 @@ async fn wait_for_status_mismatch(
 fn ready_status(node: &core::Node) -> Option<&str> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|condition| condition.type_ == "Ready").map(|condition| condition.status.as_str())
-}
-
-fn health(config: &KubeletConfig) -> NodeHealth {
-    let memory = meminfo("MemAvailable:").is_some_and(|bytes| bytes < 100 << 20);
-    let number = |path: &str| read_trimmed(path).parse::<u64>().ok();
-    let used = read_trimmed("/proc/loadavg")
-        .split_whitespace()
-        .nth(3)
-        .and_then(|it| it.split('/').nth(1)?.parse::<u64>().ok());
-    let max =
-        ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].into_iter().filter_map(number).min();
-    let pids = match (used, max) {
-        (Some(used), Some(max)) => used.saturating_mul(100) > max.saturating_mul(PID_PRESSURE_PERCENT),
-        _ => false,
-    };
-    let disk = disk(config).is_some_and(FsStats::has_disk_pressure);
-    NodeHealth { memory_pressure: memory, disk_pressure: disk, pid_pressure: pids, not_ready: None }
-}
-
-/// Returns capacity and free space of the file system with the node's data. `None` if unknown.
-pub(crate) fn disk(config: &KubeletConfig) -> Option<FsStats> {
-    let found = nix::sys::statvfs::statvfs(&config.data_dir).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
-    Some(FsStats { capacity: bytes(found.blocks()), available: bytes(found.blocks_available()) })
 }
 
 /// Creates the Node or updates the existing one. Retries until the API server accepts it.

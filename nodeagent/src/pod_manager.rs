@@ -8,14 +8,18 @@ use std::time::{Duration, Instant};
 use client::ListScope;
 use client::core::reflector::CacheChange;
 use cri::{ContainerState, ContainerStatus, RuntimeError, SandboxStatus};
-use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self as core, Pod};
-use nodeagent_core::lifecycle::{NodeStopReason, PodEvent, PodStateMachine, ResizeError, RuntimePodStatus};
+use nodeagent_core::lifecycle::{
+    NodeStopReason, PodEvent, PodStateMachine, PodWorkerState, ResizeError, RuntimePodStatus,
+};
 use nodeagent_core::{admission, logs, node_status, pod};
 use tokio::sync::Semaphore;
 
-use crate::executor::{KubeletContext, PodActionExecutor, empty_runtime_status};
+use crate::context::KubeletContext;
+use crate::executor::{NodePods, PodActionExecutor, empty_runtime_status};
 use crate::pod_worker::PodHandle;
 use crate::volumes;
 
@@ -96,7 +100,7 @@ impl PodManager {
                 event = runtime_events.next() => {
                     let Some(event) = event else { return };
                     let mut changed_uids = BTreeSet::from([event.pod_uid]);
-                    while let Some(Some(event)) = futures::FutureExt::now_or_never(runtime_events.next()) {
+                    while let Some(Some(event)) = runtime_events.next().now_or_never() {
                         changed_uids.insert(event.pod_uid);
                     }
                     self.relist(Some(changed_uids), synced).await;
@@ -191,14 +195,6 @@ impl PodManager {
         admission::admit(new, &own_node, &node_status::allocatable(&self.node.machine), others)
     }
 
-    /// Checks whether the node has enough resources for a running pod's new resource requests.
-    pub(crate) fn fits(&self, pod: &Pod) -> Result<(), ResizeError> {
-        let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
-        let others = others.iter().map(|it| &**it);
-        let others = others.filter(|it| !pod::is_terminal(it) && pod::uid(it) != pod::uid(pod));
-        admission::can_resize(pod, &node_status::allocatable(&self.node.machine), others)
-    }
-
     /// Lists the runtime's sandboxes and containers and informs the workers of the pods `only`, or of all pods.
     /// Returns the uids of all pods that have sandboxes. If `synced`, a complete relist also removes pods that do not
     /// exist in the API.
@@ -246,11 +242,6 @@ impl PodManager {
         uids
     }
 
-    /// Relists a single pod.
-    pub(crate) async fn relist_pod(&self, uid: &str) {
-        self.relist(Some(BTreeSet::from([uid.to_owned()])), false).await;
-    }
-
     async fn list(&self) -> Result<(Vec<SandboxStatus>, Vec<ContainerStatus>), RuntimeError> {
         // List containers first, so that the later list has the sandbox of each container.
         let containers = self.node.runtime.list_containers().await?;
@@ -283,7 +274,7 @@ impl PodManager {
     /// Stops and removes a pod that does not exist in the API.
     fn remove_orphan(&self, uid: &str, sandboxes: Vec<SandboxStatus>) {
         tracing::info!(uid, "removing a pod that does not exist in the API");
-        let (node, dir) = (self.node.clone(), volumes::pod_dir(&self.node, uid));
+        let (node, dir) = (self.node.clone(), self.node.pod_dir(uid));
         tokio::spawn(async move {
             for sandbox in &sandboxes {
                 if let Err(error) = node.runtime.stop_sandbox(&sandbox.id).await {
@@ -307,5 +298,23 @@ impl PodManager {
                 let _ = tokio::fs::remove_dir_all(logs).await;
             }
         });
+    }
+}
+
+impl NodePods for PodManager {
+    fn is_syncing(&self, uid: &str) -> bool {
+        let handle = self.workers().get(uid).cloned();
+        handle.is_some_and(|handle| handle.state_machine().state() == PodWorkerState::Syncing)
+    }
+
+    fn fits(&self, pod: &Pod) -> Result<(), ResizeError> {
+        let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
+        let others = others.iter().map(|it| &**it);
+        let others = others.filter(|it| !pod::is_terminal(it) && pod::uid(it) != pod::uid(pod));
+        admission::can_resize(pod, &node_status::allocatable(&self.node.machine), others)
+    }
+
+    fn relist_pod<'a>(&'a self, uid: &'a str) -> BoxFuture<'a, ()> {
+        self.relist(Some(BTreeSet::from([uid.to_owned()])), false).map(drop).boxed()
     }
 }

@@ -1,5 +1,7 @@
 //! Executes probes and lifecycle hooks: commands in the container, HTTP requests and TCP connections to the pod.
 
+mod tls;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +13,8 @@ use nodeagent_core::pod;
 use nodeagent_core::probe_worker::{ProbeResult, ProbeType};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::executor::KubeletContext;
-use crate::{netns_tcp, tunnel};
+use crate::context::KubeletContext;
+use crate::netns_tcp;
 
 /// Runs a probe once.
 pub(crate) async fn probe(
@@ -177,7 +179,7 @@ async fn http_get(
         .await
         .map_err(text)?;
     if http.scheme.as_deref() == Some("HTTPS") {
-        let stream = tunnel::connect_tls_insecure(stream, address.ip()).await.map_err(text)?;
+        let stream = tls::connect_tls_insecure(stream, address.ip()).await.map_err(text)?;
         http_round_trip(stream, &head).await.map_err(text)
     } else {
         http_round_trip(stream, &head).await.map_err(text)

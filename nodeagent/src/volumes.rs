@@ -25,7 +25,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use nodeagent_core::pod;
 use nodeagent_core::volume_payload::{self, VolumePayload, VolumePayloadError};
 
-use crate::executor::KubeletContext;
+use crate::context::KubeletContext;
 use crate::userns_manager;
 
 pub(crate) use container_mounts::container_mounts;
@@ -161,11 +161,6 @@ fn file_mode(default_mode: Option<i32>) -> u32 {
     default_mode.and_then(|mode| u32::try_from(mode).ok()).unwrap_or(0o644)
 }
 
-/// Returns the directory with the volumes and other files of a pod, except its logs.
-pub(crate) fn pod_dir(node: &KubeletContext, uid: &str) -> PathBuf {
-    node.config.data_dir.join("pods").join(uid)
-}
-
 /// Returns the directory of a volume.
 pub(crate) fn volume_dir(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("volumes").join(volume)
@@ -178,7 +173,7 @@ pub(crate) async fn set_up(
     pod: &Pod,
     since: Option<Instant>,
 ) -> Result<(), SetUpError> {
-    let dir = pod_dir(node, pod::uid(pod));
+    let dir = node.pod_dir(pod::uid(pod));
     fs::create_dir_all(dir.join("volumes"))
         .map_err(|error| SetUpError { volume: String::new(), source: error.into() })?;
     for volume in pod::spec(pod).volumes.iter().flatten() {

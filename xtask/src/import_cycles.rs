@@ -32,22 +32,6 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("e2e/sim", &["api_server", "cluster", "server", "watch_hub"]),
     ("kubectl", &["apply", "delete"]),
     ("kubectl", &["describe", "pod_lookup", "rollout"]),
-    (
-        "nodeagent",
-        &[
-            "agent",
-            "endpoint_drain",
-            "eviction",
-            "executor",
-            "housekeeping",
-            "node_status",
-            "pod_manager",
-            "prober",
-            "server",
-            "tunnel",
-            "volumes",
-        ],
-    ),
     ("scheduler/core", &["cache", "equivalence", "plugins", "pod", "score"]),
 ];
 

@@ -1,0 +1,126 @@
+//! Configuration, clients and caches that all parts of the agent share.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use client::event_recorder::EventRecorder;
+use client::{Client, InformerFactory};
+use cri::ContainerRuntime;
+use k8s_openapi::api::core::v1::Pod;
+use nodeagent_core::fieldpath::FieldContext;
+use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
+use nodeagent_core::pod;
+use nodeagent_core::stats::StatsCollector;
+
+use crate::config::KubeletConfig;
+use crate::machine;
+use crate::object_cache::ReferencedObjects;
+use crate::token_manager::TokenManager;
+
+/// Configuration, clients and caches that all parts of the agent share.
+pub(crate) struct KubeletContext {
+    pub(crate) config: KubeletConfig,
+    pub(crate) client: Client,
+    pub(crate) informers: InformerFactory,
+    pub(crate) runtime: Arc<dyn ContainerRuntime>,
+    pub(crate) recorder: EventRecorder,
+    pub(crate) objects: ReferencedObjects,
+    pub(crate) tokens: TokenManager,
+    pub(crate) settings: Arc<NodeSettings>,
+    pub(crate) machine: nodeagent_core::node_status::MachineInfo,
+    /// Pod IPs by pod uid, so that they need not be requested from the runtime.
+    pub(crate) pod_ips: Mutex<BTreeMap<String, Vec<IpAddr>>>,
+    stats: Mutex<StatsCollector>,
+}
+
+// === impl KubeletContext ===
+
+impl KubeletContext {
+    /// Returns the resource usage of the node and its containers.
+    pub(crate) fn stats(&self) -> MutexGuard<'_, StatsCollector> {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn new(
+        config: KubeletConfig,
+        client: Client,
+        informers: InformerFactory,
+        runtime: Arc<dyn ContainerRuntime>,
+        recorder: EventRecorder,
+    ) -> Arc<Self> {
+        let settings = Arc::new(NodeSettings {
+            host_ips: config.addresses.clone(),
+            endpoint_drain_timeout: config.endpoint_drain_timeout,
+        });
+        Arc::new(Self {
+            machine: machine::machine_info(&config, &runtime.version()),
+            objects: ReferencedObjects::new(&client),
+            tokens: TokenManager::new(client.clone()),
+            config,
+            client,
+            informers,
+            runtime,
+            recorder,
+            settings,
+            pod_ips: Mutex::default(),
+            stats: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn pod_ips(&self, pod: &Pod) -> Vec<IpAddr> {
+        self.pod_ips
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(pod::uid(pod))
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn fields<'a>(&'a self, pod: &'a Pod, pod_ips: &'a [IpAddr]) -> FieldContext<'a> {
+        FieldContext {
+            pod,
+            pod_ips,
+            host_ips: &self.config.addresses,
+            node_name: &self.config.node_name,
+            node_cpu_milli: self.machine.cpu_milli,
+            node_memory: self.machine.memory_bytes,
+        }
+    }
+
+    /// Returns the directory with the volumes and other files of a pod, except its logs.
+    pub(crate) fn pod_dir(&self, uid: &str) -> PathBuf {
+        self.config.data_dir.join("pods").join(uid)
+    }
+
+    /// Returns the log directory of a pod.
+    pub(crate) fn log_dir(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
+        self.config.data_dir.join("logs").join(format!("{namespace}_{name}_{uid}"))
+    }
+
+    /// Returns the log file of a container. `attempt` is the container's restart count.
+    pub(crate) fn log_path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
+        self.log_dir(pod::namespace(pod), pod::name(pod), pod::uid(pod))
+            .join(container)
+            .join(format!("{attempt}.log"))
+    }
+
+    /// Returns the host file that is mounted at the container's `terminationMessagePath`.
+    pub(crate) fn termination_message_path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
+        self.pod_dir(pod::uid(pod)).join("containers").join(container).join(attempt.to_string())
+    }
+
+    /// Returns why the node stops. `None` while it runs.
+    pub(crate) fn stop_reason(&self) -> Option<NodeStopReason> {
+        *self.config.stop.borrow()
+    }
+
+    /// Returns why the node is not ready. `None` if it is ready.
+    pub(crate) async fn not_ready(&self) -> Option<String> {
+        match self.stop_reason() {
+            Some(NodeStopReason::HostShutdown) => Some("node is shutting down".to_owned()),
+            _ => self.runtime.network_not_ready().await,
+        }
+    }
+}
