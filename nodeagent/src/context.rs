@@ -91,7 +91,12 @@ impl KubeletContext {
 
     /// Returns the directory with the volumes and other files of a pod, except its logs.
     pub(crate) fn pod_dir(&self, uid: &str) -> PathBuf {
-        self.config.data_dir.join("pods").join(uid)
+        self.pods_dir().join(uid)
+    }
+
+    /// Returns the parent of all pod directories.
+    pub(crate) fn pods_dir(&self) -> PathBuf {
+        self.config.data_dir.join("pods")
     }
 
     /// Returns the log directory of a pod.

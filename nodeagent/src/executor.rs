@@ -390,10 +390,9 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
 }
 
 /// Removes a pod's volumes, logs and cached data.
-async fn clean_up_pod(node: &KubeletContext, pod: &Arc<Pod>) -> Result<(), String> {
+async fn clean_up_pod(node: &KubeletContext, pod: &Pod) -> Result<(), String> {
     let dir = node.pod_dir(pod::uid(pod));
-    let torn_down = pod.clone();
-    let outcome = tokio::task::spawn_blocking(move || volumes::tear_down(&torn_down, &dir)).await;
+    let outcome = tokio::task::spawn_blocking(move || volumes::tear_down(&dir)).await;
     node.tokens.forget(pod::uid(pod));
     node.pod_ips.lock().unwrap_or_else(PoisonError::into_inner).remove(pod::uid(pod));
     let logs = node.log_dir(pod::namespace(pod), pod::name(pod), pod::uid(pod));

@@ -235,6 +235,10 @@ impl PodManager {
             handle.send(PodEvent::Relisted(RuntimePodStatus { began, sandboxes, containers }));
         }
         if synced && only.is_none() {
+            // A pod can have volumes without a sandbox.
+            for entry in std::fs::read_dir(self.node.pods_dir()).into_iter().flatten().flatten() {
+                by_pod.entry(entry.file_name().to_string_lossy().into_owned()).or_default();
+            }
             for (uid, (sandboxes, _)) in by_pod.into_iter().filter(|(uid, _)| !workers.contains_key(uid)) {
                 self.remove_orphan(&uid, sandboxes);
             }
@@ -283,7 +287,7 @@ impl PodManager {
                     return;
                 }
             }
-            let removed = tokio::task::spawn_blocking(move || volumes::delete_pod_dir(&dir)).await;
+            let removed = tokio::task::spawn_blocking(move || volumes::tear_down(&dir)).await;
             if let Err(error) = removed.map_err(std::io::Error::other).flatten() {
                 // The sandboxes stay, so that the next relist finds the pod again.
                 tracing::warn!(%error, "cannot remove the volumes of an orphaned pod");

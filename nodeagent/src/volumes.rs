@@ -30,6 +30,9 @@ use crate::userns_manager;
 
 pub(crate) use container_mounts::container_mounts;
 
+/// File in a pod's directory with the `volumes` of its spec, so that they can be torn down without the pod.
+const RECORD_FILE: &str = "volumes.json";
+
 /// Returns the source of a volume if it has a certain type.
 type SourceOfType = fn(&Volume) -> Option<&dyn VolumeSource>;
 
@@ -78,8 +81,8 @@ pub(crate) trait VolumeSource: Sync {
 
     /// Detaches the volume after the last container has stopped. The agent then deletes `dir`. Blocks.
     ///
-    /// Not called if the pod was deleted while the agent was not running: then, the agent only unmounts everything
-    /// below the pod's directory.
+    /// Also called if the pod was deleted while the agent was not running, if `set_up` has failed or has never run, and
+    /// again after an error.
     fn tear_down(&self, dir: &Path) -> io::Result<()> {
         hostfs::mounts::unmount(dir)
     }
@@ -174,7 +177,7 @@ pub(crate) async fn set_up(
     since: Option<Instant>,
 ) -> Result<(), SetUpError> {
     let dir = node.pod_dir(pod::uid(pod));
-    fs::create_dir_all(dir.join("volumes"))
+    record_volumes(&dir, pod::spec(pod).volumes.as_deref().unwrap_or_default())
         .map_err(|error| SetUpError { volume: String::new(), source: error.into() })?;
     for volume in pod::spec(pod).volumes.iter().flatten() {
         set_up_volume(node, pod, volume, &dir, since)
@@ -196,9 +199,32 @@ async fn set_up_volume(
     source.set_up(&VolumeContext { node, pod, dir, ids, since }).await
 }
 
+/// Creates the directory of a pod and records its volumes, unless that was done before: they never change.
+fn record_volumes(pod_dir: &Path, volumes: &[Volume]) -> io::Result<()> {
+    let path = pod_dir.join(RECORD_FILE);
+    // A power failure can leave an empty file.
+    if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
+        return Ok(());
+    }
+    fs::create_dir_all(pod_dir.join("volumes"))?;
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, serde_json::to_vec(volumes)?)?;
+    fs::rename(temporary, path)
+}
+
+/// Returns the volumes that may have been set up for a pod.
+fn recorded_volumes(pod_dir: &Path) -> io::Result<Vec<Volume>> {
+    match fs::read(pod_dir.join(RECORD_FILE)) {
+        // Only a power failure damages the file, and no mount outlasts that.
+        Ok(content) => Ok(serde_json::from_slice(&content).unwrap_or_default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Tears down the volumes of a pod and deletes its directory. Blocks.
-pub(crate) fn tear_down(pod: &Pod, pod_dir: &Path) -> io::Result<()> {
-    for volume in pod::spec(pod).volumes.iter().flatten() {
+pub(crate) fn tear_down(pod_dir: &Path) -> io::Result<()> {
+    for volume in &recorded_volumes(pod_dir)? {
         if let Some(source) = source(volume) {
             source.tear_down(&volume_dir(pod_dir, &volume.name))?;
         }
@@ -209,7 +235,7 @@ pub(crate) fn tear_down(pod: &Pod, pod_dir: &Path) -> io::Result<()> {
 /// Unmounts and deletes the directory of a pod. Blocks.
 ///
 /// If unmounting fails, deletes nothing: files in a bind mount do not belong to the pod.
-pub(crate) fn delete_pod_dir(dir: &Path) -> io::Result<()> {
+fn delete_pod_dir(dir: &Path) -> io::Result<()> {
     let real_dir = match dir.canonicalize() {
         Ok(dir) => dir,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -218,4 +244,22 @@ pub(crate) fn delete_pod_dir(dir: &Path) -> io::Result<()> {
     hostfs::mounts::unmount_below(&real_dir)?;
     userns_manager::release(dir)?;
     hostfs::remove_tree(&real_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn volumes_are_known_without_their_pod() {
+        let folder = tempfile::tempdir().unwrap();
+        let pod_dir = folder.path().join("uid");
+        let volumes: Vec<Volume> =
+            serde_json::from_str(r#"[{"name":"a","hostPath":{"path":"/a"}}]"#).unwrap();
+        assert_eq!(recorded_volumes(&pod_dir).unwrap(), []);
+        record_volumes(&pod_dir, &volumes).unwrap();
+        assert_eq!(recorded_volumes(&pod_dir).unwrap(), volumes);
+        tear_down(&pod_dir).unwrap();
+        assert!(!pod_dir.exists());
+    }
 }
