@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::json::fields::{object_in, set_default};
 use crate::registry::Resource;
-use crate::schema::{DefaultsTooLarge, Schemas};
+use crate::schema::{self, DefaultsTooLarge, Schemas};
 
 pub(crate) mod pod;
 
@@ -29,6 +29,17 @@ pub fn apply_with_schemas(
         (resource.behavior.set_defaults)(map);
     }
     schemas.default(resource.schema, object)
+}
+
+/// Returns a pod template with all zero values. A template that an earlier release stored without them is still the same
+/// revision, and must not cause a rollout.
+pub fn comparable_template(mut template: Value) -> Value {
+    if let (Some(id), Some(map)) =
+        (schema::builtin().by_name("core.v1.PodTemplateSpec"), template.as_object_mut())
+    {
+        schema::builtin().default_object(id, map);
+    }
+    template
 }
 
 /// Sets the defaults of a `TokenRequest`.

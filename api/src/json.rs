@@ -45,6 +45,12 @@ pub fn depth(value: &Value) -> usize {
     inner.unwrap_or(0) + 1
 }
 
+/// Returns a number as Go writes it: without a fraction if it is whole. Null if it is not finite.
+pub(crate) fn float(number: f64) -> Value {
+    let is_whole = number.fract() == 0.0 && number.abs() < i64::MAX as f64;
+    if is_whole { Value::from(number as i64) } else { Value::from(number) }
+}
+
 /// Returns the approximate size of a value in bytes.
 pub(crate) fn size(value: &Value) -> usize {
     match value {

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     registry::split_api_version,
-    schema::{self, Schemas, TypeId},
+    schema::{self, FieldType, Schemas, TypeId},
 };
 
 mod decode;
@@ -83,7 +83,12 @@ pub struct ProtobufObject {
 /// Decodes an object of a built-in kind.
 pub fn decode_object(bytes: &[u8]) -> Result<ProtobufObject, ProtobufError> {
     crate::work::charge(bytes.len() * 2);
-    decode_document(schema::builtin(), bytes, 0)
+    let object = decode_document(schema::builtin(), bytes, 0)?;
+    // A message can be several levels of JSON, and the stored JSON must stay readable.
+    if crate::json::depth(&object.value) > crate::json::MAX_DEPTH {
+        return Err(ProtobufError::Depth);
+    }
+    Ok(object)
 }
 
 fn decode_document(schemas: &Schemas, bytes: &[u8], depth: usize) -> Result<ProtobufObject, ProtobufError> {
@@ -114,6 +119,11 @@ fn decode_document(schemas: &Schemas, bytes: &[u8], depth: usize) -> Result<Prot
         set_type_meta(map, &api_version, &kind);
     }
     Ok(ProtobufObject { api_version, kind, value })
+}
+
+/// Returns the field numbers of the schema and of the other value in a [`FieldType::SchemaOr`].
+fn schema_or_numbers(other: &FieldType) -> (u32, u32) {
+    if *other == FieldType::Bool { (2, 1) } else { (1, 2) }
 }
 
 fn set_type_meta(map: &mut Map<String, Value>, api_version: &str, kind: &str) {

@@ -44,7 +44,7 @@ pub struct ObjectType {
     pub preserve_unknown: bool,
     /// Fields by protobuf field number, sorted.
     pub wire: Vec<(u32, ProtoField)>,
-    /// Whether this type or a nested type declares defaults.
+    /// Whether this type or a nested type has defaults or zero values.
     pub(crate) defaults_below: bool,
     /// Index of the type's description; the descriptions of its fields follow.
     pub(crate) doc: usize,
@@ -84,6 +84,10 @@ pub struct FieldDef {
     pub merge_key: Option<CowStr>,
     /// Declared default value.
     pub default: Option<Value>,
+    /// Value that Go writes if the field is not set. `None` if Go omits the field, or if it can be nil.
+    pub zero: Option<Value>,
+    /// Values of an enum as a JSON list, for OpenAPI; empty for other types.
+    pub enum_json: &'static str,
 }
 
 /// Type of a field, a list element or a map value.
@@ -123,6 +127,8 @@ pub enum FieldType {
     Map(Box<FieldType>),
     /// List that protobuf wraps into a separate message.
     Wrapped(Box<FieldType>),
+    /// JSON schema in a CRD, or a value of another type, such as `JSONSchemaPropsOrBool`.
+    SchemaOr(TypeId, Box<FieldType>),
 }
 
 /// Ownership and merging of a list (`x-kubernetes-list-type`).
@@ -269,7 +275,7 @@ impl FieldDef {
     pub fn omits(&self, value: &Value) -> bool {
         let omits_empty = if self.go_type.is_empty() { !self.required } else { self.omitempty };
         match value {
-            Value::Null => true,
+            Value::Null => self.zero != Some(Value::Null),
             Value::Array(items) => omits_empty && items.is_empty(),
             Value::Object(map) => omits_empty && map.is_empty() && matches!(self.kind, FieldType::Map(_)),
             _ if !omits_empty || self.pointer() => false,

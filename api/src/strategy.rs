@@ -7,7 +7,7 @@ use crate::json::JsonObject;
 use crate::json::fields::{object_in, restore_field};
 use crate::kind::{Action, CreateContext, Generation, Subresource};
 use crate::registry::Resource;
-use crate::schema::{self, FieldType, TypeId};
+use crate::schema;
 
 pub mod scale;
 
@@ -56,25 +56,9 @@ pub fn create(resource: &Resource, object: &mut Value, context: &CreateContext<'
 /// Returns the status as Go serializes its zero value. `None` if it is a pointer.
 fn zero_status(resource: &Resource) -> Option<Value> {
     let field = schema::builtin().get(resource.schema).field("status")?;
-    (!field.pointer()).then(|| field.kind.object().map(zero_value)).flatten()
-}
-
-fn zero_value(id: TypeId) -> Value {
-    let mut map = Map::new();
-    for field in &schema::builtin().get(id).fields {
-        if field.pointer() || field.omitempty {
-            continue;
-        }
-        let value = match field.kind {
-            FieldType::Int32 | FieldType::Int64 => 0.into(),
-            FieldType::Bool => false.into(),
-            FieldType::String => "".into(),
-            FieldType::Object(inner) => zero_value(inner),
-            _ => continue,
-        };
-        map.insert(field.name.clone().into_owned(), value);
-    }
-    Value::Object(map)
+    let mut status = field.zero.clone()?;
+    schema::builtin().default_object(field.kind.object()?, status.as_object_mut()?);
+    Some(status)
 }
 
 /// Prepares an update: restores server-owned metadata and the status. Increments the generation if the object changed.

@@ -99,12 +99,25 @@ fn rows_have_one_cell_per_column() {
 fn protobuf_round_trips() {
     for (resource, object) in examples() {
         let object = created(resource, object);
-        let Some(bytes) = protobuf::encode_document(schema::builtin(), &object) else {
-            assert_eq!(resource.group, "apiextensions.k8s.io", "{} has no protobuf encoding", resource.kind);
-            continue;
-        };
+        let bytes = protobuf::encode_document(schema::builtin(), &object).expect(&resource.kind);
         let mut decoded = protobuf::decode_object(&bytes).expect("decodes").value;
         defaults::apply(resource, &mut decoded).expect("small defaults");
         assert_eq!(decoded, object, "{}", resource.kind);
+    }
+}
+
+#[test]
+fn zero_values_of_go_clients_get_defaults() {
+    for (resource, object) in examples() {
+        let mut from_go = object.clone();
+        schema::builtin().default(resource.schema, &mut from_go).expect("small defaults");
+        assert_eq!(created(resource, from_go), created(resource, object), "{}", resource.kind);
+    }
+}
+
+#[test]
+fn new_objects_have_a_status() {
+    for (resource, object) in examples().into_iter().filter(|(resource, _)| resource.has_status()) {
+        assert!(created(resource, object)["status"].is_object(), "{}", resource.kind);
     }
 }

@@ -19,7 +19,7 @@ use std::process::ExitCode;
 
 const USAGE: &str = "\
 usage: cargo xtask tidy | layers | licenses | unused-dependencies
-       cargo xtask codegen API_TYPES.json MERGE_METADATA.json
+       cargo xtask codegen KUBERNETES_VERSION
        cargo xtask dist [--arch amd64|arm64|all] [--profile PROFILE] [--binary FILE] [--out DIR]
        cargo xtask release-data
        cargo xtask sim-sweep [--minutes M] [--from SEED] [--jobs N] [--journal FILE]

@@ -7,7 +7,7 @@ use crate::json::fields::{child, each, existing_child, set_default, text_in};
 
 /// Sets the defaults of the pod template in the field `template`.
 pub(crate) fn template(parent: &mut JsonObject) {
-    if let Some(map) = existing_child(parent, "template").and_then(|template| child(template, "spec")) {
+    if let Some(map) = child(parent, "template").and_then(|template| child(template, "spec")) {
         spec(map);
     }
 }
@@ -145,7 +145,7 @@ fn volume(volume: &mut JsonObject) {
     }
     if let Some(spec) = existing_child(volume, "ephemeral")
         .and_then(|source| existing_child(source, "volumeClaimTemplate"))
-        .and_then(|claim| existing_child(claim, "spec"))
+        .and_then(|claim| child(claim, "spec"))
     {
         set_default(spec, "volumeMode", "Filesystem");
     }

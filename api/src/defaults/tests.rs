@@ -22,3 +22,14 @@ fn image_pull_policy_depends_on_tag() {
         assert_eq!(object["spec"]["containers"][0]["imagePullPolicy"], policy, "{image}");
     }
 }
+
+#[test]
+fn zero_values_do_not_make_a_new_revision() {
+    let template = |field: Value| {
+        comparable_template(
+            json!({"spec": {"containers": [{"env": [{"valueFrom": {"resourceFieldRef": field}}]}]}}),
+        )
+    };
+    assert_eq!(template(json!({})), template(json!({"divisor": "0"})));
+    assert_ne!(template(json!({})), template(json!({"divisor": "1"})));
+}

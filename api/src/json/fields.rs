@@ -43,6 +43,13 @@ pub(crate) fn set_default(map: &mut JsonObject, name: &str, value: impl Into<Val
     }
 }
 
+/// Sets a field if it is missing, empty or 0. For fields without `omitempty`: Go clients send their zero values.
+pub(crate) fn set_default_if_zero(map: &mut JsonObject, name: &str, value: impl Into<Value>) {
+    if map.get(name).is_none_or(|found| !is_set(found) || *found == 0) {
+        map.insert(name.to_owned(), value.into());
+    }
+}
+
 /// Returns the object in a field. Creates it if the field is missing. `None` if the field is not an object.
 pub(crate) fn child<'a>(map: &'a mut JsonObject, name: &str) -> Option<&'a mut JsonObject> {
     if !map.contains_key(name) {

@@ -12,7 +12,8 @@ pub(crate) use crate::defaults::pod as pod_defaults;
 pub(crate) use crate::field_error::{ErrorKind, FieldError};
 pub(crate) use crate::json::JsonObject;
 pub(crate) use crate::json::fields::{
-    child, each, entries, existing_child, is_set, list, object_in, restore_field, set_default, text, text_in,
+    child, each, entries, existing_child, is_set, list, object_in, restore_field, set_default,
+    set_default_if_zero, text, text_in,
 };
 pub(crate) use crate::names;
 pub(crate) use crate::printers::{AGE, Column, Columns, NAME, cell};

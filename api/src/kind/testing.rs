@@ -37,8 +37,9 @@ pub(crate) fn updated(kind: &Kind, old: &Value, mut new: Value) -> Value {
     new
 }
 
-/// Checks the defaults of an object.
-pub(crate) fn check_defaults(kind: &Kind, input: Value, expected: Value) {
+/// Checks the defaults of an object. `expected` can omit what the schema sets.
+pub(crate) fn check_defaults(kind: &Kind, input: Value, mut expected: Value) {
+    crate::schema::builtin().default(resource(kind).schema, &mut expected).unwrap();
     let mut object = input;
     defaults::apply(resource(kind), &mut object).unwrap();
     assert_eq!(object, expected);

@@ -138,7 +138,10 @@ impl Walker<'_> {
         let Value::Object(new) = new else { return node };
         for (name, value) in new {
             let field = object_type.field(name);
-            let old_value = old.field(name, field);
+            let old_value = match (old.field(name, field), field.and_then(|field| field.zero.as_ref())) {
+                (OldValue::Absent, Some(zero)) if !old.is_absent() => OldValue::Value(zero),
+                (old_value, _) => old_value,
+            };
             let child = match field {
                 Some(field) => self.field(field, old_value, value),
                 None if object_type.preserve_unknown => self.value_diff(MergeType::Open, old_value, value),

@@ -14,6 +14,7 @@ use crate::{
 pub(super) const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
 const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
+const ANY_JSON: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON";
 const RAW_EXTENSION: &str = "io.k8s.apimachinery.pkg.runtime.RawExtension";
 
 /// Returns the full name of a type, such as `io.k8s.api.core.v1.Pod`.
@@ -116,6 +117,14 @@ fn reachable(schemas: &Schemas, roots: &BTreeSet<TypeId>) -> BTreeSet<TypeId> {
     reached
 }
 
+/// Returns the declared default or the zero value. Kubernetes publishes none for types with an encoding of their own.
+fn published_default(field: &FieldDef) -> Option<&Value> {
+    match field.kind {
+        FieldType::Time | FieldType::MicroTime | FieldType::Quantity | FieldType::IntOrString => None,
+        _ => field.default.as_ref().or(field.zero.as_ref()),
+    }
+}
+
 struct SchemaWriter<'s> {
     schemas: &'s Schemas,
     openapi_version: OpenApiVersion,
@@ -139,7 +148,7 @@ impl SchemaWriter<'_> {
         let required: Vec<Value> = object_type
             .fields
             .iter()
-            .filter(|field| field.required && !(field.name == "metadata" && kinds.is_some()))
+            .filter(|field| field.required)
             .map(|field| Value::from(&*field.name))
             .collect();
         if !required.is_empty() {
@@ -162,17 +171,15 @@ impl SchemaWriter<'_> {
     }
 
     fn field(&self, field: &FieldDef, doc: usize) -> Value {
-        let mut schema = self.kind(&field.kind);
+        let mut schema = self.kind(&field.kind, field);
         if self.openapi_version == OpenApiVersion::V3
             && let Some(reference) = schema.remove("$ref")
         {
             schema.insert("allOf".to_owned(), json!([{"$ref": reference}]));
-            if !field.pointer() && matches!(field.kind, FieldType::Object(_)) {
-                schema.insert("default".to_owned(), json!({}));
-            }
         }
         self.describe(&mut schema, doc);
-        if let Some(default) = &field.default {
+        if let Some(default) = published_default(field).filter(|_| self.openapi_version == OpenApiVersion::V3)
+        {
             schema.insert("default".to_owned(), default.clone());
         }
         let mut extension = |name: &str, value: Value| schema.insert(format!("x-kubernetes-{name}"), value);
@@ -209,9 +216,15 @@ impl SchemaWriter<'_> {
         Value::Object(schema)
     }
 
-    fn kind(&self, kind: &FieldType) -> Map<String, Value> {
+    fn kind(&self, kind: &FieldType, field: &FieldDef) -> Map<String, Value> {
         let schema = match kind {
-            FieldType::String => json!({"type": "string"}),
+            FieldType::String => match serde_json::from_str::<Value>(field.enum_json) {
+                Ok(values) => json!({"type": "string", "enum": values}),
+                Err(_) => json!({"type": "string"}),
+            },
+            // These types allow several JSON types, which OpenAPI v2 cannot express.
+            FieldType::SchemaOr(..) => self.reference(ANY_JSON),
+            FieldType::Raw if field.go_type.ends_with("JSON") => self.reference(ANY_JSON),
             FieldType::Int32 => json!({"type": "integer", "format": "int32"}),
             FieldType::Int64 => json!({"type": "integer", "format": "int64"}),
             FieldType::Bool => json!({"type": "boolean"}),
@@ -225,9 +238,11 @@ impl SchemaWriter<'_> {
             FieldType::Raw | FieldType::Open => self.reference(RAW_EXTENSION),
             FieldType::Object(id) => self.reference(&full_name(&self.schemas.get(*id).name)),
             FieldType::List(inner) | FieldType::Wrapped(inner) => {
-                json!({"type": "array", "items": self.kind(inner)})
+                json!({"type": "array", "items": self.kind(inner, field)})
             }
-            FieldType::Map(inner) => json!({"type": "object", "additionalProperties": self.kind(inner)}),
+            FieldType::Map(inner) => {
+                json!({"type": "object", "additionalProperties": self.kind(inner, field)})
+            }
         };
         match schema {
             Value::Object(map) => map,
@@ -299,6 +314,7 @@ impl SchemaWriter<'_> {
                 "Set of field paths, as stored in managedFields.",
             ),
             (RAW_EXTENSION.to_owned(), json!({"type": "object"}), "Any object."),
+            (ANY_JSON.to_owned(), json!({}), "Any JSON value."),
         ];
         for (name, mut schema, text) in scalars {
             schema["description"] = text.into();

@@ -152,6 +152,9 @@ fn schema(schema_value: &Value) -> Vec<u8> {
         put_bytes(&mut out, 5, &any(default));
     }
     put_strings(&mut out, 19, &value["required"]);
+    for allowed in value["enum"].as_array().into_iter().flatten() {
+        put_bytes(&mut out, 20, &any(allowed));
+    }
     if let Some(additional) = value.get("additionalProperties") {
         let mut item = Vec::new();
         put_bytes(&mut item, 1, &schema(additional));

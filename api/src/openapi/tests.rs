@@ -72,3 +72,14 @@ fn encodes_v2_as_protobuf() {
     assert!(bytes.starts_with(b"\x0a\x032.0"));
     assert!(bytes.len() > 100_000);
 }
+
+#[test]
+fn has_the_required_fields_defaults_and_enums_of_kubernetes() {
+    let document = v3("");
+    let schema = |name: &str| &document["components"]["schemas"][format!("io.k8s.api.core.v1.{name}")];
+    assert_eq!(schema("ConfigMapKeySelector")["required"], json!(["key"]));
+    assert_eq!(schema("ConfigMapKeySelector")["properties"]["name"]["default"], "");
+    assert_eq!(schema("ContainerPort")["properties"]["containerPort"]["default"], 0);
+    assert_eq!(schema("ContainerPort")["properties"]["protocol"]["enum"], json!(["SCTP", "TCP", "UDP"]));
+    assert!(schema("ServiceSpec")["properties"]["ipFamilies"]["items"]["enum"].is_array());
+}

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use jiff::Timestamp;
-use serde_json::{Map, Number, Value};
+use serde_json::{Map, Value};
 
 use super::{
     MAGIC, ProtobufError,
@@ -190,6 +190,7 @@ impl Decoder<'_> {
             FieldType::Object(_) => Value::Object(Map::new()),
             FieldType::List(_) | FieldType::Wrapped(_) => Value::Array(Vec::new()),
             FieldType::Quantity => Value::from("0"),
+            FieldType::Time | FieldType::SchemaOr(..) => Value::Null,
             _ => Value::from(""),
         });
         Ok((key, value))
@@ -209,9 +210,7 @@ impl Decoder<'_> {
             FieldType::Int64 => Value::from(item.varint(name)? as i64),
             FieldType::Bool => Value::Bool(item.varint(name)? != 0),
             FieldType::Double => match item {
-                WireValue::Fixed64(bits) => {
-                    Number::from_f64(f64::from_bits(bits)).map_or(Value::Null, Value::Number)
-                }
+                WireValue::Fixed64(bits) => crate::json::float(f64::from_bits(bits)),
                 other => return Err(other.mismatch(name)),
             },
             FieldType::Bytes => base64::engine::general_purpose::STANDARD.encode(item.bytes(name)?).into(),
@@ -239,8 +238,35 @@ impl Decoder<'_> {
                 }
                 Value::Array(items)
             }
+            FieldType::SchemaOr(id, other) => self.schema_or(*id, other, field, item.bytes(name)?, depth)?,
             FieldType::Map(_) => return Err(item.mismatch(name)),
         })
+    }
+
+    /// Decodes a JSON schema or its alternative. If both are set, a list has precedence, but a boolean has not.
+    fn schema_or(
+        &self,
+        id: TypeId,
+        other: &FieldType,
+        field: &FieldDef,
+        bytes: &[u8],
+        depth: usize,
+    ) -> Result<Value, ProtobufError> {
+        let (schema_number, other_number) = super::schema_or_numbers(other);
+        let (mut schema, mut items, mut flag) =
+            (None, Vec::new(), (*other == FieldType::Bool).then_some(false));
+        let mut reader = ProtoReader::new(bytes);
+        while let Some((number, item)) = reader.next()? {
+            if number == schema_number {
+                schema = Some(self.value(&FieldType::Object(id), field, item, depth)?);
+            } else if number == other_number {
+                match other {
+                    FieldType::List(inner) => self.push(inner, field, item, &mut items, depth)?,
+                    _ => flag = Some(item.varint(&field.name)? != 0),
+                }
+            }
+        }
+        Ok(if items.is_empty() { schema.unwrap_or(flag.into()) } else { items.into() })
     }
 
     /// Decodes an embedded object, which is either JSON or has its own envelope.

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::wire::{put_bytes, put_double, put_number};
 use crate::{
-    schema::{FieldDef, FieldType, ObjectType, ProtoField, Schemas, TypeId},
+    schema::{FieldType, ObjectType, ProtoField, Schemas, TypeId},
     time,
 };
 
@@ -42,15 +42,15 @@ impl Encoder<'_> {
                     if let Some(field) = object_type.fields.get(*index)
                         && let Some(value) = object.get(&*field.name)
                     {
-                        self.field(*number, field, value, out);
+                        self.field(*number, &field.kind, value, out);
                     }
                 }
             }
         }
     }
 
-    fn field(&self, number: u32, field: &FieldDef, value: &Value, out: &mut Vec<u8>) {
-        match (&field.kind, value) {
+    fn field(&self, number: u32, kind: &FieldType, value: &Value, out: &mut Vec<u8>) {
+        match (kind, value) {
             (FieldType::List(inner), Value::Array(items)) => {
                 items.iter().for_each(|item| self.value(number, inner, item, out));
             }
@@ -92,6 +92,22 @@ impl Encoder<'_> {
                     put_number(&mut inner, 2, at.subsec_nanosecond() as u64);
                     put_bytes(out, number, &inner);
                 }
+            }
+            (FieldType::SchemaOr(id, other), value) => {
+                let (schema_number, other_number) = super::schema_or_numbers(other);
+                let mut inner = Vec::new();
+                // A schema for additional properties also allows them.
+                self.field(
+                    other_number,
+                    other,
+                    if value.is_object() { &Value::Bool(true) } else { value },
+                    &mut inner,
+                );
+                self.value(schema_number, &FieldType::Object(*id), value, &mut inner);
+                put_bytes(out, number, &inner);
+            }
+            (FieldType::Raw | FieldType::Time | FieldType::MicroTime, Value::Null) => {
+                put_bytes(out, number, b"")
             }
             (FieldType::Fields | FieldType::Raw | FieldType::Open, value) => {
                 let mut inner = Vec::new();

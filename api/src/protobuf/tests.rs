@@ -89,6 +89,65 @@ fn decoding_reverses_encoding() {
 }
 
 #[test]
+fn every_field_of_every_kind_has_a_number() {
+    fn count(wire: &[(u32, schema::ProtoField)]) -> usize {
+        let fields = wire.iter().map(|(_, field)| match field {
+            schema::ProtoField::Field(_) => 1,
+            schema::ProtoField::Inline(inner) => count(inner),
+        });
+        fields.sum()
+    }
+    for (_, declared) in schema::builtin().types() {
+        let missing = declared.fields.len() - count(&declared.wire);
+        let has_envelope = declared.field("apiVersion").and(declared.field("kind")).is_some();
+        assert!(missing == 0 || (has_envelope && missing == 2), "{}", declared.name);
+    }
+    for resource in crate::registry::ResourceRegistry::builtin().resources() {
+        assert!(MessageType::of_type(schema::builtin(), resource.schema).is_some(), "{}", resource.kind);
+    }
+}
+
+fn crd(schema: Value) -> Value {
+    json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "spec": {"versions": [{"schema": {"openAPIV3Schema": schema}, "subresources": {"status": {}}}]}})
+}
+
+#[test]
+fn encodes_all_forms_of_json_schemas() {
+    let schema = json!({"default": {"a": [1]}, "dependencies": {"a": ["b"], "b": {"type": "object"}}, "properties": {
+        "a": {"items": {"minimum": 1, "maximum": 2.5, "enum": [1, null]}, "additionalProperties": false},
+        "b": {"items": [{}, {"type": "string"}], "additionalProperties": true},
+        "c": {"items": {}, "additionalProperties": {"x-kubernetes-int-or-string": true}}}});
+    check("apiextensions.v1.CustomResourceDefinition", crd(schema));
+}
+
+#[test]
+fn limits_nesting_of_json_schemas() {
+    let schema = (0..55).fold(json!({}), |inner, _| json!({"properties": {"a": inner}}));
+    let bytes = encode_document(schema::builtin(), &crd(schema)).expect("a kind");
+    assert_eq!(decode_object(&bytes), Err(ProtobufError::Depth));
+}
+
+/// Compares with the objects that Kubernetes encodes for its own compatibility tests. They have every field set.
+#[test]
+#[ignore = "needs GO_TESTDATA: a path list of testdata/HEAD directories, such as that of the Go module k8s.io/api"]
+fn agrees_with_the_test_data_of_kubernetes() {
+    let directories = std::env::var("GO_TESTDATA").expect("GO_TESTDATA");
+    for entry in std::env::split_paths(&directories).flat_map(|path| path.read_dir().expect("a directory")) {
+        let path = entry.expect("an entry").path();
+        if path.extension().is_none_or(|e| e != "pb") {
+            continue;
+        }
+        let expected: Value =
+            serde_json::from_slice(&std::fs::read(path.with_extension("json")).unwrap()).unwrap();
+        let Some(own) = encode_document(schema::builtin(), &expected) else { continue };
+        for bytes in [own, std::fs::read(&path).unwrap()] {
+            assert_eq!(decode_object(&bytes).unwrap().value, expected, "{}", path.display());
+        }
+    }
+}
+
+#[test]
 fn rejects_invalid_input() {
     assert_eq!(decode_object(b"{}"), Err(ProtobufError::Magic));
     assert_eq!(decode_object(b"k8s\0\x12\xff\xff\xff\xff\x0f"), Err(ProtobufError::Truncated));

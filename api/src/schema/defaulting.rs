@@ -1,11 +1,12 @@
-//! Sets declared defaults.
+//! Sets declared defaults, and the zero values that Go writes for fields that are not set.
 
 use serde_json::{Map, Value};
 
 use super::{DefaultsTooLarge, FieldType, Schemas, TypeId};
 
 impl Schemas {
-    /// Sets the declared defaults of absent fields.
+    /// Sets the declared defaults and zero values of absent fields. So an object is stored in the same form,
+    /// whether or not the client sends zero values.
     ///
     /// # Errors
     /// If the defaults of a custom resource are too large.
@@ -19,23 +20,25 @@ impl Schemas {
         Ok(())
     }
 
-    fn default_object(&self, id: TypeId, map: &mut Map<String, Value>) {
+    /// Same as [`Schemas::default`], for a built-in type.
+    pub fn default_object(&self, id: TypeId, map: &mut Map<String, Value>) {
         let object_type = self.get(id);
         if !object_type.defaults_below {
             return;
         }
         for field in &object_type.fields {
-            match &field.default {
-                Some(default) if !map.contains_key(&*field.name) => {
-                    map.insert(field.name.clone().into_owned(), default.clone());
-                }
-                Some(_) => {}
-                None if field.kind.object().is_some_and(|inner| self.get(inner).defaults_below) => {
-                    if let Some(value) = map.get_mut(&*field.name) {
-                        self.default_kind(&field.kind, value);
-                    }
-                }
-                None => {}
+            let default = field.default.as_ref().filter(|default| !field.omits(default));
+            if let Some(value) = default.or(field.zero.as_ref())
+                && map
+                    .get(&*field.name)
+                    .is_none_or(|found| default.is_some() && Some(found) == field.zero.as_ref())
+            {
+                map.insert(field.name.clone().into_owned(), value.clone());
+            }
+            if field.kind.object().is_some_and(|inner| self.get(inner).defaults_below)
+                && let Some(value) = map.get_mut(&*field.name)
+            {
+                self.default_kind(&field.kind, value);
             }
         }
     }

@@ -181,7 +181,22 @@ impl Schemas {
             (FieldType::String, Value::String(_))
             | (FieldType::Bool, Value::Bool(_))
             | (FieldType::Raw | FieldType::Open, _) => {}
-            (FieldType::Double, Value::Number(_)) | (FieldType::Fields, Value::Object(_)) => {}
+            (FieldType::Fields, Value::Object(_)) | (FieldType::Time | FieldType::MicroTime, Value::Null) => {
+            }
+            (FieldType::Double, Value::Number(number)) => {
+                if let Some(float) = number.as_f64().filter(|_| number.is_f64()) {
+                    *value = crate::json::float(float);
+                }
+            }
+            (FieldType::SchemaOr(id, other), _) => {
+                // Go decodes these types separately, and does not report their unknown fields.
+                let reported = report.unknown.len();
+                match value {
+                    Value::Object(map) => self.object(self.get(*id), map, report),
+                    _ => self.value(other, field, value, report),
+                }
+                report.unknown.truncate(reported);
+            }
             (FieldType::Object(id), Value::Object(map)) => self.object(self.get(*id), map, report),
             (FieldType::List(inner) | FieldType::Wrapped(inner), Value::Array(items)) => {
                 for (at, item) in items.iter_mut().enumerate() {

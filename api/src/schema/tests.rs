@@ -78,3 +78,15 @@ fn sets_declared_defaults() {
         .expect("small defaults");
     assert_eq!(service["spec"]["ports"][0]["protocol"], "TCP");
 }
+
+#[test]
+fn sets_the_zero_values_that_go_writes() {
+    let mut slice = json!({"endpoints": [{}]});
+    builtin().default(builtin().by_name("discovery.v1.EndpointSlice").unwrap(), &mut slice).unwrap();
+    assert_eq!(slice, json!({"metadata": {}, "addressType": "", "endpoints": [{"conditions": {}}]}));
+    let mut status = json!({"conditions": [{"type": "X", "status": "True", "reason": "R"}]});
+    builtin().default(builtin().by_name("core.v1.ServiceStatus").unwrap(), &mut status).unwrap();
+    let condition =
+        json!({"type": "X", "status": "True", "reason": "R", "message": "", "lastTransitionTime": null});
+    check("core.v1.ServiceStatus", status, json!({"conditions": [condition], "loadBalancer": {}}), &[]);
+}

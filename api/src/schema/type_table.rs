@@ -1,10 +1,13 @@
 //! Parser of the generated type table, `schemas.txt`.
 //!
 //! A line without indentation starts a type: `NAME [map-type=atomic]`. A line with one space is a field of the type:
-//! `NAME KIND [required] [#NUMBER[.NUMBER]…] [go=TYPE] [omitempty] [default=JSON] [list-type=…] [list-map-keys=a,b]
-//! [map-type=…] [patch-strategy=…] [patch-merge-key=…]`. A kind is the name of a scalar, `list:KIND`, `map:KIND`,
-//! `wrapped:KIND` (a list in a separate protobuf message) or the name of a type. Several protobuf field numbers are
-//! the path through embedded messages that JSON inlines.
+//! `NAME KIND [required] [#NUMBER[.NUMBER]…] go=TYPE [omitempty] [omitzero] [default=JSON] [enum=JSON] [list-type=…]
+//! [list-map-keys=a,b] [map-type=…] [patch-strategy=…] [patch-merge-key=…]`. A kind is the name of a scalar,
+//! `list:KIND`, `map:KIND`, `wrapped:KIND` (a list in a separate protobuf message), `schema-or:KIND` (a JSON schema or
+//! another value) or the name of a type. Several protobuf field numbers are the path through embedded messages that
+//! JSON inlines.
+
+use serde_json::{Value, json};
 
 use super::{FieldDef, FieldType, ListType, ObjectType, PatchStrategy, ProtoField, Schemas, TypeId};
 use crate::registry::CowStr;
@@ -63,6 +66,8 @@ fn field(schemas: &Schemas, line: &'static str) -> Option<(FieldDef, Vec<u32>)> 
         strategy: PatchStrategy::default(),
         merge_key: None,
         default: None,
+        zero: None,
+        enum_json: "",
     };
     for word in words {
         if let Some(path) = word.strip_prefix('#') {
@@ -75,6 +80,7 @@ fn field(schemas: &Schemas, line: &'static str) -> Option<(FieldDef, Vec<u32>)> 
             ("omitempty", _) => field.omitempty = true,
             ("go", go) => field.go_type = CowStr::Borrowed(go),
             ("default", json) => field.default = serde_json::from_str(json).ok(),
+            ("enum", json) => field.enum_json = json,
             ("list-type", "map") => field.list_type = ListType::Map,
             ("list-type", "set") => field.list_type = ListType::Set,
             ("list-map-keys", keys) => field.list_keys = keys.split(',').map(CowStr::Borrowed).collect(),
@@ -90,10 +96,25 @@ fn field(schemas: &Schemas, line: &'static str) -> Option<(FieldDef, Vec<u32>)> 
             _ => {}
         }
     }
-    if !field.pointer() && field.default.as_ref().is_some_and(|default| field.omits(default)) {
-        field.default = None;
+    if !field.pointer() && !line.contains(" omitzero") {
+        field.zero = zero_value(&field);
     }
     Some((field, numbers))
+}
+
+/// Returns the JSON of a field that is not a pointer and not set. `omitempty` has no effect on Go structs.
+fn zero_value(field: &FieldDef) -> Option<Value> {
+    match field.kind {
+        FieldType::Object(_) => Some(json!({})),
+        FieldType::Time | FieldType::MicroTime => Some(Value::Null),
+        FieldType::Quantity => Some("0".into()),
+        FieldType::IntOrString => Some(0.into()),
+        _ if field.omitempty => None,
+        FieldType::String => Some("".into()),
+        FieldType::Int32 | FieldType::Int64 => Some(0.into()),
+        FieldType::Bool => Some(false.into()),
+        _ => None,
+    }
 }
 
 fn kind(schemas: &Schemas, word: &str) -> Option<FieldType> {
@@ -101,6 +122,10 @@ fn kind(schemas: &Schemas, word: &str) -> Option<FieldType> {
         Some(("list", inner)) => FieldType::List(Box::new(kind(schemas, inner)?)),
         Some(("map", inner)) => FieldType::Map(Box::new(kind(schemas, inner)?)),
         Some(("wrapped", inner)) => FieldType::Wrapped(Box::new(kind(schemas, inner)?)),
+        Some(("schema-or", inner)) => FieldType::SchemaOr(
+            schemas.by_name("apiextensions.v1.JSONSchemaProps")?,
+            Box::new(kind(schemas, inner)?),
+        ),
         Some(_) => return None,
         None => match word {
             "string" => FieldType::String,
@@ -145,6 +170,7 @@ fn mark_defaults(schemas: &mut Schemas) {
                 !object_type.defaults_below
                     && object_type.fields.iter().any(|field| {
                         field.default.is_some()
+                            || field.zero.is_some()
                             || field.kind.object().is_some_and(|inner| schemas.get(inner).defaults_below)
                     })
             })

@@ -67,7 +67,11 @@ impl RequestContext<'_> {
     }
 
     /// Converts a stored document to the version of the request, if the CRD has a conversion webhook.
-    pub fn convert_from_storage_version(&self, stored: Value) -> Result<Value, PlanError> {
+    pub fn convert_from_storage_version(&self, mut stored: Value) -> Result<Value, PlanError> {
+        if self.resource.crd_version.is_none() {
+            // An earlier release may have stored the object without some defaults. Adding them is not a change.
+            crate::resource_ops::default(self.storage_resource(), &mut stored)?;
+        }
         if !uses_webhook(self.resource) || stored["apiVersion"] == *self.resource.api_version() {
             return Ok(stored);
         }

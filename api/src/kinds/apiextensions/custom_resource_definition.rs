@@ -17,7 +17,7 @@ pub const KIND: Kind = Kind {
     },
     subresources: &[STATUS],
     set_defaults,
-    prepare_for_create,
+    prepare_for_create: |definition, _| add_stored_versions(definition),
     prepare_for_update: |definition, _| add_stored_versions(definition),
     validate,
     validate_create: |object, errors| check_approval(object, None, errors),
@@ -26,11 +26,6 @@ pub const KIND: Kind = Kind {
     deletion: Deletion::CustomObjects,
     ..Kind::CLUSTER
 };
-
-fn prepare_for_create(definition: &mut JsonObject, _: &CreateContext<'_>) {
-    definition.remove("status");
-    add_stored_versions(definition);
-}
 
 fn set_defaults(map: &mut JsonObject) {
     let Some(spec) = child(map, "spec") else { return };

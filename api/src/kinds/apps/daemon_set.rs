@@ -122,11 +122,9 @@ mod tests {
 
     #[test]
     fn strategy_without_rolling_update_has_no_limits() {
-        check_defaults(
-            &KIND,
-            json!({"spec": {"updateStrategy": {"type": "OnDelete"}}}),
-            json!({"spec": {"updateStrategy": {"type": "OnDelete"}, "revisionHistoryLimit": 10}}),
-        );
+        let mut set = json!({"spec": {"updateStrategy": {"type": "OnDelete"}}});
+        crate::defaults::apply(resource(&KIND), &mut set).unwrap();
+        assert_eq!(set["spec"]["updateStrategy"], json!({"type": "OnDelete"}));
     }
 
     #[test]

@@ -64,7 +64,7 @@ fn set_defaults(map: &mut JsonObject) {
     set_default(spec, "podReplacementPolicy", replacement);
     if let Some(policy) = existing_child(spec, "podFailurePolicy") {
         each(policy, "rules", |rule| {
-            each(rule, "onPodConditions", |pattern| set_default(pattern, "status", "True"));
+            each(rule, "onPodConditions", |pattern| set_default_if_zero(pattern, "status", "True"));
         });
     }
     // Create the template even if it is missing: the strategy adds labels to it on creation.

@@ -212,13 +212,13 @@ fn approval_update(new: &mut Value, old: &Value, time: &str) {
     let before = old.as_object().map(conditions).unwrap_or_default();
     let mut conditions = conditions(request);
     for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
-        condition.entry("lastUpdateTime").or_insert_with(|| time.into());
+        set_default_if_zero(condition, "lastUpdateTime", time);
         let same = |old_condition: &&Value| {
             old_condition["type"] == condition["type"] && old_condition["status"] == condition["status"]
         };
         let since = before.iter().find(same).map(|old_condition| old_condition["lastTransitionTime"].clone());
         let since = since.filter(Value::is_string).unwrap_or_else(|| time.into());
-        condition.entry("lastTransitionTime").or_insert(since);
+        set_default_if_zero(condition, "lastTransitionTime", since);
     }
     let mut updated = old.clone();
     if let Value::Object(map) = &mut updated {

@@ -66,13 +66,6 @@ const SELECTABLE_FIELDS: &[SelectableField] = &[
 
 fn to_stored(event: &mut JsonObject) {
     rename_fields(event, RENAMED_FIELDS.iter().map(|(served, stored)| (*served, *stored)));
-    // Kubernetes always serializes these fields, even if they are empty.
-    for field in ["involvedObject", "source"] {
-        event.entry(field).or_insert_with(|| json!({}));
-    }
-    for field in ["firstTimestamp", "lastTimestamp"] {
-        event.entry(field).or_insert(Value::Null);
-    }
 }
 
 fn from_stored(event: &mut JsonObject) {

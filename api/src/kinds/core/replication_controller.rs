@@ -45,7 +45,9 @@ fn set_defaults(map: &mut JsonObject) {
         set_default(spec, "selector", labels);
     }
     set_default(spec, "replicas", 1);
-    pod_defaults::template(spec);
+    if spec.contains_key("template") {
+        pod_defaults::template(spec);
+    }
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {

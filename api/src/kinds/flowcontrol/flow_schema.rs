@@ -33,7 +33,7 @@ const COLUMNS: Columns = Columns {
 
 fn set_defaults(map: &mut JsonObject) {
     if let Some(spec) = child(map, "spec") {
-        set_default(spec, "matchingPrecedence", 1000);
+        set_default_if_zero(spec, "matchingPrecedence", 1000);
     }
 }
 

@@ -42,9 +42,9 @@ fn set_defaults(map: &mut JsonObject) {
             if let Some(queuing) = existing_child(limited, "limitResponse")
                 .and_then(|response| existing_child(response, "queuing"))
             {
-                set_default(queuing, "queues", 64);
-                set_default(queuing, "handSize", 8);
-                set_default(queuing, "queueLengthLimit", 50);
+                set_default_if_zero(queuing, "queues", 64);
+                set_default_if_zero(queuing, "handSize", 8);
+                set_default_if_zero(queuing, "queueLengthLimit", 50);
             }
         }
         "Exempt" => {

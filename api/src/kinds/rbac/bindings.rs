@@ -17,9 +17,8 @@ pub const COLUMNS: Columns = Columns {
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 pub fn set_defaults(map: &mut JsonObject) {
-    const GROUP: &str = "rbac.authorization.k8s.io";
-    if let Some(role) = existing_child(map, "roleRef") {
-        set_default(role, "apiGroup", GROUP);
+    if let Some(role) = child(map, "roleRef") {
+        set_default_if_zero(role, "apiGroup", GROUP);
     }
     each(map, "subjects", |subject| {
         if matches!(text_in(subject, "kind"), "User" | "Group") {

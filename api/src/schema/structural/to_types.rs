@@ -94,6 +94,8 @@ fn new_field(name: &str, kind: FieldType) -> FieldDef {
         name: CowStr::Owned(name.to_owned()),
         kind,
         go_type: CowStr::Borrowed(""),
+        zero: None,
+        enum_json: "",
         required: false,
         omitempty: false,
         list_type: ListType::Atomic,

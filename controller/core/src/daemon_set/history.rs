@@ -32,7 +32,10 @@ fn rollback_patch(set: &DaemonSet) -> Value {
 pub fn sync(set: &DaemonSet, revisions: &[Arc<ControllerRevision>], plan: &mut Plan) -> CurrentRevision {
     let data = rollback_patch(set);
     let newest = revisions.iter().map(|revision| revision.revision.unwrap_or(0)).max().unwrap_or(0);
-    let same = revisions.iter().filter(|revision| revision.data.0 == data);
+    let template = |patch: &Value| api::defaults::comparable_template(patch["spec"]["template"].clone());
+    let desired = template(&data);
+    let same =
+        revisions.iter().filter(|revision| revision.data.0 == data || template(&revision.data.0) == desired);
     if let Some(current) = same.max_by_key(|revision| revision.revision.unwrap_or(0)) {
         let number = current.revision.unwrap_or(0);
         let hash = label(&current.metadata, CONTROLLER_REVISION_HASH)

@@ -391,11 +391,20 @@ fn patch_annotations(old: &BTreeMap<String, String>, new: &BTreeMap<String, Stri
 /// Returns whether the ReplicaSet has this template, ignoring the hash label.
 fn same_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let Some(current) = set.spec.template.as_ref() else { return false };
-    if current.spec != template.spec {
-        return false;
-    }
-    let (current, desired) = (normalized_meta(current), normalized_meta(template));
-    current == desired
+    // Most revisions have other images, which is cheap to see.
+    let images = |template: &PodTemplateSpec| -> Vec<_> {
+        template
+            .spec
+            .iter()
+            .flat_map(|spec| &spec.containers)
+            .map(|container| container.image.clone())
+            .collect()
+    };
+    let spec =
+        |template: &PodTemplateSpec| api::defaults::comparable_template(to_json(template))["spec"].take();
+    normalized_meta(current) == normalized_meta(template)
+        && (current.spec == template.spec
+            || (images(current) == images(template) && spec(current) == spec(template)))
 }
 
 fn normalized_meta(template: &PodTemplateSpec) -> ObjectMeta {
