@@ -43,6 +43,8 @@ pub struct Crd {
     pub schema_revision: u64,
     /// Served versions, preferred version first. Empty until the condition `Established` is true.
     pub resources: Vec<Arc<Resource>>,
+    /// Versions that are not served. Entries of `managedFields` may still refer to them.
+    pub unserved: Vec<Arc<Resource>>,
 }
 
 /// One version of a CustomResourceDefinition.
@@ -112,12 +114,18 @@ impl Crd {
             names_conflict: !names::is_condition_true(&object, "NamesAccepted"),
             schema_revision: since,
             resources: Vec::new(),
+            unserved: Vec::new(),
         };
         if names::is_condition_true(&object, "Established") {
-            let versions = items(&spec["versions"]).iter().enumerate();
-            let served = versions.filter(|(_, version)| version["served"] == true);
             let origin = CrdSource { object: &object, stored, since };
-            definition.resources = served.map(|(at, _)| Arc::new(origin.resource(at))).collect();
+            for (at, version) in items(&spec["versions"]).iter().enumerate() {
+                let list = if version["served"] == true {
+                    &mut definition.resources
+                } else {
+                    &mut definition.unserved
+                };
+                list.push(Arc::new(origin.resource(at)));
+            }
             definition
                 .resources
                 .sort_by(|a, b| crate::registry::compare_kube_versions(&a.version, &b.version));

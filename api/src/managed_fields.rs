@@ -4,6 +4,8 @@
 //! owners. Field sets have their stored form (`FieldsV1`): an object whose keys are path elements. A path is a member
 //! of the set if its node is empty or has the child `.`.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value};
 
 use crate::{
@@ -17,14 +19,18 @@ mod diff;
 mod field_set;
 mod merge;
 mod merge_type;
+mod prune;
 mod typed_value;
+mod versions;
 
 pub use apply::{ApplyError, ApplyOutcome, apply};
 pub use conflict::Conflict;
 pub use diff::{FieldDiff, changes};
 pub use field_set::FieldSet;
+pub use versions::{BuiltinVersions, NotConverted, VersionConverter};
 
 use diff::remove_unowned;
+use versions::Versions;
 
 /// Manager and kind of a write.
 #[derive(Clone, Debug)]
@@ -86,53 +92,45 @@ pub fn manager_name(field_manager: &str, user_agent: &str) -> String {
 
 /// Updates `metadata.managedFields` of `new` for a write that changed `old` to `new`.
 ///
-/// `new` is decoded and has its defaults. The previous entries come from `new` if it has any, otherwise from `old`. A
-/// single empty entry resets them.
+/// Both have the version of `resource`. `new` is decoded and has its defaults, but nothing else that the server adds.
+/// The previous entries come from `new` if it has any, otherwise from `old`. A single empty entry resets them, and an
+/// object without entries is not tracked until its next apply. If a conversion fails, the entries of `old` stay.
 pub fn update(
-    schemas: &Schemas,
+    converter: &dyn VersionConverter,
     resource: &Resource,
     old: Option<&Value>,
     new: &mut Value,
     writer: &ManagerInfo<'_>,
 ) {
-    update_type(schemas, resource.schema, resource.has_status(), old, new, writer);
-}
-
-/// Like [`update`], for a type that is not in the resource registry.
-pub fn update_type(
-    schemas: &Schemas,
-    id: TypeId,
-    has_status: bool,
-    old: Option<&Value>,
-    new: &mut Value,
-    writer: &ManagerInfo<'_>,
-) {
-    let mut changes = changes(schemas, id, old, new);
-    if has_status && writer.subresource.is_empty() {
-        changes.changed.remove_top_level("f:status");
-        changes.removed.remove_top_level("f:status");
+    let mut entries = take_entries(old, new, writer);
+    if old.is_some() && entries.is_empty() {
+        return;
     }
-    let mut entries = take_entries(old, new);
-    if !changes.changed.is_empty() || !changes.removed.is_empty() {
-        for entry in &mut entries {
-            let is_own = is_entry_of(entry, writer);
-            if let Some(set) = entry.get_mut("fieldsV1").and_then(Value::as_object_mut) {
-                if !is_own {
-                    field_set::subtract(set, changes.changed.as_map());
-                }
-                field_set::remove(set, changes.removed.as_map());
-            }
-        }
+    let versions = Versions { converter, requested: resource };
+    versions.reconcile(&mut entries);
+    let Ok(mut changes) = versions.changes(&entries, writer.subresource, old, new) else {
+        return store(new, entries_of(old));
+    };
+    release_fields(&mut entries, &changes);
+    if let Some(own) = changes.remove(&*resource.api_version()).filter(|own| !own.changed.is_empty()) {
+        add_fields(&mut entries, own.changed, writer);
     }
-    if !changes.changed.is_empty() {
-        add_fields(&mut entries, changes.changed, writer);
-    }
-    entries.retain(|entry| {
-        entry.get("fieldsV1").and_then(Value::as_object).is_some_and(|fields| !fields.is_empty())
-    });
     cap_managers(&mut entries);
     sort(&mut entries);
     store(new, entries);
+}
+
+/// Removes changed and removed fields from all entries, and drops entries without fields. `changes` are by version.
+fn release_fields(entries: &mut Vec<Map<String, Value>>, changes: &BTreeMap<String, FieldDiff>) {
+    entries.retain_mut(|entry| {
+        let changes = changes.get(text(entry, "apiVersion"));
+        let Some(Value::Object(set)) = entry.get_mut("fieldsV1") else { return false };
+        if let Some(changes) = changes {
+            field_set::subtract(set, changes.changed.as_map());
+            field_set::remove(set, changes.removed.as_map());
+        }
+        !set.is_empty()
+    });
 }
 
 fn is_entry_of(entry: &Map<String, Value>, writer: &ManagerInfo<'_>) -> bool {
@@ -181,7 +179,9 @@ fn add_fields(entries: &mut Vec<Map<String, Value>>, changed: FieldSet, writer: 
     entry.insert("manager".to_owned(), writer.manager.into());
     entry.insert("operation".to_owned(), writer.operation.as_str().into());
     entry.insert("apiVersion".to_owned(), writer.api_version.into());
-    entry.insert("time".to_owned(), writer.time.into());
+    if !writer.time.is_empty() {
+        entry.insert("time".to_owned(), writer.time.into());
+    }
     entry.insert("fieldsType".to_owned(), "FieldsV1".into());
     entry.insert("fieldsV1".to_owned(), Value::Object(changed.into_map()));
     if !writer.subresource.is_empty() {
@@ -191,14 +191,14 @@ fn add_fields(entries: &mut Vec<Map<String, Value>>, changed: FieldSet, writer: 
 }
 
 /// Returns the previous entries for an update, and removes them from `new`.
-fn take_entries(old: Option<&Value>, new: &mut Value) -> Vec<Map<String, Value>> {
+fn take_entries(old: Option<&Value>, new: &mut Value, writer: &ManagerInfo<'_>) -> Vec<Map<String, Value>> {
     let from_request = new
         .get_mut("metadata")
         .and_then(Value::as_object_mut)
         .and_then(|metadata| metadata.remove("managedFields"));
-    let Some(old) = old else { return Vec::new() };
     let from_request = match from_request {
-        Some(Value::Array(entries)) => objects(entries),
+        // A write to a subresource cannot set entries.
+        Some(Value::Array(entries)) if writer.subresource.is_empty() => objects(entries),
         _ => Vec::new(),
     };
     match from_request.as_slice() {
@@ -207,7 +207,7 @@ fn take_entries(old: Option<&Value>, new: &mut Value) -> Vec<Map<String, Value>>
         entries if entries.iter().all(is_valid) => return from_request,
         _ => {}
     }
-    entries_of(Some(old))
+    entries_of(old)
 }
 
 fn objects(entries: Vec<Value>) -> Vec<Map<String, Value>> {
@@ -223,6 +223,7 @@ fn objects(entries: Vec<Value>) -> Vec<Map<String, Value>> {
 fn is_valid(entry: &Map<String, Value>) -> bool {
     matches!(text(entry, "operation"), "Apply" | "Update")
         && entry.get("fieldsV1").is_some_and(Value::is_object)
+        && text(entry, "fieldsType") == "FieldsV1"
         && !text(entry, "apiVersion").is_empty()
 }
 

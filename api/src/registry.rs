@@ -192,7 +192,7 @@ impl Resource {
     }
 
     /// Returns the conversion of a built-in resource that is not stored in its own version.
-    pub(crate) fn served_version(&self) -> Option<&'static ServedVersion> {
+    pub fn served_version(&self) -> Option<&'static ServedVersion> {
         let mut versions = self.behavior.other_versions.iter();
         versions.find(|other| (other.group, other.version) == (&*self.group, &*self.version))
     }

@@ -63,7 +63,7 @@ fn zero_status(resource: &Resource) -> Option<Value> {
 
 /// Prepares an update: restores server-owned metadata and the status. Increments the generation if the object changed.
 ///
-/// Call this after defaulting, and before managed fields and validation.
+/// Call this after defaulting and managed fields, and before validation.
 pub fn update(resource: &Resource, new: &mut Value, old: &Value) {
     let (Value::Object(map), Value::Object(before)) = (new, old) else { return };
     restore_metadata(map, before);
@@ -134,6 +134,7 @@ fn custom_status_update(map: &mut JsonObject, before: &JsonObject) {
 /// An applied configuration can contain these fields, but its manager does not own them.
 pub fn reset_fields(resource: &Resource, subresource: &str) -> JsonObject {
     let paths = match resource.subresource(subresource) {
+        Some(_) if subresource == "status" && resource.crd_version.is_some() => &["metadata", "spec"][..],
         Some(subresource) => subresource.behavior.fixed_fields,
         None if subresource.is_empty() && resource.has_status() => &["status"],
         None => &[],

@@ -158,7 +158,13 @@ fn write(resource: &Resource, old: Option<&Value>, object: &mut Value, manager: 
     if let Some(old) = old {
         strategy::update(resource, object, old);
     }
-    managed_fields::update(schemas, resource, old, object, &writer(manager));
+    managed_fields::update(
+        &managed_fields::BuiltinVersions,
+        resource,
+        old,
+        object,
+        &managed_fields::ManagerInfo { api_version: &resource.api_version(), ..writer(manager) },
+    );
     if old.is_none() {
         strategy::create(resource, object, &server_fields);
     }
@@ -203,7 +209,7 @@ proptest! {
                 ..writer("two")
             };
             for live in [None, Some(&live)] {
-                let _ = managed_fields::apply(schema::builtin(), resource, live, &config, &writer, true);
+                let _ = managed_fields::apply(&managed_fields::BuiltinVersions, resource, live, &config, &writer, true);
             }
         }
     }

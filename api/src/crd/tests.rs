@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::*;
-use crate::managed_fields::{ManagerInfo, ManagerOperation, apply};
+use crate::managed_fields::{BuiltinVersions, ManagerInfo, ManagerOperation, apply};
 use crate::{printers, schema};
 
 fn definition() -> Value {
@@ -108,7 +108,7 @@ fn apply_spec(
     };
     let config =
         json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": spec});
-    let done = apply(widgets.schemas(), widgets, live, &config, &writer, false)?;
+    let done = apply(&BuiltinVersions, widgets, live, &config, &writer, false)?;
     let mut object = done.object;
     crate::defaults::apply(widgets, &mut object).expect("small defaults");
     object["metadata"]["managedFields"] = done.entries.into();

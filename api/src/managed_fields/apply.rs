@@ -4,20 +4,18 @@
 //! last. Fields that it applied before, but not any more, are removed unless other managers own them too. Changing a
 //! field of another manager is a conflict; with `force`, ownership moves to the applying manager.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value};
 
 use super::conflict::{self, Conflict};
 use super::merge_type::MergeType;
+use super::versions::{NotConverted, VersionConverter, Versions};
 use super::{
-    ManagerInfo, ManagerOperation, add_fields, diff, entries_of, field_set, fields_of, is_applied_by, merge,
-    remove_unowned, text, typed_value, update_type,
+    FieldDiff, ManagerInfo, ManagerOperation, add_fields, diff, entries_of, field_set, fields_of,
+    is_applied_by, merge, prune, release_fields, remove_unowned, text, typed_value,
 };
-use crate::{
-    registry::Resource,
-    schema::{Schemas, TypeId},
-    status::Status,
-    strategy,
-};
+use crate::{registry::Resource, status::Status, strategy};
 
 type FieldsV1 = Map<String, Value>;
 type ManagedFieldsEntry = Map<String, Value>;
@@ -59,6 +57,9 @@ pub enum ApplyError {
     /// The configuration changes fields of other managers.
     #[error("{} fields are owned by other managers", .0.len())]
     Conflicts(Vec<Conflict>),
+    /// The object is not available in the version of another manager.
+    #[error(transparent)]
+    Conversion(#[from] NotConverted),
 }
 
 // === impl ApplyError ===
@@ -68,7 +69,7 @@ impl ApplyError {
     pub fn to_status(&self) -> Status {
         match self {
             Self::Kind(_) | Self::ManagedFields => Status::bad_request(self.to_string()),
-            Self::SchemaErrors { .. } => Status::unknown_reason(self.to_string()),
+            Self::SchemaErrors { .. } | Self::Conversion(_) => Status::unknown_reason(self.to_string()),
             Self::Conflicts(conflicts) => conflict::status(conflicts),
         }
     }
@@ -86,50 +87,52 @@ fn format_errors(errors: &[String]) -> String {
 /// `live` is the stored object, `config` the request body. The caller decodes, defaults and validates the result like
 /// that of any other write. The result may still contain fields that this endpoint does not write, such as `status`.
 pub fn apply(
-    schemas: &Schemas,
+    converter: &dyn VersionConverter,
     resource: &Resource,
     live: Option<&Value>,
     config: &Value,
     writer: &ManagerInfo<'_>,
     force: bool,
 ) -> Result<ApplyOutcome, ApplyError> {
-    let apply = ApplyRequest {
-        schemas,
-        id: resource.schema,
-        writer,
-        reset: strategy::reset_fields(resource, writer.subresource),
-    };
-    check(&apply, resource, config)?;
-    let empty = Value::Object(Map::new());
-    let (mut entries, mut live_without_entries) = (entries_of(live), live.unwrap_or(&empty).clone());
-    if let Some(metadata) = live_without_entries.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.remove("managedFields");
+    check(resource, config)?;
+    let (schemas, merge_type) = (resource.schemas(), MergeType::of_resource(resource));
+    let versions = Versions { converter, requested: resource };
+    let mut entries = entries_of(live);
+    let live = live.map(without_entries);
+    if let (true, Some(live)) = (entries.is_empty(), &live) {
+        entries = entries_before_first_apply(versions, live, writer);
     }
-    if let (true, Some(_)) = (entries.is_empty(), live) {
-        entries = apply.entries_before_first_apply(resource, &live_without_entries);
+    versions.reconcile(&mut entries);
+    let previous = entries.extract_if(.., |entry| is_applied_by(entry, writer)).last();
+
+    let mut applied = remove_unowned(typed_value::fields(schemas, merge_type, config));
+    field_set::remove(&mut applied, &strategy::reset_fields(resource, writer.subresource));
+    let mut object = merge::merge(schemas, merge_type, live.as_ref().unwrap_or(&Value::Null), config);
+    if let Some(previous) = &previous {
+        object = prune::prune(versions, object, &applied, previous, &entries)?;
     }
-    let outcome = match apply.run(live.is_some(), &live_without_entries, config, &entries, force) {
-        Err(conflicts) if writer.manager == KUBECTL => {
-            match apply.filter_client_side_apply(&live_without_entries, &conflicts) {
-                Some(remaining) if remaining.is_empty() => {
-                    apply.run(live.is_some(), &live_without_entries, config, &entries, true)
-                }
-                Some(remaining) => Err(remaining),
-                None => Err(conflicts),
-            }
-        }
-        outcome => outcome,
-    };
-    let (mut object, entries) = outcome.map_err(|conflicting| {
-        ApplyError::Conflicts(conflicting.into_iter().flat_map(ConflictingFields::conflicts).collect())
-    })?;
+    let changes = versions.changes(&entries, writer.subresource, live.as_ref(), &object)?;
+    if !force {
+        let from_client_side = live.as_ref().filter(|_| writer.manager == KUBECTL);
+        check_conflicts(&entries, &changes, || client_side_fields(resource, from_client_side?))?;
+    }
+    release_fields(&mut entries, &changes);
+    if !applied.is_empty() {
+        // The time is that of the manager's last change. A manager that has never changed the object has none.
+        let time = match live.as_ref() == Some(&object) {
+            true => previous.as_ref().map_or("", |previous| text(previous, "time")),
+            false => writer.time,
+        };
+        add_fields(&mut entries, applied.into(), &ManagerInfo { time, ..writer.clone() });
+    }
+    super::sort(&mut entries);
     if writer.manager == KUBECTL {
         update_last_applied(&mut object, config);
     }
     Ok(ApplyOutcome { object, entries: entries.into_iter().map(Value::Object).collect() })
 }
 
-fn check(apply: &ApplyRequest<'_>, resource: &Resource, config: &Value) -> Result<(), ApplyError> {
+fn check(resource: &Resource, config: &Value) -> Result<(), ApplyError> {
     let string = |name: &str| config.get(name).and_then(Value::as_str).unwrap_or_default();
     let (version, kind) = (string("apiVersion"), string("kind"));
     if version != resource.api_version() || kind != resource.kind {
@@ -140,7 +143,7 @@ fn check(apply: &ApplyRequest<'_>, resource: &Resource, config: &Value) -> Resul
     if metadata.and_then(|metadata| metadata.get("managedFields")).is_some_and(|fields| !fields.is_null()) {
         return Err(ApplyError::ManagedFields);
     }
-    let errors = typed_value::check_config(apply.schemas, apply.merge_type(), config);
+    let errors = typed_value::check_config(resource.schemas(), resource.schema, config);
     if errors.is_empty() {
         return Ok(());
     }
@@ -153,176 +156,56 @@ fn check(apply: &ApplyRequest<'_>, resource: &Resource, config: &Value) -> Resul
     })
 }
 
-/// Fields that an apply changes although another manager owns them.
-struct ConflictingFields {
-    entry: ManagedFieldsEntry,
-    fields: FieldsV1,
+fn without_entries(object: &Value) -> Value {
+    let mut object = object.clone();
+    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+        metadata.remove("managedFields");
+    }
+    object
 }
 
-impl ConflictingFields {
-    fn conflicts(self) -> Vec<Conflict> {
-        conflict::conflicts_of(&self.entry, &self.fields)
-    }
+/// Returns an entry that owns all existing fields.
+fn entries_before_first_apply(
+    versions: Versions<'_>,
+    live: &Value,
+    writer: &ManagerInfo<'_>,
+) -> Vec<ManagedFieldsEntry> {
+    let writer =
+        ManagerInfo { manager: BEFORE_FIRST_APPLY, operation: ManagerOperation::Update, ..writer.clone() };
+    let mut tracked = live.clone();
+    super::update(versions.converter, versions.requested, None, &mut tracked, &writer);
+    entries_of(Some(&tracked))
 }
 
-/// Parameters of an apply.
-struct ApplyRequest<'a> {
-    schemas: &'a Schemas,
-    id: TypeId,
-    writer: &'a ManagerInfo<'a>,
-    /// Fields that this endpoint does not write.
-    reset: FieldsV1,
+/// Fails if other managers own changed fields. `allowed` returns fields that may be taken from them.
+fn check_conflicts(
+    others: &[ManagedFieldsEntry],
+    changes: &BTreeMap<String, FieldDiff>,
+    allowed: impl Fn() -> Option<FieldsV1>,
+) -> Result<(), ApplyError> {
+    let allowed = std::cell::LazyCell::new(|| allowed().unwrap_or_default());
+    let mut conflicts = Vec::new();
+    for entry in others {
+        let Some(changes) = changes.get(text(entry, "apiVersion")) else { continue };
+        let fields = field_set::intersection(&fields_of(entry), changes.changed.as_map());
+        if !fields.is_empty() {
+            conflicts.extend(conflict::conflicts_of(entry, &field_set::difference(&fields, &allowed)));
+        }
+    }
+    if conflicts.is_empty() { Ok(()) } else { Err(ApplyError::Conflicts(conflicts)) }
 }
 
-// === impl ApplyRequest ===
-
-impl<'a> ApplyRequest<'a> {
-    fn merge_type(&self) -> MergeType<'a> {
-        MergeType::Struct(self.schemas.get(self.id))
+/// Returns the fields of kubectl's last client-side apply that have not changed since; `None` if there was none.
+fn client_side_fields(resource: &Resource, live: &Value) -> Option<FieldsV1> {
+    let last: Value = serde_json::from_str(live["metadata"]["annotations"][LAST_APPLIED].as_str()?).ok()?;
+    if last["apiVersion"] != *resource.api_version() {
+        return None;
     }
-
-    fn fields(&self, value: &Value) -> FieldsV1 {
-        typed_value::fields(self.schemas, self.merge_type(), value)
-    }
-
-    fn with_declared_parents(&self, set: &FieldsV1) -> FieldsV1 {
-        typed_value::with_declared_parents(self.schemas, self.merge_type(), set)
-    }
-
-    fn remove_fields(&self, value: &Value, set: &FieldsV1) -> Value {
-        typed_value::remove_fields(self.schemas, self.merge_type(), value, set)
-    }
-
-    /// Returns an entry that owns all existing fields.
-    fn entries_before_first_apply(&self, resource: &Resource, live: &Value) -> Vec<ManagedFieldsEntry> {
-        let writer = ManagerInfo {
-            manager: BEFORE_FIRST_APPLY,
-            operation: ManagerOperation::Update,
-            subresource: "",
-            ..self.writer.clone()
-        };
-        let mut tracked = live.clone();
-        update_type(self.schemas, self.id, resource.has_status(), None, &mut tracked, &writer);
-        entries_of(Some(&tracked))
-    }
-
-    /// Merges and prunes the object and updates the entries. Fails if other managers own changed fields.
-    fn run(
-        &self,
-        exists: bool,
-        live: &Value,
-        config: &Value,
-        entries: &[ManagedFieldsEntry],
-        force: bool,
-    ) -> Result<(Value, Vec<ManagedFieldsEntry>), Vec<ConflictingFields>> {
-        let merged = merge::merge(self.schemas, self.merge_type(), live, config);
-        let mut set = self.fields(config);
-        field_set::remove(&mut set, &self.reset);
-        let own_entry = entries.iter().find(|entry| is_applied_by(entry, self.writer));
-        let last_set = own_entry.map(fields_of).unwrap_or_default();
-        let others: Vec<&ManagedFieldsEntry> =
-            entries.iter().filter(|entry| !is_applied_by(entry, self.writer)).collect();
-        // Use the unfiltered set here, so that `metadata` stays because of the name.
-        let mut new = self.prune(merged, &set, &last_set, &others);
-        // Normalize the result like a stored object, so that another notation of the same value does not count as
-        // a change. The caller reports unknown fields.
-        let _unknown = self.schemas.prune(self.id, &mut new);
-        let set = remove_unowned(set);
-
-        let old = exists.then_some(live);
-        let mut changes = diff::changes(self.schemas, self.id, old, &new);
-        let (mut changed, mut removed) = (
-            std::mem::take(&mut changes.changed).into_map(),
-            std::mem::take(&mut changes.removed).into_map(),
-        );
-        field_set::remove(&mut changed, &self.reset);
-        field_set::remove(&mut removed, &self.reset);
-        let mut conflicting = Vec::new();
-        for entry in &others {
-            let fields = field_set::intersection(&fields_of(entry), &changed);
-            if !fields.is_empty() {
-                conflicting.push(ConflictingFields { entry: (*entry).clone(), fields });
-            }
-        }
-        if !force && !conflicting.is_empty() {
-            return Err(conflicting);
-        }
-        let is_unchanged = exists && changed.is_empty() && removed.is_empty();
-        let mut new_entries: Vec<ManagedFieldsEntry> = others.into_iter().cloned().collect();
-        for entry in &mut new_entries {
-            if let Some(Value::Object(fields)) = entry.get_mut("fieldsV1") {
-                field_set::subtract(fields, &changed);
-                field_set::remove(fields, &removed);
-            }
-        }
-        new_entries.retain(|entry| !fields_of(entry).is_empty());
-        match own_entry {
-            Some(own_entry)
-                if is_unchanged
-                    && last_set == set
-                    && text(own_entry, "apiVersion") == self.writer.api_version =>
-            {
-                new_entries.push(own_entry.clone());
-            }
-            _ if set.is_empty() => {}
-            _ => add_fields(&mut new_entries, set.into(), self.writer),
-        }
-        super::cap_managers(&mut new_entries);
-        super::sort(&mut new_entries);
-        Ok((if is_unchanged { live.clone() } else { new }, new_entries))
-    }
-
-    /// Removes the fields that this manager applied last time, but not now, unless other managers own them.
-    fn prune(
-        &self,
-        merged: Value,
-        set: &FieldsV1,
-        last_set: &FieldsV1,
-        others: &[&ManagedFieldsEntry],
-    ) -> Value {
-        if last_set.is_empty() {
-            return merged;
-        }
-        let last_set = self.with_declared_parents(last_set);
-        let all = self.with_declared_parents(&self.fields(&merged));
-        // Keep the fields of other managers and of the new configuration, with their parents.
-        let mut managed = set.clone();
-        for entry in others {
-            field_set::union(&mut managed, fields_of(entry));
-        }
-        let pruned = self.remove_fields(&merged, &last_set);
-        let mut remaining = self.with_declared_parents(&self.fields(&pruned));
-        field_set::union(&mut remaining, self.with_declared_parents(&managed));
-        let pruned = self.remove_fields(&merged, &field_set::difference(&all, &remaining));
-        // Remove only fields of the last configuration.
-        let pruned_fields = self.with_declared_parents(&self.fields(&pruned));
-        let removed = field_set::intersection(&field_set::difference(&all, &pruned_fields), &last_set);
-        self.remove_fields(&merged, &removed)
-    }
-
-    /// Returns the conflicts that remain if kubectl may take over the fields of its last client-side apply. Fields
-    /// that have changed since then stay conflicts. `None` if there was no client-side apply.
-    fn filter_client_side_apply(
-        &self,
-        live: &Value,
-        conflicting: &[ConflictingFields],
-    ) -> Option<Vec<ConflictingFields>> {
-        let text = live.get("metadata")?.get("annotations")?.get(LAST_APPLIED)?.as_str()?;
-        let last: Value = serde_json::from_str(text).ok()?;
-        if last.get("apiVersion").and_then(Value::as_str) != Some(self.writer.api_version) {
-            return None;
-        }
-        let mut allowed = self.fields(&last);
-        // Fields that have changed since then do not belong to kubectl any more.
-        let changes = diff::changes(self.schemas, self.id, Some(&last), live);
-        field_set::subtract(&mut allowed, changes.changed.as_map());
-        field_set::remove(&mut allowed, changes.removed.as_map());
-        let remaining = conflicting.iter().map(|conflicting| ConflictingFields {
-            entry: conflicting.entry.clone(),
-            fields: field_set::difference(&conflicting.fields, &allowed),
-        });
-        Some(remaining.filter(|conflicting| !conflicting.fields.is_empty()).collect())
-    }
+    let mut fields = typed_value::fields(resource.schemas(), MergeType::of_resource(resource), &last);
+    let changes = diff::changes(resource.schemas(), resource.schema, Some(&last), live);
+    field_set::subtract(&mut fields, changes.changed.as_map());
+    field_set::remove(&mut fields, changes.removed.as_map());
+    Some(fields)
 }
 
 /// Updates the annotation of kubectl's client-side apply, if the object has one.
@@ -349,7 +232,8 @@ fn update_last_applied(object: &mut Value, config: &Value) {
         .map(|(name, value)| name.len() + value.as_str().map_or(0, str::len))
         .sum();
     if LAST_APPLIED.len() + text.len() + others > MAX_ANNOTATIONS_BYTES {
-        text.clear();
+        annotations.remove(LAST_APPLIED);
+        return;
     }
     annotations.insert(LAST_APPLIED.to_owned(), text.into());
 }

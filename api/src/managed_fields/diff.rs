@@ -170,6 +170,10 @@ impl Walker<'_> {
             (MergeType::Open, Value::Object(new)) => self.map(&FieldType::Open, old, new),
             (MergeType::Keyed(field, inner), Value::Array(items)) => self.keyed(field, inner, old, items),
             (MergeType::Set, Value::Array(items)) => set(old, items),
+            // The entries of a replaced object lose their owners.
+            (MergeType::Open, _) => {
+                NodeDiff { removed: self.map(&FieldType::Open, old, &Map::new()).removed, ..leaf(old, new) }
+            }
             _ => leaf(old, new),
         }
     }
@@ -192,24 +196,39 @@ impl Walker<'_> {
         node.with_self_if(old.is_absent())
     }
 
+    fn by_key<'v>(
+        &self,
+        field: &FieldDef,
+        inner: &FieldType,
+        items: &'v [Value],
+    ) -> BTreeMap<String, Vec<&'v Value>> {
+        let mut groups: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
+        for item in items {
+            groups.entry(item_key(self.schemas, field, inner, item)).or_default().push(item);
+        }
+        groups
+    }
+
     fn keyed(&self, field: &FieldDef, inner: &FieldType, old: OldValue<'_>, items: &[Value]) -> NodeDiff {
         let mut node = NodeDiff::default();
-        let mut old_items: BTreeMap<String, &Value> = BTreeMap::new();
-        if let OldValue::Value(Value::Array(old)) = old {
-            for item in old {
-                old_items.entry(item_key(self.schemas, field, inner, item)).or_insert(item);
-            }
-        }
-        let mut seen = BTreeSet::new();
-        for item in items {
-            let key = item_key(self.schemas, field, inner, item);
-            if seen.contains(&key) {
-                continue;
-            }
-            let found = old_items.remove(&key).map_or(OldValue::Absent, OldValue::Value);
-            let child = self.value_diff(MergeType::of_kind(self.schemas, inner), found, item);
+        let mut old_items = match old {
+            OldValue::Value(Value::Array(old)) => self.by_key(field, inner, old),
+            _ => BTreeMap::new(),
+        };
+        let item_type = MergeType::of_kind(self.schemas, inner);
+        for (key, new) in self.by_key(field, inner, items) {
+            let old = old_items.remove(&key).unwrap_or_default();
+            // Items with the same key are one atomic value.
+            let child = match (old.as_slice(), new.as_slice()) {
+                _ if old == new => continue,
+                ([old], [new]) => self.value_diff(item_type, OldValue::Value(old), new),
+                (_, [new]) => self.value_diff(item_type, OldValue::Absent, new),
+                _ => NodeDiff::leaf(),
+            };
             node.add_child(|| key.clone(), child);
-            seen.insert(key);
+            if old.len() == 1 && new.len() > 1 {
+                node.add_removed(key);
+            }
         }
         for key in old_items.into_keys() {
             node.add_removed(key);
@@ -222,7 +241,9 @@ impl Walker<'_> {
 fn leaf(old: OldValue<'_>, new: &Value) -> NodeDiff {
     match old {
         OldValue::Value(old) if old == new => NodeDiff::default(),
-        OldValue::Zero if matches!(new, Value::Object(map) if map.is_empty()) => NodeDiff::default(),
+        OldValue::Zero if new.is_null() || matches!(new, Value::Object(map) if map.is_empty()) => {
+            NodeDiff::default()
+        }
         _ => NodeDiff::leaf(),
     }
 }

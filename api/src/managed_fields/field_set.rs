@@ -26,9 +26,9 @@ impl FieldSet {
         self.0.is_empty()
     }
 
-    /// Removes a top-level path element and everything below it.
-    pub fn remove_top_level(&mut self, element: &str) {
-        self.0.remove(element);
+    /// Removes the leaves of another set and everything below them.
+    pub(super) fn remove_below(&mut self, other: &Map<String, Value>) {
+        remove(&mut self.0, other);
     }
 
     /// Adds the members of another set.

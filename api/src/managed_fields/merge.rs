@@ -11,7 +11,11 @@ use crate::schema::Schemas;
 pub(super) fn merge(schemas: &Schemas, merge_type: MergeType<'_>, live: &Value, config: &Value) -> Value {
     match (merge_type, live, config) {
         (MergeType::Atomic, _, config) => config.clone(),
-        (_, live, Value::Null) => live.clone(),
+        // Null does not remove parts that have their own owners.
+        (_, Value::Object(parts), Value::Null) if !parts.is_empty() => live.clone(),
+        (MergeType::Set | MergeType::Keyed(..), Value::Array(parts), Value::Null) if !parts.is_empty() => {
+            live.clone()
+        }
         (
             MergeType::Struct(_) | MergeType::Map(_) | MergeType::Open,
             Value::Object(live),
@@ -41,25 +45,26 @@ fn merge_maps(
     Value::Object(merged)
 }
 
-/// List items with their path elements; of duplicates the first counts.
+/// List items with their path elements.
 struct KeyedItems<'v> {
     items: &'v [Value],
     elements: Vec<String>,
-    first: BTreeMap<String, &'v Value>,
+    /// Null for duplicates: an applied item replaces all of them.
+    by_element: BTreeMap<String, &'v Value>,
 }
 
 impl<'v> KeyedItems<'v> {
     fn new(schemas: &Schemas, merge_type: MergeType<'_>, items: &'v [Value]) -> KeyedItems<'v> {
         let elements: Vec<String> = items.iter().map(|item| merge_type.element(schemas, item)).collect();
-        let mut first = BTreeMap::new();
+        let mut by_element = BTreeMap::new();
         for (element, item) in elements.iter().zip(items) {
-            first.entry(element.clone()).or_insert(item);
+            by_element.entry(element.clone()).and_modify(|found| *found = &Value::Null).or_insert(item);
         }
-        KeyedItems { items, elements, first }
+        KeyedItems { items, elements, by_element }
     }
 
     fn has(&self, element: &str) -> bool {
-        self.first.contains_key(element)
+        self.by_element.contains_key(element)
     }
 }
 
@@ -69,8 +74,8 @@ fn merge_lists(schemas: &Schemas, merge_type: MergeType<'_>, live: &[Value], con
     let (live, config) =
         (KeyedItems::new(schemas, merge_type, live), KeyedItems::new(schemas, merge_type, config));
     let merge_item = |element: &str| {
-        let config_item = config.first.get(element).copied().unwrap_or(&Value::Null);
-        match live.first.get(element) {
+        let config_item = config.by_element.get(element).copied().unwrap_or(&Value::Null);
+        match live.by_element.get(element) {
             Some(live) => merge(schemas, merge_type.item(schemas), live, config_item),
             None => config_item.clone(),
         }

@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value};
 
+use crate::registry::Resource;
 use crate::schema::{FieldDef, FieldType, ListType, ObjectType, Schemas};
 
 /// Merge behavior of a value.
@@ -24,6 +25,11 @@ pub(super) enum MergeType<'s> {
 // === impl MergeType ===
 
 impl<'s> MergeType<'s> {
+    /// Returns the merge behavior of a whole object.
+    pub fn of_resource(resource: &'s Resource) -> MergeType<'s> {
+        MergeType::Struct(resource.schemas().get(resource.schema))
+    }
+
     /// Returns the merge behavior of a field.
     pub fn of_field(schemas: &'s Schemas, field: &'s FieldDef) -> MergeType<'s> {
         if field.atomic_map {

@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::{registry::ResourceRegistry, schema};
+use crate::registry::ResourceRegistry;
 
 const TIME: &str = "2024-01-01T00:00:00Z";
 
@@ -15,7 +15,7 @@ fn fields(object: &Value, at: usize) -> &Value {
 
 fn write(plural: &str, old: Option<&Value>, mut new: Value, writer: &ManagerInfo<'_>) -> Value {
     let pods = ResourceRegistry::builtin().resource("", "v1", plural).expect(plural);
-    update(schema::builtin(), pods, old, &mut new, writer);
+    update(&BuiltinVersions, pods, old, &mut new, writer);
     new
 }
 

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::field_set::{is_member, put_member};
-use super::merge_type::{MergeType, element};
-use crate::schema::Schemas;
+use super::merge_type::{MergeType, element, format_element, key_default};
+use crate::json::path_list;
+use crate::schema::{FieldType, Schemas, TypeId};
 
 type FieldsV1 = Map<String, Value>;
 
@@ -113,87 +114,118 @@ fn remove_if_member(
     }
 }
 
-/// Returns the schema errors of an applied configuration.
-pub(super) fn check_config(schemas: &Schemas, merge_type: MergeType<'_>, value: &Value) -> Vec<String> {
-    let mut errors = Vec::new();
-    check(schemas, merge_type, value, &mut String::new(), &mut errors);
-    errors
+/// Replaces the members below an atomic value with that value (`ReconcileFieldSetWithSchema` in
+/// structured-merge-diff).
+pub(super) fn collapse_atomic(schemas: &Schemas, merge_type: MergeType<'_>, set: &mut FieldsV1) {
+    for (element, child) in set {
+        let Value::Object(child) = child else { continue };
+        let name = element.strip_prefix("f:");
+        match name.map_or_else(|| merge_type.item(schemas), |name| merge_type.child(schemas, name)) {
+            MergeType::Atomic => child.clear(),
+            MergeType::Open => {}
+            inner => collapse_atomic(schemas, inner, child),
+        }
+    }
 }
 
-fn check(
-    schemas: &Schemas,
-    merge_type: MergeType<'_>,
-    value: &Value,
-    path: &mut String,
-    errors: &mut Vec<String>,
-) {
-    match (merge_type, value) {
-        (_, Value::Null) | (MergeType::Atomic | MergeType::Open, _) => {}
-        (MergeType::Struct(_) | MergeType::Map(_), Value::Object(map)) => {
-            let length = path.len();
-            for (name, value) in map {
-                path.push('.');
-                path.push_str(name);
-                match merge_type {
-                    MergeType::Struct(object_type)
-                        if object_type.field(name).is_none() && !object_type.preserve_unknown =>
-                    {
-                        errors.push(format!("{path}: field not declared in schema"));
-                    }
-                    _ => check(schemas, merge_type.child(schemas, name), value, path, errors),
+/// Returns the schema errors of an applied configuration, at most 100.
+pub(super) fn check_config(schemas: &Schemas, id: TypeId, value: &Value) -> Vec<String> {
+    let mut checker = ConfigChecker { schemas, path: String::new(), errors: Vec::new() };
+    checker.check(&FieldType::Object(id), MergeType::Atomic, value);
+    checker.errors
+}
+
+/// Compares a configuration with its schema, also inside of atomic values.
+struct ConfigChecker<'s> {
+    schemas: &'s Schemas,
+    path: String,
+    errors: Vec<String>,
+}
+
+// === impl ConfigChecker ===
+
+impl ConfigChecker<'_> {
+    fn report(&mut self, problem: &str) {
+        if self.errors.len() < path_list::MAX_PATHS {
+            self.errors.push(format!("{:.1024}: {problem}", self.path));
+        }
+    }
+
+    fn below(&mut self, segments: &[&str], check: impl FnOnce(&mut Self)) {
+        let length = self.path.len();
+        self.path.extend(segments.iter().copied());
+        check(self);
+        self.path.truncate(length);
+    }
+
+    /// `merge_type` says how the items of a list are identified.
+    fn check(&mut self, kind: &FieldType, merge_type: MergeType<'_>, value: &Value) {
+        let schemas = self.schemas;
+        match (kind, value) {
+            (_, Value::Null) => {}
+            (FieldType::Object(id), Value::Object(map)) => {
+                let object_type = schemas.get(*id);
+                for (name, value) in map {
+                    self.below(&[".", name], |this| match object_type.field(name) {
+                        Some(field) => this.check(&field.kind, MergeType::of_field(schemas, field), value),
+                        None if object_type.preserve_unknown => {}
+                        None => this.report("field not declared in schema"),
+                    });
                 }
-                path.truncate(length);
             }
+            (FieldType::Map(inner), Value::Object(map)) => {
+                for (name, value) in map {
+                    self.below(&[".", name], |this| this.check(inner, MergeType::Atomic, value));
+                }
+            }
+            (FieldType::List(inner), Value::Array(items)) => self.check_items(inner, merge_type, items),
+            (FieldType::Object(_) | FieldType::Map(_), other) => {
+                self.report(&format!("expected map, got &{{{}}}", format_go(other)));
+            }
+            (FieldType::List(_), other) => {
+                self.report(&format!("expected list, got &{{{}}}", format_go(other)))
+            }
+            _ => {}
         }
-        (MergeType::Set | MergeType::Keyed(..), Value::Array(items)) => {
-            check_items(schemas, merge_type, items, path, errors);
+    }
+
+    fn check_items(&mut self, kind: &FieldType, merge_type: MergeType<'_>, items: &[Value]) {
+        let mut seen = BTreeSet::new();
+        for (at, item) in items.iter().enumerate() {
+            if let Some(problem) = key_problem(self.schemas, merge_type, item) {
+                self.report(&format!("element {at}: associative list with keys {problem}"));
+                continue;
+            }
+            let segment = match merge_type {
+                MergeType::Set | MergeType::Keyed(..) => {
+                    let segment = format_element(&merge_type.element(self.schemas, item));
+                    if !seen.insert(segment.clone()) {
+                        self.report(&format!("duplicate entries for key {segment}"));
+                    }
+                    segment
+                }
+                _ => format!("[{at}]"),
+            };
+            self.below(&[&segment], |this| this.check(kind, MergeType::Atomic, item));
         }
-        (MergeType::Struct(_) | MergeType::Map(_), other) => {
-            errors.push(format!("{path}: expected map, got &{{{}}}", format_go(other)));
-        }
-        (_, other) => errors.push(format!("{path}: expected list, got &{{{}}}", format_go(other))),
     }
 }
 
-fn check_items(
-    schemas: &Schemas,
-    merge_type: MergeType<'_>,
-    items: &[Value],
-    path: &mut String,
-    errors: &mut Vec<String>,
-) {
-    let mut seen = BTreeSet::new();
-    for (at, item) in items.iter().enumerate() {
-        if let MergeType::Keyed(field, inner) = merge_type {
-            let Value::Object(map) = item else {
-                errors.push(format!(
-                    "{path}: element {at}: associative list with keys may not have non-map elements"
-                ));
-                continue;
-            };
-            let missing = field.list_keys.iter().find(|key| {
-                !map.contains_key(&***key) && super::merge_type::key_default(schemas, inner, key).is_none()
-            });
-            if let Some(key) = missing {
-                errors.push(format!(
-                    "{path}: element {at}: associative list with keys has an element that omits key field {key:?} (and doesn't have default value)"
-                ));
-                continue;
-            }
-        }
-        let element = merge_type.element(schemas, item);
-        let length = path.len();
-        if !seen.insert(element.clone()) {
-            errors.push(format!(
-                "{path}: duplicate entries for key {}",
-                super::merge_type::format_element(&element)
-            ));
-            continue;
-        }
-        path.push_str(&super::merge_type::format_element(&element));
-        check(schemas, merge_type.item(schemas), item, path, errors);
-        path.truncate(length);
+/// Returns why an item of a list of type map has no key. Some of several key fields may be missing.
+fn key_problem(schemas: &Schemas, merge_type: MergeType<'_>, item: &Value) -> Option<String> {
+    let MergeType::Keyed(field, inner) = merge_type else { return None };
+    let Value::Object(map) = item else { return Some("may not have non-map elements".to_owned()) };
+    if field
+        .list_keys
+        .iter()
+        .any(|key| map.contains_key(&**key) || key_default(schemas, inner, key).is_some())
+    {
+        return None;
     }
+    let keys = field.list_keys.join("\" \"");
+    Some(format!(
+        "has an element that omits all key fields [\"{keys}\"] (and doesn't have default values for any key fields)"
+    ))
 }
 
 /// Formats a value like Go's `%v`.

@@ -1,5 +1,7 @@
 //! Helpers for objects, as JSON documents and as bytes.
 
+use std::collections::BTreeSet;
+
 use api::work;
 use bytes::{Bytes, BytesMut};
 use serde_json::{Map, Value, json};
@@ -68,6 +70,21 @@ pub fn items(value: &Value) -> &[Value] {
 /// Returns the finalizers of an object.
 pub fn finalizers(object: &Value) -> &[Value] {
     items(&object["metadata"]["finalizers"])
+}
+
+/// Removes repeated owner references. Returns a warning if there were any.
+pub(crate) fn deduplicate_owners(object: &mut Value) -> Option<String> {
+    let owners =
+        meta_mut(object).get_mut("ownerReferences")?.as_array_mut().filter(|owners| owners.len() > 1)?;
+    let mut seen = BTreeSet::new();
+    let repeated: Vec<Value> = owners.extract_if(.., |owner| !seen.insert(owner.to_string())).collect();
+    let uids: Vec<&str> = repeated.iter().filter_map(|owner| owner["uid"].as_str()).collect();
+    (!uids.is_empty()).then(|| {
+        format!(
+            ".metadata.ownerReferences contains duplicate entries; duplicate UID(s) observed: {}",
+            uids.join(", ")
+        )
+    })
 }
 
 /// Whether the object is being deleted.

@@ -160,6 +160,11 @@ impl RequestInfo {
 // === impl ParsedRequest ===
 
 impl ParsedRequest {
+    /// Whether the request is a server-side apply.
+    pub(crate) fn is_apply(&self) -> bool {
+        self.info.verb == RequestVerb::Patch && body::media_type(self) == body::APPLY_PATCH
+    }
+
     /// Returns the consistency that the request requires of its snapshot.
     pub fn required_consistency(&self) -> Consistency {
         options::consistency(&self.info)

@@ -10,7 +10,6 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::errors::ApiError;
-use crate::object::{self, meta_mut};
 
 /// Part of an object that a request writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +93,7 @@ pub(crate) struct FieldWriter<'a> {
     pub now: Timestamp,
 }
 
-/// Updates `managedFields`.
+/// Updates `managedFields` of a built-in object that the server writes itself.
 pub(crate) fn update_managed_fields(
     resource: &Resource,
     old: Option<&Value>,
@@ -109,42 +108,7 @@ pub(crate) fn update_managed_fields(
         api_version: &resource.api_version(),
         time: &time,
     };
-    managed_fields::update(resource.schemas(), resource, old, new, &writer);
-}
-
-/// Ownership of an object's fields after a write.
-#[derive(Debug)]
-pub(crate) enum FieldOwnership {
-    /// The writer owns the fields that it changes.
-    Tracked,
-    /// The entries of `metadata.managedFields` are already known, for example after an apply.
-    Settled(Vec<Value>),
-}
-
-/// Sets `managedFields`.
-pub(crate) fn set_managed_fields(object: &mut Value, entries: Vec<Value>) {
-    let entries = if entries.is_empty() { Value::Null } else { entries.into() };
-    object::set_or_remove(meta_mut(object), "managedFields", entries);
-}
-
-/// Merges an applied configuration into the live object. Without one, it creates the object.
-pub(crate) fn apply(
-    resource: &Resource,
-    live: Option<&Value>,
-    config: &Value,
-    writer: &FieldWriter<'_>,
-    force: bool,
-) -> Result<managed_fields::ApplyOutcome, ApiError> {
-    let time = api::time::format(writer.now);
-    let writer = managed_fields::ManagerInfo {
-        manager: writer.manager,
-        operation: managed_fields::ManagerOperation::Apply,
-        subresource: writer.part.name(),
-        api_version: &resource.api_version(),
-        time: &time,
-    };
-    managed_fields::apply(resource.schemas(), resource, live, config, &writer, force)
-        .map_err(|error| error.to_status().into())
+    managed_fields::update(&managed_fields::BuiltinVersions, resource, old, new, &writer);
 }
 
 /// Type of a patch.

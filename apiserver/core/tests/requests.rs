@@ -33,6 +33,16 @@ fn server_side_apply_creates_and_merges() {
 }
 
 #[test]
+fn fields_belong_to_those_who_write_them() {
+    check(include_str!("fixtures/field_managers.txt"));
+}
+
+#[test]
+fn custom_resources_follow_their_current_schema() {
+    check(include_str!("fixtures/crd_schemas.txt"));
+}
+
+#[test]
 fn protobuf_requests_get_protobuf_responses() {
     check(include_str!("fixtures/protobuf.txt"));
 }

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::{registry::ResourceRegistry, schema};
+use crate::{managed_fields::BuiltinVersions, registry::ResourceRegistry, schema};
 
 const TIME: &str = "2024-01-01T00:00:00Z";
 
@@ -39,8 +39,7 @@ fn applied(
 ) -> Result<Value, ApplyError> {
     let version = resource(kind).api_version();
     let writer = writer(manager, ManagerOperation::Apply, &version);
-    let outcome =
-        apply(schema::builtin(), resource(kind), live, &full_object(kind, content), &writer, force)?;
+    let outcome = apply(&BuiltinVersions, resource(kind), live, &full_object(kind, content), &writer, force)?;
     let mut object = outcome.object;
     schema::builtin().prune(resource(kind).schema, &mut object);
     if !outcome.entries.is_empty() {
@@ -54,7 +53,7 @@ fn updated(kind: &str, live: &Value, manager: &str, change: impl Fn(&mut Value))
     let mut new = live.clone();
     change(&mut new);
     let writer = writer(manager, ManagerOperation::Update, &version);
-    super::super::update(schema::builtin(), resource(kind), Some(live), &mut new, &writer);
+    super::super::update(&BuiltinVersions, resource(kind), Some(live), &mut new, &writer);
     new
 }
 
@@ -193,7 +192,7 @@ fn kubectl_takes_over_fields_of_client_side_apply() {
     let mut new = last.clone();
     new["metadata"]["annotations"] = json!({LAST_APPLIED: last.to_string()});
     let client_side = writer("kubectl-client-side-apply", ManagerOperation::Update, "v1");
-    super::super::update(schema::builtin(), resource("ConfigMap"), None, &mut new, &client_side);
+    super::super::update(&BuiltinVersions, resource("ConfigMap"), None, &mut new, &client_side);
     let live = updated("ConfigMap", &new, "editor", |object| object["data"]["b"] = json!("2"));
     let change = json!({"data": {"a": "3"}});
     let outcome = applied("ConfigMap", Some(&live), KUBECTL, &change, false).expect("upgraded");
@@ -215,7 +214,7 @@ fn status_is_applied_only_through_its_subresource() {
     let status = ManagerInfo { subresource: "status", ..writer("two", ManagerOperation::Apply, "apps/v1") };
     let resource = resource("Deployment");
     let outcome =
-        apply(schema::builtin(), resource, Some(&web), &full_object("Deployment", &config), &status, false);
+        apply(&BuiltinVersions, resource, Some(&web), &full_object("Deployment", &config), &status, false);
     let entries = outcome.expect("applies").entries;
     let own = entries.iter().find(|entry| entry["manager"] == "two").expect("entry");
     assert_eq!(
@@ -234,7 +233,7 @@ fn rejects_invalid_configurations() {
             "Pod",
             json!({"spec": {"foo": 1, "containers": [{"image": "i"}, {"name": "a"}, {"name": "a"}]}})
         ),
-        "failed to create typed patch object (/a; /v1, Kind=Pod): errors:\n  .spec.containers: element 0: associative list with keys has an element that omits key field \"name\" (and doesn't have default value)\n  .spec.containers: duplicate entries for key [name=\"a\"]\n  .spec.foo: field not declared in schema"
+        "failed to create typed patch object (/a; /v1, Kind=Pod): errors:\n  .spec.containers: element 0: associative list with keys has an element that omits all key fields [\"name\"] (and doesn't have default values for any key fields)\n  .spec.containers: duplicate entries for key [name=\"a\"]\n  .spec.foo: field not declared in schema"
     );
     assert_eq!(
         error_of("Pod", json!({"spec": {"containers": {}}})),
@@ -244,7 +243,7 @@ fn rejects_invalid_configurations() {
     assert_eq!(managed, "metadata.managedFields must be nil");
     let pod = full_object("Pod", &json!({}));
     let one = writer("one", ManagerOperation::Apply, "v1");
-    let error = apply(schema::builtin(), resource("ConfigMap"), None, &pod, &one, false).expect_err("a kind");
+    let error = apply(&BuiltinVersions, resource("ConfigMap"), None, &pod, &one, false).expect_err("a kind");
     assert_eq!(error.to_string(), "invalid object type: /v1, Kind=Pod");
 }
 
@@ -264,8 +263,15 @@ fn configuration() -> impl Strategy<Value = Value> {
                     json!({"name": name, "image": image.unwrap_or_default(), "env": env})
                 })
                 .collect();
-            json!({"metadata": {"labels": labels, "finalizers": finalizers},
-            "spec": {"containers": containers, "priorityClassName": class.unwrap_or_default()}})
+            // As in Kubernetes, an empty list has no owner: it is pruned with its last item, and added again later.
+            let mut spec = json!({"priorityClassName": class.unwrap_or_default()});
+            if !containers.is_empty() {
+                spec["containers"] = containers.into();
+            }
+            let mut config = json!({"metadata": {"labels": labels, "finalizers": finalizers}, "spec": spec});
+            // Empty values are not stored, so each apply adds them again, which conflicts with their other owners.
+            schema::builtin().prune(resource("Pod").schema, &mut config);
+            config
         },
     )
 }
@@ -282,10 +288,10 @@ proptest! {
             let outcome = applied("Pod", live.as_ref(), managers[*at], config, true).expect("applies");
             let repeated = applied("Pod", Some(&outcome), managers[*at], config, false).expect("no conflict");
             prop_assert_eq!(&repeated, &outcome);
-            for container in config["spec"]["containers"].as_array().expect("a list") {
+            for container in config["spec"]["containers"].as_array().into_iter().flatten() {
                 let found = outcome["spec"]["containers"].as_array().expect("a list").iter()
                     .find(|present| present["name"] == container["name"]);
-                prop_assert!(found.is_some_and(|found| container["image"] == "" || found["image"] == container["image"]));
+                prop_assert!(found.is_some_and(|found| container["image"].is_null() || found["image"] == container["image"]));
             }
             live = Some(outcome);
         }

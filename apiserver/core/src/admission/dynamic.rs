@@ -24,7 +24,7 @@ pub(super) struct Matcher<'a> {
 }
 
 /// Whether a mutating policy or webhook could apply to a request.
-pub(super) fn has_mutators(call: &RequestContext<'_>) -> bool {
+fn has_mutators(call: &RequestContext<'_>) -> bool {
     let indexes = call.state.derived;
     !(indexes.policies().mutating.is_empty() && indexes.webhooks().mutating.is_empty())
 }

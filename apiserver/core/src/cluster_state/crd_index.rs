@@ -119,9 +119,14 @@ impl CrdIndex {
 
     /// Iterates over all served versions of a custom resource.
     pub fn versions_of(&self, resource: &Resource) -> impl Iterator<Item = &Arc<Resource>> {
-        let name = resource.crd_version.as_ref().map(|custom| custom.definition.clone()).unwrap_or_default();
-        let key = storage_keys::object(api::crd::GROUP, api::crd::PLURAL, "", &name);
-        self.definitions.get(&key).into_iter().flat_map(|definition| &definition.resources)
+        self.definition_of(resource).into_iter().flat_map(|definition| &definition.resources)
+    }
+
+    /// Returns the CRD of a custom resource.
+    pub fn definition_of(&self, resource: &Resource) -> Option<&Crd> {
+        let name = &resource.crd_version.as_ref()?.definition;
+        let key = storage_keys::object(api::crd::GROUP, api::crd::PLURAL, "", name);
+        self.definitions.get(&key).map(|definition| &**definition)
     }
 
     /// Returns the names that the CRDs of a group use, except for those of the CRD `except`.

@@ -14,6 +14,9 @@ use crate::request::{FieldValidation, ParsedRequest};
 pub(crate) const ACCEPTED: &[&str] =
     &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 
+/// Media type of an applied configuration, which is YAML or JSON.
+pub(crate) const APPLY_PATCH: &str = "application/apply-patch+yaml";
+
 /// Work of parsing one byte of YAML, as [`work::charge`] measures it.
 const YAML_WORK: usize = 16;
 /// Number of YAML nodes that aliases may add to any body.

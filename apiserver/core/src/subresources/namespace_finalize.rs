@@ -9,7 +9,6 @@ use crate::plan_types::PlanResult;
 use crate::request::body::{self, ExpectedKind};
 use crate::request_context::RequestContext;
 use crate::resource_ops::ObjectPart;
-use crate::verbs::unparsed_fields::UnparsedFields;
 use crate::verbs::update;
 
 /// Plans a PUT of a Namespace. Only `spec.finalizers` is changed.
@@ -18,8 +17,8 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     if meta(&read.object, "name") != call.name() {
         return Err(errors::bad_request("the name of the object does not match the name on the URL").into());
     }
-    let (entry, old) = call.stored()?;
-    let mut new = old.clone();
+    let old = update::StoredObject::read(call, call.entry()?)?;
+    let mut new = old.document.clone();
     for field in ["resourceVersion", "uid"] {
         object::set_or_remove(object::meta_mut(&mut new), field, read.object["metadata"][field].clone());
     }
@@ -28,6 +27,5 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         some => some.to_vec().into(),
     };
     object::set_or_remove(object::object_field_mut(&mut new, "spec"), "finalizers", finalizers);
-    let old = update::StoredObject { entry, document: old, unparsed: UnparsedFields::default() };
     update::replace(call, ids, old, new, ObjectPart::Sub("finalize"), read.warnings)
 }

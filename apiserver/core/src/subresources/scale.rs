@@ -14,22 +14,22 @@ use crate::plan_types::{CommitPlan, PlanResult, RequestPlan, ResponseTemplate};
 use crate::request::RequestVerb;
 use crate::request::body::{self, ExpectedKind};
 use crate::request_context::RequestContext;
-use crate::resource_ops::{self, FieldOwnership, ObjectPart};
+use crate::resource_ops::{self, ObjectPart};
 use crate::response::Response;
-use crate::verbs::{apply, create, patch, update};
+use crate::verbs::{apply, create, field_manager, patch, update};
 
 /// Plans GET, PUT and PATCH of `scale`.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
-    let (entry, old) = call.stored()?;
-    let old = call.convert_from_storage_version(old)?;
+    let update::StoredObject { entry, document: old, .. } = update::StoredObject::read(call, call.entry()?)?;
     let mut warnings = Vec::new();
-    let mut ownership = FieldOwnership::Tracked;
+    let mut new = old.clone();
     let current = scale_of(call, &old);
     let mut requested = match call.request.info.verb {
         RequestVerb::Get => return Ok(RequestPlan::Respond(Response::document(StatusCode::OK, &current))),
-        RequestVerb::Patch if apply::is_apply(call) => {
-            let requested;
-            (requested, ownership, warnings) = apply::scale(call, &old)?;
+        RequestVerb::Patch if call.request.is_apply() => {
+            let (requested, entries);
+            (requested, entries, warnings) = apply::scale(call, &old)?;
+            field_manager::set_entries(&mut new, entries);
             requested
         }
         RequestVerb::Patch => apply_patch(call, current, &mut warnings)?,
@@ -54,7 +54,6 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         );
         return Err(api::status::Status::invalid("autoscaling", "Scale", call.name(), &[error]).into());
     }
-    let mut new = old.clone();
     for field in ["resourceVersion", "uid"] {
         object::set_or_remove(object::meta_mut(&mut new), field, requested["metadata"][field].clone());
     }
@@ -67,8 +66,8 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         compares: vec![Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) }],
         ops: vec![],
     };
-    let parts = (ObjectPart::Sub("scale"), ownership);
-    let changed = update::prepare_update(call, ids, (&mut new, &old), parts, &mut txn, &mut warnings)?;
+    let part = ObjectPart::Sub("scale");
+    let changed = update::prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
     warnings.extend(admission.validate(&scale_of(call, &new))?);
     let headers = create::warnings_headers(&warnings);
     if !changed || call.options().dry_run {

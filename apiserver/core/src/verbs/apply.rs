@@ -10,20 +10,11 @@ use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, meta};
 use crate::plan_types::PlanResult;
+use crate::request::FieldValidation;
 use crate::request::body::{self, ExpectedKind};
-use crate::request::{FieldValidation, RequestVerb};
 use crate::request_context::RequestContext;
-use crate::resource_ops::{self, FieldOwnership, FieldWriter, ObjectPart};
-use crate::verbs::unparsed_fields::UnparsedFields;
-use crate::verbs::{create, update};
-
-/// Media type of an applied configuration, which is YAML or JSON.
-pub(crate) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
-
-/// Whether the request is a server-side apply.
-pub(crate) fn is_apply(call: &RequestContext<'_>) -> bool {
-    call.request.info.verb == RequestVerb::Patch && body::media_type(call.request) == MEDIA_TYPE
-}
+use crate::resource_ops::ObjectPart;
+use crate::verbs::{create, field_manager, update};
 
 /// Plans an apply to an object, which may not exist yet, or to its status.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
@@ -36,20 +27,13 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
             ObjectPart::Sub(_) => Err(Status::not_found(call.resource, call.name()).into()),
         };
     };
-    let old = call.convert_from_storage_version(call.parsed(entry)?)?;
-    let mut live = old.clone();
-    conversion::from_storage_version(call.resource, &mut live);
-    let manager = call.field_manager();
-    let writer = FieldWriter { manager: &manager, part, now: call.now };
-    let applied = resource_ops::apply(call.resource, Some(&live), &config, &writer, call.options().force)?;
-    let mut new = applied.object;
+    let stored = update::StoredObject::read(call, entry)?;
+    let mut new = field_manager::apply(call, Some(&stored.in_request_version(call)), &config)?;
     check_name(call, &new)?;
     body::decode(call.request, ExpectedKind::of(call.resource), &mut new, &mut Vec::new())?;
     call.check_namespace(&mut new)?;
     conversion::to_storage_version(call.resource, &mut new);
-    let ownership = FieldOwnership::Settled(applied.entries);
-    let stored = update::StoredObject { entry, document: old, unparsed: UnparsedFields::default() };
-    update::replace_owned(call, ids, stored, new, part, (warnings, ownership))
+    update::replace(call, ids, stored, new, part, warnings)
 }
 
 /// Creates the object, which does not exist yet.
@@ -72,13 +56,11 @@ fn create(
         );
         return Err(call.conflict(call.name(), why).into());
     }
-    let manager = call.field_manager();
-    let writer = FieldWriter { manager: &manager, part: ObjectPart::Main, now: call.now };
-    let applied = resource_ops::apply(call.resource, None, config, &writer, call.options().force)?;
-    let mut new = applied.object;
+    let mut new = field_manager::apply(call, None, config)?;
+    object::meta_mut(&mut new).remove("resourceVersion");
     check_name(call, &new)?;
     body::decode(call.request, ExpectedKind::of(call.resource), &mut new, &mut Vec::new())?;
-    create::create_object(call, ids, new, warnings, FieldOwnership::Settled(applied.entries))
+    create::create_object(call, ids, new, warnings)
 }
 
 /// Parses the applied configuration. A `fieldManager` is required.
@@ -129,11 +111,8 @@ pub(crate) fn check_name(call: &RequestContext<'_>, config: &Value) -> Result<()
     call.check_name(config)
 }
 
-/// Plans an apply to a `Scale`. Returns the new `Scale`, the field ownership of the workload, and warnings.
-pub(crate) fn scale(
-    call: &RequestContext<'_>,
-    old: &Value,
-) -> Result<(Value, FieldOwnership, Vec<String>), ApiError> {
+/// Plans an apply to a `Scale`. Returns the new `Scale`, the `managedFields` of the workload, and warnings.
+pub(crate) fn scale(call: &RequestContext<'_>, old: &Value) -> PlanResult<(Value, Value, Vec<String>)> {
     let mut warnings = Vec::new();
     let scale = parse_config(call, &mut warnings)?;
     check_name(call, &scale)?;
@@ -148,11 +127,15 @@ pub(crate) fn scale(
     if let Some(replicas) = scale["spec"].get("replicas") {
         crd::put(&mut config, path, replicas.clone());
     }
-    let manager = call.field_manager();
-    let writer = FieldWriter { manager: &manager, part: ObjectPart::Sub("scale"), now: call.now };
-    let applied = resource_ops::apply(call.resource, Some(old), &config, &writer, call.options().force)?;
+    let mut live = old.clone();
+    conversion::from_storage_version(call.resource, &mut live);
+    // A `Scale` omits 0 replicas, so applying any number changes the field, even 0.
+    if crd::at(&live, path).is_some_and(|replicas| *replicas == 0) {
+        crd::put(&mut live, path, Value::Null);
+    }
+    let mut applied = field_manager::apply(call, Some(&live), &config)?;
     let mut new_scale = scale;
-    let replicas = crd::at(&applied.object, path).cloned().unwrap_or_default();
+    let replicas = crd::at(&applied, path).cloned().unwrap_or_default();
     object::set_or_remove(object::object_field_mut(&mut new_scale, "spec"), "replicas", replicas);
-    Ok((new_scale, FieldOwnership::Settled(applied.entries), warnings))
+    Ok((new_scale, field_manager::take_entries(&mut applied), warnings))
 }

@@ -16,8 +16,9 @@ use crate::object::{self, meta, meta_mut};
 use crate::plan_types::{CommitPlan, PlanResult, RequestPlan, ResponseTemplate};
 use crate::request::body::{self, ExpectedKind};
 use crate::request_context::RequestContext;
-use crate::resource_ops::{self, FieldOwnership, FieldWriter, ObjectPart};
+use crate::resource_ops::{self, ObjectPart};
 use crate::response::{Response, warning};
+use crate::verbs::field_manager;
 use crate::{allocations, served_resource};
 
 /// Maximum number of attempts to generate a free name.
@@ -30,7 +31,7 @@ const MAX_BASE_LENGTH: usize = 63 - SUFFIX_LENGTH;
 /// Plans a POST to a collection.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     let decoded = body::read(call.request, ExpectedKind::of(call.resource))?;
-    create_object(call, ids, decoded.object, decoded.warnings, FieldOwnership::Tracked)
+    create_object(call, ids, decoded.object, decoded.warnings)
 }
 
 /// Plans the creation of a decoded object.
@@ -39,7 +40,6 @@ pub(crate) fn create_object(
     ids: &mut IdGenerator<'_>,
     mut new: Value,
     mut warnings: Vec<String>,
-    mut ownership: FieldOwnership,
 ) -> PlanResult {
     let resource = call.storage_resource();
     if resource.behavior.no_controller {
@@ -49,10 +49,11 @@ pub(crate) fn create_object(
     call.check_namespace(&mut new)?;
     conversion::to_storage_version(call.resource, &mut new);
     resource_ops::default(resource, &mut new)?;
+    track_fields(call, &mut new, &mut warnings)?;
     let requested_name = meta(&new, "name").to_owned();
     let mut admission = Admission::create(call, &requested_name);
     admission.name_suffix = ids.suffix(SUFFIX_LENGTH);
-    if admission.mutate_managed(&mut new, ObjectPart::Main, &mut ownership)? && !call.name().is_empty() {
+    if admission.mutate(&mut new)? && !call.name().is_empty() {
         call.check_name(&new)?;
     }
     assign_name(call, ids, &mut new)?;
@@ -78,16 +79,12 @@ pub(crate) fn create_object(
         let name_or_base = if name.is_empty() { meta(&new, "generateName") } else { &name };
         return Err(Status::invalid(&call.resource.group, &call.resource.kind, name_or_base, &errors).into());
     }
-    match ownership {
-        FieldOwnership::Tracked => {
-            let manager = call.field_manager();
-            let writer = FieldWriter { manager: &manager, part: ObjectPart::Main, now: call.now };
-            resource_ops::update_managed_fields(resource, None, &mut new, &writer);
-        }
-        FieldOwnership::Settled(entries) => resource_ops::set_managed_fields(&mut new, entries),
-    }
     warnings.extend(admission.validate(&new)?);
     admission.append_to(&mut claims);
+    if resource.crd_version.is_some() && resource.has_status() {
+        // The status of the request was dropped. Clients read a missing status with its defaults.
+        resource_ops::default(resource, &mut new)?;
+    }
     let headers = warnings_headers(&warnings);
     if call.options().dry_run {
         meta_mut(&mut new).remove("resourceVersion");
@@ -99,6 +96,15 @@ pub(crate) fn create_object(
     txn.compares.append(&mut claims.compares);
     txn.ops.append(&mut claims.ops);
     Ok(RequestPlan::Commit(CommitPlan { txn, reply: stored(call, 0, value, StatusCode::CREATED, headers)? }))
+}
+
+/// Removes metadata that a new object cannot have, and gives the remaining fields to the writer.
+fn track_fields(call: &RequestContext<'_>, new: &mut Value, warnings: &mut Vec<String>) -> PlanResult<()> {
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+        meta_mut(new).remove(field);
+    }
+    warnings.extend(object::deduplicate_owners(new));
+    field_manager::track(call, ObjectPart::Main, None, new)
 }
 
 /// Returns the response with the object that operation `op` stores, in the requested format.

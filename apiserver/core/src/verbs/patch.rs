@@ -19,33 +19,31 @@ const ACCEPTED: &[&str] = &[
     "application/json-patch+json",
     "application/merge-patch+json",
     "application/strategic-merge-patch+json",
-    apply::MEDIA_TYPE,
+    body::APPLY_PATCH,
 ];
 
 /// Supported patch types for custom resources, which have no merge keys.
 const ACCEPTED_FOR_CUSTOM: &[&str] =
-    &["application/json-patch+json", "application/merge-patch+json", apply::MEDIA_TYPE];
+    &["application/json-patch+json", "application/merge-patch+json", body::APPLY_PATCH];
 
 /// Plans a PATCH of an object or its status.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
-    if apply::is_apply(call) {
+    if call.request.is_apply() {
         return apply::plan(call, ids);
     }
     let mut warnings = Vec::new();
     let (kind, patch) = read(call, &mut warnings)?;
     let entry = call.entry()?;
-    let (old, unparsed) = match UnparsedFields::of_status_patch(call, &patch, entry) {
-        Some(read) => read,
-        None => (call.convert_from_storage_version(call.parsed(entry)?)?, UnparsedFields::default()),
+    let stored = match UnparsedFields::of_status_patch(call, &patch, entry) {
+        Some((document, unparsed)) => update::StoredObject { entry, document, unparsed, is_outdated: false },
+        None => update::StoredObject::read(call, entry)?,
     };
-    let mut new = old.clone();
-    conversion::from_storage_version(call.resource, &mut new);
+    let mut new = stored.in_request_version(call);
     resource_ops::patch(call.resource, kind, &mut new, &patch)?;
     call.check_name(&new)?;
     body::decode(call.request, ExpectedKind::of(call.resource), &mut new, &mut warnings)?;
     call.check_namespace(&mut new)?;
     conversion::to_storage_version(call.resource, &mut new);
-    let stored = update::StoredObject { entry, document: old, unparsed };
     update::replace(call, ids, stored, new, update::part(call), warnings)
 }
 

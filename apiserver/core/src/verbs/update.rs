@@ -16,10 +16,10 @@ use crate::object::{self, is_unchanged, meta, meta_mut};
 use crate::plan_types::{CommitPlan, PlanResult, RequestPlan, ResponseTemplate};
 use crate::request::body::{self, ExpectedKind};
 use crate::request_context::RequestContext;
-use crate::resource_ops::{self, FieldOwnership, FieldWriter, ObjectPart, set_managed_fields};
+use crate::resource_ops::{self, ObjectPart};
 use crate::verbs::create::{self, respond, warnings_headers};
-use crate::verbs::delete;
 use crate::verbs::unparsed_fields::UnparsedFields;
+use crate::verbs::{delete, field_manager};
 
 /// The stored object that a write replaces.
 pub(crate) struct StoredObject<'a> {
@@ -28,6 +28,41 @@ pub(crate) struct StoredObject<'a> {
     pub document: Value,
     /// The members that were not parsed.
     pub unparsed: UnparsedFields,
+    /// Whether it was stored in a former storage version or schema. Then even an update without changes writes it.
+    pub is_outdated: bool,
+}
+
+// === impl StoredObject ===
+
+impl<'a> StoredObject<'a> {
+    /// Parses a whole object. A custom resource is pruned and defaulted as for a GET.
+    pub fn read(call: &RequestContext<'_>, entry: &'a KeyValue) -> PlanResult<StoredObject<'a>> {
+        let stored = call.parsed(entry)?;
+        let storage = call.resource.stored_as.as_ref();
+        let mut is_outdated = storage.is_some_and(|(group, version)| {
+            stored["apiVersion"] != *api::registry::api_version(group, version)
+        });
+        let mut document = call.convert_from_storage_version(stored)?;
+        if let Some(custom) =
+            call.resource.crd_version.as_ref().filter(|custom| entry.mod_revision <= custom.since)
+        {
+            let before = document.clone();
+            custom.apply_current_schema(&mut document);
+            is_outdated |= document != before;
+        }
+        Ok(StoredObject { entry, document, unparsed: UnparsedFields::default(), is_outdated })
+    }
+
+    /// Returns the object to which a patch applies.
+    pub fn in_request_version(&self, call: &RequestContext<'_>) -> Value {
+        let mut object = self.document.clone();
+        conversion::from_storage_version(call.resource, &mut object);
+        if call.resource.crd_version.is_some() {
+            // Fields of other versions are not reported: the client has not sent them.
+            call.resource.schemas().prune(call.resource.schema, &mut object);
+        }
+        object
+    }
 }
 
 /// Returns the part of an object that the request path addresses.
@@ -76,9 +111,7 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
         );
         return Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &[error]).into());
     }
-    let document = call.convert_from_storage_version(call.parsed(entry)?)?;
-    let old = StoredObject { entry, document, unparsed: UnparsedFields::default() };
-    replace(call, ids, old, decoded.object, part, decoded.warnings)
+    replace(call, ids, StoredObject::read(call, entry)?, decoded.object, part, decoded.warnings)
 }
 
 /// Plans a PUT of an object that does not exist.
@@ -100,7 +133,7 @@ fn create_on_update(
     )?;
     meta_mut(&mut decoded.object).remove("resourceVersion");
     conversion::from_storage_version(call.resource, &mut decoded.object);
-    create::create_object(call, ids, decoded.object, decoded.warnings, FieldOwnership::Tracked)
+    create::create_object(call, ids, decoded.object, decoded.warnings)
 }
 
 /// Plans the replacement of the stored object with `new`.
@@ -108,23 +141,11 @@ pub(crate) fn replace(
     call: &RequestContext<'_>,
     ids: &mut IdGenerator<'_>,
     stored: StoredObject<'_>,
-    new: Value,
-    part: ObjectPart,
-    warnings: Vec<String>,
-) -> PlanResult {
-    replace_owned(call, ids, stored, new, part, (warnings, FieldOwnership::Tracked))
-}
-
-/// Like [`replace`], with the field ownership as an argument.
-pub(crate) fn replace_owned(
-    call: &RequestContext<'_>,
-    ids: &mut IdGenerator<'_>,
-    stored: StoredObject<'_>,
     mut new: Value,
     part: ObjectPart,
-    (mut warnings, ownership): (Vec<String>, FieldOwnership),
+    mut warnings: Vec<String>,
 ) -> PlanResult {
-    let StoredObject { entry, document: old, unparsed } = stored;
+    let StoredObject { entry, document: old, unparsed, is_outdated } = stored;
     let mut txn = Txn {
         compares: vec![Compare {
             key: call.key(call.name()),
@@ -132,9 +153,9 @@ pub(crate) fn replace_owned(
         }],
         ops: Vec::new(),
     };
-    let changed = prepare_update(call, ids, (&mut new, &old), (part, ownership), &mut txn, &mut warnings)?;
+    let changed = prepare_update(call, ids, (&mut new, &old), part, &mut txn, &mut warnings)?;
     let headers = warnings_headers(&warnings);
-    if !changed {
+    if !changed && !is_outdated {
         return respond(call, StatusCode::OK, entry.value.clone(), headers);
     }
     if call.options().dry_run {
@@ -157,7 +178,7 @@ pub(crate) fn prepare_update(
     call: &RequestContext<'_>,
     ids: &mut IdGenerator<'_>,
     (new, old): (&mut Value, &Value),
-    (part, mut ownership): (ObjectPart, FieldOwnership),
+    part: ObjectPart,
     txn: &mut Txn,
     warnings: &mut Vec<String>,
 ) -> PlanResult<bool> {
@@ -167,15 +188,20 @@ pub(crate) fn prepare_update(
     // Set defaults first. A field that is omitted and gets its default again does not count as a change, and
     // must not increase the generation.
     resource_ops::default(resource, new)?;
+    warnings.extend(object::deduplicate_owners(new));
+    field_manager::track(call, part, Some(old), new)?;
     // For `scale`, the caller runs admission on the Scale.
     let mut admission = (part != ObjectPart::Sub("scale")).then(|| Admission::update(call, old));
     if let Some(admission) = &mut admission
-        && admission.mutate_managed(new, part, &mut ownership)?
+        && admission.mutate(new)?
     {
         check_name_unchanged(call, new)?;
         copy_server_fields(new, old);
     }
+    // Subresources restore the previous metadata.
+    let entries = field_manager::take_entries(new);
     resource_ops::before_update(resource, part, new, old, call.now);
+    field_manager::set_entries(new, entries);
     if part == ObjectPart::Main {
         admission::update_policy_status(call, new, Some(old));
         escalation::check(call, new, Some(old))?;
@@ -185,24 +211,11 @@ pub(crate) fn prepare_update(
     if !errors.is_empty() {
         return Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &errors).into());
     }
-    match ownership {
-        FieldOwnership::Settled(entries) => set_managed_fields(new, entries),
-        FieldOwnership::Tracked if !is_unchanged(new, old) || changes_managed_fields(new, old) => {
-            let manager = call.field_manager();
-            resource_ops::update_managed_fields(
-                resource,
-                Some(old),
-                new,
-                &FieldWriter { manager: &manager, part, now: call.now },
-            );
-        }
-        FieldOwnership::Tracked => set_managed_fields(new, object::items(managed_fields(old)).to_vec()),
-    }
     if let Some(mut admission) = admission {
         warnings.extend(admission.validate(new)?);
         admission.append_to(txn);
     }
-    Ok(!is_unchanged(new, old) || !same_managed_fields(new, old))
+    Ok(!is_unchanged(new, old) || !field_manager::same_owners(new, old))
 }
 
 /// Checks that admission has not renamed the object.
@@ -213,27 +226,6 @@ fn check_name_unchanged(call: &RequestContext<'_>, new: &Value) -> Result<(), Ap
     let error =
         api::field_error::FieldError::invalid("metadata.name", meta(new, "name"), "field is immutable");
     Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &[error]).into())
-}
-
-fn managed_fields(object: &Value) -> &Value {
-    &object["metadata"]["managedFields"]
-}
-
-/// Whether the request itself changes `managedFields`.
-fn changes_managed_fields(new: &Value, old: &Value) -> bool {
-    !object::items(managed_fields(new)).is_empty() && !same_managed_fields(new, old)
-}
-
-/// Whether both objects have the same `managedFields`, except for the times.
-fn same_managed_fields(new: &Value, old: &Value) -> bool {
-    let (new, old) = (object::items(managed_fields(new)), object::items(managed_fields(old)));
-    let without_time = |entry: &Value| -> Option<Vec<(String, Value)>> {
-        let fields = entry.as_object()?.iter().filter(|(name, _)| *name != "time");
-        Some(fields.map(|(name, value)| (name.clone(), value.clone())).collect())
-    };
-    new == old
-        || (new.len() == old.len()
-            && new.iter().zip(old).all(|(new, old)| without_time(new) == without_time(old)))
 }
 
 /// Checks the `uid` and `resourceVersion` in the request against the stored object.
