@@ -227,7 +227,7 @@ impl Kind {
     };
 
     /// Custom resource. Its CRD says the rest.
-    pub const CUSTOM: Kind = Kind::NAMESPACED;
+    pub const CUSTOM: Kind = Kind { requires_resource_version: true, ..Kind::NAMESPACED };
 
     /// Whether both are the same kind.
     pub fn is(&self, other: &Kind) -> bool {

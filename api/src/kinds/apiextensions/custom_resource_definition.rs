@@ -15,6 +15,7 @@ pub const KIND: Kind = Kind {
         short: &["crd", "crds"],
         categories: &["api-extensions"],
     },
+    requires_resource_version: true,
     subresources: &[STATUS],
     set_defaults,
     prepare_for_create: |definition, _| add_stored_versions(definition),

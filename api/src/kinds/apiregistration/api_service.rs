@@ -11,6 +11,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &["api-extensions"],
     },
+    requires_resource_version: true,
     subresources: &[STATUS],
     set_defaults,
     prepare_for_create,

@@ -16,7 +16,6 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["data"], errors);
     },
     generation: Generation::Absent,
-    requires_resource_version: true,
     columns: COLUMNS,
     access: Access::VIEW,
     ..Kind::NAMESPACED

@@ -12,6 +12,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
+    requires_resource_version: true,
     no_controller: true,
     check_name: names::path_segment,
     validate,

@@ -13,6 +13,7 @@ pub const KIND: Kind = Kind {
         short: &["limits"],
         categories: &[],
     },
+    create_on_update: true,
     set_defaults,
     validate,
     generation: Generation::Absent,

@@ -11,6 +11,8 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
+    create_on_update: true,
+    requires_resource_version: true,
     validate,
     validate_update: |new, old, errors| {
         check_same(new, old, &["handler"], errors);

@@ -14,7 +14,6 @@ pub const KIND: Kind = Kind {
     set_defaults: |class| set_default(class, "preemptionPolicy", "PreemptLowerPriority"),
     validate,
     validate_update,
-    create_on_update: true,
     columns: COLUMNS,
     ..Kind::CLUSTER
 };

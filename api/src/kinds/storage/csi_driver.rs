@@ -11,6 +11,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
+    requires_resource_version: true,
     no_controller: true,
     set_defaults,
     validate,

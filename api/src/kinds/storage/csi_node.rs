@@ -13,6 +13,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
+    requires_resource_version: true,
     no_controller: true,
     validate,
     generation: Generation::Absent,

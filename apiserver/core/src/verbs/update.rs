@@ -100,16 +100,15 @@ pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> Plan
     let Some(entry) = call.state.snapshot.get(&call.key(call.name())) else {
         return create_on_update(call, ids, decoded, part);
     };
-    if part == ObjectPart::Main
-        && meta(new, "resourceVersion").is_empty()
-        && call.resource.behavior.requires_resource_version
-    {
+    if matches!(meta(new, "resourceVersion"), "" | "0") && call.resource.behavior.requires_resource_version {
         let error = api::field_error::FieldError::invalid(
             "metadata.resourceVersion",
             0,
             "must be specified for an update",
         );
-        return Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &[error]).into());
+        return Err(
+            Status::invalid(&call.resource.group, &call.resource.plural, call.name(), &[error]).into()
+        );
     }
     replace(call, ids, StoredObject::read(call, entry)?, decoded.object, part, decoded.warnings)
 }
