@@ -73,6 +73,8 @@ pub struct Kind {
     pub create_on_update: bool,
     /// Whether a PUT requires a `resourceVersion`.
     pub requires_resource_version: bool,
+    /// Whether any finalizer may lack a `/`, not only the standard ones.
+    pub allows_unqualified_finalizers: bool,
     /// Whether objects are removed some time after their last change.
     pub expires: bool,
     /// Whether a deletion returns the object instead of a Status.
@@ -205,6 +207,7 @@ impl Kind {
         generation: Generation::Content,
         create_on_update: false,
         requires_resource_version: false,
+        allows_unqualified_finalizers: false,
         expires: false,
         returns_deleted: false,
         orphans_dependents: false,
@@ -227,7 +230,8 @@ impl Kind {
     };
 
     /// Custom resource. Its CRD says the rest.
-    pub const CUSTOM: Kind = Kind { requires_resource_version: true, ..Kind::NAMESPACED };
+    pub const CUSTOM: Kind =
+        Kind { requires_resource_version: true, allows_unqualified_finalizers: true, ..Kind::NAMESPACED };
 
     /// Whether both are the same kind.
     pub fn is(&self, other: &Kind) -> bool {

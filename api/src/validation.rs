@@ -7,6 +7,7 @@ mod cel_cost;
 mod containers;
 pub(crate) mod endpoints;
 mod ephemeral_containers;
+pub mod finalizers;
 pub(crate) mod immutable;
 pub(crate) mod labels;
 mod metadata;

@@ -29,11 +29,7 @@ pub fn check(resource: &Resource, object: &Value, errors: &mut ErrorList) {
     labels::check(&metadata["labels"], &root.field("labels"), errors);
     check_annotations(&metadata["annotations"], &root.field("annotations"), errors);
     check_owners(&metadata["ownerReferences"], &root.field("ownerReferences"), errors);
-    for (index, finalizer) in list(&metadata["finalizers"]).iter().enumerate() {
-        let path = root.field("finalizers");
-        let finalizer = text(finalizer);
-        errors.reasons(&path.index(index), finalizer, names::qualified_name(finalizer));
-    }
+    super::finalizers::check(resource, object, errors);
 }
 
 /// Checks the immutable metadata fields, and that a deleted object gets no new finalizers.

@@ -13,6 +13,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &["api-extensions"],
     },
+    allows_unqualified_finalizers: true,
     requires_resource_version: true,
     set_defaults: policies::set_policy_defaults,
     validate,

@@ -12,6 +12,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &["api-extensions"],
     },
+    allows_unqualified_finalizers: true,
     requires_resource_version: true,
     set_defaults: policies::set_binding_defaults,
     validate: |object, errors| policies::check_policy_binding(object, true, errors),

@@ -12,6 +12,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &["api-extensions"],
     },
+    allows_unqualified_finalizers: true,
     requires_resource_version: true,
     set_defaults: |object| webhooks::set_defaults(object, false),
     validate: webhooks::validate,

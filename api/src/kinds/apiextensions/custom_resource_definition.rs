@@ -15,6 +15,7 @@ pub const KIND: Kind = Kind {
         short: &["crd", "crds"],
         categories: &["api-extensions"],
     },
+    allows_unqualified_finalizers: true,
     requires_resource_version: true,
     subresources: &[STATUS],
     set_defaults,

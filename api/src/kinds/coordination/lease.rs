@@ -11,6 +11,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
+    allows_unqualified_finalizers: true,
     validate,
     generation: Generation::Absent,
     create_on_update: true,

@@ -11,6 +11,7 @@ pub const KIND: Kind = Kind {
         short: &["ev"],
         categories: &[],
     },
+    allows_unqualified_finalizers: true,
     other_versions: &[EVENTS_V1],
     validate,
     generation: Generation::Absent,

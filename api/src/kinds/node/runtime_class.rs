@@ -11,6 +11,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
+    allows_unqualified_finalizers: true,
     create_on_update: true,
     requires_resource_version: true,
     validate,

@@ -12,6 +12,7 @@ pub const KIND: Kind = Kind {
         short: &["pdb"],
         categories: &[],
     },
+    allows_unqualified_finalizers: true,
     requires_resource_version: true,
     subresources: &[STATUS],
     no_controller: true,

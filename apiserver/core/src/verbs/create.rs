@@ -103,6 +103,7 @@ fn track_fields(call: &RequestContext<'_>, new: &mut Value, warnings: &mut Vec<S
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
         meta_mut(new).remove(field);
     }
+    warnings.extend(api::validation::finalizers::warnings(call.resource, new, None));
     warnings.extend(object::deduplicate_owners(new));
     field_manager::track(call, ObjectPart::Main, None, new)
 }

@@ -187,6 +187,7 @@ pub(crate) fn prepare_update(
     // Set defaults first. A field that is omitted and gets its default again does not count as a change, and
     // must not increase the generation.
     resource_ops::default(resource, new)?;
+    warnings.extend(api::validation::finalizers::warnings(resource, new, Some(old)));
     warnings.extend(object::deduplicate_owners(new));
     field_manager::track(call, part, Some(old), new)?;
     // For `scale`, the caller runs admission on the Scale.
