@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 
 use super::{AdditionalProperties, StructuralSchema};
 use crate::json::{self, path_list};
+use crate::schema::{self, DecodeReport};
 use crate::work;
 
 /// Maximum size of all defaults that are added to an object.
@@ -18,6 +19,13 @@ pub struct DefaultsTooLarge;
 /// Fields that every API object has, whatever its schema declares.
 const OBJECT_META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
+/// Decodes the metadata of an embedded resource as `ObjectMeta`, whatever the schema declares.
+pub(super) fn decode_metadata(metadata: &mut Value) -> DecodeReport {
+    let schemas = schema::builtin();
+    let id = schemas.by_name("meta.v1.ObjectMeta").filter(|_| !metadata.is_null());
+    id.map(|id| schemas.decode(id, metadata)).unwrap_or_default()
+}
+
 impl StructuralSchema {
     /// Removes unknown fields of an API object and adds their paths to `unknown`, at most 100.
     pub fn prune(&self, object: &mut Value, unknown: &mut Vec<String>) {
@@ -27,7 +35,17 @@ impl StructuralSchema {
 
     fn prune_value(&self, value: &mut Value, is_root: bool, path: &mut String, unknown: &mut Vec<String>) {
         match value {
-            Value::Object(map) => self.prune_map(map, is_root || self.embedded_resource, path, unknown),
+            Value::Object(map) => {
+                self.prune_map(map, is_root || self.embedded_resource, path, unknown);
+                if self.embedded_resource
+                    && !is_root
+                    && let Some(metadata) = map.get_mut("metadata")
+                {
+                    for field in decode_metadata(metadata).unknown {
+                        path_list::push_path(unknown, &format!("{path:.1024}.metadata.{field}"));
+                    }
+                }
+            }
             Value::Array(items) => {
                 let Some(node) = &self.items else { return };
                 for (at, item) in items.iter_mut().enumerate() {

@@ -49,8 +49,8 @@ fn prunes_unknown_fields() {
     prune(json!({"parts": [{"id": "a", "q": 1}]}), json!({"parts": [{"id": "a"}]}), &["spec.parts[0].q"]);
     prune(
         json!({"inner": {"apiVersion": "v1", "kind": "X", "metadata": {"a": 1}, "spec": {}, "data": 1}}),
-        json!({"inner": {"apiVersion": "v1", "kind": "X", "metadata": {"a": 1}, "spec": {}}}),
-        &["spec.inner.data"],
+        json!({"inner": {"apiVersion": "v1", "kind": "X", "metadata": {}, "spec": {}}}),
+        &["spec.inner.data", "spec.inner.metadata.a"],
     );
 }
 

@@ -178,6 +178,11 @@ impl StructuralSchema {
         errors: &mut Vec<FieldError>,
     ) {
         if self.embedded_resource {
+            let mut metadata = map.get("metadata").cloned().unwrap_or_default();
+            if let Some(error) = super::pruning::decode_metadata(&mut metadata).errors.first() {
+                let path = SchemaPath::Field(path, "metadata").field_path();
+                errors.push(FieldError::invalid(path, metadata, error.to_string()));
+            }
             for field in ["apiVersion", "kind"] {
                 if map.get(field).and_then(Value::as_str).unwrap_or_default().is_empty() {
                     let path = SchemaPath::Field(path, field).field_path();
