@@ -45,6 +45,13 @@ pub(crate) fn update(
     Ok(())
 }
 
+/// Restores the values that a write of the status cannot change.
+pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: &Value, txn: &mut Txn) {
+    if call.resource.behavior.allocation == Some(Allocation::CustomResourceNames) {
+        crd_names::update_status(call, new, old, txn);
+    }
+}
+
 /// Releases the values of a deleted object. `last` is its last state.
 pub(crate) fn release(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
     match call.resource.behavior.allocation {

@@ -44,6 +44,18 @@ pub(crate) fn update(call: &RequestContext<'_>, new: &mut Value, old: &Value, tx
     }
 }
 
+/// Restores the names and conditions of a CRD if a write of its status has changed them.
+pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: &Value, txn: &mut Txn) {
+    if ["acceptedNames", "conditions"].iter().any(|field| new["status"][field] != old["status"][field]) {
+        object::set_or_remove(
+            object::object_field_mut(new, "status"),
+            "acceptedNames",
+            old["status"]["acceptedNames"].clone(),
+        );
+        assign_names(call, new, txn);
+    }
+}
+
 /// Releases the names of a deleted CRD, and assigns them to CRDs that wait for them.
 pub(crate) fn release_names(call: &RequestContext<'_>, definition: &Value, txn: &mut Txn) {
     let group = definition["spec"]["group"].as_str().unwrap_or_default();

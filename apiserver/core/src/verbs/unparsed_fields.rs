@@ -1,6 +1,6 @@
 //! Partly parsed objects: fields that a request cannot change stay as bytes.
 
-use api::kind::Deletion;
+use api::kind::{Allocation, Deletion};
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use store_core::{KeyValue, Value as Stored};
@@ -35,6 +35,8 @@ impl UnparsedFields {
             && call.resource.stored_as.is_none()
             // Validation of a custom resource may need the other fields.
             && call.resource.crd_version.is_none()
+            // The conditions of a CRD depend on its spec.
+            && call.resource.behavior.allocation != Some(Allocation::CustomResourceNames)
             // The deletion of a namespace also depends on `spec.finalizers`.
             && call.resource.behavior.deletion != Deletion::NamespaceContent
             && !call.options().dry_run

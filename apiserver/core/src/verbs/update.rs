@@ -206,6 +206,8 @@ pub(crate) fn prepare_update(
         admission::update_policy_status(call, new, Some(old));
         escalation::check(call, new, Some(old))?;
         allocations::update(call, ids, new, old, txn)?;
+    } else if part == ObjectPart::Sub("status") {
+        allocations::update_status(call, new, old, txn);
     }
     let errors = resource_ops::validate_update(resource, part, new, old);
     if !errors.is_empty() {
