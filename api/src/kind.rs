@@ -175,6 +175,8 @@ pub struct SelectableField {
     pub name: &'static str,
     /// Path in a stored object.
     pub path: &'static str,
+    /// Path of the field that counts if this one is missing.
+    pub fallback: Option<&'static str>,
     /// Value that a missing field counts as.
     pub default: &'static str,
 }
@@ -244,6 +246,6 @@ impl Kind {
 impl SelectableField {
     /// Field with its path as name, which counts as empty if it is missing.
     pub(crate) const fn new(path: &'static str) -> SelectableField {
-        SelectableField { name: path, path, default: "" }
+        SelectableField { name: path, path, fallback: None, default: "" }
     }
 }

@@ -19,7 +19,6 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec", "selector"], errors);
     },
     columns: COLUMNS,
-    selectable_fields: &[SelectableField { default: "0", ..SelectableField::new("status.replicas") }],
     pod_template: &["spec", "template"],
     access: Access::EDIT,
     ..Kind::NAMESPACED

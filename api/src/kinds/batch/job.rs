@@ -20,8 +20,8 @@ pub const KIND: Kind = Kind {
     columns: COLUMNS,
     selectable_fields: &[SelectableField {
         name: "status.successful",
-        path: "status.succeeded",
         default: "0",
+        ..SelectableField::new("status.succeeded")
     }],
     pod_template: &["spec", "template"],
     access: Access::EDIT,

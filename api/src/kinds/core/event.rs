@@ -40,7 +40,7 @@ const RENAMED_FIELDS: [(&str, &str); 7] = [
 ];
 
 const fn renamed(name: &'static str, path: &'static str) -> SelectableField {
-    SelectableField { name, path, default: "" }
+    SelectableField { name, ..SelectableField::new(path) }
 }
 
 const SELECTABLE_FIELDS: &[SelectableField] = &[
@@ -61,7 +61,7 @@ const SELECTABLE_FIELDS: &[SelectableField] = &[
     SelectableField::new("reason"),
     SelectableField::new("reportingComponent"),
     renamed("reportingController", "reportingComponent"),
-    renamed("source", "source.component"),
+    SelectableField { fallback: Some("reportingComponent"), ..renamed("source", "source.component") },
     SelectableField::new("type"),
 ];
 

@@ -34,6 +34,8 @@ pub const KIND: Kind = Kind {
         SelectableField { default: "false", ..SelectableField::new("spec.hostNetwork") },
         SelectableField::new("status.phase"),
         SelectableField::new("status.podIP"),
+        // Kubernetes accepts this field, but its value is always empty.
+        SelectableField::new("status.podIPs"),
         SelectableField::new("status.nominatedNodeName"),
     ],
     access: Access::EDIT,

@@ -36,6 +36,8 @@ enum FieldSource {
     Namespace,
     /// Path in the object, and the value that a missing field counts as.
     Path(Vec<String>, &'static str),
+    /// The first of two paths that the object has.
+    Either([Vec<&'static str>; 2]),
 }
 
 /// Labels from the bytes of an object.
@@ -115,6 +117,10 @@ impl ObjectSelector {
             FieldSource::Name => segment(key, 0) == field.value.as_bytes(),
             FieldSource::Namespace if !self.namespaced => field.value.is_empty(),
             FieldSource::Namespace => segment(key, 1) == field.value.as_bytes(),
+            FieldSource::Either(paths) => {
+                paths.iter().find_map(|path| json_scan::scalar(object, path)).unwrap_or_default()
+                    == field.value
+            }
             FieldSource::Path(path, absent) => {
                 let path: Vec<&str> = path.iter().map(String::as_str).collect();
                 json_scan::scalar(object, &path).as_deref().unwrap_or(absent) == field.value
@@ -141,6 +147,9 @@ fn source(resource: &Resource, field: &str) -> Result<FieldSource, ApiError> {
     let found = selectable
         .find(|known| known.name == field)
         .ok_or_else(|| errors::bad_request(&format!("field label not supported: {field}")))?;
+    if let Some(fallback) = found.fallback {
+        return Ok(FieldSource::Either([found.path, fallback].map(|path| path.split('.').collect())));
+    }
     Ok(FieldSource::Path(found.path.split('.').map(str::to_owned).collect(), found.default))
 }
 
@@ -179,6 +188,15 @@ mod tests {
         check("", "spec.nodeName=n1,status.phase!=Failed", true);
         check("", "spec.hostNetwork=false", true);
         check("app=web", "spec.nodeName=", false);
+    }
+
+    #[test]
+    fn source_of_an_event_falls_back_to_its_reporting_component() {
+        let events = ResourceRegistry::builtin().resource("", "v1", "events").expect("events");
+        let options = QueryOptions { field_selector: "source=c".into(), ..QueryOptions::default() };
+        let selector = ObjectSelector::parse(events, &options).expect("parses");
+        assert!(selector.matches(b"", br#"{"reportingComponent":"c","source":{}}"#));
+        assert!(!selector.matches(b"", br#"{"reportingComponent":"c","source":{"component":"d"}}"#));
     }
 
     #[test]

@@ -89,8 +89,10 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     let (mut txn, mut objects, mut bytes, mut next) = (Txn::default(), Vec::new(), 0, None);
     let mut last: Option<&Bytes> = None;
     let mut pending = Vec::new();
+    let converted = read::convert_candidates(call, &selector, &prefix, &start)?;
     for (key, entry) in read::candidates(call, &selector, &prefix, &start) {
-        if entry.create_revision > from.until || !selector.matches(key, &entry.value) {
+        let served = converted.get(&entry.value).unwrap_or(&entry.value);
+        if entry.create_revision > from.until || !selector.matches(key, served) {
             continue;
         }
         if txn.ops.len() >= MAX_BATCH_OBJECTS || bytes >= MAX_BATCH_BYTES {
