@@ -13,7 +13,7 @@ use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::plan_types::deletion_batch::DeletionCursor;
 use crate::plan_types::{PlanError, PlanResult, RequestPlan};
-use crate::request::{ParsedRequest, RequestVerb};
+use crate::request::{ParsedRequest, RequestVerb, option_validation};
 use crate::request_context::RequestContext;
 use crate::response::negotiation::{self, Encoding, NegotiatedOutput};
 use crate::subresources::{
@@ -117,6 +117,9 @@ fn plan(
     let resource: &Resource = &served;
     if !scope_matches(resource, request) {
         return Err(errors::no_such_path().into());
+    }
+    if !is_stream(resource, &info.subresource) {
+        option_validation::check(request)?;
     }
     let accepted = match is_stream(resource, &info.subresource) {
         true => NegotiatedOutput::default(),

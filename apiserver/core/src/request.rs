@@ -8,12 +8,12 @@ use crate::response::Response;
 pub(crate) mod body;
 pub mod continue_token;
 pub(crate) mod delete_options;
+pub(crate) mod option_validation;
 mod options;
 mod path;
 pub mod selectors;
 
 pub use options::{DeletionPropagation, FieldValidation, QueryOptions, VersionMatch};
-pub(crate) use options::{dry_run, propagation};
 
 /// A request with its body.
 #[derive(Clone, Debug)]

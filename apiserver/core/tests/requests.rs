@@ -43,6 +43,11 @@ fn custom_resources_follow_their_current_schema() {
 }
 
 #[test]
+fn options_and_media_types_are_checked() {
+    check(include_str!("fixtures/options.txt"));
+}
+
+#[test]
 fn protobuf_requests_get_protobuf_responses() {
     check(include_str!("fixtures/protobuf.txt"));
 }

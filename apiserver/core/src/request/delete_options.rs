@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::errors::{self, ApiError};
 use crate::object;
-use crate::request::{DeletionPropagation, ParsedRequest, body, dry_run, propagation};
+use crate::request::{DeletionPropagation, ParsedRequest, body, option_validation};
 
 /// Options of a deletion, from the query and the body.
 #[derive(Clone, Debug, Default)]
@@ -42,15 +42,20 @@ pub(crate) fn merge(options: &mut DeleteOptions, document: &Value) -> Result<(),
     if let Some(grace) = document["gracePeriodSeconds"].as_i64() {
         options.grace = Some(grace);
     }
-    if let Some(policy) = document["propagationPolicy"].as_str() {
-        options.propagation = propagation(policy)?;
-    } else if let Some(orphan) = document["orphanDependents"].as_bool() {
+    let (policy, orphan) = (document["propagationPolicy"].as_str(), document["orphanDependents"].as_bool());
+    let dry_run = object::items(&document["dryRun"]);
+    option_validation::check_deletion(
+        policy,
+        orphan.is_some(),
+        dry_run.iter().map(|value| value.as_str().unwrap_or_default()),
+    )?;
+    if let Some(policy) = policy {
+        options.propagation = DeletionPropagation::parse(policy);
+    } else if let Some(orphan) = orphan {
         options.propagation =
             Some(if orphan { DeletionPropagation::Orphan } else { DeletionPropagation::Background });
     }
-    for value in object::items(&document["dryRun"]) {
-        options.dry_run |= dry_run(value.as_str().unwrap_or_default())?;
-    }
+    options.dry_run |= !dry_run.is_empty();
     let text = |field: &str| document["preconditions"][field].as_str().map(str::to_owned);
     options.uid = text("uid").or(options.uid.take());
     options.revision = text("resourceVersion").or(options.revision.take());

@@ -1,4 +1,4 @@
-//! Query options, parsed and validated.
+//! Parses query options. Their values are checked in `option_validation`, when the verb is known.
 
 use super::{Consistency, RequestInfo, RequestVerb};
 use crate::request::continue_token;
@@ -30,6 +30,10 @@ pub enum DeletionPropagation {
 // === impl DeletionPropagation ===
 
 impl DeletionPropagation {
+    pub(super) fn parse(value: &str) -> Option<DeletionPropagation> {
+        [Self::Orphan, Self::Background, Self::Foreground].into_iter().find(|policy| policy.as_str() == value)
+    }
+
     /// Returns the value in a query.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -104,16 +108,16 @@ impl QueryOptions {
             "labelSelector" => self.label_selector = value.into(),
             "fieldSelector" => self.field_selector = value.into(),
             "resourceVersion" => self.resource_version = value.into(),
-            "resourceVersionMatch" => self.version_match = version_match(value)?,
+            "resourceVersionMatch" => self.version_match = version_match(value),
             "allowWatchBookmarks" => self.bookmarks = boolean(value),
             "sendInitialEvents" if !value.is_empty() => self.send_initial_events = Some(boolean(value)),
             "timeoutSeconds" => self.timeout_seconds = number(key, value)?.map(|s| s.max(0) as u64),
-            "dryRun" => self.dry_run = dry_run(value)?,
-            "fieldManager" => self.field_manager = field_manager(value)?,
-            "fieldValidation" => self.field_validation = field_validation(value)?,
+            "dryRun" => self.dry_run |= !value.is_empty(),
+            "fieldManager" => self.field_manager = value.into(),
+            "fieldValidation" => self.field_validation = field_validation(value),
             "force" => self.force = boolean(value),
             "pretty" => self.pretty = boolean(value),
-            "propagationPolicy" => self.propagation = propagation(value)?,
+            "propagationPolicy" => self.propagation = DeletionPropagation::parse(value),
             "orphanDependents" if self.propagation.is_none() => {
                 let orphan = boolean(value);
                 self.propagation =
@@ -126,68 +130,20 @@ impl QueryOptions {
     }
 }
 
-/// Parses a propagation policy.
-pub fn propagation(value: &str) -> Result<Option<DeletionPropagation>, Box<Response>> {
-    Ok(Some(match value {
-        "" => return Ok(None),
-        "Orphan" => DeletionPropagation::Orphan,
-        "Background" => DeletionPropagation::Background,
-        "Foreground" => DeletionPropagation::Foreground,
-        other => {
-            return Err(Box::new(Response::bad_request(&format!(
-                "invalid propagationPolicy: {other:?} is not one of \"Foreground\", \"Background\", \"Orphan\""
-            ))));
-        }
-    }))
-}
-
-/// Parses a `dryRun` value. Only `All` is supported.
-pub fn dry_run(value: &str) -> Result<bool, Box<Response>> {
+fn version_match(value: &str) -> Option<VersionMatch> {
     match value {
-        "" => Ok(false),
-        "All" => Ok(true),
-        other => Err(Box::new(Response::bad_request(&format!(
-            "dryRun: Unsupported value: {other:?}: supported values: \"All\""
-        )))),
+        "Exact" => Some(VersionMatch::Exact),
+        "NotOlderThan" => Some(VersionMatch::NotOlderThan),
+        _ => None,
     }
 }
 
-fn version_match(value: &str) -> Result<Option<VersionMatch>, Box<Response>> {
-    Ok(Some(match value {
-        "" => return Ok(None),
-        "Exact" => VersionMatch::Exact,
-        "NotOlderThan" => VersionMatch::NotOlderThan,
-        other => {
-            return Err(Box::new(Response::bad_request(&format!(
-                "resourceVersionMatch: Unsupported value: {other:?}: supported values: \"Exact\", \"NotOlderThan\""
-            ))));
-        }
-    }))
-}
-
-fn field_validation(value: &str) -> Result<FieldValidation, Box<Response>> {
+fn field_validation(value: &str) -> FieldValidation {
     match value {
-        "" | "Warn" => Ok(FieldValidation::Warn),
-        "Strict" => Ok(FieldValidation::Strict),
-        "Ignore" => Ok(FieldValidation::Ignore),
-        other => Err(Box::new(Response::bad_request(&format!(
-            "fieldValidation: Unsupported value: {other:?}: supported values: \"Ignore\", \"Strict\", \"Warn\""
-        )))),
+        "Strict" => FieldValidation::Strict,
+        "Ignore" => FieldValidation::Ignore,
+        _ => FieldValidation::Warn,
     }
-}
-
-fn field_manager(value: &str) -> Result<String, Box<Response>> {
-    if value.len() > 128 {
-        return Err(Box::new(Response::bad_request(
-            "fieldManager: Too long: may not be more than 128 bytes",
-        )));
-    }
-    if value.chars().any(char::is_control) {
-        return Err(Box::new(Response::bad_request(
-            "fieldManager: Invalid value: should only contain printable characters",
-        )));
-    }
-    Ok(value.into())
 }
 
 fn number(key: &str, value: &str) -> Result<Option<i64>, Box<Response>> {

@@ -1,6 +1,5 @@
 //! Server-side apply: PATCH with the fields that a field manager wants to own.
 
-use api::field_error::FieldError;
 use api::status::Status;
 use api::{conversion, crd, json};
 use serde_json::Value;
@@ -63,12 +62,8 @@ fn create(
     create::create_object(call, ids, new, warnings)
 }
 
-/// Parses the applied configuration. A `fieldManager` is required.
+/// Parses the applied configuration.
 pub(crate) fn parse_config(call: &RequestContext<'_>, warnings: &mut Vec<String>) -> Result<Value, ApiError> {
-    if call.options().field_manager.is_empty() {
-        let error = FieldError::required("fieldManager", "is required for apply patch");
-        return Err(Status::invalid("meta.k8s.io", "PatchOptions", "", &[error]).into());
-    }
     let bytes = &call.request.body;
     let is_json = bytes.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
     let config = match json::parse(bytes) {

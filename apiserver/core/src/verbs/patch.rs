@@ -1,7 +1,6 @@
 //! Patches objects: applies a patch to the stored object, then replaces it with the result.
 
 use api::conversion;
-use api::field_error::FieldError;
 use api::status::Status;
 use serde_json::Value;
 
@@ -63,10 +62,6 @@ pub(crate) fn read(
         }
         _ => return Err(Status::unsupported_media_type(ACCEPTED).into()),
     };
-    if call.request.info.param("force").is_some() {
-        let error = FieldError::forbidden("force", "may not be specified for non-apply patch");
-        return Err(Status::invalid("meta.k8s.io", "PatchOptions", "", &[error]).into());
-    }
     let mut duplicates = Vec::new();
     let patch = body::json(&call.request.body, &mut duplicates)?;
     warnings.extend(duplicates);

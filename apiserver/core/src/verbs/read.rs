@@ -8,7 +8,6 @@ use store_core::KeyValue;
 
 use crate::errors::{self, ApiError};
 use crate::plan_types::{PlanResult, RequestPlan};
-use crate::request::VersionMatch;
 use crate::request::continue_token::{self, ContinueToken};
 use crate::request::selectors::ObjectSelector;
 use crate::request_context::RequestContext;
@@ -156,7 +155,7 @@ fn token(call: &RequestContext<'_>) -> Result<Option<ContinueToken>, ApiError> {
     Ok(Some(token))
 }
 
-/// Checks the combination of `resourceVersion`, `resourceVersionMatch` and continue token.
+/// Checks the combination of `resourceVersion` and continue token.
 fn check_version(call: &RequestContext<'_>) -> Result<(), ApiError> {
     let options = call.options();
     let version = &options.resource_version;
@@ -168,26 +167,8 @@ fn check_version(call: &RequestContext<'_>) -> Result<(), ApiError> {
             &format!("{version:?}: strconv.ParseUint: parsing {version:?}: invalid syntax"),
         );
     }
-    if !options.continue_token.is_empty() {
-        if !version.is_empty() && version != "0" {
-            return Err(errors::bad_request(
-                "specifying resource version is not allowed when using continue",
-            ));
-        }
-        if options.version_match.is_some() {
-            return Err(errors::bad_request(
-                "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden when continue is provided",
-            ));
-        }
-        return Ok(());
+    if !options.continue_token.is_empty() && !version.is_empty() && version != "0" {
+        return Err(errors::bad_request("specifying resource version is not allowed when using continue"));
     }
-    match (options.version_match, version.as_str()) {
-        (Some(_), "") => Err(errors::bad_request(
-            "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden unless resourceVersion is provided",
-        )),
-        (Some(VersionMatch::Exact), "0") => Err(errors::bad_request(
-            "resourceVersionMatch: Forbidden: resourceVersionMatch \"Exact\" is forbidden for resourceVersion \"0\"",
-        )),
-        _ => Ok(()),
-    }
+    Ok(())
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use crate::errors::{self, ApiError};
 use crate::plan_types::watch_events::{CrdDependency, WatchPlan};
 use crate::plan_types::{PlanResult, RequestPlan};
+use crate::request::QueryOptions;
 use crate::request::selectors::ObjectSelector;
-use crate::request::{QueryOptions, VersionMatch};
 use crate::request_context::RequestContext;
 use crate::storage_keys;
 use crate::verbs::read;
@@ -97,16 +97,6 @@ fn start_revision(call: &RequestContext<'_>) -> Result<(bool, u64), ApiError> {
         })?),
     };
     match options.send_initial_events {
-        Some(_) if options.version_match != Some(VersionMatch::NotOlderThan) => {
-            return Err(errors::bad_request(
-                "sendInitialEvents: Forbidden: resourceVersionMatch must be set to \"NotOlderThan\" with sendInitialEvents",
-            ));
-        }
-        None if options.version_match.is_some() => {
-            return Err(errors::bad_request(
-                "resourceVersionMatch: Forbidden: resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
-            ));
-        }
         Some(true) => return Ok((true, latest)),
         Some(false) => return Ok((false, version.filter(|v| *v > 0).unwrap_or(latest))),
         None => {}

@@ -1,0 +1,124 @@
+//! Validates the options of each verb, like `ValidateListOptions`, `ValidatePatchOptions` and their neighbors in
+//! `k8s.io/apimachinery`.
+
+use api::field_error::FieldError;
+use api::status::Status;
+
+use super::{DeletionPropagation, ParsedRequest, RequestInfo, RequestVerb, VersionMatch};
+use crate::errors::ApiError;
+
+const MAX_MANAGER_BYTES: usize = 128;
+const MATCH: &str = "resourceVersionMatch";
+
+/// Checks the options in the query. Those of other verbs are ignored.
+pub(crate) fn check(request: &ParsedRequest) -> Result<(), ApiError> {
+    let info = &request.info;
+    let deletion = || {
+        check_deletion(
+            values(info, "propagationPolicy").last(),
+            info.param("orphanDependents").is_some(),
+            values(info, "dryRun"),
+        )
+    };
+    match info.verb {
+        RequestVerb::List | RequestVerb::Watch => reject("ListOptions", &list_errors(info)),
+        RequestVerb::Create => reject("CreateOptions", &write_errors(request)),
+        RequestVerb::Update => reject("UpdateOptions", &write_errors(request)),
+        RequestVerb::Patch => reject("PatchOptions", &write_errors(request)),
+        RequestVerb::Delete => deletion(),
+        RequestVerb::DeleteCollection => reject("ListOptions", &list_errors(info)).and_then(|()| deletion()),
+        RequestVerb::Get | RequestVerb::Head | RequestVerb::Options | RequestVerb::Other => Ok(()),
+    }
+}
+
+/// Checks the options of a deletion, from a query or a body.
+pub(super) fn check_deletion<'a>(
+    policy: Option<&str>,
+    has_orphan_dependents: bool,
+    dry_run: impl Iterator<Item = &'a str>,
+) -> Result<(), ApiError> {
+    let mut errors = Vec::new();
+    if let Some(policy) = policy {
+        if has_orphan_dependents {
+            let detail = "orphanDependents and deletionPropagation cannot be both set";
+            errors.push(FieldError::invalid("propagationPolicy", policy, detail));
+        }
+        if DeletionPropagation::parse(policy).is_none() {
+            let supported = ["Foreground", "Background", "Orphan", "nil"];
+            errors.push(FieldError::not_supported("propagationPolicy", policy, &supported));
+        }
+    }
+    errors.extend(dry_run_error(dry_run.collect()));
+    reject("DeleteOptions", &errors)
+}
+
+fn reject(kind: &str, errors: &[FieldError]) -> Result<(), ApiError> {
+    if errors.is_empty() { Ok(()) } else { Err(Status::invalid("meta.k8s.io", kind, "", errors).into()) }
+}
+
+/// Returns the values of a query parameter that are not empty.
+fn values<'a>(info: &'a RequestInfo, name: &'a str) -> impl Iterator<Item = &'a str> {
+    info.query
+        .iter()
+        .filter(move |(key, value)| key == name && !value.is_empty())
+        .map(|(_, value)| value.as_str())
+}
+
+fn dry_run_error(values: Vec<&str>) -> Option<FieldError> {
+    values.iter().any(|value| *value != "All").then(|| FieldError::not_supported("dryRun", values, &["All"]))
+}
+
+fn write_errors(request: &ParsedRequest) -> Vec<FieldError> {
+    let info = &request.info;
+    let manager = info.options.field_manager.as_str();
+    let mut errors = Vec::new();
+    if request.is_apply() && manager.is_empty() {
+        errors.push(FieldError::required("fieldManager", "is required for apply patch"));
+    }
+    if info.verb == RequestVerb::Patch && !request.is_apply() && info.param("force").is_some() {
+        errors.push(FieldError::forbidden("force", "may not be specified for non-apply patch"));
+    }
+    if manager.len() > MAX_MANAGER_BYTES {
+        errors.push(FieldError::too_long("fieldManager", MAX_MANAGER_BYTES));
+    }
+    if let Some((at, ch)) = manager.char_indices().find(|(_, ch)| ch.is_control()) {
+        let detail = format!("invalid character U+{:04X} (at position {at})", u32::from(ch));
+        errors.push(FieldError::invalid("fieldManager", manager, detail));
+    }
+    errors.extend(dry_run_error(values(info, "dryRun").collect()));
+    let supported = ["", "Ignore", "Strict", "Warn"];
+    if let Some(value) = values(info, "fieldValidation").find(|value| !supported.contains(value)) {
+        errors.push(FieldError::not_supported("fieldValidation", value, &supported));
+    }
+    errors
+}
+
+fn list_errors(info: &RequestInfo) -> Vec<FieldError> {
+    let options = &info.options;
+    let (is_watch, has_initial_events) =
+        (info.verb == RequestVerb::Watch, options.send_initial_events.is_some());
+    let mut errors = Vec::new();
+    if has_initial_events && !is_watch {
+        errors.push(FieldError::forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
+    } else if has_initial_events && options.version_match != Some(VersionMatch::NotOlderThan) {
+        errors.push(FieldError::forbidden(
+            MATCH,
+            "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+        ));
+    }
+    let Some(value) = values(info, MATCH).last() else { return errors };
+    let version = options.resource_version.as_str();
+    for (is_broken, rule) in [
+        (is_watch && !has_initial_events, "is forbidden for watch unless sendInitialEvents is provided"),
+        (!is_watch && version.is_empty(), "is forbidden unless resourceVersion is provided"),
+        (!options.continue_token.is_empty(), "is forbidden when continue is provided"),
+        (!is_watch && value == "Exact" && version == "0", "\"exact\" is forbidden for resourceVersion \"0\""),
+    ] {
+        errors.extend(is_broken.then(|| FieldError::forbidden(MATCH, format!("{MATCH} {rule}"))));
+    }
+    let supported: &[&str] = if is_watch { &["NotOlderThan"] } else { &["Exact", "NotOlderThan", ""] };
+    if !supported.contains(&value) {
+        errors.push(FieldError::not_supported(MATCH, value, supported));
+    }
+    errors
+}
