@@ -7,6 +7,7 @@ use std::time::Duration;
 use api::status::Status;
 use api::work::{self, LimitExceeded};
 use apiserver_core::errors::{self, ApiError};
+use apiserver_core::request::continue_token;
 use apiserver_core::{
     BodyChunks, ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch, IdGenerator,
     ParsedRequest, PlanProgress, RequestPlan, Response as CoreResponse, WebhookCalls, contended_key,
@@ -88,7 +89,7 @@ impl ServerState {
         let (mut write_lock, mut attempts) = (None, 0);
         while attempts < MAX_PLANS {
             attempts += 1;
-            let snapshot = match self.snapshot(consistency, caller).await {
+            let snapshot = match self.snapshot(consistency, request, caller).await {
                 Ok(snapshot) => snapshot,
                 Err(error) => return error.into_http(),
             };
@@ -352,6 +353,7 @@ impl ServerState {
     async fn snapshot(
         &self,
         consistency: Consistency,
+        request: &ParsedRequest,
         caller: &AuthenticatedUser,
     ) -> Result<Arc<Snapshot>, ApiError> {
         let result = match consistency {
@@ -370,13 +372,9 @@ impl ServerState {
                             true => Ok(rebuild()),
                             false => self.workers.run(caller.limit.user_key(), rebuild).await,
                         };
-                        return rebuilt.map_err(|Aborted| errors::stopping())?.map_err(|_| {
-                            Status::expired(
-                                "The provided continue parameter or resourceVersion is too old to display a \
-                             consistent list result.",
-                            )
-                            .into()
-                        });
+                        return rebuilt
+                            .map_err(|Aborted| errors::stopping())?
+                            .map_err(|_| continue_token::expired(&request.info.options.continue_token));
                     }
                     Err(error) => Err(error),
                 }

@@ -98,7 +98,7 @@ enum NewValue {
 
 impl Default for HistoryLimits {
     fn default() -> Self {
-        Self { bytes: 32 << 20, age_ms: 10 * 60 * 1000 }
+        Self { bytes: 32 << 20, age_ms: 5 * 60 * 1000 }
     }
 }
 

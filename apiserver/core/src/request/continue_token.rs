@@ -5,10 +5,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 
 use crate::errors::ApiError;
+use crate::response::Response;
 
-/// Returns the 410 error for a token whose revision has been compacted.
-pub fn expired() -> ApiError {
-    Status::expired(api::status::CONTINUE_EXPIRED).into()
+/// Returns the 410 error for a list whose revision has been compacted. If the request has a continue token, the error
+/// has one that continues at the latest revision.
+pub fn expired(token: &str) -> ApiError {
+    let Some(token) = ContinueToken::parse(token) else {
+        return Status::expired("The resourceVersion for the provided list is too old.").into();
+    };
+    let mut status = Status::expired(api::status::CONTINUE_EXPIRED).to_json();
+    status["metadata"]["continue"] = ContinueToken { revision: 0, remaining: None, ..token }.encode().into();
+    Box::new(Response::document(http::StatusCode::GONE, &status))
 }
 
 /// Position in a paged list.
@@ -53,6 +60,14 @@ impl ContinueToken {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn expired_token_is_replaced_by_an_inconsistent_one() {
+        let token = ContinueToken { revision: 17, start: "b".into(), remaining: Some(3) };
+        let status = crate::object::parse(&expired(&token.encode()).body.to_bytes()).expect("JSON");
+        let next = status["metadata"]["continue"].as_str().and_then(ContinueToken::parse);
+        assert_eq!(next, Some(ContinueToken { revision: 0, start: "b".into(), remaining: None }));
+    }
 
     #[test]
     fn tokens_round_trip_and_invalid_ones_are_rejected() {

@@ -149,8 +149,8 @@ fn token(call: &RequestContext<'_>) -> Result<Option<ContinueToken>, ApiError> {
     }
     let token = ContinueToken::parse(token)
         .ok_or_else(|| errors::bad_request("continue key is not valid: the token is malformed"))?;
-    if token.revision != call.state.snapshot.revision() {
-        return Err(continue_token::expired());
+    if token.revision != 0 && token.revision != call.state.snapshot.revision() {
+        return Err(continue_token::expired(&call.options().continue_token));
     }
     Ok(Some(token))
 }
