@@ -8,6 +8,7 @@ use crate::response::Response;
 pub(crate) mod body;
 pub mod continue_token;
 pub(crate) mod delete_options;
+mod document_keys;
 pub(crate) mod option_validation;
 mod options;
 mod path;

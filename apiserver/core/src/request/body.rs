@@ -6,19 +6,22 @@ use api::schema::{Schemas, TypeId};
 use api::status::Status;
 use api::work;
 use serde_json::Value;
+use serde_saphyr::DuplicateKeyPolicy;
 
 use crate::errors::{self, ApiError};
+use crate::request::document_keys::{self, YAML_WORK};
 use crate::request::{FieldValidation, ParsedRequest};
 
 /// Supported media types of a body.
 pub(crate) const ACCEPTED: &[&str] =
     &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 
+/// Media types that are read as JSON.
+const JSON_TYPES: [&str; 3] = ["application/json", "", "*/*"];
+
 /// Media type of an applied configuration, which is YAML or JSON.
 pub(crate) const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
-/// Work of parsing one byte of YAML, as [`work::charge`] measures it.
-const YAML_WORK: usize = 16;
 /// Number of YAML nodes that aliases may add to any body.
 const MIN_ALIASED_NODES: usize = 2000;
 /// Number of bytes that aliases may add to any body.
@@ -80,8 +83,8 @@ pub(crate) fn read(request: &ParsedRequest, expected: ExpectedKind<'_>) -> Resul
 pub(crate) fn document(request: &ParsedRequest, warnings: &mut Vec<String>) -> Result<Value, ApiError> {
     let bytes = &request.body;
     match media_type(request) {
-        "application/json" | "" | "*/*" => json(bytes, warnings),
-        "application/yaml" | "application/x-yaml" | "text/yaml" => yaml(bytes),
+        media if JSON_TYPES.contains(&media) => json(bytes, warnings),
+        "application/yaml" | "application/x-yaml" | "text/yaml" => yaml(bytes, warnings),
         "application/vnd.kubernetes.protobuf" => protobuf(bytes).and_then(check_depth),
         _ => Err(Status::unsupported_media_type(ACCEPTED).into()),
     }
@@ -112,23 +115,66 @@ pub(crate) fn json(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, Ap
     Ok(parsed.value)
 }
 
-/// Parses YAML with the same rules as kubectl.
-pub(crate) fn yaml(bytes: &[u8]) -> Result<Value, ApiError> {
+/// Parses an applied configuration, which is YAML or JSON.
+pub(crate) fn apply_config(request: &ParsedRequest, warnings: &mut Vec<String>) -> Result<Value, ApiError> {
+    let bytes = &request.body;
+    let config = match api::json::parse(bytes) {
+        Ok(parsed) if parsed.duplicates.is_empty() => parsed.value,
+        Ok(parsed) => {
+            warnings.extend(document_keys::duplicates(bytes));
+            parsed.value
+        }
+        Err(error) if bytes.trim_ascii_start().starts_with(b"{") => {
+            return Err(errors::bad_request(&format!("error decoding YAML: {error}")));
+        }
+        Err(_) => yaml(bytes, warnings)?,
+    };
+    match request.info.options.field_validation {
+        FieldValidation::Ignore => warnings.clear(),
+        FieldValidation::Strict if !warnings.is_empty() => {
+            return Err(errors::bad_request(&format!(
+                "error strict decoding patch: {}",
+                warnings.join(", ")
+            )));
+        }
+        FieldValidation::Warn | FieldValidation::Strict => {}
+    }
+    match config.is_object() {
+        true => Ok(config),
+        false => Err(errors::bad_request("error decoding YAML: the configuration must be an object")),
+    }
+}
+
+/// Parses YAML with the same rules as kubectl. Of duplicate keys the last counts, and they are added to `warnings`.
+fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
     let text = std::str::from_utf8(bytes)
         .map_err(|_| errors::bad_request("error converting YAML to JSON: the body is not UTF-8"))?;
     work::charge(bytes.len() * YAML_WORK);
     // Aliases can stand for much more than the body: limit what they add to about its own size.
     let nodes = MIN_ALIASED_NODES + bytes.len();
-    let options = serde_saphyr::options! {
-        legacy_octal_numbers: true,
-        strict_booleans: false,
-        budget: serde_saphyr::budget! {
-            max_recorded_anchor_events: nodes,
-            max_total_scalar_bytes: MIN_ALIASED_BYTES + 2 * bytes.len(),
-        },
-        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: nodes },
+    let options = |policy| {
+        serde_saphyr::options! {
+            duplicate_keys: policy,
+            legacy_octal_numbers: true,
+            strict_booleans: false,
+            budget: serde_saphyr::budget! {
+                max_recorded_anchor_events: nodes,
+                max_total_scalar_bytes: MIN_ALIASED_BYTES + 2 * bytes.len(),
+            },
+            alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: nodes },
+        }
     };
-    serde_saphyr::from_str_with_options(text, options)
+    let mut parsed = serde_saphyr::from_str_with_options(text, options(DuplicateKeyPolicy::Error));
+    if let Err(error) = &parsed
+        && matches!(error.without_snippet(), serde_saphyr::Error::DuplicateMappingKey { .. })
+    {
+        work::charge(bytes.len() * YAML_WORK);
+        parsed = serde_saphyr::from_str_with_options(text, options(DuplicateKeyPolicy::LastWins));
+        if parsed.is_ok() {
+            warnings.extend(document_keys::duplicates(bytes));
+        }
+    }
+    parsed
         .map_err(|error| errors::bad_request(&format!("error converting YAML to JSON: {error}")))
         .and_then(check_depth)
 }
@@ -174,6 +220,10 @@ pub(crate) fn decode(
         return Err(Status::cannot_decode(expected.kind, expected.version, why.join("; ")).into());
     }
     warnings.extend(found.unknown.iter().map(|path| format!("unknown field \"{path}\"")));
+    // Go reports the fields of a built-in kind while it reads JSON. Everything else is checked after parsing.
+    if std::ptr::eq(expected.schemas, api::schema::builtin()) && JSON_TYPES.contains(&media_type(request)) {
+        document_keys::sort_by_position(&request.body, warnings);
+    }
     match request.info.options.field_validation {
         FieldValidation::Ignore => warnings.clear(),
         FieldValidation::Warn => {}
@@ -214,6 +264,7 @@ mod tests {
 
     #[test]
     fn yaml_aliases_are_limited_by_the_size_of_the_body() {
+        let yaml = |bytes: &[u8]| yaml(bytes, &mut Vec::new());
         let nested = |levels: usize| {
             let start = "a0: &a0 [0,0,0,0,0,0,0,0,0]\n".to_owned();
             (1..levels).fold(start, |text, n| {

@@ -1,7 +1,7 @@
 //! Server-side apply: PATCH with the fields that a field manager wants to own.
 
 use api::status::Status;
-use api::{conversion, crd, json};
+use api::{conversion, crd};
 use serde_json::Value;
 
 use crate::authz::{self, AuthzAttributes};
@@ -9,7 +9,6 @@ use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, meta};
 use crate::plan_types::PlanResult;
-use crate::request::FieldValidation;
 use crate::request::body::{self, ExpectedKind};
 use crate::request_context::RequestContext;
 use crate::resource_ops::ObjectPart;
@@ -18,7 +17,7 @@ use crate::verbs::{create, field_manager, update};
 /// Plans an apply to an object, which may not exist yet, or to its status.
 pub(crate) fn plan(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
     let mut warnings = Vec::new();
-    let config = parse_config(call, &mut warnings)?;
+    let config = body::apply_config(call.request, &mut warnings)?;
     let part = update::part(call);
     let Some(entry) = call.state.snapshot.get(&call.key(call.name())) else {
         return match part {
@@ -62,32 +61,6 @@ fn create(
     create::create_object(call, ids, new, warnings)
 }
 
-/// Parses the applied configuration.
-pub(crate) fn parse_config(call: &RequestContext<'_>, warnings: &mut Vec<String>) -> Result<Value, ApiError> {
-    let bytes = &call.request.body;
-    let is_json = bytes.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
-    let config = match json::parse(bytes) {
-        Ok(parsed) => {
-            warnings.extend(parsed.duplicates.iter().map(|path| format!("duplicate field \"{path}\"")));
-            parsed.value
-        }
-        Err(error) if is_json => return Err(errors::bad_request(&format!("error decoding YAML: {error}"))),
-        Err(_) => body::yaml(bytes)?,
-    };
-    match call.options().field_validation {
-        FieldValidation::Ignore => warnings.clear(),
-        FieldValidation::Strict if !warnings.is_empty() => {
-            let why = format!("error strict decoding YAML: {}", warnings.join(", "));
-            return Err(errors::bad_request(&why));
-        }
-        FieldValidation::Warn | FieldValidation::Strict => {}
-    }
-    match config.is_object() {
-        true => Ok(config),
-        false => Err(errors::bad_request("error decoding YAML: the configuration must be an object")),
-    }
-}
-
 /// Checks that name and namespace in a configuration match the request path.
 pub(crate) fn check_name(call: &RequestContext<'_>, config: &Value) -> Result<(), ApiError> {
     if meta(config, "name").is_empty() {
@@ -109,7 +82,7 @@ pub(crate) fn check_name(call: &RequestContext<'_>, config: &Value) -> Result<()
 /// Plans an apply to a `Scale`. Returns the new `Scale`, the `managedFields` of the workload, and warnings.
 pub(crate) fn scale(call: &RequestContext<'_>, old: &Value) -> PlanResult<(Value, Value, Vec<String>)> {
     let mut warnings = Vec::new();
-    let scale = parse_config(call, &mut warnings)?;
+    let scale = body::apply_config(call.request, &mut warnings)?;
     check_name(call, &scale)?;
     let mut config = serde_json::json!({"apiVersion": call.resource.api_version(), "kind": call.resource.kind,
         "metadata": {"name": call.name()}});
