@@ -123,7 +123,7 @@ fn plan(
     }
     let accepted = match is_stream(resource, &info.subresource) {
         true => NegotiatedOutput::default(),
-        false => negotiation::accept(&request.headers, negotiation::has_protobuf(resource))?,
+        false => negotiation::accept_for(&request.headers, resource, &info.subresource)?,
     };
     let deletion_cursor = progress.deletion_cursor.as_ref();
     let webhook_responses = &progress.webhook_responses;

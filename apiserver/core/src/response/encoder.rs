@@ -26,6 +26,8 @@ const MAX_COPIED_BYTES: usize = 64 * 1024;
 pub struct ResponseEncoder {
     form: OutputForm,
     encoding: Encoding,
+    /// `apiVersion` of tables and metadata.
+    meta_version: &'static str,
     /// Whether the served version differs from the storage version.
     converted: bool,
     resource: ServedResource,
@@ -81,6 +83,7 @@ impl ResponseEncoder {
         ResponseEncoder {
             form: accepted.form,
             encoding: accepted.encoding,
+            meta_version: if accepted.is_beta { "meta.k8s.io/v1beta1" } else { "meta.k8s.io/v1" },
             converted: resource.stored_as.is_some(),
             resource,
             include: table::IncludeObject::parse(include),
@@ -192,12 +195,12 @@ impl ResponseEncoder {
         }
         match self.form {
             OutputForm::Table => {
-                json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": {"resourceVersion": revision.to_string()},
+                json!({"kind": "Table", "apiVersion": self.meta_version, "metadata": {"resourceVersion": revision.to_string()},
                     "columnDefinitions": [], "rows": [{"cells": [], "object":
-                        {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": meta}}]})
+                        {"kind": "PartialObjectMetadata", "apiVersion": self.meta_version, "metadata": meta}}]})
             }
             OutputForm::Partial => {
-                json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": meta})
+                json!({"kind": "PartialObjectMetadata", "apiVersion": self.meta_version, "metadata": meta})
             }
             _ => {
                 json!({"kind": self.resource.kind, "apiVersion": self.resource.api_version(), "metadata": meta})
@@ -208,7 +211,7 @@ impl ResponseEncoder {
     /// Encodes an object as an item of a list.
     fn item(&self, stored: &Bytes) -> Bytes {
         match self.form {
-            OutputForm::Partial => to_partial_metadata(stored).into(),
+            OutputForm::Partial => to_partial_metadata(stored, self.meta_version).into(),
             _ => self.current(stored),
         }
     }
@@ -224,6 +227,9 @@ impl ResponseEncoder {
         conversion::from_storage_version(&self.resource, &mut object);
         if let Some(custom) = changed_schema {
             custom.apply_current_schema(&mut object);
+        } else if self.resource.crd_version.is_some() {
+            // Fields that only other versions have are not served.
+            self.resource.schemas().prune(self.resource.schema, &mut object);
         }
         object.to_string().into()
     }
@@ -231,7 +237,7 @@ impl ResponseEncoder {
     /// Returns kind and `apiVersion` of a list.
     fn list_kind(&self) -> (Cow<'_, str>, Cow<'_, str>) {
         match self.form {
-            OutputForm::Partial => ("PartialObjectMetadataList".into(), "meta.k8s.io/v1".into()),
+            OutputForm::Partial => ("PartialObjectMetadataList".into(), self.meta_version.into()),
             _ => ((&*self.resource.list_kind).into(), self.resource.api_version()),
         }
     }
@@ -277,7 +283,7 @@ impl ResponseEncoder {
 
     fn table(&self, items: &[&Bytes], meta: &Value) -> Value {
         let items: Vec<Bytes> = items.iter().map(|stored| self.current(stored)).collect();
-        table::render(&self.resource, &items, meta, self.include, self.now)
+        table::render(&self.resource, &items, meta, self.include, self.meta_version, self.now)
     }
 
     fn meta_of(&self, stored: &[u8]) -> Value {
@@ -332,8 +338,9 @@ fn is_older(stored: &[u8], revision: u64) -> bool {
 }
 
 /// Returns an object's metadata as a `PartialObjectMetadata`.
-pub fn to_partial_metadata(stored: &[u8]) -> Vec<u8> {
-    let mut out = br#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":"#.to_vec();
+pub fn to_partial_metadata(stored: &[u8], api_version: &str) -> Vec<u8> {
+    let mut out =
+        format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"{api_version}","metadata":"#).into_bytes();
     match json_scan::locate(stored, &["metadata"]) {
         Some(range) => out.extend_from_slice(&stored[range]),
         None => out.extend_from_slice(b"{}"),

@@ -1,6 +1,6 @@
 //! Content negotiation: chooses the form and encoding of a response from the `Accept` header.
 
-use api::registry::Resource;
+use api::registry::{Resource, ResourceVerb};
 use api::schema;
 use http::HeaderMap;
 
@@ -29,6 +29,8 @@ pub struct NegotiatedOutput {
     pub form: OutputForm,
     /// Encoding of the response.
     pub encoding: Encoding,
+    /// Whether tables and metadata have the version `meta.k8s.io/v1beta1`.
+    pub is_beta: bool,
 }
 
 /// Encoding of a response.
@@ -48,6 +50,20 @@ const OFFERED: &str = "application/json, application/yaml, application/vnd.kuber
 /// Returns the supported output that the client prefers. `protobuf` tells whether the requested resource supports
 /// protobuf.
 pub fn accept(headers: &HeaderMap, protobuf: bool) -> Result<NegotiatedOutput, ApiError> {
+    choose(headers, protobuf, true)
+}
+
+/// Like [`accept`], for a resource or subresource. Those that can only be created, such as reviews, have no table.
+pub(crate) fn accept_for(
+    headers: &HeaderMap,
+    resource: &Resource,
+    subresource: &str,
+) -> Result<NegotiatedOutput, ApiError> {
+    let verbs = resource.subresource(subresource).map_or(&resource.verbs, |subresource| &subresource.verbs);
+    choose(headers, has_protobuf(resource), *verbs != [ResourceVerb::Create])
+}
+
+fn choose(headers: &HeaderMap, protobuf: bool, table: bool) -> Result<NegotiatedOutput, ApiError> {
     let mut clauses: Vec<(u32, &str)> = headers
         .get_all(http::header::ACCEPT)
         .iter()
@@ -61,8 +77,9 @@ pub fn accept(headers: &HeaderMap, protobuf: bool) -> Result<NegotiatedOutput, A
     }
     // The sort is stable: media types of the same quality keep the order of the client.
     clauses.sort_by_key(|(quality, _)| std::cmp::Reverse(*quality));
-    let served = |accepted: &NegotiatedOutput| {
-        accepted.encoding != Encoding::Protobuf || (protobuf && accepted.form != OutputForm::Table)
+    let served = |accepted: &NegotiatedOutput| match accepted.form {
+        OutputForm::Table => table && accepted.encoding != Encoding::Protobuf,
+        _ => protobuf || accepted.encoding != Encoding::Protobuf,
     };
     let found = clauses
         .iter()
@@ -112,7 +129,7 @@ fn form(clause: &str) -> Option<NegotiatedOutput> {
         }
         _ => return None,
     };
-    Some(NegotiatedOutput { form, encoding })
+    Some(NegotiatedOutput { form, encoding, is_beta: version == "v1beta1" && encoding != Encoding::Protobuf })
 }
 
 #[cfg(test)]
@@ -122,7 +139,7 @@ mod tests {
     fn check(header: &str, expected: Option<OutputForm>) {
         check_encoding(
             header,
-            expected.map(|form| NegotiatedOutput { form, encoding: Encoding::Json }),
+            expected.map(|form| NegotiatedOutput { form, encoding: Encoding::Json, is_beta: false }),
             false,
         );
     }
@@ -135,7 +152,7 @@ mod tests {
 
     #[test]
     fn protobuf_requires_support_by_the_resource() {
-        let accepted = |form, encoding| Some(NegotiatedOutput { form, encoding });
+        let accepted = |form, encoding| Some(NegotiatedOutput { form, encoding, is_beta: false });
         let both = "application/vnd.kubernetes.protobuf,application/json";
         check_encoding(both, accepted(OutputForm::Plain, Encoding::Protobuf), true);
         check_encoding(both, accepted(OutputForm::Plain, Encoding::Json), false);

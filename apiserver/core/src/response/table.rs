@@ -39,6 +39,7 @@ pub fn render(
     items: &[Bytes],
     meta: &Value,
     include: IncludeObject,
+    api_version: &str,
     now: Timestamp,
 ) -> Value {
     let rows: Vec<Value> = items
@@ -49,13 +50,14 @@ pub fn render(
             match include {
                 IncludeObject::None => {}
                 IncludeObject::Metadata => {
-                    row["object"] = object::parse(&encoder::to_partial_metadata(stored)).unwrap_or_default()
+                    row["object"] =
+                        object::parse(&encoder::to_partial_metadata(stored, api_version)).unwrap_or_default()
                 }
                 IncludeObject::Object => row["object"] = document,
             }
             Some(row)
         })
         .collect();
-    json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": meta,
+    json!({"kind": "Table", "apiVersion": api_version, "metadata": meta,
         "columnDefinitions": api::printers::columns(resource), "rows": rows})
 }
