@@ -134,6 +134,7 @@ fn allocate(
     if kind(service) == "ExternalName" {
         remove_addresses(object::object_field_mut(service, "spec"));
     } else {
+        check_ip_families(&service["spec"], &mut claims.errors);
         claims.addresses(ids, object::object_field_mut(service, "spec"));
     }
     if needs_node_ports(service) {
@@ -337,6 +338,26 @@ pub(crate) fn ip_address(address: &str, owner: &ServiceRef<'_>, uid: &str, now: 
             {"resource": "services", "namespace": owner.namespace, "name": owner.name}},
     });
     Some(system_objects::put_object(resource, object, uid, now))
+}
+
+/// Checks that a service needs only IPv4. A headless service without a selector may have any family.
+fn check_ip_families(spec: &Value, errors: &mut Vec<FieldError>) {
+    if spec["clusterIP"] == "None" && spec["selector"].is_null() {
+        return;
+    }
+    if spec["ipFamilyPolicy"] == "RequireDualStack" {
+        let detail = "this cluster is not configured for dual-stack services";
+        errors.push(FieldError::invalid("spec.ipFamilyPolicy", "RequireDualStack", detail));
+    }
+    if let Some((at, family)) =
+        items(&spec["ipFamilies"]).iter().enumerate().find(|(_, family)| *family != "IPv4")
+    {
+        errors.push(FieldError::invalid(
+            format!("spec.ipFamilies[{at}]"),
+            family.clone(),
+            "not configured on this cluster",
+        ));
+    }
 }
 
 /// Sets the dual-stack fields. The cluster has only one IP family.
