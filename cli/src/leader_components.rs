@@ -156,7 +156,9 @@ pub fn spawn_controllers(
     shutdown: &CancellationToken,
 ) {
     let config = controller::Config { settings, ..controller::Config::default() };
-    let controllers = controller::run(config, service_account_client, informers, shutdown.clone());
+    // Tools such as Argo CD recognize the fields of controllers by this manager name.
+    let client = move |name: &str| service_account_client(name).with_user_agent("kube-controller-manager");
+    let controllers = controller::run(config, client, informers, shutdown.clone());
     running.spawn(async move {
         if let Err(error) = controllers.await {
             error!(error = &error as &dyn std::error::Error, "controllers exited");
