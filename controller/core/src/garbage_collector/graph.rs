@@ -125,13 +125,15 @@ impl DependencyGraph {
                 return Vec::new();
             }
         }
+        // An owner that is deleted in the foreground may have waited for a reference that has changed now.
+        let mut affected = self.terminating_owners(uid_text);
         let has_gc_finalizer = seen.finalizers.iter().any(|each| each == FOREGROUND || each == ORPHAN);
         if seen.owners.is_empty() && !has_gc_finalizer {
             if !self.plain.contains_key(&uid) {
                 self.remove_details(uid_text);
                 self.plain.insert(uid, location);
             }
-            return Vec::new();
+            return affected;
         }
         self.plain.remove(&uid);
         let old = self.nodes.get(uid_text);
@@ -147,10 +149,9 @@ impl DependencyGraph {
         };
         let old_owners: Vec<Arc<str>> =
             old.iter().flat_map(|old| &old.owners).map(|owner| Arc::clone(&owner.uid)).collect();
-        let mut affected = self.affected(&uid, &node);
+        affected.extend(self.affected(&uid, &node));
         for owner in old_owners.iter().filter(|owner| node.owners.iter().all(|new| new.uid != **owner)) {
             self.remove_dependent(owner, &uid);
-            affected.push(Arc::clone(owner));
         }
         for owner in &node.owners {
             self.dependents.entry(Arc::clone(&owner.uid)).or_default().insert(Arc::clone(&uid));
@@ -191,20 +192,20 @@ impl DependencyGraph {
     fn deleted(&mut self, seen: &ObjectSummary<'_>) -> Vec<Arc<str>> {
         let uid = &*seen.uid;
         self.plain.remove(&Uid::from(uid));
-        let owners: Vec<Arc<str>> = self
-            .nodes
-            .get(uid)
-            .map(|node| node.owners.iter().map(|owner| Arc::clone(&owner.uid)).collect())
-            .unwrap_or_default();
+        let owners = self.terminating_owners(uid);
         self.remove_details(uid);
         let mut affected: Vec<Arc<str>> = self.dependents(uid).cloned().collect();
         if !affected.is_empty() {
             self.record_deleted_owner(uid);
         }
-        let is_terminating =
-            |owner: &Arc<str>| self.nodes.get(owner).is_some_and(|owner| owner.is_terminating);
-        affected.extend(owners.into_iter().filter(is_terminating));
+        affected.extend(owners);
         affected
+    }
+
+    /// Returns the owners of an object that are being deleted.
+    fn terminating_owners(&self, uid: &str) -> Vec<Arc<str>> {
+        let owners = self.nodes.get(uid).into_iter().flat_map(|node| &node.owners).map(|owner| &owner.uid);
+        owners.filter(|uid| self.nodes.get(*uid).is_some_and(|owner| owner.is_terminating)).cloned().collect()
     }
 
     fn record_deleted_owner(&mut self, uid: &str) {

@@ -137,3 +137,27 @@ fn owner_in_another_namespace_does_not_count() {
     cluster.settle();
     assert!(names(&cluster, "pods").is_empty());
 }
+
+#[test]
+fn foreground_deletion_ends_when_a_dependent_stops_blocking() {
+    let mut unblocked = owner("a");
+    unblocked["blockOwnerDeletion"] = json!(false);
+    for owners in [json!([unblocked]), json!([owner("b")]), json!([])] {
+        let mut cluster = cluster();
+        let finalizers =
+            |cluster: &FakeCluster| cluster.list("replicasets")[0]["metadata"]["finalizers"].clone();
+        add_replica_set(&mut cluster, "a");
+        add_replica_set(&mut cluster, "b");
+        // A pod on a node remains during its grace period.
+        let metadata = json!({"name": "p", "ownerReferences": [owner("a")]});
+        cluster.put("pods", json!({"metadata": metadata, "spec": {"nodeName": "n", "containers": []}}));
+        terminate(&mut cluster, "a", "foregroundDeletion");
+        cluster.settle();
+        assert_eq!(finalizers(&cluster), json!(["foregroundDeletion"]));
+        let mut pod = cluster.list("pods").remove(0);
+        pod["metadata"]["ownerReferences"] = owners.clone();
+        cluster.put("pods", pod);
+        cluster.settle();
+        assert_eq!(finalizers(&cluster), json!([]), "{owners}");
+    }
+}
