@@ -28,7 +28,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| crd_finalizer::CrdFinalizer::default());
     registry.add(|_| garbage_collector::GarbageCollector::default());
     registry.add(node_lifecycle::NodeLifecycleController::new);
-    registry.add(|_| taint_eviction::TaintEvictionController);
+    registry.add(|_| taint_eviction::TaintEvictionController::default());
     registry.add(pod_gc::PodGarbageCollector::new);
     registry.add(|_| service_account::ServiceAccountController);
     registry.add(root_ca::RootCaPublisher::new);

@@ -1,6 +1,7 @@
 //! Taint eviction controller: deletes pods that do not tolerate the NoExecute taints of their node, immediately or
 //! after their toleration time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
@@ -10,9 +11,9 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use serde_json::json;
 
 use crate::cache::{Cache, Key};
-use crate::controller::{Context, Controller};
+use crate::controller::{Context, Controller, ControllerState};
 use crate::merge_patch::to_json;
-use crate::metadata::{after, is_terminating, name, namespace, to_api_time};
+use crate::metadata::{after, is_terminating, name, namespace, to_api_time, uid};
 use crate::node::taints;
 use crate::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, delete, patch_with_uid};
 use crate::pod::{is_terminal, node_name};
@@ -20,7 +21,14 @@ use crate::watches::Watches;
 use crate::write::PatchType;
 
 /// Taint eviction controller. Its keys are nodes.
-pub struct TaintEvictionController;
+#[derive(Default)]
+pub struct TaintEvictionController {
+    /// Pods of each node with a NoExecute taint. Taints of `kubectl taint` have no `timeAdded` to count from.
+    first_seen: ControllerState<BTreeMap<Key, FirstSeen>>,
+}
+
+/// Time at which a pod was first seen under a taint, by the uid of the pod and the key of the taint.
+type FirstSeen = BTreeMap<(String, String), Timestamp>;
 
 impl Controller for TaintEvictionController {
     const NAME: &'static str = "taint-eviction-controller";
@@ -33,7 +41,8 @@ impl Controller for TaintEvictionController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Node>()
             .when(|change| {
-                change.differs(taints) && change.new.is_some_and(|node| has_no_execute_taint(node))
+                change.differs(taints)
+                    && change.old.into_iter().chain(change.new).any(|node| has_no_execute_taint(node))
             })
             .maps::<Pod>(|_, change| {
                 let node = change.new.and_then(|pod| node_name(pod)).map(Key::cluster);
@@ -42,13 +51,24 @@ impl Controller for TaintEvictionController {
                 });
                 node.into_iter().collect()
             })
-            .when(|change| change.has_become(|pod| node_name(pod).is_some()));
+            .when(|change| change.has_become(|pod| node_name(pod).is_some()) || change.differs(tolerations));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let previous = self.first_seen.lock().remove(key).unwrap_or_default();
         let Some(node) = cache.get::<Node>(key) else { return Plan::default() };
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
-        reconcile(node, &pods, cx.now)
+        let mut current = FirstSeen::new();
+        let plan = reconcile(node, &pods, cx.now, |pod, taint| {
+            let id = (uid(pod).to_owned(), taint.key.clone());
+            let since = previous.get(&id).copied().unwrap_or(cx.now);
+            current.insert(id, since);
+            since
+        });
+        if !current.is_empty() {
+            self.first_seen.lock().insert(key.clone(), current);
+        }
+        plan
     }
 }
 
@@ -68,8 +88,17 @@ fn has_no_execute_taint(node: &Node) -> bool {
     taints(node).iter().any(|taint| taint.effect == "NoExecute")
 }
 
+fn tolerations(pod: &Pod) -> &[Toleration] {
+    pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default()
+}
+
 /// Reconciles a node.
-fn reconcile(node: &Node, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
+fn reconcile(
+    node: &Node,
+    pods: &[Arc<Pod>],
+    now: Timestamp,
+    mut first_seen: impl FnMut(&Pod, &Taint) -> Timestamp,
+) -> Plan {
     let mut plan = Plan::default();
     let taints_to_check: Vec<&Taint> =
         taints(node).iter().filter(|taint| taint.effect == "NoExecute").collect();
@@ -78,7 +107,7 @@ fn reconcile(node: &Node, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     }
     let (mut conditions, mut deletions) = (Vec::new(), Vec::new());
     for pod in pods.iter().filter(|pod| !is_terminating(&***pod) && !is_terminal(pod)) {
-        match toleration_time(pod, &taints_to_check, now) {
+        match toleration_time(pod, &taints_to_check, |taint| first_seen(pod, taint)) {
             TolerationTime::Tolerated => {}
             TolerationTime::Until(at) if at > now => plan.requeue_at(at),
             TolerationTime::Until(_) | TolerationTime::Intolerable => {
@@ -120,18 +149,22 @@ pub(crate) fn add_disruption_target(pod: &Pod, reason: &str, message: &str, now:
         .ignore_missing_or_existing()
 }
 
-/// Returns how long the pod tolerates all taints in `taints_to_check`. The time starts when the taint was added.
-fn toleration_time(pod: &Pod, taints_to_check: &[&Taint], now: Timestamp) -> TolerationTime {
-    let tolerations: &[Toleration] =
-        pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
+/// Returns how long the pod tolerates all taints in `taints_to_check`. The time starts when the taint was added, or
+/// else when it was first seen.
+fn toleration_time(
+    pod: &Pod,
+    taints_to_check: &[&Taint],
+    mut first_seen: impl FnMut(&Taint) -> Timestamp,
+) -> TolerationTime {
     let mut until: Option<Timestamp> = None;
     for taint in taints_to_check {
         let mut tolerated = false;
-        for toleration in tolerations.iter().filter(|one| toleration(one).tolerates(&component::taint(taint)))
+        for toleration in
+            tolerations(pod).iter().filter(|one| toleration(one).tolerates(&component::taint(taint)))
         {
             tolerated = true;
             if let Some(seconds) = toleration.toleration_seconds {
-                let since = taint.time_added.as_ref().map_or(now, |time| time.0);
+                let since = taint.time_added.as_ref().map_or_else(|| first_seen(taint), |time| time.0);
                 let at = after(since, seconds.max(0));
                 until = Some(until.map_or(at, |earlier| earlier.min(at)));
             }
@@ -149,6 +182,7 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     use super::*;
+    use crate::fake_cluster::FakeCluster;
 
     /// The taint was added at second 100. Tolerations are `key[=seconds]`.
     fn check(tolerations: &[&str], expected: TolerationTime) {
@@ -172,10 +206,29 @@ mod tests {
             PodSpec { tolerations: Some(tolerations.iter().map(parse).collect()), ..PodSpec::default() };
         let pod = Pod { spec: Some(spec), ..Pod::default() };
         assert_eq!(
-            toleration_time(&pod, &[&taint], Timestamp::from_second(200).unwrap()),
+            toleration_time(&pod, &[&taint], |_| Timestamp::from_second(200).unwrap()),
             expected,
             "{tolerations:?}"
         );
+    }
+
+    #[test]
+    fn taint_without_time_counts_from_when_it_was_seen() {
+        let mut cluster = FakeCluster::new(1, &[TaintEvictionController::NAME]);
+        let tolerations = json!([{"key": "k", "operator": "Exists", "tolerationSeconds": 10}]);
+        let spec = json!({"nodeName": "n", "containers": [], "tolerations": tolerations});
+        cluster.put("pods", json!({"metadata": {"name": "p"}, "spec": spec}));
+        let tainted = json!([{"key": "k", "effect": "NoExecute"}]);
+        // Removing the taint resets the time.
+        for (taints, seconds, is_evicted) in
+            [(&tainted, 9, false), (&json!([]), 9, false), (&tainted, 9, false), (&tainted, 1, true)]
+        {
+            cluster.put("nodes", json!({"metadata": {"name": "n", "uid": "n"}, "spec": {"taints": taints}}));
+            cluster.settle();
+            cluster.advance(seconds);
+            cluster.settle();
+            assert_eq!(cluster.list("pods")[0]["metadata"]["deletionTimestamp"].is_string(), is_evicted);
+        }
     }
 
     #[test]
