@@ -32,7 +32,10 @@ impl Rule {
     /// Whether the rule allows a verb on a resource, or on a subresource such as `pods/status`.
     pub fn allows(&self, verb: &str, group: &str, resource: &str) -> bool {
         let contains = |list: &[&str], item: &str| list.iter().any(|each| *each == "*" || *each == item);
-        contains(self.verbs, verb) && contains(&[self.group], group) && contains(self.resources, resource)
+        let any_parent = resource.split_once('/').map(|(_, subresource)| format!("*/{subresource}"));
+        let has_resource = contains(self.resources, resource)
+            || any_parent.is_some_and(|any_parent| contains(self.resources, &any_parent));
+        contains(self.verbs, verb) && contains(&[self.group], group) && has_resource
     }
 }
 

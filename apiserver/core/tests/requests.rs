@@ -48,6 +48,11 @@ fn options_and_media_types_are_checked() {
 }
 
 #[test]
+fn evictions_respect_disruption_budgets() {
+    check(include_str!("fixtures/evictions.txt"));
+}
+
+#[test]
 fn protobuf_requests_get_protobuf_responses() {
     check(include_str!("fixtures/protobuf.txt"));
 }

@@ -77,10 +77,11 @@ macro_rules! impl_json {
 
 impl_from_json!(CompactMeta, PartialObjectMetadata);
 impl_json! {
-    apps::v1: ControllerRevision, DaemonSet, Deployment, ReplicaSet;
+    apps::v1: ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet;
     coordination::v1: Lease;
     core::v1: ConfigMap, Container, Endpoints, Event, Namespace, Node, NodeStatus, PersistentVolumeClaim,
         Pod, PodSpec, ReplicationController, ResourceQuota, Secret, Service, ServiceAccount;
     discovery::v1: EndpointSlice;
     node::v1: RuntimeClass;
+    policy::v1: PodDisruptionBudget;
 }

@@ -288,6 +288,7 @@ impl<'m> Attempt<'m> {
         let (path, accept) = match &read {
             LiveRead::Get(target) => (target.path(None), METADATA),
             LiveRead::GetObject(target) => (target.path(None), JSON),
+            LiveRead::GetScale(target) => (target.path(Some("scale")), JSON),
             LiveRead::List(resource, namespace) => {
                 let path = resource.collection_path(Some(namespace));
                 let next = continue_token.map(|token| format!("&continue={}", escape(token)));
@@ -308,10 +309,12 @@ impl<'m> Attempt<'m> {
                 Some(metadata) => LiveReadResult::Found(Box::new(metadata)),
                 None => LiveReadResult::Absent,
             }),
-            LiveRead::GetObject(_) => existing(response).map(|document| match document {
-                Some(document) => LiveReadResult::Document(Box::new(document)),
-                None => LiveReadResult::Absent,
-            }),
+            LiveRead::GetObject(_) | LiveRead::GetScale(_) => {
+                existing(response).map(|document| match document {
+                    Some(document) => LiveReadResult::Document(Box::new(document)),
+                    None => LiveReadResult::Absent,
+                })
+            }
             LiveRead::List(..) => match response.and_then(|response| decode::<Page>(&response)) {
                 Ok(page) => {
                     items.extend(page.items.unwrap_or_default().into_iter().map(|object| object.metadata));

@@ -4,7 +4,7 @@
 //! ([`replica_sets::PlannedReplicaSets`]) and records each change as a separate write, in order, so that the total size
 //! never exceeds `replicas` plus `maxSurge`. Each scale patch tests the previous size.
 
-mod annotations;
+pub(crate) mod annotations;
 mod proportional_scaling;
 mod replica_sets;
 mod status;

@@ -224,11 +224,12 @@ impl FakeCluster {
                 return plan;
             }
             for read in plan.live_reads {
-                let (verb, resource) = match &read {
-                    LiveRead::Get(target) | LiveRead::GetObject(target) => ("get", &target.resource),
-                    LiveRead::List(resource, _) => ("list", resource),
+                let (verb, resource, subresource) = match &read {
+                    LiveRead::Get(target) | LiveRead::GetObject(target) => ("get", &target.resource, None),
+                    LiveRead::GetScale(target) => ("get", &target.resource, Some("scale")),
+                    LiveRead::List(resource, _) => ("list", resource, None),
                 };
-                self.check_permission(index, verb, resource, None);
+                self.check_permission(index, verb, resource, subresource);
                 live_reads.insert(read.clone(), self.live_read(&read));
             }
         }
@@ -244,7 +245,7 @@ impl FakeCluster {
                     None => LiveReadResult::Absent,
                 }
             }
-            LiveRead::GetObject(target) => {
+            LiveRead::GetObject(target) | LiveRead::GetScale(target) => {
                 let found = self.objects.get(&(target.resource.plural.to_string(), target.key.clone()));
                 found.map_or(LiveReadResult::Absent, |object| {
                     LiveReadResult::Document(Box::new(object.clone()))

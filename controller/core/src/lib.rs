@@ -7,6 +7,7 @@ mod fake_cluster;
 mod crd_finalizer;
 mod daemon_set;
 mod deployment;
+mod disruption;
 mod endpoint;
 mod endpoint_slice;
 mod garbage_collector;
@@ -19,6 +20,7 @@ mod replication_controller;
 mod resource_quota;
 mod root_ca;
 mod service_account;
+mod stale_disruption;
 mod taint_eviction;
 
 // What they have in common.

@@ -29,6 +29,8 @@ pub enum LiveRead {
     Get(ObjectRef),
     /// One complete object.
     GetObject(ObjectRef),
+    /// The `scale` subresource of one object.
+    GetScale(ObjectRef),
     /// Metadata of all objects of a resource in a namespace, or in all namespaces if it is empty.
     List(RestMapping, String),
 }

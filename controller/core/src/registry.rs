@@ -5,9 +5,9 @@ use api::rbac::ComponentRole;
 use crate::controller::Controller;
 use crate::settings::ControllerSettings;
 use crate::{
-    crd_finalizer, daemon_set, deployment, endpoint, endpoint_slice, garbage_collector, namespace, node_ipam,
-    node_lifecycle, pod_gc, replica_set, replication_controller, resource_quota, root_ca, service_account,
-    taint_eviction,
+    crd_finalizer, daemon_set, deployment, disruption, endpoint, endpoint_slice, garbage_collector,
+    namespace, node_ipam, node_lifecycle, pod_gc, replica_set, replication_controller, resource_quota,
+    root_ca, service_account, stale_disruption, taint_eviction,
 };
 
 /// Receives the controllers.
@@ -29,6 +29,8 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| garbage_collector::GarbageCollector::default());
     registry.add(node_lifecycle::NodeLifecycleController::new);
     registry.add(|_| taint_eviction::TaintEvictionController::default());
+    registry.add(|_| disruption::DisruptionController);
+    registry.add(|_| stale_disruption::StaleDisruptionController);
     registry.add(pod_gc::PodGarbageCollector::new);
     registry.add(|_| service_account::ServiceAccountController);
     registry.add(root_ca::RootCaPublisher::new);

@@ -7,6 +7,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use api::component::disruption::SURGE_UNTIL;
 use api::rbac::{READ, Rule};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
@@ -17,10 +18,11 @@ use serde_json::Value;
 use crate::cache::{Cache, Key};
 use crate::controller::{Context, Controller};
 use crate::controller_ref::{affects_owner, claim};
+use crate::deployment::annotations::max_surge;
 use crate::merge_patch::to_json;
 use crate::metadata::{
-    Object, controller_ref, controller_reference, generate_name, is_controlled_by, is_terminating, name,
-    namespace, uid,
+    Object, annotation, controller_ref, controller_reference, generate_name, is_controlled_by,
+    is_terminating, name, namespace, uid,
 };
 use crate::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, ReconcileFailure, create, delete};
 use crate::pod::{is_active, is_terminal, next_available};
@@ -111,7 +113,10 @@ pub fn reconcile<O: Object>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mu
     plan.push_parallel(claimed.patches);
     let active = claimed.owned;
 
-    let desired = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
+    let replicas = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
+    let surges = drain_surges(set, &active, now);
+    surges.iter().for_each(|end| plan.requeue_at(*end));
+    let desired = replicas + surges.len().min(replicas);
     let subject = InvolvedObject::of(owner);
     if !is_terminating(set) {
         if active.len() < desired {
@@ -149,6 +154,13 @@ pub fn reconcile<O: Object>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mu
         plan.requeue_at(at);
     }
     plan
+}
+
+/// Returns the end time of each additional pod that a drain has requested. As in a rolling update, `maxSurge` limits
+/// their number.
+fn drain_surges(set: &ReplicaSet, active: &[Arc<Pod>], now: Timestamp) -> Vec<Timestamp> {
+    let ends = active.iter().filter_map(|pod| api::time::parse(annotation(&pod.metadata, SURGE_UNTIL)?).ok());
+    ends.filter(|end| *end > now).take(max_surge(&set.metadata).unwrap_or(0)).collect()
 }
 
 fn create_pod<O: Object>(

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::component::disruption::disruption_target;
 use api::rbac::{READ, Rule};
 use client_core::component::{self, toleration};
 use jiff::Timestamp;
@@ -12,8 +13,7 @@ use serde_json::json;
 
 use crate::cache::{Cache, Key};
 use crate::controller::{Context, Controller, ControllerState};
-use crate::merge_patch::to_json;
-use crate::metadata::{after, is_terminating, name, namespace, to_api_time, uid};
+use crate::metadata::{after, is_terminating, name, namespace, uid};
 use crate::node::taints;
 use crate::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, delete, patch_with_uid};
 use crate::pod::{is_terminal, node_name};
@@ -137,13 +137,7 @@ fn reconcile(
 
 /// Returns the patch that adds the condition `DisruptionTarget`, which tells why a pod is deleted.
 pub(crate) fn add_disruption_target(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> PlannedWrite {
-    let condition = json!({
-        "type": "DisruptionTarget",
-        "status": "True",
-        "reason": reason,
-        "message": message,
-        "lastTransitionTime": to_json(&to_api_time(now)),
-    });
+    let condition = disruption_target(reason, message, now);
     let body = json!({"status": {"conditions": [condition]}});
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
         .ignore_missing_or_existing()

@@ -15,7 +15,6 @@ pub const KIND: Kind = Kind {
     allows_unqualified_finalizers: true,
     requires_resource_version: true,
     subresources: &[STATUS],
-    no_controller: true,
     validate,
     columns: COLUMNS,
     access: Access::EDIT,

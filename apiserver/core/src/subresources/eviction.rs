@@ -1,17 +1,42 @@
-//! `eviction` subresource: runs admission on the Eviction, then deletes the pod. PodDisruptionBudgets are not checked.
+//! `eviction` subresource: deletes a pod if its PodDisruptionBudget allows it.
+//! <https://kubernetes.io/docs/concepts/scheduling-eviction/api-eviction/>
+//!
+//! One transaction charges the budget and deletes the pod, so concurrent evictions cannot exceed a budget.
 
+use api::component::disruption::{self, DISRUPTION_ALLOWED, SURGE_UNTIL, SYNC_FAILED};
+use api::component::json::{condition, controller_of, is_ready, is_terminal};
 use api::schema;
-use api::status::Status;
+use api::selector::LabelSelector;
+use api::status::{GroupResource, Status};
+use bytes::Bytes;
 use http::StatusCode;
+use jiff::SignedDuration;
+use serde_json::Value;
+use store_core::{Compare, Condition, KeyValue, Op, Txn};
 
 use crate::admission::Admission;
-use crate::errors;
-use crate::object::meta;
+use crate::object::{self, is_terminating, meta};
 use crate::plan_types::{CommitPlan, PlanResult, RequestPlan, ResponseTemplate};
 use crate::request::body::{self, ExpectedKind};
 use crate::request::delete_options::{self, DeleteOptions};
 use crate::request_context::RequestContext;
 use crate::verbs::{create, delete};
+use crate::{errors, storage_keys};
+
+const BUDGETS: GroupResource = GroupResource { group: "policy", resource: "poddisruptionbudgets" };
+
+/// Maximum number of evictions that the disruption controller has not seen yet, as in Kubernetes.
+const MAX_DISRUPTED_PODS: usize = 2000;
+
+/// Time for which a replacement keeps running after a refused eviction. `kubectl drain` retries every 5 seconds.
+const SURGE_DURATION: SignedDuration = SignedDuration::from_mins(2);
+
+/// Stored PodDisruptionBudget.
+struct Budget<'a> {
+    key: &'a Bytes,
+    entry: &'a KeyValue,
+    document: Value,
+}
 
 /// Plans the creation of an Eviction.
 pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
@@ -34,10 +59,142 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     }
     let mut response = errors::response(&Status::success(StatusCode::CREATED.as_u16()));
     response.headers.extend(create::warnings_headers(&warnings));
-    Ok(match delete::delete_with_options(call, &options)? {
-        RequestPlan::Commit(CommitPlan { txn, .. }) => {
-            RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate::fixed(response) })
+    let (entry, pod) = call.stored()?;
+    delete::check_preconditions(call, &options, &pod)?;
+    let mut evicted = pod.clone();
+    let target = disruption::disruption_target("EvictionByEvictionAPI", "Eviction API: evicting", call.now);
+    disruption::set_condition(&mut evicted["status"], target);
+    let deletion = delete::delete_stored(call, &options, entry, evicted)?;
+
+    let budget = budget_of(call, &pod)?.filter(|budget| budget.protects(&pod));
+    if let Some(budget) = &budget
+        && let Err(refusal) = budget.check()
+    {
+        if !options.dry_run
+            && budget.has_no_pod_to_spare()
+            && let Some(txn) = request_replacement(call, entry, pod)
+        {
+            let reply = ResponseTemplate::fixed(errors::response(&refusal));
+            return Ok(RequestPlan::Commit(CommitPlan { txn, reply }));
         }
-        _ => RequestPlan::Respond(response),
-    })
+        return Err(refusal.into());
+    }
+    let RequestPlan::Commit(CommitPlan { mut txn, .. }) = deletion else {
+        return Ok(RequestPlan::Respond(response));
+    };
+    if let Some(budget) = budget {
+        budget.charge(call, &mut txn);
+    }
+    Ok(RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate::fixed(response) }))
+}
+
+/// Returns the budget that selects a running pod.
+fn budget_of<'a>(call: &RequestContext<'a>, pod: &Value) -> PlanResult<Option<Budget<'a>>> {
+    if is_terminal(pod) || is_terminating(pod) || pod["status"]["phase"] == "Pending" {
+        return Ok(None);
+    }
+    let prefix = storage_keys::namespace_prefix(BUDGETS.group, BUDGETS.resource, call.namespace());
+    let mut found = None;
+    for (key, entry) in call.state.snapshot.prefix(prefix.as_bytes()) {
+        let document = call.parsed(entry)?;
+        let selector = &document["spec"]["selector"];
+        let selects = !selector.is_null()
+            && LabelSelector::from_object(selector)
+                .is_ok_and(|selector| selector.matches(&pod["metadata"]["labels"]));
+        if selects && found.replace(Budget { key, entry, document }).is_some() {
+            let message = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
+            return Err(Status::unknown_reason(message).into());
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the transaction that asks the controller of a pod on a cordoned node to start a replacement, unless this
+/// was done recently.
+fn request_replacement(call: &RequestContext<'_>, entry: &KeyValue, mut pod: Value) -> Option<Txn> {
+    controller_of(&pod)?;
+    let node = storage_keys::object("", "nodes", "", pod["spec"]["nodeName"].as_str()?);
+    let node = object::parse(&call.state.snapshot.get(&node)?.value)?;
+    let until =
+        pod["metadata"]["annotations"][SURGE_UNTIL].as_str().and_then(|text| api::time::parse(text).ok());
+    let is_recent = until.is_some_and(|until| until.duration_since(call.now) > SURGE_DURATION / 2);
+    if node["spec"]["unschedulable"] != true || is_recent {
+        return None;
+    }
+    let until = api::time::format(call.now.checked_add(SURGE_DURATION).ok()?);
+    object::map_field_mut(object::meta_mut(&mut pod), "annotations").insert(SURGE_UNTIL.into(), until.into());
+    let mut txn = Txn { compares: Vec::new(), ops: Vec::new() };
+    replace(&mut txn, call.key(call.name()), entry, pod);
+    Some(txn)
+}
+
+/// Adds the update of an object to a transaction, which then fails if the object has changed.
+fn replace(txn: &mut Txn, key: Bytes, entry: &KeyValue, mut document: Value) {
+    txn.compares.push(Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) });
+    txn.ops.push(Op::Put { key, value: object::encode(&mut document), expires_at_ms: None });
+}
+
+// === impl Budget ===
+
+impl Budget<'_> {
+    fn status(&self, field: &str) -> i64 {
+        self.document["status"][field].as_i64().unwrap_or(0)
+    }
+
+    /// Whether evicting the pod counts as a disruption (KEP-3017).
+    fn protects(&self, pod: &Value) -> bool {
+        let is_healthy = (1..=self.status("currentHealthy")).contains(&self.status("desiredHealthy"));
+        is_ready(pod) || !(is_healthy || self.document["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow")
+    }
+
+    /// Whether exactly the number of pods in `minAvailable` is healthy, so that one more would allow an eviction.
+    /// `maxUnavailable: 0` and `minAvailable: 100%` are meant to forbid evictions.
+    fn has_no_pod_to_spare(&self) -> bool {
+        self.document["spec"]["minAvailable"] == self.status("currentHealthy")
+    }
+
+    /// Checks that the budget allows a disruption.
+    fn check(&self) -> Result<(), Status> {
+        let name = meta(&self.document, "name");
+        let refuse = |why: &str, retry_after_seconds| {
+            let message = "Cannot evict pod as it would violate the pod's disruption budget.";
+            let cause = format!("The disruption budget {name} {why}");
+            Err(Status::too_many_requests(message, retry_after_seconds).with_cause(
+                "DisruptionBudget",
+                cause,
+                "",
+            ))
+        };
+        if self.status("observedGeneration") < self.document["metadata"]["generation"].as_i64().unwrap_or(0) {
+            return refuse("is still being processed by the server.", 10);
+        }
+        if self.document["status"]["disruptedPods"]
+            .as_object()
+            .is_some_and(|pods| pods.len() > MAX_DISRUPTED_PODS)
+        {
+            let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
+            return Err(Status::forbidden(BUDGETS, name, why));
+        }
+        if self.status("disruptionsAllowed") > 0 {
+            return Ok(());
+        }
+        let failure = condition(&self.document, DISRUPTION_ALLOWED).filter(|it| it["reason"] == SYNC_FAILED);
+        let (desired, current) = (self.status("desiredHealthy"), self.status("currentHealthy"));
+        let why = match failure.and_then(|failure| failure["message"].as_str()) {
+            Some(error) => format!("does not allow evicting pods currently because it failed sync: {error}"),
+            None if current <= desired => format!("needs {desired} healthy pods and has {current} currently"),
+            None => "does not allow evicting pods currently".to_owned(),
+        };
+        refuse(&why, 0)
+    }
+
+    /// Subtracts one disruption. `disruptedPods` keeps the controller from counting the pod while its cache is behind.
+    fn charge(mut self, call: &RequestContext<'_>, txn: &mut Txn) {
+        let allowed = self.status("disruptionsAllowed") - 1;
+        let status = &mut self.document["status"];
+        disruption::set_disruptions_allowed(status, Ok(allowed), call.now);
+        object::object_field_mut(status, "disruptedPods")
+            .insert(call.name().into(), api::time::format(call.now).into());
+        replace(txn, self.key.clone(), self.entry, self.document);
+    }
 }

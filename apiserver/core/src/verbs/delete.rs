@@ -54,14 +54,8 @@ fn admit_delete(call: &RequestContext<'_>, old: &Value) -> PlanResult<Vec<String
     Admission::delete(call, &old).admit(&mut Value::Null)
 }
 
-/// Plans the deletion of the request's object with these options, without admission.
-pub(crate) fn delete_with_options(call: &RequestContext<'_>, options: &DeleteOptions) -> PlanResult {
-    let (entry, old) = call.stored()?;
-    check_preconditions(call, options, &old)?;
-    delete_stored(call, options, entry, old)
-}
-
-fn delete_stored(
+/// Plans the deletion of the object in `entry`. If it is only marked as terminating, it gets the content of `old`.
+pub(crate) fn delete_stored(
     call: &RequestContext<'_>,
     options: &DeleteOptions,
     entry: &KeyValue,
@@ -131,7 +125,7 @@ fn removed(call: &RequestContext<'_>, entry: &KeyValue, last: &Value) -> Respons
     errors::response(&Status::deleted(call.resource, meta(last, "name"), meta(last, "uid")))
 }
 
-fn check_preconditions(
+pub(crate) fn check_preconditions(
     call: &RequestContext<'_>,
     options: &DeleteOptions,
     old: &Value,

@@ -72,3 +72,9 @@ pub fn record_sizes(annotations: &mut BTreeMap<String, String>, desired: i32, ma
 pub fn recorded_size(annotations: &BTreeMap<String, String>, key: &str) -> Option<i32> {
     annotations.get(key)?.parse().ok()
 }
+
+/// Returns the `maxSurge` of the Deployment that controls a ReplicaSet. It is 0 for the strategy `Recreate`.
+pub fn max_surge(meta: &ObjectMeta) -> Option<usize> {
+    let size = |key| recorded_size(meta.annotations.as_ref()?, key);
+    usize::try_from(size(MAX_REPLICAS)?.checked_sub(size(DESIRED_REPLICAS)?)?).ok()
+}

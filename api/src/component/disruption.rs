@@ -1,0 +1,72 @@
+//! Conditions and annotations of disruptions, which the API server, the scheduler and controllers write.
+//! <https://kubernetes.io/docs/concepts/workloads/pods/disruptions/>
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::time;
+
+/// Type of the pod condition that tells why a pod is about to be deleted.
+pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
+/// Type of the condition of a PodDisruptionBudget.
+pub const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
+/// Reason of [`DISRUPTION_ALLOWED`] if the status of the budget cannot be calculated.
+pub const SYNC_FAILED: &str = "SyncFailed";
+
+/// Annotation of a pod that is being drained, and whose budget has no pod to spare. Until the time in its value
+/// (RFC 3339), the pod's ReplicaSet runs an additional pod. Kubernetes does not have it.
+pub const SURGE_UNTIL: &str = "orlop.dev/surge-until";
+
+/// Returns the pod condition [`DISRUPTION_TARGET`].
+pub fn disruption_target(reason: &str, message: &str, now: Timestamp) -> Value {
+    json!({
+        "type": DISRUPTION_TARGET,
+        "status": "True",
+        "reason": reason,
+        "message": message,
+        "lastProbeTime": null,
+        "lastTransitionTime": time::format(now),
+    })
+}
+
+/// Sets `disruptionsAllowed` and its condition in the status of a budget. An error says why the number cannot be
+/// calculated, and allows no disruption.
+pub fn set_disruptions_allowed(status: &mut Value, allowed: Result<i64, &str>, now: Timestamp) {
+    let (value, reason, message) = match allowed {
+        Ok(1..) => ("True", "SufficientPods", ""),
+        Ok(_) => ("False", "InsufficientPods", ""),
+        Err(error) => ("False", SYNC_FAILED, error),
+    };
+    let mut condition = json!({
+        "type": DISRUPTION_ALLOWED,
+        "status": value,
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": time::format(now),
+    });
+    if let Some(generation) = status.get("observedGeneration") {
+        condition["observedGeneration"] = generation.clone();
+    }
+    set_condition(status, condition);
+    status["disruptionsAllowed"] = allowed.unwrap_or(0).max(0).into();
+}
+
+/// Adds a condition to a status, or replaces the one of its type. The transition time only changes with the value.
+pub fn set_condition(status: &mut Value, mut condition: Value) {
+    if !status.is_object() {
+        *status = json!({});
+    }
+    let Value::Array(conditions) = &mut status["conditions"] else {
+        status["conditions"] = json!([condition]);
+        return;
+    };
+    match conditions.iter_mut().find(|existing| existing["type"] == condition["type"]) {
+        Some(existing) => {
+            if existing["status"] == condition["status"] {
+                condition["lastTransitionTime"] = existing["lastTransitionTime"].clone();
+            }
+            *existing = condition;
+        }
+        None => conditions.push(condition),
+    }
+}
