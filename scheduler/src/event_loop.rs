@@ -3,19 +3,22 @@
 
 use std::sync::Arc;
 
+use api::component::disruption::disruption_target;
 use client::core::clock::MonotonicTime;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::core::object::{Object, ObjectKey};
 use client::core::reflector::CacheChange;
-use client::core::writes::PatchType;
+use client::core::writes::{PatchType, Precondition};
 use client::event_recorder::EventRecorder;
-use client::params::Patch;
+use client::params::{DeleteOptions, Patch};
 use client::{ChangeStream, Client, SharedInformer, clock};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use scheduler_core::binding::{BindAttempt, BindOutcome};
+use scheduler_core::preemption::{NoPreemption, Preemption};
 use scheduler_core::{
     ClusterEvents, Diagnosis, NodeEvent, PodInfo, ScheduleResult, SchedulerCache, SchedulingQueue,
 };
@@ -34,6 +37,7 @@ const MAX_CONCURRENT_STATUS_UPDATES: usize = 16;
 /// Informers of the scheduler.
 pub(crate) struct WatchSources {
     pub(crate) pods: SharedInformer<Pod>,
+    pub(crate) budgets: SharedInformer<PodDisruptionBudget>,
     pub(crate) pod_changes: ChangeStream<Pod>,
     pub(crate) node_changes: ChangeStream<Node>,
     pub(crate) namespace_changes: ChangeStream<Namespace>,
@@ -89,7 +93,7 @@ impl Scheduler {
     ) -> Result<(), Error> {
         while !shutdown.is_cancelled() {
             self.process_pending_events(&mut sources);
-            self.schedule_batch(&sources.pods);
+            self.schedule_batch(&sources);
             if self.can_schedule() {
                 tokio::task::yield_now().await;
                 continue;
@@ -196,24 +200,59 @@ impl Scheduler {
     }
 
     /// Schedules up to [`MAX_BATCH`] active pods.
-    fn schedule_batch(&mut self, pods: &SharedInformer<Pod>) {
+    fn schedule_batch(&mut self, sources: &WatchSources) {
         for _ in 0..MAX_BATCH {
             if self.in_flight >= self.max_in_flight {
                 return;
             }
             let Some(pod) = self.queue.pop(clock::monotonic_now()) else { return };
+            let nominated = self.cluster.nominated_node(&pod.key).cloned();
             match self.cluster.schedule(&pod, &mut self.rng) {
-                (ScheduleResult::Bind { node }, _) => self.bind(pod, node),
+                (ScheduleResult::Bind { node }, _) => self.bind(Arc::clone(&pod), node),
                 (ScheduleResult::Unschedulable, diagnosis) => {
-                    self.queue.unschedulable(
-                        &pod.key,
-                        &pod.uid,
-                        diagnosis.resolved_by(),
-                        clock::monotonic_now(),
-                    );
-                    self.report_unschedulable(&pod, &diagnosis, pods);
+                    self.on_unschedulable(&pod, &diagnosis, sources)
                 }
             }
+            if nominated.is_some() && self.cluster.nominated_node(&pod.key) != nominated.as_ref() {
+                self.requeue_pods(ClusterEvents::POD_REMOVED, nominated.as_deref(), clock::monotonic_now());
+            }
+        }
+    }
+
+    /// Tries to preempt other pods, and returns the pod to the queue.
+    fn on_unschedulable(&mut self, pod: &Arc<PodInfo>, diagnosis: &Diagnosis, sources: &WatchSources) {
+        let now = clock::monotonic_now();
+        let mut message = diagnosis.message();
+        let budgets = sources.budgets.store();
+        match self.cluster.preempt(pod, budgets.iter().map(|budget| &**budget)) {
+            Ok(preemption) => {
+                self.delete_victims(pod, preemption);
+                // The next attempt repeats deletions that have failed.
+                self.queue.failed(&pod.key, &pod.uid, now);
+            }
+            Err(reason) => {
+                self.queue.unschedulable(&pod.key, &pod.uid, reason.resolved_by(diagnosis), now);
+                if reason != NoPreemption::NoVictims {
+                    message = format!("{message} preemption: {reason}");
+                }
+            }
+        }
+        self.report_unschedulable(pod, message, &sources.pods);
+    }
+
+    fn delete_victims(&self, preemptor: &PodInfo, preemption: Preemption) {
+        for victim in preemption.victims.into_iter().filter(|victim| !victim.terminating) {
+            // The name of the preemptor is not for users of other namespaces.
+            let message = format!("Preempted by pod {} on node {}", preemptor.uid, preemption.node);
+            self.record_event(&victim, EventType::Normal, "Preempted", "Preempting", message);
+            let (client, scheduler) = (self.client.clone(), self.name.clone());
+            tokio::spawn(async move {
+                if let Err(error) = delete_victim(&client, &victim, &scheduler).await
+                    && !error.is_not_found()
+                {
+                    tracing::warn!(pod = %victim.key, %error, "cannot delete preempted pod");
+                }
+            });
         }
     }
 
@@ -258,10 +297,11 @@ impl Scheduler {
     }
 
     /// Reports why a pod is unschedulable: with an event and the PodScheduled condition.
-    fn report_unschedulable(&self, pod: &Arc<PodInfo>, diagnosis: &Diagnosis, pods: &SharedInformer<Pod>) {
-        let message = diagnosis.message();
+    fn report_unschedulable(&self, pod: &Arc<PodInfo>, message: String, pods: &SharedInformer<Pod>) {
+        let nominated = self.cluster.nominated_node(&pod.key).map(|node| &**node);
         self.record_event(pod, EventType::Warning, "FailedScheduling", "Scheduling", message.clone());
-        let Some(patch) = pods.find(&pod.key).and_then(|current| condition(&current, &message)) else {
+        let Some(patch) = pods.find(&pod.key).and_then(|current| condition(&current, &message, nominated))
+        else {
             return;
         };
         let (client, key, permits) = (self.client.clone(), pod.key.clone(), Arc::clone(&self.status_updates));
@@ -314,6 +354,23 @@ async fn bind(
     }
 }
 
+/// Sets the condition DisruptionTarget of a preempted pod, and deletes it.
+async fn delete_victim(
+    client: &Client,
+    victim: &PodInfo,
+    scheduler: &str,
+) -> Result<(), client::ClientError> {
+    let (namespace, name) = (victim.key.namespace_opt(), &victim.key.name);
+    let message = format!("{scheduler}: preempting to accommodate a higher priority pod");
+    let condition = disruption_target("PreemptionByScheduler", &message, clock::now().wall);
+    let body = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
+    client
+        .patch::<Pod>(namespace, name, &Patch::new(PatchType::Strategic, body).with_subresource("status"))
+        .await?;
+    let precondition = Precondition { uid: Some(victim.uid.clone()), resource_version: None };
+    client.delete::<Pod>(namespace, name, &DeleteOptions { precondition, ..DeleteOptions::default() }).await
+}
+
 fn reference(key: &ObjectKey, uid: &str) -> k8s_openapi::api::core::v1::ObjectReference {
     k8s_openapi::api::core::v1::ObjectReference {
         api_version: Some("v1".to_owned()),
@@ -325,15 +382,16 @@ fn reference(key: &ObjectKey, uid: &str) -> k8s_openapi::api::core::v1::ObjectRe
     }
 }
 
-/// Returns the patch that sets the PodScheduled condition, or `None` if it is already set.
-pub(crate) fn condition(pod: &Pod, message: &str) -> Option<Patch> {
+/// Returns the patch that sets the PodScheduled condition and the nominated node, or `None` if they are already set.
+pub(crate) fn condition(pod: &Pod, message: &str, nominated: Option<&str>) -> Option<Patch> {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
     let known = conditions.into_iter().flatten().find(|condition| condition.type_ == "PodScheduled");
     let current = known.filter(|known| known.status == "False");
     let is_unchanged = |known: &k8s_openapi::api::core::v1::PodCondition| {
         known.reason.as_deref() == Some("Unschedulable") && known.message.as_deref() == Some(message)
     };
-    if current.is_some_and(is_unchanged) {
+    let reported = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
+    if current.is_some_and(is_unchanged) && reported == nominated {
         return None;
     }
     let since = current.and_then(|known| known.last_transition_time.clone());
@@ -347,7 +405,7 @@ pub(crate) fn condition(pod: &Pod, message: &str) -> Option<Patch> {
     });
     let body = json!({
         "metadata": {"uid": pod.uid()},
-        "status": {"conditions": [condition]},
+        "status": {"conditions": [condition], "nominatedNodeName": nominated},
     });
     Some(Patch::new(PatchType::Strategic, body).with_subresource("status"))
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use tokio_util::sync::CancellationToken;
 
 /// Configuration of the scheduler.
@@ -50,8 +51,9 @@ pub async fn run(
     let pods = informers.get::<Pod>(ListScope::all());
     let nodes = informers.get::<Node>(ListScope::all());
     let namespaces = informers.get::<Namespace>(ListScope::all());
+    let budgets = informers.get::<PodDisruptionBudget>(ListScope::all());
     let recorder = EventRecorder::new(&client, &config.name, None);
-    let synced = async { tokio::join!(pods.synced(), nodes.synced(), namespaces.synced()) };
+    let synced = async { tokio::join!(pods.synced(), nodes.synced(), namespaces.synced(), budgets.synced()) };
     tokio::select! {
         _ = synced => {}
         () = shutdown.cancelled() => return Ok(()),
@@ -61,6 +63,7 @@ pub async fn run(
         node_changes: nodes.subscribe(),
         namespace_changes: namespaces.subscribe(),
         pods,
+        budgets,
     };
     let mut scheduler = event_loop::Scheduler::new(&config, client, recorder.clone());
     scheduler.run(sources, &shutdown).await?;

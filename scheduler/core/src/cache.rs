@@ -33,6 +33,8 @@ pub struct SchedulerCache {
     pods: BTreeMap<ObjectKey, PlacedPod>,
     /// Placed pods whose node does not exist (yet), by node name.
     pods_without_node: BTreeMap<Arc<str>, BTreeSet<ObjectKey>>,
+    /// Pending pods that have or had a nominated node. The entries are newer than the status of the pods.
+    pub(crate) nominations: BTreeMap<ObjectKey, Nomination>,
     pub(crate) namespaces: BTreeMap<String, Labels>,
     pub(crate) counts: PodCounts,
     pub(crate) topologies: TopologyCache,
@@ -57,8 +59,7 @@ pub(crate) struct NodeState {
     pub(crate) scored_cpu: i64,
     /// Memory for scoring.
     pub(crate) scored_memory: i64,
-    /// Number of pods.
-    pub(crate) pods: i64,
+    pub(crate) pods: Vec<Arc<PodInfo>>,
     pub(crate) ports: Vec<HostPort>,
 }
 
@@ -70,6 +71,14 @@ pub(crate) struct PlacedPod {
     pub(crate) slot: Option<usize>,
     /// Assumed: scheduled, but not yet seen as bound.
     assumed: bool,
+}
+
+/// Node that is reserved for a pending pod, while the pods that it has preempted terminate.
+#[derive(Debug)]
+pub(crate) struct Nomination {
+    pub(crate) pod: Arc<PodInfo>,
+    /// `None` if the nomination was withdrawn.
+    pub(crate) node: Option<Arc<str>>,
 }
 
 /// Images on the nodes, for the ImageLocality score.
@@ -192,6 +201,27 @@ impl SchedulerCache {
 
     /// Adds or updates a pod from the informer. Returns the changes that may make other pods schedulable.
     pub fn set_pod(&mut self, info: Arc<PodInfo>) -> ClusterEvents {
+        let known = self.nominations.remove(&info.key);
+        let released = if known.is_some() { ClusterEvents::POD_REMOVED } else { ClusterEvents::none() };
+        let changes = self.update_placement(Arc::clone(&info));
+        let node = match known.filter(|known| known.pod.uid == info.uid) {
+            _ if info.terminating || info.finished || info.node.is_some() => return changes.with(released),
+            Some(known) => known.node,
+            None if info.nominated_node.is_some() && !self.pods.contains_key(&info.key) => {
+                info.nominated_node.clone()
+            }
+            None => return changes.with(released),
+        };
+        self.nominations.insert(info.key.clone(), Nomination { pod: info, node });
+        changes
+    }
+
+    /// Returns the node that is reserved for a pending pod.
+    pub fn nominated_node(&self, pod: &ObjectKey) -> Option<&Arc<str>> {
+        self.nominations.get(pod)?.node.as_ref()
+    }
+
+    fn update_placement(&mut self, info: Arc<PodInfo>) -> ClusterEvents {
         let Some(node) = info.node.clone().filter(|_| info.uses_node_resources()) else {
             // An outdated event must not remove an assumed pod.
             let assumed = self.pods.get(&info.key).is_some_and(|placed| placed.assumed) && !info.finished;
@@ -212,7 +242,7 @@ impl SchedulerCache {
 
     /// Removes a pod. Returns the changes that may make other pods schedulable.
     pub fn remove_pod(&mut self, key: &ObjectKey) -> ClusterEvents {
-        if !self.pods.contains_key(key) {
+        if self.nominations.remove(key).is_none() && !self.pods.contains_key(key) {
             return ClusterEvents::none();
         }
         self.detach(key);
@@ -272,19 +302,30 @@ impl SchedulerCache {
 
     fn attach(&mut self, key: &ObjectKey, index: usize) {
         let Some(placed) = self.pods.get_mut(key) else { return };
-        let Some(slot) = self.slots.get_mut(index) else { return };
         placed.slot = Some(index);
-        slot.add(&placed.info);
-        self.counts.update(&placed.info, index, 1, &self.namespaces);
+        let pod = Arc::clone(&placed.info);
+        self.add_usage(&pod, index);
     }
 
     fn detach(&mut self, key: &ObjectKey) {
         let Some(placed) = self.pods.get_mut(key) else { return };
         let Some(index) = placed.slot.take() else { return };
-        if let Some(slot) = self.slots.get_mut(index) {
-            slot.subtract(&placed.info);
-        }
-        self.counts.update(&placed.info, index, -1, &self.namespaces);
+        let pod = Arc::clone(&placed.info);
+        self.subtract_usage(&pod, index);
+    }
+
+    /// Makes the plugins see a pod on a node.
+    pub(crate) fn add_usage(&mut self, pod: &Arc<PodInfo>, index: usize) {
+        let Some(slot) = self.slots.get_mut(index) else { return };
+        slot.add(pod);
+        self.counts.update(pod, index, 1, &self.namespaces);
+    }
+
+    /// Reverses [`Self::add_usage`].
+    pub(crate) fn subtract_usage(&mut self, pod: &Arc<PodInfo>, index: usize) {
+        let Some(slot) = self.slots.get_mut(index) else { return };
+        slot.subtract(pod);
+        self.counts.update(pod, index, -1, &self.namespaces);
     }
 
     /// Updates all counts and cached results that the decision for this pod needs.
@@ -331,19 +372,19 @@ fn changes(old: &NodeInfo, new: &NodeInfo) -> ClusterEvents {
 // === impl NodeState ===
 
 impl NodeState {
-    fn add(&mut self, pod: &PodInfo) {
+    fn add(&mut self, pod: &Arc<PodInfo>) {
         self.used.add(&pod.requests.exact);
         self.scored_cpu = self.scored_cpu.saturating_add(pod.requests.non_zero_cpu);
         self.scored_memory = self.scored_memory.saturating_add(pod.requests.non_zero_memory);
-        self.pods += 1;
+        self.pods.push(Arc::clone(pod));
         self.ports.extend(pod.ports.iter().cloned());
     }
 
-    fn subtract(&mut self, pod: &PodInfo) {
+    fn subtract(&mut self, pod: &Arc<PodInfo>) {
         self.used.subtract(&pod.requests.exact);
         self.scored_cpu = self.scored_cpu.saturating_sub(pod.requests.non_zero_cpu);
         self.scored_memory = self.scored_memory.saturating_sub(pod.requests.non_zero_memory);
-        self.pods -= 1;
+        self.pods.retain(|other| !Arc::ptr_eq(other, pod));
         for port in &pod.ports {
             if let Some(index) = self.ports.iter().position(|taken| taken == port) {
                 self.ports.swap_remove(index);

@@ -10,6 +10,7 @@ pub mod cache;
 pub mod diagnosis;
 pub mod node;
 pub mod pod;
+pub mod preemption;
 pub mod queue;
 pub mod resources;
 pub mod selector;

@@ -25,6 +25,12 @@ pub struct PodInfo {
     pub labels: Labels,
     /// Priority; higher values are scheduled first.
     pub priority: i32,
+    /// Whether the pod may preempt pods of lower priority (`preemptionPolicy`).
+    pub may_preempt: bool,
+    /// Node on which pods were preempted for this pod.
+    pub nominated_node: Option<Arc<str>>,
+    /// Creation time in seconds since 1970. Among pods of equal priority, younger ones are preempted first.
+    pub created: i64,
     /// Node to which the pod is bound.
     pub node: Option<Arc<str>>,
     /// Whether the pod is being deleted.
@@ -71,10 +77,14 @@ impl PodInfo {
         let spec = pod.spec.as_ref().unwrap_or(&empty);
         let labels = pod.metadata.labels.clone().unwrap_or_default();
         let node = spec.node_name.as_deref().filter(|name| !name.is_empty()).map(Arc::from);
+        let nominated_node = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
         Self {
             key: Object::key(pod),
             uid: Object::uid(pod).to_owned(),
             priority: spec.priority.unwrap_or(0),
+            may_preempt: spec.preemption_policy.as_deref() != Some("Never"),
+            nominated_node: nominated_node.filter(|name| !name.is_empty()).map(Arc::from),
+            created: pod.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
             node,
             terminating: Object::is_terminating(pod),
             finished: component::is_terminal(pod),

@@ -1,11 +1,12 @@
-//! Scheduling decision: filters the nodes, then selects the one with the highest score. There is no preemption.
+//! Scheduling decision: filters the nodes, then selects the one with the highest score.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::Rng;
 
 use crate::cache::SchedulerCache;
-use crate::diagnosis::{ClusterEvents, Diagnosis};
+use crate::diagnosis::{ClusterEvents, Diagnosis, Reason};
 use crate::plugins::{Candidate, NodeFit, PluginStates, SchedulingCycle};
 use crate::pod::PodInfo;
 use crate::score;
@@ -28,12 +29,8 @@ impl SchedulerCache {
     /// Selects a node for a pod. Changes only cached results; call [`SchedulerCache::assume`] to apply the decision.
     pub fn schedule(&mut self, pod: &PodInfo, rng: &mut impl Rng) -> (ScheduleResult, Diagnosis) {
         self.prepare(pod);
-        let cycle = SchedulingCycle {
-            cluster: self,
-            pod,
-            nodes: &self.slots,
-            node_fits: self.node_fits.of(&pod.equivalence_class),
-        };
+        let reserved = self.reserved_nodes(pod);
+        let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
         let mut diagnosis = Diagnosis { nodes: self.node_count(), ..Diagnosis::default() };
         let mut feasible = Vec::with_capacity(cycle.nodes.len());
@@ -48,8 +45,17 @@ impl SchedulerCache {
                 None => {}
             }
         }
+        for (index, reasons) in &reserved {
+            if let Ok(position) = feasible.binary_search_by_key(index, |candidate| candidate.index) {
+                feasible.remove(position);
+                reasons.iter().for_each(|reason| diagnosis.count(reason));
+            }
+        }
         diagnosis.feasible = feasible.len();
+        let nominated = self.nominated_node(&pod.key);
+        let nominated = nominated.and_then(|name| feasible.iter().find(|each| each.node.info.name == *name));
         let chosen = match feasible.as_slice() {
+            _ if nominated.is_some() => nominated,
             [] | [_] => feasible.first(),
             nodes => score::choose(&plugins.scores(&cycle, nodes), rng).and_then(|(position, score)| {
                 diagnosis.score = Some(score);
@@ -60,6 +66,59 @@ impl SchedulerCache {
             Some(chosen) => (ScheduleResult::Bind { node: Arc::clone(&chosen.node.info.name) }, diagnosis),
             None => (ScheduleResult::Unschedulable, diagnosis),
         }
+    }
+
+    fn cycle<'a>(&'a self, pod: &'a PodInfo) -> SchedulingCycle<'a> {
+        SchedulingCycle {
+            cluster: self,
+            pod,
+            nodes: &self.slots,
+            node_fits: self.node_fits.of(&pod.equivalence_class),
+        }
+    }
+
+    /// Returns the other pods that `pod` must leave room for, with the indexes of their nominated nodes.
+    fn nominated_pods(&self, pod: &PodInfo) -> impl Iterator<Item = (usize, &Arc<PodInfo>)> {
+        let others =
+            self.nominations.values().filter(|it| it.pod.priority >= pod.priority && it.pod.key != pod.key);
+        others.filter_map(|other| Some((*self.names.get(other.node.as_ref()?)?, &other.pod)))
+    }
+
+    /// Returns the nominated nodes of other pods on which the pod does not fit, with the reasons.
+    fn reserved_nodes(&mut self, pod: &PodInfo) -> BTreeMap<usize, Vec<Reason>> {
+        let nodes: BTreeSet<usize> = self.nominated_pods(pod).map(|(index, _)| index).collect();
+        let checked = nodes.into_iter().map(|index| (index, self.check_node(pod, index)));
+        checked.filter(|(_, reasons)| !reasons.is_empty()).collect()
+    }
+
+    /// Returns the reasons why a pod does not fit on a node. Call [`SchedulerCache::prepare`] first.
+    ///
+    /// The pod must fit with and without the pods that are nominated for the node, because they may not come.
+    pub(crate) fn check_node(&mut self, pod: &PodInfo, index: usize) -> Vec<Reason> {
+        let reasons = self.run_filters(pod, index);
+        let nominated = self.nominated_pods(pod).filter(|(node, _)| *node == index);
+        let nominated: Vec<Arc<PodInfo>> = nominated.map(|(_, other)| Arc::clone(other)).collect();
+        if nominated.is_empty() || !reasons.is_empty() {
+            return reasons;
+        }
+        for other in &nominated {
+            other.affinity.anti_affinity.iter().for_each(|term| self.number_domains(&term.topology));
+            self.add_usage(other, index);
+        }
+        let reasons = self.run_filters(pod, index);
+        nominated.iter().for_each(|other| self.subtract_usage(other, index));
+        reasons
+    }
+
+    fn run_filters(&self, pod: &PodInfo, index: usize) -> Vec<Reason> {
+        let cycle = self.cycle(pod);
+        let (node, fit) = (&cycle.nodes[index], &cycle.node_fits[index]);
+        let mut reasons: Vec<Reason> = fit.reason.as_deref().cloned().into_iter().collect();
+        if reasons.is_empty() {
+            let candidate = Candidate { index, node, cached: &fit.cached };
+            PluginStates::pre_filter(&cycle).filter(pod, &candidate, |reason| reasons.push(reason.clone()));
+        }
+        reasons
     }
 
     /// Returns whether a change of this node may make a pod schedulable that waits for `resolved_by`. Checks this node
@@ -74,7 +133,9 @@ impl SchedulerCache {
         node.is_some_and(|node| {
             let fit = NodeFit::of(&pod.equivalence_class, &node.info, &self.images);
             let candidate = Candidate { index: 0, node, cached: &fit.cached };
-            fit.reason.is_none() && PluginStates::default().filter(pod, &candidate, |_| {})
+            let has_victims =
+                || pod.may_preempt && node.pods.iter().any(|other| other.priority < pod.priority);
+            fit.reason.is_none() && (PluginStates::default().filter(pod, &candidate, |_| {}) || has_victims())
         })
     }
 }

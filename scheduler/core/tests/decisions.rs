@@ -88,6 +88,8 @@ fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
         "metadata": {"namespace": namespace, "name": name, "uid": name, "labels": map(fields.get("labels")), "ownerReferences": owners},
         "spec": {
             "containers": [container],
+            "priority": fields.get("priority"),
+            "preemptionPolicy": fields.get("preemption"),
             "nodeName": fields.get("on"),
             "nodeSelector": map(fields.get("select")),
             "affinity": fields.get("affinity"),
@@ -95,13 +97,15 @@ fn pod(name: &str, fields: &Map<String, Value>) -> PodInfo {
             "topologySpreadConstraints": fields.get("spread"),
         },
     });
-    PodInfo::read(&serde_json::from_value(pod).expect("a pod"))
+    let info = PodInfo::read(&serde_json::from_value(pod).expect("a pod"));
+    PodInfo { terminating: fields.contains_key("terminating"), ..info }
 }
 
 #[track_caller]
 fn check(script: &str, expected: &str) {
     let mut cluster = SchedulerCache::new();
     let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let mut budgets = Vec::new();
     let mut log = String::new();
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -120,6 +124,24 @@ fn check(script: &str, expected: &str) {
             }
             "delete-pod" => {
                 cluster.remove_pod(&client_core::object::ObjectKey::new("default", name));
+            }
+            "budget" => {
+                let budget = json!({
+                    "metadata": {"namespace": "default", "name": name},
+                    "spec": {"selector": {"matchLabels": map(rest.get("select"))}},
+                    "status": {"disruptionsAllowed": rest["allowed"]},
+                });
+                budgets.push(serde_json::from_value(budget).expect("a budget"));
+            }
+            "preempt" => {
+                let _ = match cluster.preempt(&Arc::new(pod(name, &rest)), &budgets) {
+                    Ok(preemption) => {
+                        let victims: Vec<&str> =
+                            preemption.victims.iter().map(|pod| &*pod.key.name).collect();
+                        writeln!(log, "{name} preempts {}", victims.join(" "))
+                    }
+                    Err(reason) => writeln!(log, "{name}: {reason}"),
+                };
             }
             "pod" => {
                 let info = Arc::new(pod(name, &rest));
@@ -412,4 +434,54 @@ fn reasons_say_whether_preemption_can_help() {
         [("NodeResourcesFit", Some("cpu"), false, 1), ("NodeResourcesFit", Some("cpu"), true, 1)]
     );
     assert_eq!(diagnosis.message(), "0/2 nodes are available: 2 Insufficient cpu.");
+}
+
+#[test]
+fn preemption_prefers_low_priorities_and_respects_budgets() {
+    check(
+        "node n1 cpu=2
+         node n2 cpu=2
+         pod low cpu=1 priority=1 on=n1 labels=app:db
+         pod middle cpu=1 priority=2 on=n1
+         pod high cpu=2 priority=3 on=n2
+         preempt a cpu=1 priority=1
+         preempt a cpu=1 priority=9 preemption=Never
+         preempt a cpu=3 priority=9
+         preempt a cpu=1 priority=9
+         preempt a cpu=2 priority=9
+         budget db select=app:db allowed=0
+         preempt a cpu=1 priority=9
+         preempt a cpu=2 priority=9
+         preempt a cpu=1 priority=2",
+        "a: No preemption victims found for incoming pod.
+         a: not eligible due to preemptionPolicy=Never.
+         a: Preemption is not helpful for scheduling.
+         a preempts low
+         a preempts middle low
+         a preempts middle
+         a preempts high
+         a preempts low",
+    );
+}
+
+#[test]
+fn nominated_node_is_reserved_against_pods_of_lower_priority() {
+    check(
+        "node n cpu=2
+         pod low cpu=1 on=n
+         preempt a cpu=2 priority=5
+         pod low cpu=1 on=n terminating=true
+         preempt a cpu=2 priority=5
+         pod b cpu=1 priority=5
+         pod c cpu=1 priority=6
+         delete-pod low
+         preempt a cpu=2 priority=5
+         pod b cpu=1 priority=5",
+        "a preempts low
+         a: waiting for pod default/low to terminate on the nominated node.
+         b: 0/1 nodes are available: 1 Insufficient cpu.
+         c -> n
+         a: No preemption victims found for incoming pod.
+         b -> n",
+    );
 }

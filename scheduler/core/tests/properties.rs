@@ -1,9 +1,9 @@
 //! Property tests: no node is overcommitted, anti-affinity is respected, and a cache that was updated incrementally
-//! decides like a newly built one.
+//! decides like a newly built one, and preemptions are minimal.
 
 #![allow(clippy::expect_used, clippy::panic)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client_core::object::ObjectKey;
@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 use scheduler_core::node::NodeInfo;
+use scheduler_core::preemption::Preemption;
 use scheduler_core::{PodInfo, ScheduleResult, SchedulerCache};
 use serde_json::json;
 
@@ -76,6 +77,7 @@ fn pod(
     let pod = json!({
         "metadata": {"namespace": "d", "name": format!("p{name}"), "uid": format!("p{name}"), "labels": {"app": app.to_string()}},
         "spec": {
+            "priority": name % 4,
             "containers": [{"name": "c", "ports": ports, "resources": {"requests": {"cpu": cpu.to_string()}}}],
             "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}},
             "topologySpreadConstraints": spread,
@@ -134,6 +136,42 @@ fn rebuild(nodes: &BTreeMap<String, NodeInfo>, placed: &PlacedPods) -> Scheduler
     cluster
 }
 
+/// Compares a preemption with all sets of pods of lower priority on one node whose deletion lets the pod fit there.
+fn check_preemption(
+    nodes: &BTreeMap<String, NodeInfo>,
+    placed: &PlacedPods,
+    pod: &PodInfo,
+    found: Option<Preemption>,
+) {
+    let mut solutions: Vec<BTreeSet<(i32, &str)>> = Vec::new();
+    for name in nodes.keys() {
+        let mut only = nodes.clone();
+        only.values_mut().for_each(|node| node.unschedulable |= *node.name != **name);
+        let lower = placed.values().filter(|(other, node)| **node == **name && other.priority < pod.priority);
+        let lower: Vec<(i32, &str)> = lower.map(|(other, _)| (other.priority, &*other.key.name)).collect();
+        for mask in 1..1_u32 << lower.len() {
+            let victims: BTreeSet<_> =
+                (0..lower.len()).filter(|bit| (mask >> bit) & 1 == 1).map(|bit| lower[bit]).collect();
+            let mut remaining = placed.clone();
+            remaining.retain(|name, _| victims.iter().all(|(_, victim)| victim != name));
+            if rebuild(&only, &remaining).schedule(pod, &mut ChaCha8Rng::seed_from_u64(1)).1.feasible > 0 {
+                solutions.push(victims);
+            }
+        }
+    }
+    let Some(found) = found else { return assert_eq!(solutions, [], "a preemption was missed") };
+    let victims: BTreeSet<_> =
+        found.victims.iter().map(|victim| (victim.priority, &*victim.key.name)).collect();
+    assert!(solutions.contains(&victims), "deleting {victims:?} does not help");
+    let highest = |victims: &BTreeSet<(i32, &str)>| victims.last().map(|(priority, _)| *priority);
+    for other in solutions.iter().filter(|other| **other != victims) {
+        assert!(
+            !other.is_subset(&victims) && highest(other) >= highest(&victims),
+            "{other:?} is better than {victims:?}"
+        );
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
@@ -175,6 +213,9 @@ proptest! {
                         placed.insert(key.clone(), (pod, Arc::clone(&node)));
                         check_capacity(&nodes, &placed, &node);
                         check_anti_affinity(&nodes, &placed, &key);
+                    } else {
+                        check_preemption(&nodes, &placed, &pod, cluster.preempt(&pod, []).ok());
+                        cluster.remove_pod(&pod.key);
                     }
                 }
             }

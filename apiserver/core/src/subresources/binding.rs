@@ -121,6 +121,7 @@ fn with_node(pod: &Bytes, binding: &Value, node: &str, now: &str) -> Option<Stor
         edits.set(&path, Value::Object(map).to_string().as_bytes())?;
     }
     let mut status: Map<String, Value> = read(&["status"]).and_then(object::into_map).unwrap_or_default();
+    status.remove("nominatedNodeName");
     let condition =
         json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
     let conditions = status.entry("conditions").or_insert_with(|| json!([]));

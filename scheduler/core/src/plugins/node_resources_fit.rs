@@ -43,7 +43,7 @@ impl Plugin for NodeResourcesFit {
 
     fn filter((): &(), pod: &PodInfo, candidate: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
         let node = candidate.node;
-        if node.pods + 1 > node.info.max_pods {
+        if node.pods.len() >= usize::try_from(node.info.max_pods).unwrap_or(0) {
             reject(&TOO_MANY_PODS.violated());
         }
         let violated = |requested: i64, used: i64, allocatable: i64| {
