@@ -38,6 +38,10 @@ pub const DEMO_IMAGE: &str = "orlop.dev/demo";
 pub const DEMO_RELEASES: [&str; 2] = ["v1", "v2"];
 /// Maximum number of image layers to download at the same time.
 const PARALLEL_LAYERS: usize = 3;
+/// File with mirrors, TLS settings and credentials of image registries.
+const REGISTRIES_FILE: &str = "/etc/orlop/registries.yaml";
+/// Environment variable with another path for [`REGISTRIES_FILE`].
+const REGISTRIES_VARIABLE: &str = "ORLOP_REGISTRIES";
 
 /// Configuration of an agent process, stored as JSON in the node's directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -311,8 +315,8 @@ async fn open_images(content_dir: PathBuf, namespace: String) -> Result<Arc<Imag
         let store = ImageStore::open(ImageStoreConfig {
             content_dir,
             namespace,
-            mirrors: Default::default(),
-            plain_http: Vec::new(),
+            registries_file: std::env::var_os(REGISTRIES_VARIABLE)
+                .map_or(REGISTRIES_FILE.into(), PathBuf::from),
             parallel_layers: PARALLEL_LAYERS,
         })?;
         Ok::<_, runtime::images::ImageError>(store)

@@ -70,8 +70,7 @@ fn open(content_dir: PathBuf, namespace: String) -> Result<Arc<ImageStore>> {
     Ok(ImageStore::open(ImageStoreConfig {
         content_dir,
         namespace,
-        mirrors: Default::default(),
-        plain_http: Vec::new(),
+        registries_file: PathBuf::new(),
         parallel_layers: 1,
     })?)
 }

@@ -1,5 +1,6 @@
 //! Interface of a container runtime: sandboxes, containers and images. Modeled on CRI v1, without its transport.
 
+mod auth;
 pub mod sysctls;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,8 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+
+pub use auth::{AuthConfig, InvalidAuthField};
 
 /// Configuration of a pod's sandbox: its namespaces and its cgroup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -369,23 +372,10 @@ pub struct Image {
     pub size_bytes: u64,
     /// User from the image configuration, as written there.
     pub user: String,
+    /// Whether it was loaded from an archive or built on the node, so that it may not exist in any registry.
+    pub imported: bool,
     /// Time of the pull or the last use by a container. `None`: unknown, treated as the longest ago.
     pub last_used_at: Option<Timestamp>,
-}
-
-/// Registry credentials.
-#[derive(Clone, PartialEq, Eq)]
-pub struct AuthConfig {
-    /// User name.
-    pub username: String,
-    /// Password or token.
-    pub password: String,
-}
-
-impl std::fmt::Debug for AuthConfig {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AuthConfig").field("username", &self.username).finish_non_exhaustive()
-    }
 }
 
 /// Resource usage of a container at one time.
@@ -425,7 +415,15 @@ pub enum RuntimeError {
         /// Parse error.
         detail: String,
     },
-    /// The registry was unreachable or rejected the request.
+    /// No connection can be made to the registry, nor to any of its mirrors.
+    #[error("failed to pull image {reference:?}: {detail}")]
+    RegistryUnavailable {
+        /// Image reference from the pod spec.
+        reference: String,
+        /// Error from the network.
+        detail: String,
+    },
+    /// The registry rejected the request, or the image is invalid.
     #[error("failed to pull image {reference:?}: {detail}")]
     Pull {
         /// Image reference from the pod spec.

@@ -71,8 +71,7 @@ pub fn load(archive: &Path, data_dir: &Path, nodes: usize) -> Result<()> {
         let store = ImageStore::open(ImageStoreConfig {
             content_dir: data_dir.join("images"),
             namespace: format!("node-{number}"),
-            mirrors: Default::default(),
-            plain_http: Vec::new(),
+            registries_file: Default::default(),
             parallel_layers: 1,
         })?;
         store.load_archive(archive)?;

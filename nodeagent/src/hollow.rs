@@ -301,6 +301,7 @@ impl HollowExecutor {
             digests: Vec::new(),
             size_bytes: 0,
             user: String::new(),
+            imported: false,
             last_used_at: None,
         }
     }

@@ -448,7 +448,7 @@ impl ContainerRuntime for EmbeddedRuntime {
         async move {
             let found = self.config.images.find_or_wait(reference).await;
             found
-                .map(|record| record.map(|record| Image::from(&*record)))
+                .map(|record| record.map(|record| record.status(reference)))
                 .map_err(|error| error.into_runtime(reference))
         }
         .boxed()
@@ -461,7 +461,7 @@ impl ContainerRuntime for EmbeddedRuntime {
     ) -> BoxFuture<'a, Result<Image, RuntimeError>> {
         async move {
             let pulled = self.config.images.pull(reference, auth).await;
-            pulled.map(|record| Image::from(&*record)).map_err(|error| error.into_runtime(reference))
+            pulled.map(|record| record.status(reference)).map_err(|error| error.into_runtime(reference))
         }
         .boxed()
     }

@@ -6,9 +6,12 @@
 
 pub mod archive;
 mod content_store;
+mod lower_layers;
 mod manifest;
 mod puller;
 mod reference;
+mod registries;
+mod registry_client;
 mod self_image;
 pub mod unpack;
 mod zstd;
@@ -25,7 +28,6 @@ use tokio::sync::{OnceCell, Semaphore, watch};
 
 pub use content_store::ContentStore;
 pub use manifest::ImageConfig;
-pub use puller::Mirror;
 pub use self_image::SelfImage;
 
 /// Images loaded from archives may not exist in any registry: treat them as used this much more recently, so that GC
@@ -39,10 +41,8 @@ pub struct ImageStoreConfig {
     pub content_dir: PathBuf,
     /// Name of the directory with this node's records in `content_dir`.
     pub namespace: String,
-    /// Mirrors by the host name of the original registry. They are tried before it.
-    pub mirrors: BTreeMap<String, Vec<Mirror>>,
-    /// Registries that are accessed without TLS, in addition to those on loopback.
-    pub plain_http: Vec<String>,
+    /// Path of `registries.yaml`. It is read for each pull, and may be missing.
+    pub registries_file: PathBuf,
     /// Maximum number of parallel layer downloads of all pulls.
     pub parallel_layers: usize,
 }
@@ -58,7 +58,16 @@ pub enum ImageError {
         /// Cause.
         detail: String,
     },
-    /// The registry is not available or returned an error.
+    /// No connection to the registry can be made.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The manifest describes something else than an image.
+    #[error("not a container image, but an artifact of type {media_type}")]
+    Artifact {
+        /// Media type of its content.
+        media_type: String,
+    },
+    /// The registry returned an error, or the connection broke.
     #[error("{0}")]
     Registry(String),
     /// The image is invalid, or does not match its digest.
@@ -96,6 +105,7 @@ impl ImageError {
         match self {
             ImageError::InvalidName { detail, .. } => RuntimeError::InvalidImageName { reference, detail },
             ImageError::NotFound(_) => RuntimeError::NotFound { what: format!("image {reference:?}") },
+            ImageError::Unreachable(detail) => RuntimeError::RegistryUnavailable { reference, detail },
             other => RuntimeError::Pull { reference, detail: other.to_string() },
         }
     }
@@ -106,11 +116,11 @@ impl ImageError {
 pub struct ImageRecord {
     /// Image id: digest of the image configuration.
     pub id: String,
-    /// Digest of the manifest. `None` for docker archives, which have none.
+    /// Digest of the manifest.
     pub manifest: Option<String>,
     /// References as `name:tag`.
     pub tags: Vec<String>,
-    /// References as `name@sha256:…`.
+    /// References as `name@sha256:…`, the latest first.
     pub digests: Vec<String>,
     /// Directory names of the unpacked layers, lowest first, relative to [`ImageStore::layers_dir`].
     pub layers: Vec<String>,
@@ -143,7 +153,7 @@ pub struct ImageStore {
     config: ImageStoreConfig,
     content: ContentStore,
     records: Mutex<ImageIndex>,
-    pulls: Mutex<BTreeMap<String, Pull>>,
+    pulls: Mutex<BTreeMap<(String, Option<AuthConfig>), Pull>>,
     /// Whether images are being built from this executable in the background.
     packing: watch::Sender<bool>,
     layer_slots: Semaphore,
@@ -206,7 +216,7 @@ impl ImageStore {
     ) -> Result<Arc<ImageRecord>, ImageError> {
         let name = reference::parse(reference_text)?;
         // Pulls with different credentials are separate, because the registry may respond differently.
-        let key = format!("{} {}", name.whole(), auth.as_ref().map_or("", |auth| &auth.username));
+        let key = (name.whole(), auth.clone());
         let cell = {
             let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(pulls.entry(key.clone()).or_default())
@@ -307,9 +317,9 @@ impl ImageStore {
         let mut record = ImageRecord { last_used: Some(Timestamp::now().as_second()), ..record };
         if let Some(old) = records.get(&record.id) {
             let keep = |mine: &mut Vec<String>, theirs: &[String]| {
-                mine.extend(theirs.iter().cloned());
-                mine.sort();
-                mine.dedup();
+                let earlier: Vec<String> =
+                    theirs.iter().filter(|name| !mine.contains(name)).cloned().collect();
+                mine.extend(earlier);
             };
             keep(&mut record.tags, &old.tags);
             keep(&mut record.digests, &old.digests);
@@ -350,6 +360,26 @@ impl ImageStore {
     }
 }
 
+// === impl ImageRecord ===
+
+impl ImageRecord {
+    /// Returns the CRI status. Its first tag and digest are those that match `reference_text` best.
+    pub fn status(&self, reference_text: &str) -> Image {
+        let mut image = Image::from(self);
+        if let Ok(name) = reference::parse(reference_text) {
+            let exact = [name.whole(), reference::with_digest(&name)];
+            let repository = format!("{}/{}", name.registry(), name.repository());
+            let distance = |known: &String| {
+                let rest = known.strip_prefix(&repository);
+                (!exact.contains(known), !rest.is_some_and(|rest| rest.starts_with([':', '@'])))
+            };
+            image.tags.sort_by_key(distance);
+            image.digests.sort_by_key(distance);
+        }
+        image
+    }
+}
+
 impl From<&ImageRecord> for Image {
     fn from(record: &ImageRecord) -> Image {
         // An image without tags was replaced by a newer one and can be removed like any other.
@@ -361,6 +391,7 @@ impl From<&ImageRecord> for Image {
             digests: record.digests.clone(),
             size_bytes: record.size,
             user: record.run.user.clone(),
+            imported: record.local,
             last_used_at: record
                 .last_used
                 .and_then(|second| Timestamp::from_second(second.saturating_add(grace)).ok()),

@@ -5,19 +5,22 @@
 
 #![expect(clippy::unwrap_used, reason = "clippy does not recognise tests without the test harness")]
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
+#[path = "images/pulls.rs"]
+mod pulls;
+
+use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use cri::Image;
 use jiff::Timestamp;
 use runtime::images::*;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+use serde_json::{Value, json};
 use sha2::Digest;
 
 const TESTS: &[(&str, fn())] = &[
@@ -35,9 +38,13 @@ const TESTS: &[(&str, fn())] = &[
     ("self_image_is_reproducible", self_image_is_reproducible),
     ("images_added_by_other_processes_are_found", images_added_by_other_processes_are_found),
     ("gc_removes_local_images_last", gc_removes_local_images_last),
-    ("pull_is_authorized_resumed_and_shared", pull_is_authorized_resumed_and_shared),
-    ("nodes_with_shared_content_download_layer_once", nodes_with_shared_content_download_layer_once),
-    ("registry_error_is_reported", registry_error_is_reported),
+    ("layer_inherits_from_lower_layers", layer_inherits_from_lower_layers),
+    ("attestations_in_archives_are_skipped", attestations_in_archives_are_skipped),
+    ("pull_is_authorized_resumed_and_shared", pulls::pull_is_authorized_resumed_and_shared),
+    ("nodes_with_shared_content_download_layer_once", pulls::nodes_with_shared_content_download_layer_once),
+    ("registry_error_is_reported", pulls::registry_error_is_reported),
+    ("password_goes_only_to_the_registry", pulls::password_goes_only_to_the_registry),
+    ("registries_file_sets_mirrors_and_tls", pulls::registries_file_sets_mirrors_and_tls),
 ];
 
 fn main() -> ExitCode {
@@ -211,8 +218,7 @@ fn store(dir: &Path, owner: &str) -> Arc<ImageStore> {
     ImageStore::open(ImageStoreConfig {
         content_dir: dir.to_owned(),
         namespace: owner.to_owned(),
-        mirrors: BTreeMap::new(),
-        plain_http: Vec::new(),
+        registries_file: dir.join("registries.yaml"),
         parallel_layers: 3,
     })
     .unwrap()
@@ -359,173 +365,75 @@ fn self_image_is_reproducible() {
     assert!(one.layers_dir().join(&first.layers[0]).join("orlop").exists());
 }
 
-/// Registry on loopback that requires a bearer token. It interrupts the first download of its layer in the middle. In
-/// repositories below `slow/`, it only pauses there.
-struct FakeRegistry {
-    address: String,
-    layer: String,
-    requests: Arc<Mutex<Vec<String>>>,
-}
-
-impl FakeRegistry {
-    fn start(blobs: BTreeMap<String, Vec<u8>>, manifest: Vec<u8>, layer: String) -> FakeRegistry {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let requests = Arc::new(Mutex::new(Vec::new()));
-        let (log, own, name) = (Arc::clone(&requests), address.clone(), layer.clone());
-        std::thread::spawn(move || {
-            std::thread::scope(|scope| {
-                for stream in listener.incoming().flatten() {
-                    scope.spawn(|| handle_connection(stream, &own, &blobs, &manifest, &name, &log));
-                }
-            });
-        });
-        FakeRegistry { address, layer, requests }
-    }
-
-    fn count(&self, part: &str) -> usize {
-        self.requests.lock().unwrap().iter().filter(|line| line.contains(part)).count()
-    }
-}
-
-fn handle_connection(
-    mut stream: TcpStream,
-    own: &str,
-    blobs: &BTreeMap<String, Vec<u8>>,
-    manifest: &[u8],
-    layer: &str,
-    log: &Mutex<Vec<String>>,
-) -> std::io::Result<()> {
-    let mut reader = BufReader::new(stream.try_clone()?);
-    let (mut line, mut range, mut token) = (String::new(), None, false);
-    reader.read_line(&mut line)?;
-    loop {
-        let mut header = String::new();
-        if reader.read_line(&mut header)? <= 2 {
-            break;
-        }
-        let header = header.to_ascii_lowercase();
-        if let Some(from) = header.strip_prefix("range: bytes=") {
-            range = from.split('-').next().and_then(|from| from.parse::<usize>().ok());
-        }
-        token |= header.trim() == "authorization: bearer secret";
-    }
-    let path = line.split(' ').nth(1).unwrap_or_default().to_owned();
-    let was_interrupted = log.lock().unwrap().iter().any(|line| line.contains(layer));
-    if !path.starts_with("/token") && token {
-        log.lock().unwrap().push(format!("{path} {range:?}"));
-    }
-    let mut send = |status: &str, headers: &str, body: &[u8], content_length: usize| {
-        write!(
-            stream,
-            "HTTP/1.1 {status}\r\nconnection: close\r\n{headers}content-length: {content_length}\r\n\r\n"
-        )?;
-        stream.write_all(body)
+fn layer_inherits_from_lower_layers() {
+    let outside = tempfile::tempdir().unwrap();
+    std::fs::write(outside.path().join("secret"), "").unwrap();
+    let lower = Layer::new().dir("a").dir("a/b").file("a/file", "").dir("o/b").dir("w/b");
+    let (lower, _) = unpack_layer(lower.symlink("out", outside.path().to_str().unwrap()));
+    std::os::unix::fs::chown(lower.path().join("root/a/b"), Some(7), None).unwrap();
+    let apply = |layer: Layer| {
+        let dir = tempfile::tempdir().unwrap();
+        unpack::unpack_onto(layer.bytes().as_slice(), dir.path(), &[lower.path().join("root")]).map(|_| dir)
     };
-    if path.starts_with("/token") {
-        let body = br#"{"token":"secret","expires_in":300}"#;
-        return send("200 OK", "content-type: application/json\r\n", body, body.len());
+    let link = |target| Layer::new().entry(tar::EntryType::Link, "link", target, b"");
+    let hiding = link("a/file").file("o/.wh..wh..opq", "").file(".wh.w", "").dir("w");
+    let upper =
+        apply(hiding.file("a/b/x", "").file("o/b/x", "").file("w/b/x", "").file("out/x", "")).unwrap();
+    for (path, mode, uid) in
+        [("a/b", 0o644, 7), ("o/b", 0o755, 0), ("w/b", 0o755, 0), ("out", 0o755, 0), ("link", 0o644, 0)]
+    {
+        let meta = upper.path().join(path).metadata().unwrap();
+        assert_eq!((meta.mode() & 0o7777, meta.uid()), (mode, uid), "{path}");
     }
-    if !token {
-        let challenge = format!("www-authenticate: Bearer realm=\"http://{own}/token\",service=\"test\"\r\n");
-        return send("401 Unauthorized", &challenge, b"", 0);
+    assert!(apply(link("out/secret")).is_err());
+}
+
+/// Blobs by digest.
+#[derive(Default)]
+struct Blobs(BTreeMap<String, Vec<u8>>);
+
+impl Blobs {
+    /// Adds a blob and returns its descriptor.
+    fn add(&mut self, bytes: impl Into<Vec<u8>>) -> Value {
+        let bytes = bytes.into();
+        let descriptor = json!({"digest": digest_of(&bytes), "size": bytes.len()});
+        self.0.insert(digest_of(&bytes), bytes);
+        descriptor
     }
-    if path.contains("/manifests/v1") {
-        let kind = "content-type: application/vnd.oci.image.manifest.v1+json\r\n";
-        return send("200 OK", kind, manifest, manifest.len());
-    }
-    match path.rsplit('/').next().and_then(|digest| blobs.get_key_value(digest)) {
-        Some((digest, body)) if digest == layer && !was_interrupted => {
-            let (first, rest) = body.split_at(body.len() / 2);
-            send("200 OK", "", first, body.len())?;
-            if !path.starts_with("/v2/slow/") {
-                return Ok(());
-            }
-            // Give another pull time to request the same layer.
-            std::thread::sleep(std::time::Duration::from_millis(500));
-            stream.write_all(rest)
-        }
-        Some((_, body)) => match range {
-            Some(from) => send("206 Partial Content", "", &body[from..], body.len() - from),
-            None => send("200 OK", "", body, body.len()),
-        },
-        None if path == "/v2/" => send("200 OK", "", b"", 0),
-        None => {
-            let body = br#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown"}]}"#;
-            send("404 Not Found", "", body, body.len())
-        }
+
+    fn image(&mut self, layers: &[Vec<u8>]) -> Value {
+        let diff_ids: Vec<_> = layers.iter().map(|layer| digest_of(layer)).collect();
+        let config = self.add(json!({"rootfs": {"diff_ids": diff_ids}}).to_string());
+        let layers: Vec<_> = layers.iter().map(|layer| self.add(layer.clone())).collect();
+        self.add(json!({"schemaVersion": 2, "config": config, "layers": layers}).to_string())
     }
 }
 
-fn start_registry() -> FakeRegistry {
-    let noise: String =
-        (0..200_000u32).map(|n| char::from(b'a' + (n.wrapping_mul(2_654_435_761) >> 28) as u8)).collect();
-    let plain = Layer::new().file("hello", &noise).bytes();
-    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    gzip.write_all(&plain).unwrap();
-    let layer = gzip.finish().unwrap();
-    let config = format!(
-        r#"{{"architecture":"{ARCHITECTURE}","os":"linux","config":{{"Cmd":["/hello"]}},
-            "rootfs":{{"type":"layers","diff_ids":["{}"]}}}}"#,
-        digest_of(&plain)
-    );
-    let manifest = format!(
-        r#"{{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json",
-            "config":{{"mediaType":"application/vnd.oci.image.config.v1+json","digest":"{}","size":{}}},
-            "layers":[{{"mediaType":"application/vnd.oci.image.layer.v1.tar+gzip","digest":"{}","size":{}}}]}}"#,
-        digest_of(config.as_bytes()),
-        config.len(),
-        digest_of(&layer),
-        layer.len()
-    );
-    let name = digest_of(&layer);
-    let blobs = BTreeMap::from([(digest_of(config.as_bytes()), config.into_bytes()), (name.clone(), layer)]);
-    FakeRegistry::start(blobs, manifest.into_bytes(), name)
-}
-
-fn in_runtime<T>(work: impl std::future::Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(work)
-}
-
-fn pull_is_authorized_resumed_and_shared() {
+fn attestations_in_archives_are_skipped() {
+    let index = |manifests: Value| json!({"schemaVersion": 2, "manifests": manifests}).to_string();
+    let mut blobs = Blobs::default();
+    let image = blobs.image(&[Layer::new().file("a", "").bytes()]);
+    let missing = json!({"digest": digest_of(b""), "platform": {"os": "unknown", "architecture": "unknown"}});
+    let statement = json!({"digest": digest_of(b""), "mediaType": "application/vnd.in-toto+json"});
+    let attestation = json!({"schemaVersion": 2, "config": blobs.add("{}"), "layers": [statement]});
+    let attestation = blobs.add(attestation.to_string());
+    let inner = blobs.add(index(json!([missing, image])));
+    let outer = blobs.add(index(json!([inner])));
+    let named =
+        |name| json!({"digest": outer["digest"], "annotations": {"org.opencontainers.image.ref.name": name}});
+    let mut archive =
+        Layer::new().file("index.json", &index(json!([attestation, missing, named("a:1"), named("ab:1")])));
+    for (digest, bytes) in &blobs.0 {
+        archive =
+            archive.entry(tar::EntryType::Regular, &format!("blobs/{}", digest.replace(':', "/")), "", bytes);
+    }
     let dir = tempfile::tempdir().unwrap();
-    let (images, registry) = (store(&dir.path().join("content"), "node-1"), start_registry());
-    let name = format!("{}/team/hello:v1", registry.address);
-    let (one, two) =
-        in_runtime(async { futures::future::join(images.pull(&name, None), images.pull(&name, None)).await });
-    let record = one.unwrap();
-    assert_eq!(record.id, two.unwrap().id);
-    assert_eq!(registry.count("/manifests/v1"), 1, "two pulls of one image are one");
-    assert!(registry.count("Some(") >= 1, "the download was not resumed");
-    assert_eq!(images.find(&name).unwrap().unwrap().id, record.id);
-    assert!(record.digests[0].starts_with(&format!("{}/team/hello@sha256:", registry.address)));
-    let text = std::fs::read_to_string(images.layers_dir().join(&record.layers[0]).join("hello")).unwrap();
-    assert_eq!(text.len(), 200_000);
-    assert_eq!(images.find(&record.digests[0]).unwrap().unwrap().id, record.id);
-    assert!(Image::from(&*record).last_used_at.is_some(), "an image that has just come is not the oldest");
-}
-
-fn nodes_with_shared_content_download_layer_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let content = dir.path().join("content");
-    let (one, two, registry) = (store(&content, "node-1"), store(&content, "node-2"), start_registry());
-    let name = format!("{}/slow/hello:v1", registry.address);
-    let (first, second) =
-        in_runtime(async { futures::future::join(one.pull(&name, None), two.pull(&name, None)).await });
-    assert_eq!(first.unwrap().layers, second.unwrap().layers);
-    assert_eq!(registry.count(&registry.layer), 1);
-}
-
-fn registry_error_is_reported() {
-    let dir = tempfile::tempdir().unwrap();
-    let (images, registry) = (store(&dir.path().join("content"), "node-1"), start_registry());
-    let name = format!("{}/team/hello:v2", registry.address);
-    let error = in_runtime(images.pull(&name, None)).unwrap_err();
-    assert!(
-        matches!(&error, ImageError::Registry(text) if text.to_lowercase().contains("manifest unknown")),
-        "{error:?}"
-    );
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let error = in_runtime(images.pull(&format!("{free}/x:v1"), None)).unwrap_err();
-    assert!(error.to_string().to_lowercase().contains("refused"), "{error}");
+    std::fs::write(dir.path().join("image.tar"), archive.bytes()).unwrap();
+    let images = store(&dir.path().join("content"), "n");
+    images.load_archive(&dir.path().join("image.tar")).unwrap();
+    assert_eq!(images.list().len(), 1);
+    for name in ["a", "ab"] {
+        let expected = format!("docker.io/library/{name}@{}", outer["digest"].as_str().unwrap());
+        assert_eq!(images.list()[0].status(&format!("{name}:1")).digests[0], expected);
+    }
 }

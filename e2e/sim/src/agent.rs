@@ -421,6 +421,7 @@ fn image(target: &Pod, container: &str) -> Image {
         digests: Vec::new(),
         size_bytes: 0,
         user: String::new(),
+        imported: false,
         last_used_at: None,
     }
 }

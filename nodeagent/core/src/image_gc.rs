@@ -73,6 +73,7 @@ mod tests {
             digests: vec![],
             size_bytes: 10,
             user: String::new(),
+            imported: false,
             last_used_at: Timestamp::from_second(used).ok(),
         }
     }

@@ -8,12 +8,18 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use super::content_store::{EMPTY_LAYER, TempPath, digest_of};
-use super::manifest::{self, Descriptor, Manifest};
-use super::{ImageError, ImageRecord, ImageStore, reference, unpack};
+use super::content_store::{ContentStore, EMPTY_LAYER, TempPath, digest_of};
+use super::manifest::{self, Descriptor, MAX_DOCUMENT_BYTES, Manifest};
+use super::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
 
-/// Maximum size of a manifest or image configuration in bytes. They are read into memory.
-const MAX_DOCUMENT_BYTES: u64 = 8 << 20;
+/// Image in the `index.json` of an OCI archive.
+struct OciImage {
+    tags: Vec<String>,
+    /// Digest of the entry in `index.json`: a manifest, or an index of manifests.
+    digest: String,
+    config: Descriptor,
+    layers: Vec<Descriptor>,
+}
 
 /// Image in the `manifest.json` of a docker archive.
 #[derive(Debug, Deserialize)]
@@ -91,47 +97,90 @@ impl ExtractedArchive {
             .map_err(|error| {
                 ImageError::Malformed(format!("invalid manifest.json in the image archive: {error}"))
             })?;
-        let mut records = Vec::new();
+        // Since Docker 25, the archive is also an OCI archive. It is only needed for the digests, so it may be invalid.
+        let oci_images = self.oci_images().unwrap_or_default();
+        let mut configs = Vec::new();
         for image in images {
+            let config = self.document(Path::new(&image.config))?;
+            let configuration = manifest::parse_configuration(&config)?;
+            // Attestations have the operating system `unknown`.
+            if matches!(&*configuration.os, "" | "linux") {
+                configs.push((configuration.architecture == ARCHITECTURE, image, config));
+            }
+        }
+        if configs.is_empty() {
+            return Err(ImageError::Platform { architecture: ARCHITECTURE });
+        }
+        // Of several images with one tag, the last keeps it.
+        configs.sort_by_key(|(is_native, ..)| *is_native);
+        let mut records = Vec::new();
+        for (_, image, config) in configs {
             let mut tags = Vec::new();
             for tag in image.repo_tags.unwrap_or_default() {
                 tags.push(reference::parse(&tag)?.whole());
             }
-            let config = self.document(Path::new(&image.config))?;
+            let id = digest_of(&config);
+            let digest = oci_images.iter().find(|it| it.config.digest == id).map(|it| it.digest.clone());
             let layers: Vec<PathBuf> = image.layers.iter().map(PathBuf::from).collect();
-            records.push(self.import(store, &config, &layers, tags, None)?);
+            records.push(self.import(store, &config, &layers, tags, digest)?);
         }
         Ok(records)
     }
 
     fn import_oci(&self, store: &ImageStore) -> Result<Vec<Arc<ImageRecord>>, ImageError> {
-        let index = manifest::parse_manifest(&self.document(Path::new("index.json"))?)?;
-        let mut records = Vec::new();
-        for descriptor in &index.manifests {
-            let tags = image_names(&descriptor.annotations)?;
-            let mut bytes = self.blob(descriptor)?;
-            let mut found: Manifest = manifest::parse_manifest(&bytes)?;
-            if found.config.is_none() {
-                bytes = self.blob(manifest::select_platform(&found)?)?;
-                found = manifest::parse_manifest(&bytes)?;
-            }
-            let config = found
-                .config
-                .as_ref()
-                .ok_or_else(|| ImageError::Malformed("the image manifest has no configuration".to_owned()))?;
-            let layers = found.layers.iter().map(blob_path).collect::<Result<Vec<_>, _>>()?;
-            records.push(self.import(store, &self.blob(config)?, &layers, tags, Some(&bytes))?);
-        }
-        Ok(records)
+        let import = |image: OciImage| {
+            let layers = image.layers.iter().map(blob_path).collect::<Result<Vec<_>, _>>()?;
+            self.import(store, &self.blob(&image.config)?, &layers, image.tags, Some(image.digest))
+        };
+        self.oci_images()?.into_iter().map(import).collect()
     }
 
+    /// Returns the images for this platform. Skips attestations, signatures and other platforms, whose blobs may be
+    /// missing.
+    fn oci_images(&self) -> Result<Vec<OciImage>, ImageError> {
+        let mut entries = manifest::parse_manifest(&self.document(Path::new("index.json"))?)?.manifests;
+        entries.retain(|entry| entry.platform_rank().is_some());
+        entries.sort_by_key(Descriptor::platform_rank);
+        let mut images: Vec<OciImage> = Vec::new();
+        let mut skipped = ImageError::Platform { architecture: ARCHITECTURE };
+        for entry in &entries {
+            let tags = image_names(&entry.annotations)?;
+            if !tags.is_empty() && images.iter().any(|better| better.tags == tags) {
+                continue;
+            }
+            match self.oci_image(entry, tags) {
+                Ok(image) => images.push(image),
+                Err(error @ (ImageError::Platform { .. } | ImageError::Artifact { .. })) => skipped = error,
+                Err(error) => return Err(error),
+            }
+        }
+        if images.is_empty() { Err(skipped) } else { Ok(images) }
+    }
+
+    fn oci_image(&self, entry: &Descriptor, tags: Vec<String>) -> Result<OciImage, ImageError> {
+        let mut found = manifest::parse_manifest(&self.blob(entry)?)?;
+        for _ in 0..manifest::MAX_INDEX_DEPTH {
+            if found.config.is_some() {
+                break;
+            }
+            found = manifest::parse_manifest(&self.blob(manifest::select_platform(&found)?)?)?;
+        }
+        Ok(OciImage {
+            tags,
+            digest: entry.digest.clone(),
+            config: found.image_config()?.clone(),
+            layers: found.layers,
+        })
+    }
+
+    /// Unpacks and registers one image. Without a `digest`, it gets that of a generated manifest, as in containerd.
     fn import(
         &self,
         store: &ImageStore,
         config: &[u8],
         layers: &[PathBuf],
         tags: Vec<String>,
-        manifest_bytes: Option<&[u8]>,
+        digest: Option<String>,
     ) -> Result<Arc<ImageRecord>, ImageError> {
         let configuration = manifest::parse_configuration(config)?;
         let diff_ids = &configuration.rootfs.diff_ids;
@@ -142,15 +191,24 @@ impl ExtractedArchive {
                 diff_ids.len()
             )));
         }
-        let mut layer_names = Vec::new();
-        for (diff_id, path) in diff_ids.iter().zip(layers) {
-            layer_names.push(store.content.put_layer(diff_id, BufReader::new(self.open(path)?))?);
+        let layer_names = ContentStore::layer_names(diff_ids)?;
+        let mut sizes = Vec::new();
+        for (index, (diff_id, path)) in diff_ids.iter().zip(layers).enumerate() {
+            let file = self.open(path)?;
+            sizes.push((diff_id.clone(), file.metadata().map_err(ImageError::io("read a layer"))?.len()));
+            store.content.put_layer(
+                &layer_names[index],
+                &layer_names[..index],
+                diff_id,
+                BufReader::new(file),
+            )?;
         }
-        let manifest = manifest_bytes.map(|bytes| store.content.put_blob(bytes)).transpose()?;
-        let digests = match &manifest {
-            Some(digest) => tags.iter().filter_map(|tag| name_with_digest(tag, digest)).collect(),
-            None => Vec::new(),
+        let digest = match digest {
+            Some(digest) => digest,
+            None => digest_of(&Manifest::encode(config, sizes)?),
         };
+        let digests = tags.iter().filter_map(|tag| name_with_digest(tag, &digest)).collect();
+        let manifest = Some(digest);
         let record =
             image_record(store, config, configuration, layer_names, ImageNames { tags, digests, manifest })?;
         store.register(ImageRecord { local: true, ..record })
@@ -207,9 +265,9 @@ fn blob_path(descriptor: &Descriptor) -> Result<PathBuf, ImageError> {
 }
 
 fn image_names(annotations: &BTreeMap<String, String>) -> Result<Vec<String>, ImageError> {
-    let name = annotations
-        .get("io.containerd.image.name")
-        .or_else(|| annotations.get("org.opencontainers.image.ref.name").filter(|name| name.contains('/')));
+    let name = annotations.get("io.containerd.image.name").or_else(|| {
+        annotations.get("org.opencontainers.image.ref.name").filter(|name| name.contains(['/', ':']))
+    });
     name.map(|name| Ok(vec![reference::parse(name)?.whole()])).unwrap_or_else(|| Ok(Vec::new()))
 }
 

@@ -14,8 +14,10 @@ use sha2::{Digest, Sha256};
 use super::manifest::digest_hex;
 use super::{ImageError, ImageRecord, unpack};
 
-/// Length of layer directory names. They are the start of the layer's digest, because the names of all layers must
-/// fit into one page of mount options.
+/// Maximum number of layers of an image: the limit of overlayfs.
+const MAX_LAYERS: usize = 500;
+
+/// Length of layer directory names. They are the start of the layer's chain id.
 const LAYER_NAME_LENGTH: usize = 32;
 
 /// Directory name of an empty layer, for images without layers.
@@ -105,9 +107,33 @@ impl ContentStore {
         Ok(self.dir.join("blobs/sha256").join(digest_hex(digest)?))
     }
 
-    /// Returns the directory name of a layer.
-    pub fn layer_name(diff_id: &str) -> Result<String, ImageError> {
-        Ok(digest_hex(diff_id)?.chars().take(LAYER_NAME_LENGTH).collect())
+    /// Returns the directory name of a layer. The chain id of the lowest layer is its diff id.
+    pub fn layer_name(chain_id: &str) -> Result<String, ImageError> {
+        Ok(digest_hex(chain_id)?.chars().take(LAYER_NAME_LENGTH).collect())
+    }
+
+    /// Returns the directory names of an image's layers, lowest first.
+    ///
+    /// A name also covers the lower layers ("ChainID" in the OCI image specification), because a layer inherits the
+    /// modes of directories from them, and because overlayfs rejects a directory that occurs twice.
+    pub fn layer_names(diff_ids: &[String]) -> Result<Vec<String>, ImageError> {
+        if diff_ids.len() > MAX_LAYERS {
+            return Err(ImageError::Malformed(format!(
+                "the image has {} layers, but Linux can mount at most {MAX_LAYERS}; build it with fewer steps",
+                diff_ids.len()
+            )));
+        }
+        let (mut names, mut chain_id) = (Vec::new(), String::new());
+        for diff_id in diff_ids {
+            digest_hex(diff_id)?;
+            chain_id = if names.is_empty() {
+                diff_id.clone()
+            } else {
+                digest_of(format!("{chain_id} {diff_id}").as_bytes())
+            };
+            names.push(Self::layer_name(&chain_id)?);
+        }
+        Ok(names)
     }
 
     /// Whether a layer exists and is unpacked.
@@ -116,16 +142,16 @@ impl ContentStore {
     }
 
     /// Returns the path for the download of a layer. It is the same for each attempt, so that downloads can be resumed.
-    pub fn download_path(&self, digest: &str) -> Result<PathBuf, ImageError> {
-        Ok(self.dir.join("tmp").join(format!("partial-{}", digest_hex(digest)?)))
+    pub fn download_path(&self, name: &str, digest: &str) -> Result<PathBuf, ImageError> {
+        Ok(self.dir.join("tmp").join(format!("partial-{name}-{}", digest_hex(digest)?)))
     }
 
     /// Locks a layer for downloading. Returns `None` if another pull has the lock.
     ///
     /// The kernel releases the lock when the process exits. The lock file stays, because other processes may have it
     /// open.
-    pub fn try_lock_layer(&self, digest: &str) -> Result<Option<LayerLock>, ImageError> {
-        let path = self.dir.join("tmp").join(format!("lock-{}", digest_hex(digest)?));
+    pub fn try_lock_layer(&self, name: &str) -> Result<Option<LayerLock>, ImageError> {
+        let path = self.dir.join("tmp").join(format!("lock-{name}"));
         let lock = File::create(path).map_err(ImageError::io("lock a layer"))?;
         match lock.try_lock() {
             Ok(()) => Ok(Some(LayerLock { _lock: lock, _lease: self.lease()? })),
@@ -144,21 +170,26 @@ impl ContentStore {
         Ok(digest)
     }
 
-    /// Unpacks a layer (plain, gzip or zstd) if it does not exist. Returns its directory name.
-    pub fn put_layer(&self, diff_id: &str, source: impl Read) -> Result<String, ImageError> {
-        let name = Self::layer_name(diff_id)?;
-        if self.has_layer(&name) {
-            return Ok(name);
+    /// Unpacks a layer (plain, gzip or zstd) if it does not exist. `lower` names the layers below it, lowest first.
+    pub fn put_layer(
+        &self,
+        name: &str,
+        lower: &[String],
+        diff_id: &str,
+        source: impl Read,
+    ) -> Result<(), ImageError> {
+        if self.has_layer(name) {
+            return Ok(());
         }
+        let lower: Vec<PathBuf> = lower.iter().rev().map(|name| self.layers_dir().join(name)).collect();
         let temp_path = self.temp_path();
         fs::create_dir(temp_path.path()).map_err(ImageError::io("create the directory of a layer"))?;
-        let found = unpack::unpack(source, temp_path.path())
+        let found = unpack::unpack_onto(source, temp_path.path(), &lower)
             .map_err(|error| ImageError::Malformed(format!("layer {diff_id}: {error}")))?;
         if found != diff_id {
             return Err(ImageError::Malformed(format!("layer {diff_id} has the wrong digest {found}")));
         }
-        self.commit_layer(&temp_path, &name)?;
-        Ok(name)
+        self.commit_layer(&temp_path, name)
     }
 
     /// Syncs an unpacked layer to disk and renames it to its final name.

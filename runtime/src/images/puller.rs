@@ -2,32 +2,22 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
-use oci_client::Reference;
-use oci_client::client::{BlobResponse, Client, ClientConfig, ClientProtocol};
-use oci_client::secrets;
-use sha2::{Digest, Sha256};
-use tokio::sync::SemaphorePermit;
-
 use cri::AuthConfig;
+use futures::TryStreamExt;
+use futures::stream::FuturesUnordered;
+use oci_spec::distribution::Reference;
+use sha2::{Digest, Sha256};
+use tokio::sync::{SemaphorePermit, watch};
 
 use super::archive::{self, ImageNames};
 use super::content_store::{ContentStore, LayerLock, digest_of};
-use super::manifest::{self, Descriptor};
-use super::{ImageError, ImageRecord, ImageStore, reference};
-
-/// Registry mirror.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mirror {
-    /// Host and port of the mirror.
-    pub host: String,
-    /// Whether to access the mirror without TLS.
-    pub plain_http: bool,
-}
+use super::manifest::{self, Descriptor, Manifest};
+use super::registries::{self, Endpoint};
+use super::registry_client::{RegistryClient, next_chunk, read_document};
+use super::{ImageError, ImageRecord, ImageStore};
 
 /// Maximum number of times that an interrupted download is resumed.
 const MAX_RESUMES: usize = 5;
@@ -35,18 +25,14 @@ const MAX_RESUMES: usize = 5;
 /// Interval at which a pull checks whether another pull has finished downloading the same layer.
 const LAYER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(50);
 
-const MANIFEST_MEDIA_TYPES: [&str; 4] = [
-    "application/vnd.oci.image.manifest.v1+json",
-    "application/vnd.oci.image.index.v1+json",
-    "application/vnd.docker.distribution.manifest.v2+json",
-    "application/vnd.docker.distribution.manifest.list.v2+json",
-];
-
-/// Repository in a registry or mirror, with credentials.
-struct RemoteRepository {
-    client: Client,
-    name: Reference,
-    auth: secrets::RegistryAuth,
+/// Layers of one pull. They are downloaded in parallel, and unpacked lowest first.
+struct LayerPull<'a> {
+    store: &'a Arc<ImageStore>,
+    client: &'a RegistryClient,
+    /// Directory names, lowest first.
+    names: &'a [String],
+    /// Number of unpacked layers.
+    unpacked: watch::Sender<usize>,
 }
 
 /// Pulls an image from the first mirror that has it, or else from its registry.
@@ -55,69 +41,39 @@ pub async fn pull(
     name: &Reference,
     auth: Option<AuthConfig>,
 ) -> Result<Arc<ImageRecord>, ImageError> {
-    // Fails if a default crypto provider is already installed, which is fine.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let auth = match auth {
-        Some(auth) => secrets::RegistryAuth::Basic(auth.username, auth.password),
-        None => secrets::RegistryAuth::Anonymous,
-    };
-    let lease_store = Arc::clone(store);
-    let _lease = blocking(move || lease_store.content.lease()).await?;
-    let mirrors = store.config.mirrors.get(name.registry()).cloned().unwrap_or_default();
-    for mirror in mirrors {
-        let mut mirrored = name.clone();
-        mirrored.set_mirror_registry(mirror.host.clone());
-        let plain = mirror.plain_http || reference::is_loopback(&mirror.host);
-        let repository =
-            repository(mirrored, plain.then_some(mirror.host.clone()), secrets::RegistryAuth::Anonymous);
-        match pull_from(store, &repository, name).await {
+    let (shared, image) = (Arc::clone(store), name.clone());
+    let (_lease, endpoints) = blocking(move || {
+        let endpoints = registries::endpoints(&shared.config.registries_file, &image, auth.as_ref())?;
+        Ok((shared.content.lease()?, endpoints))
+    })
+    .await?;
+    let mut errors = Vec::new();
+    for endpoint in endpoints {
+        match pull_from(store, endpoint, name).await {
             Ok(record) => return Ok(record),
             Err(error) => {
-                tracing::info!(mirror = mirror.host, %error, "cannot pull the image from this mirror")
+                tracing::info!(image = name.whole(), %error, "cannot pull the image from an endpoint");
+                errors.push(error);
             }
         }
     }
-    let host = name.resolve_registry().to_owned();
-    let plain = reference::is_loopback(&host) || store.config.plain_http.contains(&host);
-    pull_from(store, &repository(name.clone(), plain.then_some(host), auth), name).await
-}
-
-fn repository(name: Reference, plain_http: Option<String>, auth: secrets::RegistryAuth) -> RemoteRepository {
-    let config = ClientConfig {
-        protocol: plain_http.map_or(ClientProtocol::Https, |host| ClientProtocol::HttpsExcept(vec![host])),
-        connect_timeout: Some(std::time::Duration::from_secs(15)),
-        read_timeout: Some(std::time::Duration::from_secs(60)),
-        user_agent: "orlop",
-        https_proxy: env_var("HTTPS_PROXY"),
-        http_proxy: env_var("HTTP_PROXY"),
-        no_proxy: env_var("NO_PROXY"),
-        ..ClientConfig::default()
-    };
-    RemoteRepository { client: Client::new(config), name, auth }
-}
-
-fn env_var(name: &str) -> Option<String> {
-    let value = std::env::var(name).or_else(|_| std::env::var(name.to_ascii_lowercase())).ok()?;
-    Some(value).filter(|value| !value.is_empty())
+    let text = errors.iter().map(ImageError::to_string).collect::<Vec<_>>().join("; ");
+    let is_unreachable = errors.iter().all(|error| matches!(error, ImageError::Unreachable(_)));
+    Err(if is_unreachable { ImageError::Unreachable(text) } else { ImageError::Registry(text) })
 }
 
 async fn pull_from(
     store: &Arc<ImageStore>,
-    repository: &RemoteRepository,
+    endpoint: Endpoint,
     requested: &Reference,
 ) -> Result<Arc<ImageRecord>, ImageError> {
-    let (mut bytes, top) = repository.manifest(&repository.name).await?;
-    let mut manifest = manifest::parse_manifest(&bytes)?;
-    if manifest.config.is_none() {
-        let chosen = manifest::select_platform(&manifest)?.digest.clone();
-        bytes = repository.manifest(&repository.name.clone_with_digest(chosen)).await?.0;
-        manifest = manifest::parse_manifest(&bytes)?;
-    }
-    let config = manifest
-        .config
-        .as_ref()
-        .ok_or_else(|| ImageError::Malformed("the image manifest has no configuration".to_owned()))?;
-    let config = repository.small_blob(config).await?;
+    let file = store.config.registries_file.clone();
+    let client = blocking(move || RegistryClient::new(endpoint, file)).await?;
+    let bytes =
+        document(&client, "manifests", requested.digest().or(requested.tag()).unwrap_or_default()).await?;
+    let top = digest_of(&bytes);
+    let (bytes, manifest) = resolve_index(&client, bytes).await?;
+    let config = document(&client, "blobs", &manifest.image_config()?.digest).await?;
     let configuration = manifest::parse_configuration(&config)?;
     let diff_ids = &configuration.rootfs.diff_ids;
     if diff_ids.len() != manifest.layers.len() {
@@ -125,17 +81,11 @@ async fn pull_from(
             "the image manifest and configuration have different numbers of layers".to_owned(),
         ));
     }
-    let mut fetches: FuturesUnordered<_> = diff_ids
-        .iter()
-        .zip(&manifest.layers)
-        .map(|(diff_id, descriptor)| repository.pull_layer(store, diff_id, descriptor))
-        .collect();
-    while let Some(fetched) = fetches.next().await {
-        fetched?;
-    }
-    drop(fetches);
-    let layers =
-        diff_ids.iter().map(|diff_id| ContentStore::layer_name(diff_id)).collect::<Result<Vec<_>, _>>()?;
+    let layers = ContentStore::layer_names(diff_ids)?;
+    let pull = LayerPull { store, client: &client, names: &layers, unpacked: watch::Sender::new(0) };
+    let fetches: FuturesUnordered<_> =
+        (0..layers.len()).map(|index| pull.pull(index, &diff_ids[index], &manifest.layers[index])).collect();
+    fetches.try_collect::<()>().await?;
     let names = ImageNames {
         tags: if requested.digest().is_some() { Vec::new() } else { vec![requested.whole()] },
         digests: vec![format!("{}/{}@{top}", requested.registry(), requested.repository())],
@@ -158,92 +108,100 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-// === impl RemoteRepository ===
-
-impl RemoteRepository {
-    async fn manifest(&self, name: &Reference) -> Result<(Vec<u8>, String), ImageError> {
-        let (bytes, _) = self
-            .client
-            .pull_manifest_raw(name, &self.auth, &MANIFEST_MEDIA_TYPES)
-            .await
-            .map_err(registry_error)?;
-        let digest = digest_of(&bytes);
-        if name.digest().is_some_and(|wanted| wanted.starts_with("sha256:") && wanted != digest) {
-            return Err(ImageError::Malformed(format!(
-                "the registry returned a manifest with the wrong digest {digest}"
-            )));
-        }
-        Ok((bytes.to_vec(), digest))
+/// Fetches a manifest or a small blob by tag or digest. `collection` is `manifests` or `blobs`.
+async fn document(client: &RegistryClient, collection: &str, name: &str) -> Result<Vec<u8>, ImageError> {
+    let is_digest = name.contains(':');
+    if is_digest {
+        manifest::digest_hex(name)?;
     }
+    let bytes = read_document(client.get(&format!("{collection}/{name}"), 0).await?).await?;
+    if is_digest && digest_of(&bytes) != name {
+        return Err(ImageError::Malformed(format!(
+            "the registry returned content with the wrong digest for {name}"
+        )));
+    }
+    Ok(bytes)
+}
 
-    async fn small_blob(&self, descriptor: &Descriptor) -> Result<Vec<u8>, ImageError> {
-        let mut bytes = Vec::new();
-        let mut stream = self
-            .client
-            .pull_blob_stream(&self.name, descriptor.digest.as_str())
-            .await
-            .map_err(registry_error)?;
-        while let Some(chunk) = stream.next().await {
-            bytes.extend_from_slice(&chunk.map_err(|error| ImageError::Registry(error.to_string()))?);
-            if bytes.len() > 8 << 20 {
-                return Err(ImageError::Malformed("the image configuration is too large".to_owned()));
+/// Follows indexes to the manifest for this platform.
+async fn resolve_index(
+    client: &RegistryClient,
+    mut bytes: Vec<u8>,
+) -> Result<(Vec<u8>, Manifest), ImageError> {
+    let mut manifest = manifest::parse_manifest(&bytes)?;
+    for _ in 0..manifest::MAX_INDEX_DEPTH {
+        if manifest.config.is_some() {
+            break;
+        }
+        let digest = &manifest::select_platform(&manifest)?.digest;
+        manifest::digest_hex(digest)?;
+        bytes = document(client, "manifests", digest).await?;
+        manifest = manifest::parse_manifest(&bytes)?;
+    }
+    Ok((bytes, manifest))
+}
+
+// === impl LayerPull ===
+
+impl LayerPull<'_> {
+    async fn pull(&self, index: usize, diff_id: &str, descriptor: &Descriptor) -> Result<(), ImageError> {
+        let path = self.store.content.download_path(&self.names[index], &descriptor.digest)?;
+        let layer_lock = match acquire_layer(self.store, &self.names[index]).await? {
+            // The slot is released after the download, because lower layers may need it.
+            Some((_slot, layer_lock)) => {
+                self.download_with_retries(&path, descriptor).await.map(|()| Some(layer_lock))?
             }
+            None => None,
+        };
+        // The sender lives as long as `self`.
+        let _ = self.unpacked.subscribe().wait_for(|count| *count == index).await;
+        if let Some(layer_lock) = layer_lock {
+            let (store, names) = (Arc::clone(self.store), self.names[..=index].to_vec());
+            let (diff_id, digest) = (diff_id.to_owned(), descriptor.digest.clone());
+            blocking(move || {
+                // Hold the lock until the layer is unpacked, even if the pull was cancelled.
+                let _layer_lock = layer_lock;
+                let outcome = verify(&path, &digest).and_then(|()| {
+                    let file = File::open(&path).map_err(ImageError::io("read the downloaded layer"))?;
+                    store.content.put_layer(&names[index], &names[..index], &diff_id, file)
+                });
+                // Leftovers are removed when the store is opened.
+                let _ = std::fs::remove_file(&path);
+                outcome
+            })
+            .await?;
         }
-        if digest_of(&bytes) != descriptor.digest {
-            return Err(ImageError::Malformed(format!("blob {} has the wrong digest", descriptor.digest)));
-        }
-        Ok(bytes)
+        self.unpacked.send_replace(index + 1);
+        Ok(())
     }
 
-    async fn pull_layer(
-        &self,
-        store: &Arc<ImageStore>,
-        diff_id: &str,
-        descriptor: &Descriptor,
-    ) -> Result<(), ImageError> {
-        let Some((_slot, layer_lock)) = acquire_layer(store, diff_id, &descriptor.digest).await? else {
-            return Ok(());
-        };
-        let path = store.content.download_path(&descriptor.digest)?;
-        let mut resumes_left = MAX_RESUMES;
-        while let Err(error) = self.download(&path, descriptor).await {
-            resumes_left = match (resumes_left.checked_sub(1), &error) {
-                (Some(resumes_left), ImageError::Registry(_)) => resumes_left,
-                _ => return Err(error),
-            };
-            tracing::info!(layer = descriptor.digest, %error, "layer download was interrupted; resuming");
+    async fn download_with_retries(&self, path: &Path, descriptor: &Descriptor) -> Result<(), ImageError> {
+        for _ in 0..MAX_RESUMES {
+            match self.download(path, descriptor).await {
+                Err(ImageError::Registry(error) | ImageError::Unreachable(error)) => {
+                    tracing::info!(
+                        layer = descriptor.digest,
+                        error,
+                        "layer download was interrupted; resuming"
+                    );
+                }
+                outcome => return outcome,
+            }
             tokio::time::sleep(std::time::Duration::from_millis(300)).await;
         }
-        let (store, diff_id, digest) = (Arc::clone(store), diff_id.to_owned(), descriptor.digest.clone());
-        blocking(move || {
-            // Hold the lock until the layer is unpacked, even if the pull was cancelled.
-            let _layer_lock = layer_lock;
-            let verified = verify(&path, &digest).and_then(|()| {
-                let file = File::open(&path).map_err(ImageError::io("read the downloaded layer"))?;
-                store.content.put_layer(&diff_id, file)
-            });
-            let _ = std::fs::remove_file(&path);
-            verified.map(|_| ())
-        })
-        .await
+        self.download(path, descriptor).await
     }
 
     /// Downloads a layer to a file. Resumes an earlier attempt.
-    async fn download(&self, path: &PathBuf, descriptor: &Descriptor) -> Result<(), ImageError> {
+    async fn download(&self, path: &Path, descriptor: &Descriptor) -> Result<(), ImageError> {
         let existing = std::fs::metadata(path).map_or(0, |meta| meta.len());
         if existing == descriptor.size && existing > 0 {
             return Ok(());
         }
         let digest = descriptor.digest.as_str();
-        let (mut stream, append) = if existing == 0 || existing > descriptor.size {
-            (self.client.pull_blob_stream(&self.name, digest).await.map_err(registry_error)?, false)
-        } else {
-            let response = self.client.pull_blob_stream_partial(&self.name, digest, existing, None).await;
-            match response.map_err(registry_error)? {
-                BlobResponse::Full(stream) => (stream, false),
-                BlobResponse::Partial(stream) => (stream, true),
-            }
-        };
+        let offset = if existing < descriptor.size { existing } else { 0 };
+        let mut response = self.client.get(&format!("blobs/{digest}"), offset).await?;
+        let append = offset > 0 && response.status() == reqwest::StatusCode::PARTIAL_CONTENT;
         let mut file = OpenOptions::new()
             .create(true)
             .write(true)
@@ -252,8 +210,7 @@ impl RemoteRepository {
             .open(path)
             .map_err(ImageError::io("write the layer download"))?;
         let mut length = if append { existing } else { 0 };
-        while let Some(chunk) = stream.next().await {
-            let chunk = chunk.map_err(|error| ImageError::Registry(error.to_string()))?;
+        while let Some(chunk) = next_chunk(&mut response).await? {
             length += chunk.len() as u64;
             if descriptor.size > 0 && length > descriptor.size {
                 return Err(ImageError::Malformed(format!(
@@ -270,15 +227,13 @@ impl RemoteRepository {
 /// added it.
 async fn acquire_layer<'a>(
     store: &'a ImageStore,
-    diff_id: &str,
-    digest: &str,
+    name: &str,
 ) -> Result<Option<(SemaphorePermit<'a>, LayerLock)>, ImageError> {
-    let name = ContentStore::layer_name(diff_id)?;
     loop {
         let slot = store.layer_slots.acquire().await;
         let slot = slot.map_err(|_| ImageError::Registry("the image store is closed".to_owned()))?;
-        let layer_lock = store.content.try_lock_layer(digest)?;
-        if store.content.has_layer(&name) {
+        let layer_lock = store.content.try_lock_layer(name)?;
+        if store.content.has_layer(name) {
             return Ok(None);
         }
         if let Some(layer_lock) = layer_lock {
@@ -306,17 +261,4 @@ fn verify(path: &Path, digest: &str) -> Result<(), ImageError> {
     } else {
         Err(ImageError::Malformed(format!("layer {digest} was downloaded with the wrong digest {actual}")))
     }
-}
-
-fn registry_error(error: oci_client::errors::OciDistributionError) -> ImageError {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(&error);
-    while let Some(next) = cause {
-        let next_text = next.to_string();
-        if !text.contains(&next_text) {
-            text = format!("{text}: {next_text}");
-        }
-        cause = next.source();
-    }
-    ImageError::Registry(text)
 }

@@ -1,15 +1,14 @@
 //! Parses image names. The default registry is Docker Hub, the default tag is `latest`.
 //!
 //! The grammar is that of [distribution](https://pkg.go.dev/github.com/distribution/reference). The parser is written
-//! by hand, because the regular expression in `oci_client` takes seven megabytes of memory in each agent.
+//! by hand, because the regular expression in `oci_spec` takes seven megabytes of memory in each agent.
 
-use oci_client::Reference;
-use oci_spec::distribution::ParseError;
+use oci_spec::distribution::{ParseError, Reference};
 
 use super::ImageError;
 
 /// Default registry.
-const DOCKER_HUB: &str = "docker.io";
+pub const DOCKER_HUB: &str = "docker.io";
 /// Old name of Docker Hub.
 const OLD_DOCKER_HUB: &str = "index.docker.io";
 /// Docker Hub namespace of official images, such as `nginx`.
@@ -133,7 +132,7 @@ pub fn with_digest(name: &Reference) -> String {
     format!("{}/{}@{}", name.registry(), name.repository(), name.digest().unwrap_or_default())
 }
 
-/// Whether a registry is on loopback. Such registries are accessed without TLS.
+/// Whether a registry is on loopback. Such registries are accessed without TLS by default.
 pub fn is_loopback(registry: &str) -> bool {
     let host = match registry.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
@@ -158,10 +157,10 @@ mod tests {
         assert_eq!(parse("Host/a").unwrap().whole(), "Host/a:latest");
     }
 
-    /// Compares the parser with the one in `oci_client`, except for names that the latter parses differently from
+    /// Compares the parser with the one in `oci_spec`, except for names that the latter parses differently from
     /// distribution.
     #[test]
-    fn parser_agrees_with_oci_client() {
+    fn parser_agrees_with_oci_spec() {
         let digest = "f".repeat(64);
         let parts =
             ["a", "a.b", "a..b", "a_b", "a__b", "a___b", "a---b", "-a", "a-", "A", "a.com", "a:5", "b:", ""];
@@ -176,7 +175,7 @@ mod tests {
                     for text in [&text, &format!("{first}{end}"), &format!("x.io/{text}")] {
                         let known: Result<Reference, _> = text.parse();
                         let parsed = parse_reference(text);
-                        // `oci_client` does not recognize an upper-case host as a registry.
+                        // `oci_spec` does not recognize an upper-case host as a registry.
                         if text.starts_with("A/") || text.contains("docker.io/A/") {
                             continue;
                         }

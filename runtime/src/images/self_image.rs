@@ -10,8 +10,8 @@ use std::sync::Arc;
 use sha2::{Digest, Sha256};
 
 use super::archive::{ImageNames, image_record, name_with_digest};
-use super::content_store::{ContentStore, digest_of};
-use super::manifest::{ConfigFile, Descriptor, ImageConfig, Manifest, RootFs};
+use super::content_store::ContentStore;
+use super::manifest::{ConfigFile, ImageConfig, Manifest, RootFs};
 use super::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
 
 /// Configuration of an image built from this executable.
@@ -63,21 +63,7 @@ pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecor
     let json = |error: serde_json::Error| ImageError::Malformed(error.to_string());
     let config = serde_json::to_vec(&configuration).map_err(json)?;
     let layer = ContentStore::layer_name(&diff_id)?;
-    let descriptor = |kind: &str, digest: String, size: u64| Descriptor {
-        media_type: format!("application/vnd.oci.image.{kind}"),
-        digest,
-        size,
-        platform: None,
-        annotations: BTreeMap::new(),
-    };
-    let manifest = serde_json::to_vec(&Manifest {
-        schema_version: 2,
-        media_type: Some("application/vnd.oci.image.manifest.v1+json".to_owned()),
-        config: Some(descriptor("config.v1+json", digest_of(&config), config.len() as u64)),
-        layers: vec![descriptor("layer.v1.tar", diff_id.clone(), 0)],
-        manifests: Vec::new(),
-    })
-    .map_err(json)?;
+    let manifest = Manifest::encode(&config, [(diff_id.clone(), 0)])?;
     let manifest = store.content.put_blob(&manifest)?;
     let digests = name_with_digest(&tag, &manifest).into_iter().collect();
     let names = ImageNames { tags: vec![tag], digests, manifest: Some(manifest) };

@@ -16,6 +16,7 @@ use rustix::fs::{
 };
 use sha2::{Digest, Sha256};
 
+use super::lower_layers::{self, DIRECTORY, OPAQUE_ATTRIBUTE};
 use super::zstd;
 
 const WHITEOUT: &str = ".wh.";
@@ -41,6 +42,11 @@ impl<R: Read> Read for DigestReader<R> {
 
 /// Unpacks a tar archive (plain, gzip or zstd). Returns the digest of the uncompressed archive (the layer's diff id).
 pub fn unpack(source: impl Read, root: &Path) -> io::Result<String> {
+    unpack_onto(source, root, &[])
+}
+
+/// Like [`unpack`], for a layer above the layers in `lower`, which are topmost first.
+pub fn unpack_onto(source: impl Read, root: &Path, lower: &[PathBuf]) -> io::Result<String> {
     let mut source = BufReader::with_capacity(128 * 1024, source);
     let head = source.fill_buf()?;
     let plain: Box<dyn Read + '_> = if head.starts_with(&[0x1f, 0x8b]) {
@@ -52,7 +58,7 @@ pub fn unpack(source: impl Read, root: &Path) -> io::Result<String> {
     };
     let mut digest_reader =
         DigestReader { inner: BufReader::with_capacity(128 * 1024, plain), hash: Sha256::new() };
-    let mut writer = LayerWriter::open(root)?;
+    let mut writer = LayerWriter::open(root, lower)?;
     {
         let mut archive = tar::Archive::new(&mut digest_reader);
         for entry in archive.entries()? {
@@ -103,6 +109,8 @@ fn or_zero_if_blank<T: Default>(field: &[u8], read: impl FnOnce() -> io::Result<
 /// Writes archive entries below a root directory.
 struct LayerWriter {
     root: OwnedFd,
+    /// This layer and those below it, topmost first.
+    layers: Vec<PathBuf>,
     /// Directory of the last entry. Cached, because the next entry is often in the same directory.
     last: Option<(PathBuf, OwnedFd)>,
     /// Modification times of directories. They are set at the end, because new entries change them.
@@ -144,13 +152,11 @@ fn resolve_symlink(dir: &Path, target: &Path) -> PathBuf {
 const MAX_SYMLINKS: usize = 40;
 
 impl LayerWriter {
-    fn open(root: &Path) -> io::Result<LayerWriter> {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        Ok(LayerWriter {
-            root: rustix::fs::open(root, flags, Mode::empty())?,
-            last: None,
-            times: BTreeMap::new(),
-        })
+    fn open(root: &Path, lower: &[PathBuf]) -> io::Result<LayerWriter> {
+        let layers = [&[root.to_owned()], lower].concat();
+        let root = rustix::fs::open(root, DIRECTORY, Mode::empty())?;
+        inherit_metadata(&root, lower.first().map(rustix::fs::stat).transpose()?)?;
+        Ok(LayerWriter { root, layers, last: None, times: BTreeMap::new() })
     }
 
     /// Opens a directory below the root. Creates missing ones.
@@ -176,8 +182,11 @@ impl LayerWriter {
         }
         let (parent_path, name) = split_path(path)?.ok_or_else(|| invalid_entry("no such directory"))?;
         let parent = self.create_dir(&parent_path, links_left)?;
+        let lower = lower_layers::find(&self.layers, path)?.map(|(_, stat)| stat);
         match rustix::fs::mkdirat(&parent, &name, Mode::from_raw_mode(0o755)) {
-            Ok(()) => {}
+            Ok(()) => {
+                inherit_metadata(&rustix::fs::openat(&parent, &name, DIRECTORY, Mode::empty())?, lower)?
+            }
             // A symlink to a directory in a lower layer. Create the directory in this layer too, so that overlayfs
             // merges both.
             Err(rustix::io::Errno::EXIST) => {
@@ -208,11 +217,15 @@ impl LayerWriter {
         }
         let kind = entry.header().entry_type();
         let metadata = EntryMetadata::of(entry.header())?;
+        let replaces_whiteout = kind == Directory
+            && rustix::fs::statat(&parent, &name, AtFlags::SYMLINK_NOFOLLOW)
+                .is_ok_and(|it| lower_layers::is_whiteout(&it));
         if kind != Directory || !is_dir(&parent, &name)? {
             self.remove_existing(&parent, &name)?;
         }
         match kind {
             Directory => match rustix::fs::mkdirat(&parent, &name, Mode::from_raw_mode(0o700)) {
+                Ok(()) if replaces_whiteout => make_opaque(&parent, &name)?,
                 Ok(()) | Err(rustix::io::Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             },
@@ -261,7 +274,11 @@ impl LayerWriter {
     ) -> io::Result<()> {
         let target = entry.link_name()?.ok_or_else(|| invalid_entry("link without target"))?;
         let (dir, file) = split_path(&target)?.ok_or_else(|| invalid_entry("link to the root"))?;
-        let dir = self.resolve(&dir, OFlags::PATH | OFlags::DIRECTORY)?;
+        let dir = match lower_layers::find(&self.layers, &dir.join(&file))? {
+            Some((dir, _)) => dir,
+            // The path may contain symlinks of this layer.
+            None => self.resolve(&dir, OFlags::PATH | OFlags::DIRECTORY)?,
+        };
         // Without AT_SYMLINK_FOLLOW, a hard link to a symlink links to the symlink itself.
         rustix::fs::linkat(&dir, &file, parent, name, AtFlags::empty())?;
         Ok(())
@@ -316,6 +333,22 @@ impl LayerWriter {
     }
 }
 
+/// Sets mode and owner of a directory without an entry of its own to those of the directory in a lower layer, as
+/// containerd does: overlayfs shows only those of the topmost layer.
+fn inherit_metadata(dir: &OwnedFd, lower: Option<rustix::fs::Stat>) -> io::Result<()> {
+    let lower = lower.filter(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory);
+    if let Some(stat) = &lower {
+        std::os::unix::fs::fchown(dir, Some(stat.st_uid), Some(stat.st_gid))?;
+    }
+    Ok(rustix::fs::fchmod(dir, Mode::from_raw_mode(lower.map_or(0o755, |stat| stat.st_mode)))?)
+}
+
+/// Hides the content that a directory has in lower layers.
+fn make_opaque(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    let dir = rustix::fs::openat(parent, name, DIRECTORY, Mode::empty())?;
+    Ok(rustix::fs::fsetxattr(dir, OPAQUE_ATTRIBUTE, b"y", XattrFlags::empty())?)
+}
+
 fn times(seconds: i64) -> Timestamps {
     let time = Timespec { tv_sec: seconds, tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
@@ -353,7 +386,7 @@ fn remove_tree(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
 
 fn create_whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result<()> {
     if name == OPAQUE {
-        return Ok(rustix::fs::fsetxattr(parent, "trusted.overlay.opaque", b"y", XattrFlags::empty())?);
+        return make_opaque(parent, OsStr::new("."));
     }
     // Other names that start with `.wh..wh.` are metadata of the tool that created the archive.
     if hidden.is_empty()
@@ -364,6 +397,7 @@ fn create_whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result
         return Ok(());
     }
     match rustix::fs::mknodat(parent, hidden, FileType::CharacterDevice, Mode::empty(), 0) {
+        Err(rustix::io::Errno::EXIST) if is_dir(parent, hidden)? => make_opaque(parent, hidden),
         // The layer itself has an entry with this name, which takes precedence.
         Ok(()) | Err(rustix::io::Errno::EXIST) => Ok(()),
         Err(error) => Err(error.into()),
@@ -414,10 +448,17 @@ fn set_attribute(parent: &OwnedFd, name: &OsStr, attribute: &OsStr, value: &[u8]
     }
 }
 
-/// Opens a file in an unpacked archive. Symlinks cannot lead out of `root`.
+/// Opens a regular file in an unpacked archive. Symlinks cannot lead out of `root`.
 pub fn open_inside(root: &Path, path: &Path) -> io::Result<std::fs::File> {
     let dir =
         rustix::fs::openat(CWD, root, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    Ok(rustix::fs::openat2(&dir, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty(), how)?.into())
+    let open = |flags| {
+        rustix::fs::openat2(&dir, path, flags | OFlags::CLOEXEC, Mode::empty(), how).map(std::fs::File::from)
+    };
+    // A FIFO would block, and a device belongs to the host.
+    if !open(OFlags::PATH)?.metadata()?.is_file() {
+        return Err(invalid_entry("not a regular file"));
+    }
+    Ok(open(OFlags::RDONLY)?)
 }

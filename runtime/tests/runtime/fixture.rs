@@ -163,8 +163,7 @@ impl RuntimeFixture {
         let images = ImageStore::open(ImageStoreConfig {
             content_dir: self.dir.path().join("content"),
             namespace: name.clone(),
-            mirrors: BTreeMap::new(),
-            plain_http: Vec::new(),
+            registries_file: PathBuf::new(),
             parallel_layers: 3,
         })
         .map_err(|error| text(&error))?;

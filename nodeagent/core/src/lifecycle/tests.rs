@@ -170,6 +170,7 @@ fn image() -> Image {
         digests: vec![],
         size_bytes: 1,
         user: String::new(),
+        imported: false,
         last_used_at: None,
     }
 }

@@ -1,0 +1,280 @@
+//! HTTP requests to a repository of a registry: TLS, redirects and authentication.
+//!
+//! Any response can ask for credentials: a registry may protect only some repositories, and tokens expire during long
+//! pulls. See <https://distribution.github.io/distribution/spec/auth/token/>.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cri::AuthConfig;
+use http_auth::ChallengeRef;
+use reqwest::header::{ACCEPT, LOCATION, RANGE, WWW_AUTHENTICATE};
+use reqwest::{Certificate, Client, Identity, RequestBuilder, Response, StatusCode, Url};
+use serde_json::Value;
+
+use super::manifest::MAX_DOCUMENT_BYTES;
+use super::registries::Endpoint;
+use super::{ImageError, reference};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_REDIRECTS: usize = 10;
+/// Maximum number of characters of a registry's error message.
+const MAX_MESSAGE: usize = 500;
+
+const MEDIA_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, \
+    application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json, */*";
+
+/// Content of an `Authorization` header.
+#[derive(Clone)]
+enum Authorization {
+    Basic(AuthConfig),
+    Bearer(String),
+}
+
+/// Client for one repository.
+pub struct RegistryClient {
+    http: Client,
+    endpoint: Endpoint,
+    /// Path of `registries.yaml`, for error messages.
+    registries_file: PathBuf,
+    /// Answer to the last challenge of each origin. A redirect to another origin must not carry it along.
+    authorizations: Mutex<BTreeMap<String, Authorization>>,
+}
+
+// === impl RegistryClient ===
+
+impl RegistryClient {
+    /// Creates a client. Blocks while it reads certificates.
+    pub fn new(endpoint: Endpoint, registries_file: PathBuf) -> Result<RegistryClient, ImageError> {
+        let http = http_client(&endpoint).map_err(|detail| ImageError::Io {
+            what: format!(
+                "use the TLS settings for {} in {}",
+                endpoint.url.authority(),
+                registries_file.display()
+            ),
+            detail,
+        })?;
+        Ok(RegistryClient { http, endpoint, registries_file, authorizations: Mutex::default() })
+    }
+
+    /// Requests a path of the repository, such as `blobs/sha256:…`, from byte `offset` on. The registry may ignore the
+    /// offset.
+    pub async fn get(&self, path: &str, offset: u64) -> Result<Response, ImageError> {
+        let mut url = self.endpoint.url.clone();
+        url.set_path(&format!("{}/{}/{path}", url.path(), self.endpoint.repository));
+        let request = |url: &Url| {
+            let request = self.http.get(url.clone()).header(ACCEPT, MEDIA_TYPES);
+            let request =
+                if offset > 0 { request.header(RANGE, format!("bytes={offset}-")) } else { request };
+            match self.authorizations().get(&origin(url)) {
+                Some(Authorization::Basic(auth)) => request.basic_auth(&auth.username, Some(&auth.password)),
+                Some(Authorization::Bearer(token)) => request.bearer_auth(token),
+                None => request,
+            }
+        };
+        let mut response = self.send(url, &request).await?;
+        let mut answered = Vec::new();
+        while response.status() == StatusCode::UNAUTHORIZED && answered.len() < MAX_REDIRECTS {
+            let origin = origin(response.url());
+            if answered.contains(&origin) {
+                break;
+            }
+            let Some(authorization) = self.answer_challenge(&response).await? else { break };
+            self.authorizations().insert(origin.clone(), authorization);
+            answered.push(origin);
+            response = self.send(response.url().clone(), &request).await?;
+        }
+        self.check_status(response).await
+    }
+
+    fn authorizations(&self) -> MutexGuard<'_, BTreeMap<String, Authorization>> {
+        self.authorizations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends a request and follows redirects.
+    async fn send(
+        &self,
+        mut url: Url,
+        request: &(dyn Fn(&Url) -> RequestBuilder + Sync),
+    ) -> Result<Response, ImageError> {
+        for _ in 0..=MAX_REDIRECTS {
+            let response = request(&url).send().await.map_err(|error| self.request_error(&url, &error))?;
+            let location = response.headers().get(LOCATION).and_then(|it| url.join(it.to_str().ok()?).ok());
+            match location {
+                Some(location) if response.status().is_redirection() => url = location,
+                _ => return Ok(response),
+            }
+        }
+        Err(ImageError::Registry(format!("{} redirects too often", origin(&url))))
+    }
+
+    async fn answer_challenge(&self, response: &Response) -> Result<Option<Authorization>, ImageError> {
+        let auth =
+            self.endpoint.auth.as_ref().filter(|_| response.url().origin() == self.endpoint.url.origin());
+        let headers = response.headers().get_all(WWW_AUTHENTICATE);
+        let challenges: Vec<ChallengeRef<'_>> = headers
+            .iter()
+            .filter_map(|header| http_auth::parse_challenges(header.to_str().ok()?).ok())
+            .flatten()
+            .collect();
+        match challenges.iter().find(|it| it.scheme.eq_ignore_ascii_case("bearer")) {
+            Some(challenge) => Ok(Some(Authorization::Bearer(self.fetch_token(challenge, auth).await?))),
+            None => Ok(auth.cloned().map(Authorization::Basic)),
+        }
+    }
+
+    async fn fetch_token(
+        &self,
+        challenge: &ChallengeRef<'_>,
+        auth: Option<&AuthConfig>,
+    ) -> Result<String, ImageError> {
+        let parameter = |name: &str| {
+            challenge
+                .params
+                .iter()
+                .find(|(key, _)| key.eq_ignore_ascii_case(name))
+                .map(|it| it.1.to_unescaped())
+        };
+        let mut realm = parameter("realm").and_then(|realm| Url::parse(&realm).ok()).ok_or_else(|| {
+            ImageError::Registry("the registry asks for a token, but names no valid URL for it".to_owned())
+        })?;
+        let own_scope = format!("repository:{}:pull", self.endpoint.repository);
+        let scopes = parameter("scope").unwrap_or_default();
+        realm
+            .query_pairs_mut()
+            .extend_pairs(parameter("service").map(|service| ("service", service)))
+            .extend_pairs(scopes.split_whitespace().filter(|it| *it != own_scope).map(|it| ("scope", it)))
+            .append_pair("scope", &own_scope);
+        let request = |url: &Url| match auth.filter(|_| url.origin() == realm.origin()) {
+            Some(auth) => self.http.get(url.clone()).basic_auth(&auth.username, Some(&auth.password)),
+            None => self.http.get(url.clone()),
+        };
+        let response = self.check_status(self.send(realm.clone(), &request).await?).await?;
+        let body: Value = serde_json::from_slice(&read_document(response).await?).unwrap_or_default();
+        let token =
+            ["access_token", "token"].iter().find_map(|key| body[key].as_str().filter(|it| !it.is_empty()));
+        token
+            .map(str::to_owned)
+            .ok_or_else(|| ImageError::Registry(format!("{} returned no token", origin(&realm))))
+    }
+
+    async fn check_status(&self, response: Response) -> Result<Response, ImageError> {
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let mut text = format!("{}{}: {status}", origin(response.url()), response.url().path());
+        // Other bodies are not shown: the image name can point to any server that the node reaches.
+        let body = read_document(response).await.unwrap_or_default();
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        if let Some(message) = body["errors"][0]["message"].as_str() {
+            text.extend(": ".chars().chain(message.chars().take(MAX_MESSAGE)));
+        }
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            text.push_str(match self.endpoint.auth {
+                Some(_) => "; the repository does not exist, or the credentials give no access to it",
+                None => "; the repository does not exist, or the pod needs imagePullSecrets that match it",
+            });
+        }
+        Err(ImageError::Registry(text))
+    }
+
+    fn request_error(&self, url: &Url, error: &reqwest::Error) -> ImageError {
+        let (host, file, cause) = (url.authority(), self.registries_file.display(), root_cause(error));
+        ImageError::Registry(match cause.downcast_ref::<rustls::Error>() {
+            Some(rustls::Error::InvalidMessage(_)) => format!(
+                "{host} does not use TLS; to allow plain HTTP, add the endpoint \"http://{host}\" to `mirrors` in \
+                 {file} on the node"
+            ),
+            Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => format!(
+                "the TLS certificate of {host} is signed by an unknown CA; set `tls.ca_file` for this host in {file} \
+                 on the node"
+            ),
+            Some(_) => format!(
+                "the TLS handshake with {host} failed: {cause}; its settings are in {file} on the node"
+            ),
+            None if error.is_connect() => {
+                return ImageError::Unreachable(format!("cannot connect to {}: {cause}", origin(url)));
+            }
+            None => format!("the request to {} failed: {cause}", origin(url)),
+        })
+    }
+}
+
+fn origin(url: &Url) -> String {
+    url.origin().ascii_serialization()
+}
+
+/// Creates the HTTP client. It obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+fn http_client(endpoint: &Endpoint) -> Result<Client, String> {
+    // Fails if a default crypto provider is already installed, which is fine.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let read = |path: &Path| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+    let describe = |error: reqwest::Error| root_cause(&error).to_string();
+    let tls = &endpoint.tls;
+    let roots = match &tls.ca_file {
+        Some(path) => Certificate::from_pem_bundle(&read(path)?)
+            .ok()
+            .filter(|roots| !roots.is_empty())
+            .ok_or_else(|| format!("{} has no certificates in PEM format", path.display()))?,
+        None => Vec::new(),
+    };
+    let identity = match (&tls.cert_file, &tls.key_file) {
+        (Some(certificate), Some(key)) => {
+            Some(Identity::from_pem(&[read(certificate)?, read(key)?].join(&b'\n')).map_err(describe)?)
+        }
+        (None, None) => None,
+        _ => return Err("cert_file and key_file must be set together".to_owned()),
+    };
+    let builder = || {
+        let mut builder = Client::builder()
+            .user_agent("orlop")
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(READ_TIMEOUT)
+            .redirect(reqwest::redirect::Policy::none())
+            .tls_danger_accept_invalid_certs(tls.insecure_skip_verify);
+        if let Some(identity) = &identity {
+            builder = builder.identity(identity.clone());
+        }
+        if reference::is_loopback(endpoint.url.authority()) { builder.no_proxy() } else { builder }
+    };
+    // The first attempt fails on a host without CA certificates, which plain HTTP does not need.
+    let client = builder().tls_certs_merge(roots.clone()).build();
+    client.or_else(|_| builder().tls_certs_only(roots).build()).map_err(describe)
+}
+
+/// Reads a response that must fit into memory.
+pub async fn read_document(mut response: Response) -> Result<Vec<u8>, ImageError> {
+    let mut bytes = Vec::new();
+    while let Some(chunk) = next_chunk(&mut response).await? {
+        bytes.extend_from_slice(&chunk);
+        if bytes.len() as u64 > MAX_DOCUMENT_BYTES {
+            return Err(ImageError::Malformed(format!("{} is too large", response.url().path())));
+        }
+    }
+    Ok(bytes)
+}
+
+/// Returns the next part of a response, or `None` at its end.
+pub async fn next_chunk(response: &mut Response) -> Result<Option<bytes::Bytes>, ImageError> {
+    let chunk = response.chunk().await;
+    chunk.map_err(|error| {
+        ImageError::Registry(format!(
+            "the download from {} failed: {}",
+            origin(response.url()),
+            root_cause(&error)
+        ))
+    })
+}
+
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+        Some(inner) => root_cause(inner),
+        None => error.source().map_or(error, root_cause),
+    }
+}
