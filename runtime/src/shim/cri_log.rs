@@ -74,11 +74,11 @@ impl CriLogWriter {
         self.flush();
     }
 
-    /// Writes an unfinished line at the end of a stream.
+    /// Writes an unfinished line at the end of a stream. It is partial, so that readers add no newline.
     pub fn finish(&mut self, stream: Stream, now: i64) {
         let partial = std::mem::take(&mut self.partial[stream as usize]);
         if !partial.is_empty() {
-            append_entry(&mut self.out, &timestamp(now), stream, b'F', &partial, b"");
+            append_entry(&mut self.out, &timestamp(now), stream, b'P', &partial, b"");
             self.flush();
         }
     }
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(
             text,
             "1970-01-01T00:00:00.000000000Z stderr F x\n1970-01-01T00:00:00.000000000Z stdout F ab\n\
-             1970-01-01T00:00:00.000000000Z stdout F c\n"
+             1970-01-01T00:00:00.000000000Z stdout P c\n"
         );
     }
 
