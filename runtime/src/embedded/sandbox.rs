@@ -134,6 +134,12 @@ impl EmbeddedRuntime {
                 if record.has_uts_namespace() {
                     nix::unistd::sethostname(&record.hostname)?;
                 }
+                for (path, value) in default_sysctls(record) {
+                    // Fails if the node itself is in a user namespace with fewer groups. Most pods work anyway.
+                    if let Err(error) = write_sysctl(Path::new(path), &value, record.user_namespace) {
+                        tracing::debug!(path, %error, "cannot set a default sysctl of a pod");
+                    }
+                }
                 for (name, value) in &options.sysctls {
                     let path = sysctls::safe_sysctl_path(name, record.host_network).ok_or_else(|| {
                         std::io::Error::other(format!("sysctl {name} may not be set by a pod"))
@@ -277,6 +283,23 @@ impl EmbeddedRuntime {
             None => Err(RuntimeError::NotFound { what: format!("sandbox {id}") }),
         }
     }
+}
+
+/// Returns the kernel parameters that let all users listen on low ports and send pings, as in containerd 2
+/// (`enable_unprivileged_ports`, `enable_unprivileged_icmp`). The pod's own are set after them.
+fn default_sysctls(record: &SandboxRecord) -> BTreeMap<&'static str, String> {
+    if record.host_network {
+        return BTreeMap::new();
+    }
+    // The kernel reads the groups as ids of the writer, which is in the host's user namespace.
+    let groups = match record.user_namespace {
+        Some(ids) => format!("{} {}", ids.host_id, ids.host_id + (cri::IdMapping::LENGTH - 1)),
+        None => format!("0 {}", i32::MAX),
+    };
+    BTreeMap::from([
+        ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0".to_owned()),
+        ("/proc/sys/net/ipv4/ping_group_range", groups),
+    ])
 }
 
 fn mount_shm(path: &Path, owner: u32) -> std::io::Result<()> {
