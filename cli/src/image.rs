@@ -36,9 +36,24 @@ pub fn run(command: &ImageCommand) -> Result<()> {
     for file in &load.files {
         for name in load_into(&stores, file)? {
             println!("loaded {name} into {nodes}");
+            if let Some(note) = pull_note(&name) {
+                eprintln!("note: {note}");
+            }
         }
     }
     Ok(())
+}
+
+/// Returns why a pod would not use a loaded image. `name` is its full name, or its ID.
+fn pull_note(name: &str) -> Option<String> {
+    if !name.contains('/') {
+        return Some(
+            "this image has no name, so pods find it only by its ID; save it as NAME:TAG".to_owned(),
+        );
+    }
+    name.ends_with(":latest").then(|| {
+        format!("pods still pull {name} from its registry, because of the tag `latest`; set `imagePullPolicy: IfNotPresent` or use another tag")
+    })
 }
 
 /// Opens the image stores of all nodes with containers. Running nodes see new images immediately.
@@ -111,5 +126,12 @@ mod tests {
         let store = open(folder.path().join("images"), "node-1".to_owned()).unwrap();
         let error = format!("{:#}", load_into(&[store], &folder.path().join("no.tar")).unwrap_err());
         assert!(error.contains("no.tar") && !error.contains('\n'), "{error}");
+    }
+
+    #[test]
+    fn note_says_when_pods_still_pull() {
+        assert!(pull_note("docker.io/library/app:latest").unwrap().contains("IfNotPresent"));
+        assert!(pull_note("sha256:12").unwrap().contains("no name"));
+        assert_eq!(pull_note("docker.io/library/app:v1"), None);
     }
 }
