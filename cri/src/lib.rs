@@ -1,9 +1,11 @@
 //! Interface of a container runtime: sandboxes, containers and images. Modeled on CRI v1, without its transport.
 
 mod auth;
+pub mod image_name;
 pub mod sysctls;
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -142,16 +144,18 @@ pub struct ContainerConfig {
     pub name: String,
     /// Number of this instance of the container (`restartCount`).
     pub attempt: u32,
+    /// Image name from the pod spec. Of several names of the image, the status reports this one.
+    pub image: String,
     /// Image id as returned by [`ContainerRuntime::pull_image`] or [`ContainerRuntime::image_status`].
     pub image_id: String,
     /// Replaces the image's entrypoint if not empty.
-    pub command: Vec<String>,
+    pub command: Vec<OsString>,
     /// Replaces the image's arguments if not empty, or if `command` is set.
-    pub args: Vec<String>,
+    pub args: Vec<OsString>,
     /// Working directory. `None`: that of the image.
     pub working_dir: Option<String>,
     /// Environment variables in order, already expanded. They override those of the image.
-    pub env: Vec<(String, String)>,
+    pub env: Vec<(String, OsString)>,
     /// Volumes and files mounted into the container.
     pub mounts: Vec<Mount>,
     /// Path of the log file, which the shim writes in CRI format.
@@ -172,11 +176,13 @@ pub struct ContainerConfig {
     pub labels: BTreeMap<String, String>,
 }
 
-/// Path of the node that is mounted into a container.
+/// Path of the node, or image, that is mounted into a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// Absolute path on the node.
+    /// Absolute path on the node. Ignored if `image` is set.
     pub host_path: PathBuf,
+    /// Image whose files are mounted, always read-only.
+    pub image: Option<ImageMount>,
     /// Absolute path in the container.
     pub container_path: PathBuf,
     /// Mount it read-only.
@@ -185,6 +191,15 @@ pub struct Mount {
     pub options: Vec<String>,
     /// `mountPropagation`.
     pub propagation: MountPropagation,
+}
+
+/// Files of an image as the source of a [`Mount`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImageMount {
+    /// Name or id of an image that the node has.
+    pub reference: String,
+    /// File or directory in the image. Empty for all of it.
+    pub sub_path: PathBuf,
 }
 
 /// `mountPropagation` of a volume mount.
@@ -253,7 +268,7 @@ pub struct ContainerStatus {
     pub attempt: u32,
     /// Image name from the pod spec.
     pub image: String,
-    /// Image id.
+    /// The image as `name@digest` of its manifest, or its id if it has no name.
     pub image_id: String,
     /// State.
     pub state: ContainerState,
@@ -319,6 +334,8 @@ pub struct ExecRequest {
     pub stdin: bool,
     /// Allocate a terminal.
     pub tty: bool,
+    /// Columns and rows that the terminal has when the command starts.
+    pub terminal_size: Option<(u16, u16)>,
 }
 
 /// Input of an interactive session.

@@ -2,6 +2,7 @@
 
 mod status_writer;
 
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -9,21 +10,20 @@ use std::time::{Duration, Instant};
 use client::ListScope;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
-use cri::{AuthConfig, ContainerId, Image, Mount, MountPropagation, RuntimeError, SandboxStatus};
+use cri::{ContainerId, Image, Mount, MountPropagation, RuntimeError, SandboxStatus};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use nodeagent_core::cri_config::{self, RunContainerOptions};
 use nodeagent_core::lifecycle::{
-    CreateContainerError, ImagePullError, LifecycleHook, PodAction, PodEvent, PodEventInfo, ResizeError,
-    RuntimePodStatus,
+    CreateContainerError, LifecycleHook, PodAction, PodEvent, PodEventInfo, ResizeError, RuntimePodStatus,
 };
 use nodeagent_core::network_files::{self, DnsConfig};
 use nodeagent_core::{env, pod, pod_fields, qos, security_context};
-use serde_json::Value;
 
 use crate::context::KubeletContext;
+use crate::image_manager::ImageManager;
 use crate::pod_worker::{ActionExecutor, EventQueue};
 use crate::{container_log, endpoint_drain, prober, userns_manager, volumes};
 
@@ -50,50 +50,6 @@ pub(crate) trait NodePods: Send + Sync {
 // === impl KubeletContext ===
 
 impl KubeletContext {
-    /// Pulls a container's image, as its pull policy requires. Returns the image and the duration of the pull, if
-    /// there was one.
-    async fn pull_image(
-        &self,
-        pod: &Pod,
-        container: &str,
-        events: &EventQueue,
-        first_seen: Instant,
-    ) -> Result<(Image, Option<std::time::Duration>), ImagePullError> {
-        let spec = pod::find_container(pod, container);
-        let spec = spec.as_deref();
-        let name = spec.and_then(|it| it.image.as_deref()).unwrap_or_default();
-        let policy = spec.and_then(|it| it.image_pull_policy.as_deref()).unwrap_or("IfNotPresent");
-        let failed = |error: RuntimeError| match error {
-            RuntimeError::InvalidImageName { detail, .. } => ImagePullError::InvalidName(detail),
-            // The caller adds the image name.
-            RuntimeError::Pull { detail, .. } => ImagePullError::Pull(detail),
-            error => ImagePullError::Pull(error.to_string()),
-        };
-        let present = self.runtime.image_status(name).await.map_err(failed)?;
-        match (policy, present) {
-            ("IfNotPresent" | "Never", Some(image)) => return Ok((image, None)),
-            ("Never", None) => return Err(ImagePullError::NeverPull),
-            _ => {}
-        }
-        events.send(PodEvent::Pulling { container: container.to_owned() });
-        let started_at = Instant::now();
-        let auth = self.registry_auth(pod, name, first_seen).await;
-        let image = self.runtime.pull_image(name, auth).await.map_err(failed)?;
-        Ok((image, Some(started_at.elapsed())))
-    }
-
-    /// Returns the credentials for the image's registry from the pod's `imagePullSecrets`.
-    async fn registry_auth(&self, pod: &Pod, image: &str, first_seen: Instant) -> Option<AuthConfig> {
-        for reference in pod::spec(pod).image_pull_secrets.iter().flatten() {
-            let secret =
-                self.objects.secrets.get(pod::namespace(pod), &reference.name, Some(first_seen)).await;
-            if let Some(auth) = secret.ok().flatten().and_then(|secret| credentials(&secret, image)) {
-                return Some(auth);
-            }
-        }
-        None
-    }
-
     async fn create_container(
         &self,
         pod: &Arc<Pod>,
@@ -147,7 +103,7 @@ impl KubeletContext {
         spec: &Container,
         ips: &[IpAddr],
         first_seen: Instant,
-    ) -> Result<Vec<(String, String)>, CreateContainerError> {
+    ) -> Result<Vec<(String, OsString)>, CreateContainerError> {
         let api = |error: client::ClientError| CreateContainerError::Config(error.to_string());
         let (namespace, since) = (pod::namespace(pod), Some(first_seen));
         let (maps, secrets) = env::referenced_objects(spec);
@@ -236,6 +192,7 @@ impl KubeletContext {
             std::fs::write(&host_path, content)?;
             mounts.push(Mount {
                 host_path,
+                image: None,
                 container_path: container_path.into(),
                 read_only: false,
                 options: Vec::new(),
@@ -248,22 +205,6 @@ impl KubeletContext {
         }
         Ok(())
     }
-}
-
-/// Returns the credentials for the image's registry from a Secret of type `kubernetes.io/dockerconfigjson`.
-fn credentials(secret: &Secret, image: &str) -> Option<AuthConfig> {
-    let raw = secret.data.as_ref()?.get(".dockerconfigjson")?;
-    let config: Value = serde_json::from_slice(&raw.0).ok()?;
-    let host = image.split('/').next().filter(|part| part.contains(['.', ':']) || *part == "localhost");
-    let host = host.unwrap_or("docker.io");
-    let is_registry = |name: &str| {
-        let name = name.trim_start_matches("https://").trim_start_matches("http://");
-        let name = name.split('/').next().unwrap_or_default();
-        name == host || host == "docker.io" && name == "index.docker.io"
-    };
-    let entry = config.get("auths")?.as_object()?.iter().find(|(name, _)| is_registry(name))?.1;
-    let field = |key: &str| entry.get(key).and_then(Value::as_str).map(str::to_owned);
-    Some(AuthConfig { username: field("username")?, password: field("password")? })
 }
 
 /// Action executor of one pod on a real node.
@@ -315,7 +256,9 @@ async fn execute(
         }
         PodAction::UnmountVolumes => PodEvent::Unmounted(clean_up_pod(node, pod).await),
         PodAction::PullImage { container } => {
-            let outcome = node.pull_image(pod, &container, events, first_seen).await;
+            let on_pull = || events.send(PodEvent::Pulling { container: container.clone() });
+            let images = ImageManager { node, pod, since: first_seen };
+            let outcome = images.ensure_images(&container, on_pull).await;
             PodEvent::ImagePulled { container, outcome }
         }
         PodAction::RunSandbox { attempt } => {

@@ -9,6 +9,7 @@ mod eviction;
 mod executor;
 pub mod hollow;
 mod housekeeping;
+mod image_manager;
 mod machine;
 mod netns_tcp;
 mod node_shutdown;

@@ -6,13 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cri::{
-    ContainerState, ContainerStatus, ExecRequest, RuntimeError, StreamInput, StreamOutput, StreamSession,
-};
-use futures::{SinkExt, StreamExt};
+use cri::{ContainerState, ContainerStatus, ExecRequest, RuntimeError};
 use nodeagent_core::pod;
 use proto::tunnel::{
-    Exit, Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
+    Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -29,6 +26,7 @@ use crate::pod_manager::PodManager;
 use crate::pod_worker::PodHandle;
 use crate::{netns_tcp, server};
 
+mod exec;
 mod logs;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
@@ -206,15 +204,15 @@ async fn serve_request(
         Some(session_request::Request::Exec(exec)) => {
             let (_, status) =
                 find_running_container(pods, &exec.namespace, &exec.pod, &exec.uid, &exec.container)?;
-            let config = ExecRequest { command: exec.command, stdin: exec.stdin, tty: exec.tty };
-            let session = pods.node.runtime.exec(&status.id, config).await.map_err(to_http_error)?;
-            serve_exec(session, incoming, frames).await
+            let config =
+                ExecRequest { command: exec.command, stdin: exec.stdin, tty: exec.tty, terminal_size: None };
+            exec::run(&*pods.node.runtime, &status.id, config, incoming, frames).await
         }
         Some(session_request::Request::Attach(attach)) => {
             let (_, status) =
                 find_running_container(pods, &attach.namespace, &attach.pod, &attach.uid, &attach.container)?;
             let session = pods.node.runtime.attach(&status.id).await.map_err(to_http_error)?;
-            serve_exec(session, incoming, frames).await
+            exec::attach(session, incoming, frames).await
         }
         Some(session_request::Request::Logs(request)) => logs::read(pods, request, incoming, frames).await,
         Some(session_request::Request::Connect(dial)) => {
@@ -278,54 +276,6 @@ fn find_running_container(
     match status {
         Some(status) if matches!(status.state, ContainerState::Running { .. }) => Ok((handle, status)),
         _ => Err(HttpError(500, format!("container not found (\"{container}\")"))),
-    }
-}
-
-async fn serve_exec(
-    session: StreamSession,
-    mut incoming: mpsc::Receiver<Frame>,
-    frames: &Frames,
-) -> Result<(), HttpError> {
-    send(frames, frame::Frame::Ready(true)).await;
-    let StreamSession { mut input, mut output } = session;
-    let forward_input = async move {
-        while let Some(Frame { frame }) = incoming.recv().await {
-            let item = match frame {
-                Some(frame::Frame::Stdin(bytes)) => StreamInput::Stdin(bytes.into()),
-                Some(frame::Frame::CloseStdin(_)) => StreamInput::CloseStdin,
-                Some(frame::Frame::Resize(size)) => StreamInput::Resize {
-                    width: u16::try_from(size.width).unwrap_or(u16::MAX),
-                    height: u16::try_from(size.height).unwrap_or(u16::MAX),
-                },
-                _ => continue,
-            };
-            if input.send(item).await.is_err() {
-                // The process has closed its stdin. Continue with its output.
-                std::future::pending::<()>().await;
-            }
-        }
-    };
-    let forward_output = async {
-        while let Some(item) = output.next().await {
-            let (frame, last) = match item {
-                Ok(StreamOutput::Stdout(bytes)) => (frame::Frame::Stdout(bytes.into()), false),
-                Ok(StreamOutput::Stderr(bytes)) => (frame::Frame::Stderr(bytes.into()), false),
-                Ok(StreamOutput::Exit(code)) => (frame::Frame::Exit(Exit { code }), true),
-                Err(error) => return Err(to_http_error(error)),
-            };
-            if !send(frames, frame).await || last {
-                break;
-            }
-        }
-        Ok(())
-    };
-    // Stop when the process exits or the client disconnects. (Closing stdin alone arrives as a frame.) Dropping the
-    // session sends SIGHUP to a TTY process and closes stdin otherwise.
-    tokio::select! {
-        biased;
-        result = forward_output => result,
-        () = forward_input => Ok(()),
-        () = frames.closed() => Ok(()),
     }
 }
 

@@ -9,6 +9,7 @@ mod disk_usage;
 mod downward_api;
 mod empty_dir;
 mod host_path;
+mod image;
 mod projected;
 mod secret;
 mod subpath;
@@ -42,6 +43,7 @@ const TYPES: &[SourceOfType] = &[
     |volume| source_of(&volume.downward_api),
     |volume| source_of(&volume.empty_dir),
     |volume| source_of(&volume.host_path),
+    |volume| source_of(&volume.image),
     |volume| source_of(&volume.projected),
     |volume| source_of(&volume.secret),
 ];
@@ -56,6 +58,11 @@ pub(crate) trait VolumeSource: Sync {
     /// Returns the path on the node that containers mount.
     fn host_path(&self, dir: &Path) -> PathBuf {
         dir.to_owned()
+    }
+
+    /// Returns the name of the image that the container runtime mounts instead of a path of the node.
+    fn image(&self) -> Option<&str> {
+        None
     }
 
     /// Whether containers can only read the volume.

@@ -475,7 +475,9 @@ impl ContainerRuntime for EmbeddedRuntime {
         async move {
             let found = self.config.images.find(id).map_err(|error| error.into_runtime(id))?;
             let Some(record) = found else { return Ok(()) };
-            let uses_image = |container: &&ContainerEntry| container.record.image_id == record.id;
+            let uses_image = |container: &&ContainerEntry| {
+                container.record.image_id == record.id || container.record.volume_images.contains(&record.id)
+            };
             if let Some(container) = self.lock().containers.values().find(uses_image) {
                 return Err(RuntimeError::Internal(format!(
                     "image {id} is in use by container {}",

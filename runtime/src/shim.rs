@@ -8,13 +8,17 @@
 pub mod bundle;
 mod console;
 mod container_init;
+mod copy_tree;
 mod credentials;
 mod cri_log;
+mod error_log;
 mod exec;
 pub mod executable;
 mod fork;
 mod idmap;
+mod mount_points;
 mod mounts;
+mod os_strings;
 mod pause;
 mod pid_namespace;
 pub mod protocol;
@@ -27,6 +31,7 @@ pub mod zygote;
 
 use std::process::ExitCode;
 
+pub(crate) use mount_points::check_proc_mount;
 pub use syscalls::{send_fds, start_time as sys_start_time};
 pub use user_namespace::UserNamespace;
 

@@ -16,6 +16,8 @@ mod fixture;
 mod limits;
 #[path = "runtime/observer.rs"]
 mod observer;
+#[path = "runtime/rootfs.rs"]
+mod rootfs;
 #[path = "runtime/timings.rs"]
 mod timings;
 #[path = "runtime/userns.rs"]
@@ -33,10 +35,11 @@ fn main() -> ExitCode {
     if args.first().is_some_and(|arg| arg == "workload") {
         return workload::run(&args[1..]);
     }
-    let tests: Vec<_> = [cases::all(), devices::all(), limits::all(), attacks::all(), userns::all()]
-        .into_iter()
-        .flatten()
-        .collect();
+    let tests: Vec<_> =
+        [cases::all(), devices::all(), limits::all(), attacks::all(), userns::all(), rootfs::all()]
+            .into_iter()
+            .flatten()
+            .collect();
     if args.iter().any(|arg| arg == "--list") {
         tests.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;

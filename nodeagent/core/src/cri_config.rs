@@ -1,6 +1,7 @@
 //! Builds the sandbox and container configurations for the container runtime.
 
 use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
 use cri::{CgroupParent, ContainerConfig, Image, Mount, SandboxConfig, SecurityContext};
@@ -69,7 +70,7 @@ pub struct RunContainerOptions {
     /// Image.
     pub image: Image,
     /// Environment variables.
-    pub env: Vec<(String, String)>,
+    pub env: Vec<(String, OsString)>,
     /// Mounts.
     pub mounts: Vec<Mount>,
     /// Path of the log file.
@@ -82,9 +83,9 @@ pub struct RunContainerOptions {
 
 /// Returns the configuration of one container of a pod.
 pub fn container_config(pod: &Pod, spec: &Container, options: RunContainerOptions) -> ContainerConfig {
-    let env: BTreeMap<&str, &str> =
-        options.env.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-    let expand = |arguments: &Option<Vec<String>>| -> Vec<String> {
+    let env: BTreeMap<&str, &OsStr> =
+        options.env.iter().map(|(key, value)| (key.as_str(), value.as_os_str())).collect();
+    let expand = |arguments: &Option<Vec<String>>| -> Vec<OsString> {
         let arguments = arguments.iter().flatten();
         arguments
             .map(|argument| env::expand(argument, |name| env.get(name).map(|it| (*it).to_owned())))
@@ -97,6 +98,7 @@ pub fn container_config(pod: &Pod, spec: &Container, options: RunContainerOption
     ContainerConfig {
         name: spec.name.clone(),
         attempt: options.attempt,
+        image: spec.image.clone().unwrap_or_default(),
         image_id: options.image.id,
         command,
         args,

@@ -1,6 +1,8 @@
 //! Environment variables of a container: its own, those from ConfigMaps, Secrets and fields, and those for services.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Service};
 
@@ -67,10 +69,11 @@ pub fn container_env(
     container: &Container,
     sources: &EnvSources,
     services: &BTreeMap<String, String>,
-) -> Result<Vec<(String, String)>, EnvError> {
-    let mut variables: BTreeMap<String, String> = services.clone();
+) -> Result<Vec<(String, OsString)>, EnvError> {
+    let mut variables: BTreeMap<String, OsString> =
+        services.iter().map(|(name, value)| (name.clone(), value.into())).collect();
     let mut order: Vec<String> = Vec::new();
-    let mut insert = |variables: &mut BTreeMap<String, String>, name: String, value: String| {
+    let mut insert = |variables: &mut BTreeMap<String, OsString>, name: String, value: OsString| {
         if !order.contains(&name) {
             order.push(name.clone());
         }
@@ -83,7 +86,7 @@ pub fn container_env(
         let value = match (&var.value, &var.value_from) {
             (Some(value), _) => Some(expand(value, |name| variables.get(name).cloned())),
             (None, Some(source)) => value_from(context, container, source, sources)?,
-            (None, None) => Some(String::new()),
+            (None, None) => Some(OsString::new()),
         };
         if let Some(value) = value {
             insert(&mut variables, var.name.clone(), value);
@@ -93,7 +96,7 @@ pub fn container_env(
     Ok(variables.into_iter().chain(ordered).collect())
 }
 
-fn from_objects(container: &Container, sources: &EnvSources) -> Result<Vec<(String, String)>, EnvError> {
+fn from_objects(container: &Container, sources: &EnvSources) -> Result<Vec<(String, OsString)>, EnvError> {
     let mut all = Vec::new();
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
@@ -104,7 +107,7 @@ fn from_objects(container: &Container, sources: &EnvSources) -> Result<Vec<(Stri
                         map.data
                             .iter()
                             .flatten()
-                            .map(|(key, value)| (format!("{prefix}{key}"), value.clone())),
+                            .map(|(key, value)| (format!("{prefix}{key}"), value.into())),
                     );
                 }
                 None if reference.optional == Some(true) => {}
@@ -113,9 +116,13 @@ fn from_objects(container: &Container, sources: &EnvSources) -> Result<Vec<(Stri
         }
         if let Some(reference) = &from.secret_ref {
             match sources.secrets.get(&reference.name).and_then(Option::as_ref) {
-                Some(secret) => all.extend(secret.data.iter().flatten().map(|(key, value)| {
-                    (format!("{prefix}{key}"), String::from_utf8_lossy(&value.0).into_owned())
-                })),
+                Some(secret) => {
+                    all.extend(
+                        secret.data.iter().flatten().map(|(key, value)| {
+                            (format!("{prefix}{key}"), OsString::from_vec(value.0.clone()))
+                        }),
+                    )
+                }
                 None if reference.optional == Some(true) => {}
                 None => return Err(EnvError::NotFound { kind: "secret", name: reference.name.clone() }),
             }
@@ -129,12 +136,12 @@ fn value_from(
     container: &Container,
     source: &EnvVarSource,
     sources: &EnvSources,
-) -> Result<Option<String>, EnvError> {
+) -> Result<Option<OsString>, EnvError> {
     if let Some(field) = &source.field_ref {
-        return Ok(Some(fieldpath::field_value(context, &field.field_path)?));
+        return Ok(Some(fieldpath::field_value(context, &field.field_path)?.into()));
     }
     if let Some(reference) = &source.resource_field_ref {
-        return Ok(Some(fieldpath::resource_field_value(context, Some(container), reference)?));
+        return Ok(Some(fieldpath::resource_field_value(context, Some(container), reference)?.into()));
     }
     let namespace = || pod::namespace(context.pod).to_owned();
     if let Some(reference) = &source.config_map_key_ref {
@@ -143,7 +150,7 @@ fn value_from(
         let Some(map) = sources.config_maps.get(&name).and_then(Option::as_ref) else {
             return if optional { Ok(None) } else { Err(EnvError::NotFound { kind: "configmap", name }) };
         };
-        let value = map.data.as_ref().and_then(|data| data.get(&reference.key)).cloned();
+        let value = map.data.as_ref().and_then(|data| data.get(&reference.key)).map(OsString::from);
         return match value {
             None if !optional => Err(EnvError::NoKey {
                 key: reference.key.clone(),
@@ -168,37 +175,37 @@ fn value_from(
                 namespace: namespace(),
                 name,
             }),
-            value => Ok(value.map(|value| String::from_utf8_lossy(&value.0).into_owned())),
+            value => Ok(value.map(|value| OsString::from_vec(value.0.clone()))),
         };
     }
-    Ok(Some(String::new()))
+    Ok(Some(OsString::new()))
 }
 
 /// Replaces `$(NAME)` by its value from `lookup`, and `$$` by `$`. Unknown names stay unchanged.
-pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
-    let mut out = String::with_capacity(text.len());
+pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> OsString {
+    let mut out = OsString::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
-        out.push_str(&rest[..at]);
+        out.push(&rest[..at]);
         rest = &rest[at + 1..];
         if let Some(after) = rest.strip_prefix('$') {
-            out.push('$');
+            out.push("$");
             rest = after;
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|after| after.split_once(')')) {
             match lookup(name) {
-                Some(value) => out.push_str(&value),
+                Some(value) => out.push(&value),
                 None => {
-                    out.push_str("$(");
-                    out.push_str(name);
-                    out.push(')');
+                    out.push("$(");
+                    out.push(name);
+                    out.push(")");
                 }
             }
             rest = after;
         } else {
-            out.push('$');
+            out.push("$");
         }
     }
-    out.push_str(rest);
+    out.push(rest);
     out
 }
 
@@ -249,11 +256,33 @@ mod tests {
     #[test]
     fn expands_variable_references() {
         let check = |text: &str, expected: &str| {
-            let lookup = |name: &str| (name == "A").then(|| "1".to_owned());
+            let lookup = |name: &str| (name == "A").then(|| "1".into());
             assert_eq!(expand(text, lookup), expected);
         };
         check("$(A)-$(B)-$$(A)-$A-$", "1-$(B)-$(A)-$A-$");
         check("$(A", "$(A");
         check("$$$(A)", "$1");
+    }
+
+    #[test]
+    fn bytes_of_secrets_stay_unchanged() {
+        use serde_json::{from_value, json};
+        let secret = from_value(json!({"data": {"A": "Yf8="}})).unwrap();
+        let sources =
+            EnvSources { secrets: [("s".to_owned(), Some(secret))].into(), ..EnvSources::default() };
+        let container = json!({"name": "c", "envFrom": [{"secretRef": {"name": "s"}}], "env": [
+            {"name": "B", "valueFrom": {"secretKeyRef": {"name": "s", "key": "A"}}}, {"name": "C", "value": "$(B)"},
+        ]});
+        let context = FieldContext {
+            pod: &Pod::default(),
+            pod_ips: &[],
+            host_ips: &[],
+            node_name: "",
+            node_cpu_milli: 0,
+            node_memory: 0,
+        };
+        let env =
+            container_env(&context, &from_value(container).unwrap(), &sources, &BTreeMap::new()).unwrap();
+        assert_eq!(env, ["A", "B", "C"].map(|name| (name.to_owned(), OsString::from_vec(vec![0x61, 0xff]))));
     }
 }

@@ -8,6 +8,8 @@ pub mod disk_pressure;
 pub mod env;
 pub mod fieldpath;
 pub mod image_gc;
+pub mod image_pull;
+pub mod keyring;
 pub mod lifecycle;
 pub mod logs;
 pub mod network_files;

@@ -1,9 +1,10 @@
 //! Mounts of a container, from the `volumeMounts` in its spec.
 
+use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cri::{Mount, MountPropagation};
+use cri::{ImageMount, Mount, MountPropagation};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use nodeagent_core::{env, pod};
 
@@ -15,7 +16,7 @@ pub(crate) fn container_mounts(
     pod_dir: &Path,
     pod: &Pod,
     container: &Container,
-    environment: &[(String, String)],
+    environment: &[(String, OsString)],
 ) -> Result<Vec<Mount>, String> {
     let mut mounts = Vec::new();
     for (index, volume_mount) in container.volume_mounts.iter().flatten().enumerate() {
@@ -24,7 +25,12 @@ pub(crate) fn container_mounts(
             .and_then(|volume| Some((volume, source(volume)?)))
             .ok_or_else(|| format!("volume \"{}\" not found", volume_mount.name))?;
         let mut host_path = source.host_path(&volume_dir(pod_dir, &volume.name));
-        if let Some(path) = sub_path(volume_mount, environment) {
+        let mut path = sub_path(volume_mount, environment);
+        let image = source.image().map(|name| ImageMount {
+            reference: name.to_owned(),
+            sub_path: path.take().unwrap_or_default().into(),
+        });
+        if let Some(path) = path {
             let target = pod_dir.join("subpaths").join(&container.name).join(index.to_string());
             bind_sub_path(pod_dir, pod, source, &host_path, &path, &target).map_err(|error| {
                 format!("failed to prepare subPath for volumeMount \"{}\": {error}", volume_mount.name)
@@ -33,6 +39,7 @@ pub(crate) fn container_mounts(
         }
         mounts.push(Mount {
             host_path,
+            image,
             container_path: PathBuf::from(&volume_mount.mount_path),
             read_only: volume_mount.read_only.unwrap_or(false) || source.is_read_only(),
             options: mount_options(volume_mount),
@@ -47,12 +54,14 @@ pub(crate) fn container_mounts(
 }
 
 /// Returns the `subPath` of a mount, or its `subPathExpr` with the values of the variables.
-fn sub_path(volume_mount: &VolumeMount, environment: &[(String, String)]) -> Option<String> {
+fn sub_path(volume_mount: &VolumeMount, environment: &[(String, OsString)]) -> Option<String> {
     let expression = volume_mount.sub_path_expr.as_deref().filter(|text| !text.is_empty());
     let value = |name: &str| {
         environment.iter().rev().find(|(variable, _)| variable == name).map(|(_, value)| value.clone())
     };
-    let path = expression.map(|text| env::expand(text, value)).or_else(|| volume_mount.sub_path.clone());
+    let path = expression
+        .map(|text| env::expand(text, value).to_string_lossy().into_owned())
+        .or_else(|| volume_mount.sub_path.clone());
     path.filter(|path| !path.is_empty())
 }
 

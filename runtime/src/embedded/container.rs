@@ -21,7 +21,7 @@ use super::{
 };
 use crate::images::ImageRecord;
 use crate::shim::UserNamespace;
-use crate::shim::bundle::{self, ExitRecord, PidNamespace, ProcessSpec, ShimConfig};
+use crate::shim::bundle::{self, ExitRecord, ImageVolume, PidNamespace, ProcessSpec, ShimConfig};
 use crate::shim::protocol::FrameType;
 
 /// Maximum time between SIGKILL and the exit of a container.
@@ -39,7 +39,7 @@ pub(super) fn status(container: &ContainerEntry) -> ContainerStatus {
         name: record.name.clone(),
         attempt: record.attempt,
         image: record.image.clone(),
-        image_id: record.image_id.clone(),
+        image_id: record.image_digest.as_ref().unwrap_or(&record.image_id).clone(),
         state: state(&container.phase),
         log_path: record.log_path.clone(),
         labels: record.labels.clone(),
@@ -107,10 +107,7 @@ impl EmbeddedRuntime {
         config: ContainerConfig,
     ) -> Result<ContainerId, RuntimeError> {
         let sandbox = self.ready_sandbox(sandbox)?;
-        let found = self.config.images.find(&config.image_id);
-        let image = found
-            .map_err(|error| error.into_runtime(&config.image_id))?
-            .ok_or_else(|| RuntimeError::NotFound { what: format!("image {:?}", config.image_id) })?;
+        let image = self.find_image(&config.image_id)?;
         let Some(this) = self.weak_self.upgrade() else {
             return Err(RuntimeError::Internal("the container runtime is shutting down".to_owned()));
         };
@@ -122,10 +119,35 @@ impl EmbeddedRuntime {
         Ok(ContainerId(id))
     }
 
+    fn find_image(&self, reference: &str) -> Result<Arc<ImageRecord>, RuntimeError> {
+        let found = self.config.images.find(reference).map_err(|error| error.into_runtime(reference))?;
+        found.ok_or_else(|| RuntimeError::NotFound { what: format!("image {reference:?}") })
+    }
+
+    /// Finds the images among the mounts, and sets the paths in `dir` at which the shim provides them.
+    fn image_volumes(&self, dir: &Path, mounts: &mut [cri::Mount]) -> Result<Vec<ImageVolume>, RuntimeError> {
+        let mut volumes = Vec::new();
+        for mount in mounts {
+            let Some(cri::ImageMount { reference, sub_path }) = mount.image.clone() else { continue };
+            let image = self.find_image(&reference)?;
+            self.config.images.mark_used(&image.id, Timestamp::now());
+            mount.host_path = dir.join(format!("image-{}", volumes.len()));
+            let layers = image.layers.iter().rev().cloned().collect();
+            volumes.push(ImageVolume {
+                reference,
+                id: image.id.clone(),
+                layers,
+                sub_path,
+                source: mount.host_path.clone(),
+            });
+        }
+        Ok(volumes)
+    }
+
     fn create_container_files(
         &self,
         sandbox: &SandboxRecord,
-        config: ContainerConfig,
+        mut config: ContainerConfig,
         image: &ImageRecord,
     ) -> Result<ContainerRecord, RuntimeError> {
         let id = new_id();
@@ -135,15 +157,19 @@ impl EmbeddedRuntime {
         if sandbox.user_namespace.is_some() {
             user_namespace::check(&config, &process)?;
         }
-        process.seccomp = self.seccomp_filters(&config, &process, &id)?;
         let dir = self.paths.container(&id);
+        let volumes = self.image_volumes(&dir, &mut config.mounts)?;
+        process.seccomp = self.seccomp_filters(&config, &process, &id)?;
+        let names = image.status(&config.image);
         let record = ContainerRecord {
             sandbox: sandbox.id.clone(),
             pod_uid: sandbox.pod_uid.clone(),
             name: config.name.clone(),
             attempt: config.attempt,
-            image: image.tags.first().or(image.digests.first()).unwrap_or(&image.id).clone(),
+            image: names.tags.first().or(names.digests.first()).unwrap_or(&image.id).clone(),
             image_id: image.id.clone(),
+            image_digest: names.digests.first().cloned(),
+            volume_images: volumes.iter().map(|volume| volume.id.clone()).collect(),
             log_path: config.log_path.clone(),
             labels: config.labels.clone(),
             cgroup_path: cgroup_path.clone(),
@@ -151,7 +177,7 @@ impl EmbeddedRuntime {
             created_at: Timestamp::now(),
             id,
         };
-        let outcome = self.write_bundle(&dir, sandbox, &config, image, process, &record);
+        let outcome = self.write_bundle(sandbox, &config, image, volumes, process, &record);
         if let Err(error) = outcome {
             let _ = fs::remove_dir_all(&dir);
             let _ = self.cgroups.remove(&cgroup_path);
@@ -163,13 +189,14 @@ impl EmbeddedRuntime {
 
     fn write_bundle(
         &self,
-        dir: &Path,
         sandbox: &SandboxRecord,
         config: &ContainerConfig,
         image: &ImageRecord,
+        image_volumes: Vec<ImageVolume>,
         process: ProcessSpec,
         record: &ContainerRecord,
     ) -> Result<(), RuntimeError> {
+        let dir = self.paths.container(&record.id);
         let failed = || internal("cannot write the container directory");
         for part in ["rootfs", "upper", "work"] {
             fs::create_dir_all(dir.join(part)).map_err(failed())?;
@@ -200,6 +227,8 @@ impl EmbeddedRuntime {
         let shim_config = ShimConfig {
             layers: image.layers.iter().rev().cloned().collect(),
             layers_dir: self.config.images.layers_dir(),
+            declared_volumes: image.run.volumes.keys().map(PathBuf::from).collect(),
+            image_volumes,
             process,
             cgroups: self.cgroups.dirs(&record.cgroup_path),
             cgroup_path: record.cgroup_path.clone(),
@@ -480,6 +509,10 @@ impl EmbeddedRuntime {
                 .map_err(internal("cannot remove the container's cgroup"))?;
             hostfs::mounts::unmount(&dir.join("rootfs"))
                 .map_err(internal("cannot unmount the container's root file system"))?;
+            if !container.record.volume_images.is_empty() {
+                hostfs::mounts::unmount_below(&dir)
+                    .map_err(internal("cannot unmount the container's image volumes"))?;
+            }
             remove_tree(&dir).map_err(internal("cannot remove the container directory"))
         })
         .await?;

@@ -77,6 +77,12 @@ pub struct ContainerRecord {
     pub image: String,
     /// Image id: digest of the image configuration.
     pub image_id: String,
+    /// The image as `name@digest`, if it has a name.
+    #[serde(default)]
+    pub image_digest: Option<String>,
+    /// Ids of the images that are mounted as volumes.
+    #[serde(default)]
+    pub volume_images: Vec<String>,
     /// Path of the log file.
     pub log_path: PathBuf,
     /// Labels set by the agent.

@@ -1,6 +1,7 @@
 //! Builds the OCI runtime spec and the process spec from the container's and the image's configuration.
 
 use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
@@ -131,37 +132,19 @@ pub fn process_spec(
     image: &ImageConfig,
     hostname: &str,
 ) -> Result<ProcessSpec, RuntimeError> {
-    let mut args = if config.command.is_empty() { image.entrypoint.clone() } else { config.command.clone() };
+    let mut args = if config.command.is_empty() {
+        image.entrypoint.iter().map(OsString::from).collect()
+    } else {
+        config.command.clone()
+    };
     if !config.args.is_empty() {
         args.extend(config.args.iter().cloned());
     } else if config.command.is_empty() {
-        args.extend(image.cmd.iter().cloned());
+        args.extend(image.cmd.iter().map(OsString::from));
     }
     if args.is_empty() {
         return Err(RuntimeError::InvalidConfig("no command specified".to_owned()));
     }
-    let mut env: BTreeMap<String, (usize, String)> = BTreeMap::new();
-    let mut set = |name: &str, value: &str| {
-        let position = env.len();
-        env.entry(name.to_owned()).or_insert((position, String::new())).1 = value.to_owned();
-    };
-    set("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
-    if !hostname.is_empty() {
-        set("HOSTNAME", hostname);
-    }
-    if config.tty {
-        set("TERM", "xterm");
-    }
-    for pair in &image.env {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        set(name, value);
-    }
-    for (name, value) in &config.env {
-        set(name, value);
-    }
-    let mut ordered: Vec<(usize, String)> =
-        env.into_iter().map(|(name, (position, value))| (position, format!("{name}={value}"))).collect();
-    ordered.sort();
     let id = |what: &str, id: Option<i64>| match id.map(u32::try_from) {
         None => Ok(None),
         Some(Ok(id)) => Ok(Some(id)),
@@ -172,7 +155,7 @@ pub fn process_spec(
     let groups = config.security.supplemental_groups.iter().map(|group| u32::try_from(*group));
     Ok(ProcessSpec {
         args,
-        env: ordered.into_iter().map(|(_, pair)| pair).collect(),
+        env: environment(config, image, hostname)?,
         cwd: config
             .working_dir
             .clone()
@@ -190,6 +173,32 @@ pub fn process_spec(
         seccomp: Vec::new(),
         tty: config.tty,
     })
+}
+
+/// Returns the environment as `NAME=value`: defaults, then the variables of the image, then those of the pod.
+fn environment(
+    config: &ContainerConfig,
+    image: &ImageConfig,
+    hostname: &str,
+) -> Result<Vec<OsString>, RuntimeError> {
+    let mut inherited = vec![("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")];
+    inherited.extend((!hostname.is_empty()).then_some(("HOSTNAME", hostname)));
+    inherited.extend(config.tty.then_some(("TERM", "xterm")));
+    inherited.extend(image.env.iter().map(|pair| pair.split_once('=').unwrap_or((pair, ""))));
+    let own = config.env.iter().map(|(name, value)| (name.as_str(), value.as_os_str()));
+    let mut env: BTreeMap<&str, (usize, OsString)> = BTreeMap::new();
+    for (name, value) in inherited.into_iter().map(|(name, value)| (name, OsStr::new(value))).chain(own) {
+        let position = env.get(name).map_or(env.len(), |(position, _)| *position);
+        env.insert(name, (position, [OsStr::new(name), value].join(OsStr::new("="))));
+    }
+    if let Some((name, _)) = env.iter().find(|(_, (_, pair))| pair.as_encoded_bytes().contains(&0)) {
+        return Err(RuntimeError::InvalidConfig(format!(
+            "the environment variable {name:?} contains a zero byte; mount binary data as a volume"
+        )));
+    }
+    let mut ordered: Vec<_> = env.into_values().collect();
+    ordered.sort();
+    Ok(ordered.into_iter().map(|(_, pair)| pair).collect())
 }
 
 fn check_non_root(
@@ -214,36 +223,11 @@ fn check_non_root(
     }
 }
 
-/// Files of procfs at which runc allows mounts: tools such as lxcfs replace them.
-const PROC_MOUNT_POINTS: [&str; 10] = [
-    "cpuinfo",
-    "diskstats",
-    "loadavg",
-    "meminfo",
-    "slabinfo",
-    "stat",
-    "swaps",
-    "sys/crypto/fips_enabled",
-    "sys/kernel/ns_last_pid",
-    "uptime",
-];
-
-/// Rejects volumes in `/proc`, as runc does: they could replace what security settings rely on (CVE-2019-16884).
+/// Rejects volumes in `/proc`. The shim checks again after it has followed the symlinks of the image.
 pub fn check_mounts(config: &ContainerConfig) -> Result<(), RuntimeError> {
     for mount in &config.mounts {
-        let path = normalize(&mount.container_path);
-        let allowed = match path.strip_prefix("/proc") {
-            Err(_) => true,
-            Ok(below) if below.as_os_str().is_empty() => nix::sys::statfs::statfs(&mount.host_path)
-                .is_ok_and(|stat| stat.filesystem_type() == nix::sys::statfs::PROC_SUPER_MAGIC),
-            Ok(below) => PROC_MOUNT_POINTS.iter().any(|allowed| below == Path::new(allowed)),
-        };
-        if !allowed {
-            return Err(RuntimeError::InvalidConfig(format!(
-                "a volume cannot be mounted at {}, because it is inside /proc",
-                mount.container_path.display()
-            )));
-        }
+        crate::shim::check_proc_mount(&mount.host_path, &normalize(&mount.container_path))
+            .map_err(RuntimeError::InvalidConfig)?;
     }
     Ok(())
 }
@@ -388,7 +372,8 @@ fn mounts(
         if !privileged && !needs_devices(&volume.host_path) {
             options.push("rnodev");
         }
-        if sandbox.user_namespace.is_some() {
+        // The layers of an image are mapped already.
+        if sandbox.user_namespace.is_some() && volume.image.is_none() {
             options.push(bundle::MAP_OWNERS);
         }
         list.push(json!({

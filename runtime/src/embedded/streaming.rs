@@ -20,7 +20,13 @@ const MAX_STDIN_CHUNK: usize = 64 * 1024;
 
 /// Starts a command in a container and connects to its streams.
 pub async fn exec(dir: &Path, config: ExecRequest) -> Result<StreamSession, RuntimeError> {
-    let exec = ExecSpec { args: config.command, stdin: config.stdin, tty: config.tty, kill_on_close: false };
+    let exec = ExecSpec {
+        args: config.command,
+        stdin: config.stdin,
+        tty: config.tty,
+        terminal_size: config.terminal_size,
+        kill_on_close: false,
+    };
     Ok(session(start_exec(dir, &exec).await?))
 }
 
@@ -35,7 +41,7 @@ pub async fn exec_sync(
     command: Vec<String>,
     timeout: Duration,
 ) -> Result<ExecSyncResponse, RuntimeError> {
-    let exec = ExecSpec { args: command, stdin: false, tty: false, kill_on_close: true };
+    let exec = ExecSpec { args: command, stdin: false, tty: false, terminal_size: None, kill_on_close: true };
     let run = async {
         let mut connection = start_exec(dir, &exec).await?;
         let (mut stdout, mut stderr) = (Vec::new(), Vec::new());

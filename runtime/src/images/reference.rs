@@ -3,16 +3,11 @@
 //! The grammar is that of [distribution](https://pkg.go.dev/github.com/distribution/reference). The parser is written
 //! by hand, because the regular expression in `oci_spec` takes seven megabytes of memory in each agent.
 
+use cri::image_name;
 use oci_spec::distribution::{ParseError, Reference};
 
 use super::ImageError;
 
-/// Default registry.
-pub const DOCKER_HUB: &str = "docker.io";
-/// Old name of Docker Hub.
-const OLD_DOCKER_HUB: &str = "index.docker.io";
-/// Docker Hub namespace of official images, such as `nginx`.
-const OFFICIAL_NAMESPACE: &str = "library";
 const MAX_NAME_LENGTH: usize = 255;
 const MAX_TAG_LENGTH: usize = 128;
 
@@ -26,14 +21,8 @@ fn parse_reference(text: &str) -> Result<Reference, ParseError> {
     if text.is_empty() {
         return Err(ParseError::NameEmpty);
     }
-    let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
-    // A colon after the last slash starts a tag; before it, a port.
-    let last = rest.rfind('/').map_or(0, |slash| slash + 1);
-    let (name, tag) = match rest[last..].find(':') {
-        Some(colon) => (&rest[..last + colon], Some(&rest[last + colon + 1..])),
-        None => (rest, None),
-    };
-    let (registry, repository) = split_registry(name);
+    let (_, tag, digest) = image_name::split(text);
+    let (registry, repository) = image_name::repository(text);
     if repository.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Err(ParseError::NameContainsUppercase);
     }
@@ -44,10 +33,6 @@ fn parse_reference(text: &str) -> Result<Reference, ParseError> {
     if let Some(digest) = digest {
         check_digest(digest)?;
     }
-    let repository = match registry == DOCKER_HUB && !repository.contains('/') {
-        true => format!("{OFFICIAL_NAMESPACE}/{repository}"),
-        false => repository.to_owned(),
-    };
     if repository.len() > MAX_NAME_LENGTH {
         return Err(ParseError::NameTooLong);
     }
@@ -60,19 +45,6 @@ fn parse_reference(text: &str) -> Result<Reference, ParseError> {
             Reference::with_tag_and_digest(registry, repository, tag.to_owned(), digest.to_owned())
         }
     })
-}
-
-/// Splits a name into registry and repository. The part before the first slash is a registry only if it looks like a
-/// host name.
-fn split_registry(name: &str) -> (&str, &str) {
-    let is_host = |part: &str| {
-        part == "localhost" || part.contains(['.', ':']) || part.bytes().any(|byte| byte.is_ascii_uppercase())
-    };
-    match name.split_once('/').filter(|(host, _)| is_host(host)) {
-        Some((OLD_DOCKER_HUB, repository)) => (DOCKER_HUB, repository),
-        Some((host, repository)) => (host, repository),
-        None => (DOCKER_HUB, name),
-    }
 }
 
 /// Whether `registry` is a valid `HOST[:PORT]`. IPv6 addresses are in brackets.

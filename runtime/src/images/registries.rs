@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cri::AuthConfig;
+use cri::image_name::DOCKER_HUB;
 use oci_spec::distribution::Reference;
 use reqwest::Url;
 use serde::Deserialize;
@@ -111,7 +112,7 @@ impl Registries {
 
     fn endpoints(&self, name: &Reference, auth: Option<&AuthConfig>) -> Result<Vec<Endpoint>, String> {
         let registry = name.registry();
-        let host = if registry == reference::DOCKER_HUB { DOCKER_HUB_HOST } else { registry };
+        let host = if registry == DOCKER_HUB { DOCKER_HUB_HOST } else { registry };
         let default = self.url(host)?;
         let is_registry = |url: &Url| url.authority() == default.authority();
         let mut candidates = Vec::new();
@@ -149,7 +150,7 @@ impl Registries {
             key.eq_ignore_ascii_case(host)
                 // URLs omit default ports.
                 || matches!(key.strip_prefix(host), Some(":443" | ":80"))
-                || (key, host) == (reference::DOCKER_HUB, DOCKER_HUB_HOST)
+                || (key, host) == (DOCKER_HUB, DOCKER_HUB_HOST)
         };
         self.configs.iter().find(|(key, _)| matches(key))?.1.as_ref()
     }

@@ -1,5 +1,6 @@
 //! Files in a container's directory through which the agent and the shim exchange data.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,12 @@ pub struct ShimConfig {
     pub layers: Vec<String>,
     /// Directory of the image layers.
     pub layers_dir: PathBuf,
+    /// Directories that the image declares with `VOLUME`.
+    #[serde(default)]
+    pub declared_volumes: Vec<PathBuf>,
+    /// Images that are mounted as volumes.
+    #[serde(default)]
+    pub image_volumes: Vec<ImageVolume>,
     /// The container's init process.
     pub process: ProcessSpec,
     /// Directories of the container's cgroup, one per hierarchy.
@@ -57,6 +64,21 @@ pub struct ShimConfig {
     pub boot_id: String,
 }
 
+/// Image that is mounted as a volume.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ImageVolume {
+    /// Image name, for error messages.
+    pub reference: String,
+    /// Image id.
+    pub id: String,
+    /// Layers, like [`ShimConfig::layers`].
+    pub layers: Vec<String>,
+    /// File or directory in the image. Empty for all of it.
+    pub sub_path: PathBuf,
+    /// Path in the container's directory at which the shim provides it: the source of a bind mount in the OCI spec.
+    pub source: PathBuf,
+}
+
 /// PID namespace of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PidNamespace {
@@ -78,9 +100,11 @@ pub const PROCFS_DIR: &str = "proc";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessSpec {
     /// Program and arguments.
-    pub args: Vec<String>,
+    #[serde(with = "super::os_strings")]
+    pub args: Vec<OsString>,
     /// Environment as `NAME=value`.
-    pub env: Vec<String>,
+    #[serde(with = "super::os_strings")]
+    pub env: Vec<OsString>,
     /// Working directory.
     pub cwd: String,
     /// `User` of the image configuration. Names are resolved in the container.
@@ -113,6 +137,9 @@ pub struct ExecSpec {
     pub stdin: bool,
     /// Whether the process gets a TTY.
     pub tty: bool,
+    /// Initial columns and rows of the TTY.
+    #[serde(default)]
+    pub terminal_size: Option<(u16, u16)>,
     /// Whether the process is killed when the connection closes.
     pub kill_on_close: bool,
 }

@@ -11,8 +11,8 @@ use super::mounts;
 use super::syscalls::{self, check};
 
 /// Opens a new PTY, makes it the standard streams, and sends its master to the shim. With `mount_console`, it also
-/// becomes `/dev/console`.
-pub fn open(socket: RawFd, mount_console: bool) -> io::Result<()> {
+/// becomes `/dev/console`. `size` is columns and rows.
+pub fn open(socket: RawFd, mount_console: bool, size: Option<(u16, u16)>) -> io::Result<()> {
     // The container controls what is at this path. Opened without waiting, and checked below.
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let master =
@@ -33,6 +33,12 @@ pub fn open(socket: RawFd, mount_console: bool) -> io::Result<()> {
     let slave = check(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) })?;
     // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     let slave = unsafe { OwnedFd::from_raw_fd(slave) };
+    if let Some((ws_col, ws_row)) = size {
+        rustix::termios::tcsetwinsize(
+            &master,
+            rustix::termios::Winsize { ws_col, ws_row, ws_xpixel: 0, ws_ypixel: 0 },
+        )?;
+    }
     if mount_console {
         // Optional: ignore errors, for example on a read-only root file system.
         let _ = attach_console(&slave);

@@ -10,10 +10,11 @@
 //! 4. Only then fork into a PID namespace that other containers see, and exec at once.
 
 use std::convert::Infallible;
-use std::ffi::{CString, c_char};
+use std::ffi::{CString, OsStr, OsString, c_char};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path};
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
@@ -33,6 +34,8 @@ pub struct ContainerInit {
     pub filters: Vec<Vec<u8>>,
     /// Socket through which the PTY master is sent to the shim.
     pub console_socket: Option<RawFd>,
+    /// Initial columns and rows of the TTY.
+    pub terminal_size: Option<(u16, u16)>,
     /// Pipe for the error message if the program cannot be started. Closed by exec.
     pub error_pipe: RawFd,
     /// If set, the program runs in a new child of this process's parent, and this pipe gets its pid. Needed to enter a
@@ -73,7 +76,7 @@ impl ContainerInit {
         fork::exit(128)
     }
 
-    fn prepare(&self, filters_after_fork: bool) -> Result<Vec<String>, String> {
+    fn prepare(&self, filters_after_fork: bool) -> Result<Vec<OsString>, String> {
         let kept = [Some(self.error_pipe), self.pid_pipe, self.console_socket];
         let kept: Vec<RawFd> = kept.into_iter().flatten().collect();
         syscalls::close_all_except(&kept)
@@ -83,7 +86,7 @@ impl ContainerInit {
         let (passwd, group) = (read_table("/etc/passwd")?, read_table("/etc/group")?);
         let user = resolve_user(&self.process, &passwd, &group)?;
         if let Some(socket) = self.console_socket {
-            console::open(socket, self.root.is_some())
+            console::open(socket, self.root.is_some(), self.terminal_size)
                 .map_err(|error| format!("cannot open a TTY: {error}"))?;
             // SAFETY: nothing uses the descriptor after this.
             unsafe { libc::close(socket) };
@@ -110,9 +113,9 @@ impl ContainerInit {
         }
         let mut env = self.process.env.clone();
         if let Some(home) = user.home
-            && !env.iter().any(|pair| pair.starts_with("HOME="))
+            && !env.iter().any(|pair| pair.as_bytes().starts_with(b"HOME="))
         {
-            env.push(format!("HOME={home}"));
+            env.push(format!("HOME={home}").into());
         }
         Ok(env)
     }
@@ -160,7 +163,7 @@ impl ContainerInit {
                 .all(|(call, argument)| seccomp::allow(&self.filters, &Call::native(*call, *argument)))
     }
 
-    fn start_program(&self, env: &[String], filters_after_fork: bool) -> Result<Infallible, String> {
+    fn start_program(&self, env: &[OsString], filters_after_fork: bool) -> Result<Infallible, String> {
         if let Some(pid_pipe) = self.pid_pipe {
             // SAFETY: this process has one thread.
             match unsafe { fork::fork(true) } {
@@ -192,34 +195,35 @@ impl ContainerInit {
         Ok(())
     }
 
-    fn exec(&self, env: &[String]) -> String {
+    fn exec(&self, env: &[OsString]) -> String {
         let Some(program) = self.process.args.first() else { return "no command specified".to_owned() };
         let (args, env_c) = match (to_c_strings(&self.process.args), to_c_strings(env)) {
             (Ok(args), Ok(env)) => (args, env),
             (Err(error), _) | (_, Err(error)) => return error,
         };
         let (argv, envp) = (to_pointers(&args), to_pointers(&env_c));
-        if program.contains('/') {
+        if program.as_bytes().contains(&b'/') {
             let error = execve(program, &argv, &envp);
             return match error.kind() {
-                io::ErrorKind::NotFound => {
-                    format!("exec: {program:?}: stat {program}: no such file or directory")
+                io::ErrorKind::NotFound if !Path::new(program).exists() => {
+                    format!("exec: {program:?}: stat {}: no such file or directory", program.display())
                 }
                 _ => format!("exec: {program:?}: {}", describe_exec_error(&error)),
             };
         }
-        let path = env.iter().rev().find_map(|pair| pair.strip_prefix("PATH="));
-        let mut denied = None;
-        for dir in path.unwrap_or(DEFAULT_PATH).split(':') {
-            let dir = if dir.is_empty() { "." } else { dir };
-            let error = execve(&format!("{dir}/{program}"), &argv, &envp);
+        let path = env.iter().rev().find_map(|pair| pair.as_bytes().strip_prefix(b"PATH="));
+        let mut unusable = None;
+        for dir in path.unwrap_or(DEFAULT_PATH.as_bytes()).split(|byte| *byte == b':') {
+            let file = Path::new(OsStr::from_bytes(dir)).join(program);
+            let error = execve(file.as_os_str(), &argv, &envp);
             match error.raw_os_error() {
+                Some(libc::ENOENT) if file.exists() => unusable = Some(error),
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
-                Some(libc::EACCES) => denied = Some(error),
+                Some(libc::EACCES) => unusable = Some(error),
                 _ => return format!("exec: {program:?}: {}", describe_exec_error(&error)),
             }
         }
-        match denied {
+        match unusable {
             Some(error) => format!("exec: {program:?}: {}", describe_exec_error(&error)),
             None => format!("exec: {program:?}: executable file not found in $PATH"),
         }
@@ -232,16 +236,19 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 fn describe_exec_error(error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(libc::EACCES) => "permission denied".to_owned(),
+        Some(libc::ENOENT) => {
+            "no such file or directory: the image lacks its interpreter (#!) or dynamic loader".to_owned()
+        }
         Some(libc::ENOEXEC) => "exec format error".to_owned(),
         _ => error.to_string(),
     }
 }
 
-fn to_c_strings(values: &[String]) -> Result<Vec<CString>, String> {
+fn to_c_strings(values: &[OsString]) -> Result<Vec<CString>, String> {
     values
         .iter()
         .map(|value| {
-            CString::new(value.as_str()).map_err(|_| "arguments must not contain a zero byte".to_owned())
+            CString::new(value.as_bytes()).map_err(|_| "arguments must not contain a zero byte".to_owned())
         })
         .collect()
 }
@@ -250,8 +257,8 @@ fn to_pointers(values: &[CString]) -> Vec<*const c_char> {
     values.iter().map(|value| value.as_ptr()).chain([std::ptr::null()]).collect()
 }
 
-fn execve(path: &str, argv: &[*const c_char], envp: &[*const c_char]) -> io::Error {
-    let Ok(path) = CString::new(path) else { return io::ErrorKind::InvalidInput.into() };
+fn execve(path: &OsStr, argv: &[*const c_char], envp: &[*const c_char]) -> io::Error {
+    let Ok(path) = CString::new(path.as_bytes()) else { return io::ErrorKind::InvalidInput.into() };
     // SAFETY: all three are valid, the arrays end with a null pointer, and their strings outlive the call.
     unsafe { libc::execve(path.as_ptr(), argv.as_ptr(), envp.as_ptr()) };
     io::Error::last_os_error()

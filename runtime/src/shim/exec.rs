@@ -34,9 +34,10 @@ pub fn exec(
     exec: ExecSpec,
     client: RawFd,
 ) -> Result<(i32, ContainerIo), String> {
-    let mut process = ProcessSpec { args: exec.args, tty: exec.tty, ..shim_config.process.clone() };
-    if process.tty && !process.env.iter().any(|pair| pair.starts_with("TERM=")) {
-        process.env.push("TERM=xterm".to_owned());
+    let args = exec.args.into_iter().map(Into::into).collect();
+    let mut process = ProcessSpec { args, tty: exec.tty, ..shim_config.process.clone() };
+    if process.tty && !process.env.iter().any(|pair| pair.as_encoded_bytes().starts_with(b"TERM=")) {
+        process.env.push("TERM=xterm".into());
     }
     let filters = load_filters(&process)?;
     let failed = |error: io::Error| format!("exec: {error}");
@@ -53,6 +54,7 @@ pub fn exec(
                 error_pipe: error_write.as_raw_fd(),
                 pid_pipe: Some(pid_write.as_raw_fd()),
                 root: None,
+                terminal_size: exec.terminal_size,
             };
             if let Err(error) = enter(shim_config, init, &process_io) {
                 syscalls::report(error_write.as_raw_fd(), &format!("cannot enter the container: {error}"));

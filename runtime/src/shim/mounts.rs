@@ -5,12 +5,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 
-use super::bundle::ShimConfig;
+use super::bundle::{ImageVolume, ShimConfig};
+use super::mount_points;
 use super::syscalls::check;
 
 /// Clones the mount of a file or directory, without the mounts below it. The clone is attached nowhere. An empty path
@@ -72,22 +72,52 @@ pub fn mount_root(dir: &Path, config: &ShimConfig) -> io::Result<()> {
     if let Some(namespace) = &config.user_namespace {
         namespace.map_layers(&config.layers_dir, dir)?;
     }
-    // The mount options must fit into one page and must not contain special characters: so use relative layer paths
-    // and a file descriptor.
-    std::env::set_current_dir(&config.layers_dir)?;
-    let dir_fd = File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_CLOEXEC).open(dir)?;
-    let own_dir = format!("/proc/self/fd/{}", dir_fd.as_raw_fd());
-    let options =
-        format!("lowerdir={},upperdir={own_dir}/upper,workdir={own_dir}/work", config.layers.join(":"));
     let root = dir.join("rootfs");
     let flags = if config.image_devices { MsFlags::empty() } else { MsFlags::MS_NODEV };
-    let attempt = |options: &str| mount(Some("overlay"), &root, Some("overlay"), flags, Some(options));
-    // A container's writable layer is not needed after a host crash, so it need not be synced.
-    if attempt(&format!("{options},volatile")).is_err() {
-        attempt(&options)?;
-    }
-    std::env::set_current_dir("/")?;
+    let layers = config.layers.iter().map(|layer| config.layers_dir.join(layer));
+    mount_overlay(layers, Some(dir), &root, flags)?;
     check_mount_points(&root)
+}
+
+/// Mounts the image of a volume read-only. Must follow [`mount_root`].
+pub fn mount_image_volume(volume: &ImageVolume, layers_dir: &Path) -> io::Result<()> {
+    let root = volume.source.with_extension("root");
+    fs::create_dir(&root)?;
+    // Without a writable layer, overlayfs needs at least two layers.
+    let empty = (volume.layers.len() < 2).then(|| root.clone());
+    let layers = volume.layers.iter().map(|layer| layers_dir.join(layer)).chain(empty);
+    mount_overlay(layers, None, &root, MsFlags::MS_RDONLY | MsFlags::MS_NODEV)?;
+    let content = mount_points::resolve(&root, &volume.sub_path, &[])
+        .and_then(|path| mount_points::below(&root, &path).canonicalize())
+        .map_err(|error| io::Error::other(format!("subPath {}: {error}", volume.sub_path.display())))?;
+    std::os::unix::fs::symlink(content, &volume.source)
+}
+
+/// Mounts `layers`, topmost first. `writable` has the directories `upper` and `work`.
+fn mount_overlay(
+    layers: impl Iterator<Item = PathBuf>,
+    writable: Option<&Path>,
+    target: &Path,
+    flags: MsFlags,
+) -> io::Result<()> {
+    // The mount options must fit into one page and must not contain special characters: so name each directory by the
+    // number of a file descriptor.
+    let layers = layers.map(File::open).collect::<io::Result<Vec<_>>>()?;
+    let writable = writable.map(File::open).transpose()?;
+    let numbers: Vec<String> = layers.iter().map(|layer| layer.as_raw_fd().to_string()).collect();
+    let mut options = format!("lowerdir={}", numbers.join(":"));
+    if let Some(dir) = writable.as_ref().map(AsRawFd::as_raw_fd) {
+        options.push_str(&format!(",upperdir={dir}/upper,workdir={dir}/work"));
+    }
+    std::env::set_current_dir("/proc/self/fd")?;
+    let attempt = |options: &str| mount(Some("overlay"), target, Some("overlay"), flags, Some(options));
+    // A container's writable layer is not needed after a host crash, so it need not be synced.
+    if writable.is_none() || attempt(&format!("{options},volatile")).is_err() {
+        attempt(&options).map_err(|error| {
+            io::Error::other(format!("overlayfs: {error}; `orlop doctor` and `dmesg` on the node say more"))
+        })?;
+    }
+    std::env::set_current_dir("/")
 }
 
 /// Rejects images with links in place of the directories of kernel file systems. A link could lead to a volume, where

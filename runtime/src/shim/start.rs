@@ -18,9 +18,10 @@ use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, Exec
 
 use super::bundle::{self, PidNamespace, ProcessSpec, ShimConfig};
 use super::container_init::{ContainerInit, RootSettings};
+use super::error_log::ErrorLog;
 use super::fork::{self, Fork};
 use super::syscalls::{self, check};
-use super::{mounts, pause, pid_namespace};
+use super::{mount_points, mounts, pause, pid_namespace};
 
 /// Shim's ends of a process's streams.
 #[derive(Debug, Default)]
@@ -149,6 +150,7 @@ pub fn start(dir: &Path, config: &ShimConfig) -> Result<(i32, ContainerIo), Stri
                 console_socket: process_io.console_socket.as_ref().map(AsRawFd::as_raw_fd),
                 error_pipe: error_write.as_raw_fd(),
                 pid_pipe: None,
+                terminal_size: None,
                 root: Some(RootSettings {
                     read_only: config.read_only_root,
                     read_only_cgroups: config.read_only_cgroups,
@@ -228,6 +230,11 @@ fn create(
             _ => Ok(joined),
         })
         .map_err(|error| format!("cannot open the PID namespace: {error}"))?;
+    for volume in &config.image_volumes {
+        mounts::mount_image_volume(volume, &config.layers_dir)
+            .map_err(|error| format!("cannot mount the image {:?} as a volume: {error}", volume.reference))?;
+    }
+    mount_points::prepare(dir, config)?;
     let mut bundle = dir.to_owned();
     if let Some(namespace) = &config.user_namespace {
         bundle = namespace
@@ -244,15 +251,15 @@ fn create(
         pid_namespace: joined.as_ref().map(AsRawFd::as_raw_fd),
     };
     let id = dir.file_name().and_then(|name| name.to_str()).unwrap_or("container").to_owned();
-    let mut container = ContainerBuilder::new(id, SyscallType::Linux)
+    let builder = ContainerBuilder::new(id, SyscallType::Linux)
         .with_executor(executor)
         .with_root_path(dir.join("libcontainer"))
         .map_err(|error| error_chain(&error))?
         .as_init(&bundle)
         .with_systemd(false)
-        .with_detach(true)
-        .build()
-        .map_err(|error| error_chain(&error))?;
+        .with_detach(true);
+    let log = ErrorLog::new().map_err(|error| format!("cannot prepare the container: {error}"))?;
+    let mut container = log.explain(|| builder.build().map_err(|error| error_chain(&error)))?;
     container.start().map_err(|error| error_chain(&error))?;
     match container.pid() {
         _ if joined.is_some() => Ok(None),

@@ -96,9 +96,9 @@ fn check_refused<T>(outcome: Result<T, String>, reason: &str) -> Outcome {
 }
 
 /// Environment in which the search for a program takes a while.
-fn long_path() -> Vec<(String, String)> {
+fn long_path() -> Vec<(String, std::ffi::OsString)> {
     let dirs: Vec<String> = (0..3000).map(|number| format!("/nowhere/{number}")).collect();
-    vec![("PATH".to_owned(), dirs.join(":"))]
+    vec![("PATH".to_owned(), dirs.join(":").into())]
 }
 
 /// Returns what an observer, the workload `observe`, has printed.
@@ -140,7 +140,7 @@ async fn observed_start(fixture: &mut RuntimeFixture) -> Outcome {
         let mut config = fixture.container(&["sleep"]);
         config.name = format!("victim-{number}");
         config.env = long_path();
-        config.command = vec!["no-such-program".to_owned()];
+        config.command = vec!["no-such-program".into()];
         let victim = node.create_container(&sandbox.id, config).await.map_err(text)?;
         check_refused(node.start_container(&victim).await.map_err(text), "not found in $PATH")?;
     }
@@ -161,6 +161,7 @@ async fn executable(fixture: &mut RuntimeFixture) -> Outcome {
 fn volume(from: &Path, to: &str) -> Mount {
     let (host_path, container_path) = (from.to_owned(), to.into());
     Mount {
+        image: None,
         host_path,
         container_path,
         read_only: false,

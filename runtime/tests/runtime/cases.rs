@@ -63,7 +63,7 @@ async fn output(fixture: &mut RuntimeFixture) -> Outcome {
 async fn missing_program(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
     let mut config = fixture.container(&[]);
-    config.command = vec!["no-such-program".to_owned()];
+    config.command = vec!["no-such-program".into()];
     let error = start(node, fixture.pod(), config).await.err().unwrap_or_default();
     check_contains("error", &error, "\"no-such-program\": executable file not found in $PATH")?;
     let list = node.list_containers().await.map_err(|error| error.to_string())?;
@@ -205,6 +205,7 @@ async fn volumes(fixture: &mut RuntimeFixture) -> Outcome {
     std::fs::write(volume.join("file"), "from the node").map_err(|error| error.to_string())?;
     let mount = |to: &str, read_only| Mount {
         host_path: volume.clone(),
+        image: None,
         container_path: to.into(),
         read_only,
         options: vec!["noexec".to_owned()],
@@ -261,7 +262,7 @@ async fn collect(session: StreamSession, send: &str) -> Result<(String, i32), St
 
 fn exec_config(words: &[&str], stdin: bool, tty: bool) -> ExecRequest {
     let command = ["/orlop", "workload"].iter().chain(words).map(|word| (*word).to_owned()).collect();
-    ExecRequest { command, stdin, tty }
+    ExecRequest { command, stdin, tty, terminal_size: tty.then_some((100, 30)) }
 }
 
 async fn exec_streams(fixture: &mut RuntimeFixture) -> Outcome {
@@ -292,7 +293,7 @@ async fn terminals(fixture: &mut RuntimeFixture) -> Outcome {
     check_equal("cat on a terminal", (text.matches("hello").count(), code), (2, 0))?;
     let session = node.exec(&id, exec_config(&["size"], true, true)).await.map_err(|e| e.to_string())?;
     let (text, _) = collect(session, "").await?;
-    check_contains("terminal", &text, "tty=1")
+    check_contains("terminal", &text, "100x30 tty=1")
 }
 
 async fn attach(fixture: &mut RuntimeFixture) -> Outcome {

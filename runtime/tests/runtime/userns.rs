@@ -73,6 +73,7 @@ async fn ids(fixture: &mut RuntimeFixture) -> Outcome {
 fn mount(host_path: &Path, container_path: &str) -> Mount {
     Mount {
         host_path: host_path.to_owned(),
+        image: None,
         container_path: container_path.into(),
         read_only: false,
         options: Vec::new(),

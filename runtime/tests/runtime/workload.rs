@@ -39,6 +39,7 @@ pub fn run(args: &[String]) -> ExitCode {
             }
         }
         "env" => std::env::vars().for_each(|(name, value)| println!("{name}={value}")),
+        "bytes" => println!("{:?}", std::env::var_os(arg(1)).unwrap_or_default().as_encoded_bytes()),
         "pid" => println!("{}", std::process::id()),
         "size" => println!("{}", terminal_size()),
         "owner" => {
@@ -106,6 +107,8 @@ fn print_errno(call: &str) -> ExitCode {
                 i64::from(libc::mount(kind, target, kind, 0, std::ptr::null()))
             }
             "sethostname" => i64::from(libc::sethostname(c"renamed".as_ptr(), 7)),
+            "ping" => i64::from(libc::socket(libc::AF_INET, libc::SOCK_DGRAM, libc::IPPROTO_ICMP)),
+            "port-80" => TcpListener::bind("0.0.0.0:80").map_or(-1, |_| 0),
             "keyctl" => libc::syscall(libc::SYS_keyctl, 0, 0, 0, 0, 0),
             _ => libc::syscall(libc::SYS_getpid),
         }

@@ -68,6 +68,8 @@ pub(super) enum ImagePull {
     Failed {
         reason: &'static str,
         message: String,
+        /// Name of the image: that of the container, or of one of its volumes.
+        image: Box<str>,
         /// Until then `ErrImagePull` is shown, afterwards `ImagePullBackOff`.
         shown_until: Timestamp,
         retry_at: Timestamp,

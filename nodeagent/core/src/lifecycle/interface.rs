@@ -174,6 +174,33 @@ pub enum ImagePullError {
     NeverPull,
     /// The pull failed.
     Pull(String),
+    /// The image of a volume that the container mounts is not available.
+    Volume {
+        /// Image name of the volume.
+        image: String,
+        /// Reason.
+        cause: Box<ImagePullError>,
+    },
+}
+
+impl ImagePullError {
+    /// Returns the reason in the container's status, the reason of the event, and the message.
+    pub(super) fn describe(&self, name: &str) -> (&'static str, &'static str, String) {
+        match self {
+            Self::InvalidName(detail) => (
+                "InvalidImageName",
+                "InspectFailed",
+                format!("Failed to apply default image tag \"{name}\": {detail}"),
+            ),
+            Self::NeverPull => (
+                "ErrImageNeverPull",
+                "ErrImageNeverPull",
+                format!("Container image \"{name}\" is not present with pull policy of Never"),
+            ),
+            Self::Pull(detail) => ("ErrImagePull", "Failed", detail.clone()),
+            Self::Volume { image, cause } => cause.describe(image),
+        }
+    }
 }
 
 /// Reason why a container was not created.
@@ -223,7 +250,7 @@ pub enum PodAction {
     MountVolumes,
     /// Unmount the pod's volumes and remove its directories.
     UnmountVolumes,
-    /// Provide the image of a container, according to its pull policy.
+    /// Provide the images of a container and of its volumes, according to their pull policies.
     PullImage {
         /// Name of the container.
         container: String,

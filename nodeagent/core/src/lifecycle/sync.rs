@@ -189,7 +189,7 @@ impl PodStateMachine {
             ImagePull::Ready(image) => return Some((**image).clone()),
             ImagePull::Busy => return None,
             ImagePull::None => {}
-            ImagePull::Failed { reason, message, shown_until, retry_at } => {
+            ImagePull::Failed { reason, image, message, shown_until, retry_at } => {
                 let waiting = saturating_time::is_plausible_deadline(*retry_at, now, backoff::LIMIT);
                 if *reason == "ErrImagePull"
                     && !saturating_time::is_plausible_deadline(*shown_until, now, SHOW_FAILURE)
@@ -297,21 +297,11 @@ impl PodStateMachine {
         managed.start_error = None;
         managed.pull_failures = managed.pull_failures.saturating_add(1);
         let retry_at = saturating_time::saturating_add(now, backoff::pull_delay(managed.pull_failures));
-        let (reason, event, message) = match failure {
-            ImagePullError::InvalidName(detail) => (
-                "InvalidImageName",
-                "InspectFailed",
-                format!("Failed to apply default image tag \"{name}\": {detail}"),
-            ),
-            ImagePullError::NeverPull => (
-                "ErrImageNeverPull",
-                "ErrImageNeverPull",
-                format!("Container image \"{name}\" is not present with pull policy of Never"),
-            ),
-            ImagePullError::Pull(detail) => ("ErrImagePull", "Failed", detail),
-        };
+        let (reason, event, message) = failure.describe(&name);
+        let name = if let ImagePullError::Volume { image, .. } = failure { image } else { name };
         managed.pull = ImagePull::Failed {
             reason,
+            image: name.as_str().into(),
             message: message.clone(),
             shown_until: saturating_time::saturating_add(now, SHOW_FAILURE),
             retry_at,

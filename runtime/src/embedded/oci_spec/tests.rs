@@ -8,6 +8,7 @@ fn config() -> ContainerConfig {
     ContainerConfig {
         name: "c".to_owned(),
         attempt: 0,
+        image: String::new(),
         image_id: String::new(),
         command: Vec::new(),
         args: Vec::new(),
@@ -38,8 +39,8 @@ fn config() -> ContainerConfig {
     }
 }
 
-fn words(text: &str) -> Vec<String> {
-    text.split_whitespace().map(str::to_owned).collect()
+fn words<'a, T: From<&'a str>>(text: &'a str) -> Vec<T> {
+    text.split_whitespace().map(T::from).collect()
 }
 
 #[test]
@@ -49,7 +50,11 @@ fn command_and_args_override_image() {
         [("", "", "/entry a b"), ("", "c", "/entry c"), ("/x", "", "/x"), ("/x", "c", "/x c")]
     {
         let config = ContainerConfig { command: words(command), args: words(args), ..config() };
-        assert_eq!(process_spec(&config, &image, "").unwrap().args, words(expected), "{command:?} {args:?}");
+        assert_eq!(
+            process_spec(&config, &image, "").unwrap().args,
+            words::<OsString>(expected),
+            "{command:?} {args:?}"
+        );
     }
     assert!(process_spec(&config(), &ImageConfig::default(), "").is_err());
 }
@@ -93,7 +98,16 @@ fn run_as_non_root_rejects_root_and_named_users() {
 #[test]
 fn pod_env_overrides_image_env() {
     let image = ImageConfig { env: words("A=1 PATH=/bin"), ..ImageConfig::default() };
-    let env = vec![("B".to_owned(), "2".to_owned()), ("A".to_owned(), "3".to_owned())];
+    let env = vec![("B".to_owned(), "2".into()), ("A".to_owned(), "3".into())];
     let config = ContainerConfig { command: words("/x"), env, ..config() };
-    assert_eq!(process_spec(&config, &image, "h").unwrap().env, words("PATH=/bin HOSTNAME=h A=3 B=2"));
+    assert_eq!(
+        process_spec(&config, &image, "h").unwrap().env,
+        words::<OsString>("PATH=/bin HOSTNAME=h A=3 B=2")
+    );
+}
+
+#[test]
+fn variable_with_zero_byte_is_named() {
+    let config = ContainerConfig { env: vec![("KEY".to_owned(), "a\0b".into())], ..config() };
+    assert!(environment(&config, &ImageConfig::default(), "").unwrap_err().to_string().contains("KEY"));
 }

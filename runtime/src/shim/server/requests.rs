@@ -95,6 +95,10 @@ impl ShimServer {
         let (pid, streams) = match start::start(&self.dir, &self.config) {
             Ok(started) => started,
             Err(error) => {
+                let error = match super::oom_killed(&self.config) {
+                    true => format!("container init was OOM-killed; increase the memory limit: {error}"),
+                    false => error,
+                };
                 // Some steps may have succeeded.
                 self.kill_cgroup();
                 let exited = ExitRecord {

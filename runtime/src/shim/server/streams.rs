@@ -163,6 +163,8 @@ mod tests {
             log: CriLogWriter::open(log_path.clone()).unwrap(),
             config: ShimConfig {
                 layers: Vec::new(),
+                declared_volumes: Vec::new(),
+                image_volumes: Vec::new(),
                 layers_dir: dir.to_owned(),
                 process: bundle::ProcessSpec::default(),
                 cgroups: Vec::new(),

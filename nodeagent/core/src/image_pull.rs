@@ -1,0 +1,119 @@
+//! Decides which images a container needs, and whether they are pulled.
+//!
+//! <https://kubernetes.io/docs/concepts/containers/images/#image-pull-policy>
+
+use cri::{Image, RuntimeError};
+use k8s_openapi::api::core::v1::{Container, Pod};
+
+use crate::lifecycle::ImagePullError;
+use crate::pod;
+
+/// Image that a container needs.
+#[derive(Clone, Copy, Debug)]
+pub struct ImageRequest<'a> {
+    /// Image name from the pod spec.
+    pub name: &'a str,
+    policy: Option<&'a str>,
+}
+
+// === impl ImageRequest ===
+
+impl<'a> ImageRequest<'a> {
+    /// Returns the container's own image.
+    pub fn of_container(container: &'a Container) -> Self {
+        Self {
+            name: container.image.as_deref().unwrap_or_default(),
+            policy: container.image_pull_policy.as_deref(),
+        }
+    }
+
+    /// Returns the images of the volumes that the container mounts.
+    pub fn of_volumes(pod: &'a Pod, container: &Container) -> Vec<Self> {
+        let volumes = pod::spec(pod).volumes.iter().flatten();
+        volumes
+            .filter(|volume| container.volume_mounts.iter().flatten().any(|it| it.name == volume.name))
+            .filter_map(|volume| volume.image.as_ref())
+            .map(|it| Self {
+                name: it.reference.as_deref().unwrap_or_default(),
+                policy: it.pull_policy.as_deref(),
+            })
+            .collect()
+    }
+
+    /// Returns the result if the pull policy decides it without a pull. `present` is the image that the node has.
+    pub fn without_pull(&self, present: Option<&Image>) -> Option<Result<Image, ImagePullError>> {
+        match self.policy {
+            Some("Always") => None,
+            Some("Never") => Some(present.cloned().ok_or(ImagePullError::NeverPull)),
+            _ => present.cloned().map(Ok),
+        }
+    }
+}
+
+/// Returns the result after the pull has failed with all credentials.
+///
+/// Unlike the kubelet, the node uses an image that an administrator has imported if it cannot reach the registry, so
+/// that manifests with `Always` work offline. Pulled images are never used in this way: they may need credentials.
+///
+/// # Errors
+/// In all other cases.
+pub fn after_failed_pull(errors: &[RuntimeError], present: Option<Image>) -> Result<Image, ImagePullError> {
+    let mut details: Vec<String> = errors.iter().map(detail).collect();
+    details.dedup();
+    if let Some(image) = present.filter(|image| image.imported) {
+        if errors.iter().all(|error| matches!(error, RuntimeError::RegistryUnavailable { .. })) {
+            return Ok(image);
+        }
+        details.push(
+            "to use the image that was loaded into the node, set the pull policy to IfNotPresent".to_owned(),
+        );
+    }
+    Err(ImagePullError::Pull(details.join("; ")))
+}
+
+/// Describes an error without the image name.
+fn detail(error: &RuntimeError) -> String {
+    match error {
+        RuntimeError::Pull { detail, .. } | RuntimeError::RegistryUnavailable { detail, .. } => {
+            detail.clone()
+        }
+        error => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn image(imported: bool) -> Option<Image> {
+        let (id, user, tags, digests) = Default::default();
+        Some(Image { id, user, tags, digests, size_bytes: 0, imported, last_used_at: None })
+    }
+
+    #[test]
+    fn pull_policy_decides() {
+        for (policy, present, missing) in
+            [("Always", None, None), ("IfNotPresent", Some(true), None), ("Never", Some(true), Some(false))]
+        {
+            let request = ImageRequest { name: "a", policy: Some(policy) };
+            let outcomes =
+                [image(true), None].map(|it| request.without_pull(it.as_ref()).map(|it| it.is_ok()));
+            assert_eq!(outcomes, [present, missing], "{policy}");
+        }
+    }
+
+    #[test]
+    fn only_imported_images_replace_an_unreachable_registry() {
+        let unreachable =
+            [RuntimeError::RegistryUnavailable { reference: "a".into(), detail: "no route".into() }];
+        assert!(after_failed_pull(&unreachable, image(true)).is_ok());
+        assert_eq!(
+            after_failed_pull(&unreachable, image(false)),
+            Err(ImagePullError::Pull("no route".into()))
+        );
+        let denied = [RuntimeError::Pull { reference: "a".into(), detail: "401".into() }];
+        assert!(
+            matches!(after_failed_pull(&denied, image(true)), Err(ImagePullError::Pull(text)) if text.contains("IfNotPresent"))
+        );
+    }
+}

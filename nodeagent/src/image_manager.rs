@@ -1,0 +1,106 @@
+//! Provides the images of a container and of its `image` volumes, with the pod's pull secrets.
+
+use std::time::{Duration, Instant};
+
+use client::core::event_correlator::{EventInfo, EventType};
+use cri::{Image, RuntimeError};
+use k8s_openapi::api::core::v1::Pod;
+use nodeagent_core::image_pull::{self, ImageRequest};
+use nodeagent_core::keyring::Keyring;
+use nodeagent_core::lifecycle::ImagePullError;
+use nodeagent_core::pod;
+
+use crate::context::KubeletContext;
+
+/// The image, and the duration of its pull if there was one.
+type Outcome = Result<(Image, Option<Duration>), ImagePullError>;
+
+/// Pulls images for one pod.
+pub(crate) struct ImageManager<'a> {
+    pub(crate) node: &'a KubeletContext,
+    pub(crate) pod: &'a Pod,
+    /// Secrets that were cached earlier are fetched again.
+    pub(crate) since: Instant,
+}
+
+// === impl ImageManager ===
+
+impl ImageManager<'_> {
+    /// Provides all images of a container. Returns its own, and calls `on_pull` if that is pulled.
+    pub(crate) async fn ensure_images(&self, container: &str, on_pull: impl FnOnce()) -> Outcome {
+        let spec = pod::find_container(self.pod, container);
+        let spec = spec.ok_or_else(|| ImagePullError::Pull("no such container".to_owned()))?;
+        for request in ImageRequest::of_volumes(self.pod, &spec) {
+            let on_pull =
+                || self.record(EventType::Normal, "Pulling", format!("Pulling image {:?}", request.name));
+            let outcome = self.ensure_image(request, on_pull).await;
+            outcome.map_err(|cause| ImagePullError::Volume {
+                image: request.name.to_owned(),
+                cause: Box::new(cause),
+            })?;
+        }
+        self.ensure_image(ImageRequest::of_container(&spec), on_pull).await
+    }
+
+    async fn ensure_image(&self, request: ImageRequest<'_>, on_pull: impl FnOnce()) -> Outcome {
+        let name = request.name;
+        let present = self.node.runtime.image_status(name).await.map_err(|error| match error {
+            RuntimeError::InvalidImageName { detail, .. } => ImagePullError::InvalidName(detail),
+            error => ImagePullError::Pull(error.to_string()),
+        })?;
+        if let Some(outcome) = request.without_pull(present.as_ref()) {
+            return Ok((outcome?, None));
+        }
+        on_pull();
+        let started_at = Instant::now();
+        let mut attempts: Vec<_> = self.keyring().await.lookup(name).into_iter().map(Some).collect();
+        if attempts.is_empty() {
+            attempts.push(None);
+        }
+        let mut errors = Vec::new();
+        for auth in attempts {
+            match self.node.runtime.pull_image(name, auth).await {
+                Ok(image) => return Ok((image, Some(started_at.elapsed()))),
+                Err(error) => errors.push(error),
+            }
+        }
+        let image = image_pull::after_failed_pull(&errors, present)?;
+        let message =
+            format!("The registry of {name:?} is unreachable; using the image that was loaded into the node");
+        self.record(EventType::Warning, "RegistryUnavailable", message);
+        Ok((image, None))
+    }
+
+    /// Reads the pod's pull secrets. Reports those that are missing or invalid as events.
+    async fn keyring(&self) -> Keyring {
+        let (mut keyring, mut missing) = (Keyring::default(), Vec::new());
+        for reference in pod::spec(self.pod).image_pull_secrets.as_deref().unwrap_or_default() {
+            let name = reference.name.as_str();
+            if name.is_empty() {
+                continue;
+            }
+            let secret =
+                self.node.objects.secrets.get(pod::namespace(self.pod), name, Some(self.since)).await;
+            match secret.ok().flatten().map(|secret| keyring.add(&secret)) {
+                Some(Ok(())) => {}
+                Some(Err(error)) => {
+                    let message = format!("The image pull secret {name:?} is ignored: {error}");
+                    self.record(EventType::Warning, "InvalidImagePullSecret", message);
+                }
+                None => missing.push(name),
+            }
+        }
+        if !missing.is_empty() {
+            let message = format!(
+                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                missing.join(", ")
+            );
+            self.record(EventType::Warning, "FailedToRetrieveImagePullSecret", message);
+        }
+        keyring
+    }
+
+    fn record(&self, kind: EventType, reason: &str, message: String) {
+        self.node.recorder.record(EventInfo::new_for(self.pod, kind, reason.to_owned(), message));
+    }
+}

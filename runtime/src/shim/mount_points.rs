@@ -1,0 +1,184 @@
+//! Completes the mounts in a container's OCI spec with what depends on the files of its image: symlinks in mount
+//! points, and the directories that the image declares with `VOLUME`.
+//!
+//! It runs before the container's first process, so nothing changes these files meanwhile. It reads nothing inside
+//! volumes, because other containers can change those.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::bundle::{MAP_OWNERS, ShimConfig};
+use super::copy_tree::copy_tree;
+
+/// Maximum number of symlinks in one path, as in Linux.
+const MAX_SYMLINKS: usize = 40;
+
+/// Files of procfs at which runc allows mounts: tools such as lxcfs replace them.
+const PROC_MOUNT_POINTS: [&str; 10] = [
+    "cpuinfo",
+    "diskstats",
+    "loadavg",
+    "meminfo",
+    "slabinfo",
+    "stat",
+    "swaps",
+    "sys/crypto/fips_enabled",
+    "sys/kernel/ns_last_pid",
+    "uptime",
+];
+
+/// Rewrites `config.json` of the container in `dir`, whose root file system is mounted.
+pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), String> {
+    let (file, root) = (dir.join("config.json"), dir.join("rootfs"));
+    let failed = |error: io::Error| format!("cannot update {}: {error}", file.display());
+    let mut spec: Value = fs::read(&file).and_then(|it| Ok(serde_json::from_slice(&it)?)).map_err(failed)?;
+    let Some(mounts) = spec["mounts"].as_array_mut() else { return Ok(()) };
+    let mut mounted = Vec::new();
+    for mount in mounts.iter_mut() {
+        let path = |key: &str| PathBuf::from(mount[key].as_str().unwrap_or_default());
+        let (source, mut target) = (path("source"), path("destination"));
+        if mount["type"] == "bind" {
+            target = bind_target(&root, &source, &target, &mounted).map_err(|error| {
+                format!("cannot mount {} at {}: {error}", source.display(), target.display())
+            })?;
+            mount["destination"] = json!(target.to_string_lossy());
+        }
+        mounted.push(target);
+    }
+    let mut declared: Vec<PathBuf> =
+        config.declared_volumes.iter().filter_map(|path| resolve(&root, path, &mounted).ok()).collect();
+    declared.sort();
+    for (index, target) in declared.into_iter().enumerate() {
+        let content = below(&root, &target);
+        // An image must not hide the pod's volumes or the kernel's file systems.
+        if target.parent().is_none() || is_covered(&target, &mounted) || content.exists() && !content.is_dir()
+        {
+            continue;
+        }
+        let source = dir.join(format!("volume-{index}"));
+        copy_tree(&content, &source)
+            .map_err(|error| format!("cannot create the image's VOLUME {}: {error}", target.display()))?;
+        let mut options = vec!["rbind", "rprivate"];
+        options.extend((!config.image_devices).then_some("rnodev"));
+        options.extend(config.user_namespace.as_ref().map(|_| MAP_OWNERS));
+        let (from, to) = (source.to_string_lossy(), target.to_string_lossy());
+        // First, because volumes of the pod may be inside it.
+        mounts.insert(0, json!({"destination": to, "type": "bind", "source": from, "options": options}));
+        mounted.push(target);
+    }
+    fs::write(&file, spec.to_string()).map_err(failed)
+}
+
+/// Returns where a bind mount ends up. libcontainer creates missing mount points, but not behind symlinks.
+fn bind_target(root: &Path, source: &Path, target: &Path, mounted: &[PathBuf]) -> io::Result<PathBuf> {
+    let is_dir = fs::metadata(source)?.is_dir();
+    let target = resolve(root, target, mounted)?;
+    check_proc_mount(source, &target).map_err(io::Error::other)?;
+    if is_covered(&target, mounted) {
+        return Ok(target);
+    }
+    match below(root, &target).symlink_metadata().map(|meta| (is_dir, meta.is_dir())) {
+        Ok((true, false)) => Err(io::Error::other(
+            "the volume is a directory, but the image has a file there; set subPath to an existing file of the volume",
+        )),
+        Ok((false, true)) => Err(io::Error::other(
+            "the volume is a file, but the image has a directory there; add the file name to mountPath",
+        )),
+        _ => Ok(target),
+    }
+}
+
+/// Rejects volumes in `/proc`, as runc does: they could replace what security settings rely on (CVE-2019-16884).
+/// `target` is absolute and normalized.
+pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), String> {
+    let allowed = match target.strip_prefix("/proc") {
+        Err(_) => true,
+        Ok(below) if below.as_os_str().is_empty() => nix::sys::statfs::statfs(source)
+            .is_ok_and(|stat| stat.filesystem_type() == nix::sys::statfs::PROC_SUPER_MAGIC),
+        Ok(below) => PROC_MOUNT_POINTS.iter().any(|allowed| below == Path::new(allowed)),
+    };
+    match allowed {
+        true => Ok(()),
+        false => {
+            Err(format!("a volume cannot be mounted at {}, because it is inside /proc", target.display()))
+        }
+    }
+}
+
+/// Follows the symlinks in `path` as if `root` were the root directory. The result is absolute, and need not exist.
+/// Symlinks at and below the paths in `mounted` are hidden, so they are not followed.
+pub fn resolve(root: &Path, path: &Path, mounted: &[PathBuf]) -> io::Result<PathBuf> {
+    let mut pending: Vec<OsString> = path.iter().rev().map(OsString::from).collect();
+    let (mut resolved, mut links) = (PathBuf::from("/"), 0);
+    while let Some(part) = pending.pop() {
+        match part.to_str() {
+            Some(".") => {}
+            Some("..") => drop(resolved.pop()),
+            _ => resolved.push(part),
+        }
+        if is_covered(&resolved, mounted) {
+            continue;
+        }
+        match fs::read_link(below(root, &resolved)) {
+            Ok(_) if links == MAX_SYMLINKS => return Err(io::Error::from_raw_os_error(libc::ELOOP)),
+            Ok(target) => {
+                links += 1;
+                resolved.pop();
+                pending.extend(target.iter().rev().map(OsString::from));
+            }
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOENT)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    // The OCI spec is JSON, and a path that is changed for it could lead elsewhere.
+    resolved.to_str().map(PathBuf::from).ok_or_else(|| io::Error::other("a symlink in the path is not UTF-8"))
+}
+
+/// Returns the host's path for a result of [`resolve`].
+pub fn below(root: &Path, resolved: &Path) -> PathBuf {
+    root.join(resolved.strip_prefix("/").unwrap_or(resolved))
+}
+
+fn is_covered(path: &Path, mounted: &[PathBuf]) -> bool {
+    mounted.iter().any(|mount| path.starts_with(mount))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_points_are_resolved_inside_the_image() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        fs::write(root.join("file"), "").unwrap();
+        for (name, target) in [
+            ("up", "../../.."),
+            ("a", "/b"),
+            ("b", "./no/where"),
+            ("loop", "loop"),
+            ("p", "/proc/sys"),
+            ("hidden", "a"),
+        ] {
+            std::os::unix::fs::symlink(target, root.join(name)).unwrap();
+        }
+        let target = |path: &str| bind_target(root, root, Path::new(path), &["/hidden".into()]);
+        for (path, expected) in
+            [("/up/etc", "/etc"), ("a/x", "/no/where/x"), ("/a/../x", "/no/x"), ("/hidden/x", "/hidden/x")]
+        {
+            assert_eq!(target(path).unwrap(), Path::new(expected));
+        }
+        for (path, expected) in [
+            ("/loop", "symbolic links"),
+            ("/p", "inside /proc"),
+            ("/file", "subPath"),
+            ("/file/x", "Not a directory"),
+        ] {
+            assert!(target(path).unwrap_err().to_string().contains(expected), "{path}");
+        }
+    }
+}
