@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use client::{Client, ClientError};
-use client_core::object::RestMapping;
 use controller_core::api_resources::ApiResources;
 use http::Method;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIGroupList, APIResourceList};
+use http::header::{ACCEPT, HeaderValue};
 use tokio_util::sync::CancellationToken;
+
+/// Media type of aggregated discovery, which the API server answers without waiting for other servers.
+const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Runs API discovery, and retries until it succeeds or `stop` is cancelled.
 pub(crate) async fn discover(client: &Client, stop: &CancellationToken) -> ApiResources {
@@ -27,34 +29,10 @@ pub(crate) async fn discover(client: &Client, stop: &CancellationToken) -> ApiRe
 
 async fn try_discover(client: &Client) -> Result<ApiResources, ClientError> {
     let mut resources = ApiResources::default();
-    let core: APIResourceList = get(client, "/api/v1").await?;
-    add(&mut resources, "", "v1", true, core);
-    let groups: APIGroupList = get(client, "/apis").await?;
-    for group in groups.groups {
-        let preferred = group.preferred_version.as_ref().map(|preferred| preferred.version.clone());
-        for version in group.versions {
-            let list: Result<APIResourceList, ClientError> =
-                get(client, &format!("/apis/{}", version.group_version)).await;
-            match list {
-                Ok(list) => {
-                    let is_preferred =
-                        preferred.as_ref().is_none_or(|preferred| *preferred == version.version);
-                    add(&mut resources, &group.name, &version.version, is_preferred, list);
-                }
-                Err(error) => resources.failure = Some(format!("{}: {error}", version.group_version)),
-            }
-        }
+    for path in ["/api", "/apis"] {
+        let mut request = Client::new_request(Method::GET, path)?;
+        request.headers_mut().insert(ACCEPT, HeaderValue::from_static(AGGREGATED_DISCOVERY));
+        resources.add_groups(client.request(request).await?);
     }
     Ok(resources)
-}
-
-async fn get<T: serde::de::DeserializeOwned>(client: &Client, path: &str) -> Result<T, ClientError> {
-    client.request(Client::new_request(Method::GET, path)?).await
-}
-
-fn add(resources: &mut ApiResources, group: &str, version: &str, is_preferred: bool, list: APIResourceList) {
-    for resource in list.resources.into_iter().filter(|resource| !resource.name.contains('/')) {
-        let mapping = RestMapping::new(group, version, resource.kind, resource.name, resource.namespaced);
-        resources.add(mapping, &resource.verbs, is_preferred);
-    }
 }

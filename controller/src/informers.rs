@@ -19,10 +19,13 @@ use crate::workers::Workers;
 
 /// Maximum number of changes to process while holding the lock once.
 const MAX_BATCH_SIZE: usize = 256;
-/// Interval of API discovery, unless a CRD changes earlier.
+/// Interval of API discovery, unless the served APIs change earlier.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
-/// Resource whose changes trigger API discovery.
-const CRD_PLURAL: &str = "customresourcedefinitions";
+/// Resources whose changes trigger API discovery.
+const API_DEFINITIONS: [&str; 2] = ["apiservices", "customresourcedefinitions"];
+/// How long the controllers wait for the first lists of the metadata informers, as Kubernetes' garbage collector does.
+/// These lists can depend on aggregated APIs and conversion webhooks, whose pods need the controllers.
+const METADATA_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Counts the informers that are not synced yet.
 #[derive(Clone)]
@@ -67,22 +70,26 @@ pub(crate) fn start(
     let pending = CacheSync(Arc::new(watch::Sender::new(0)));
     let mut typed = TypedInformers { workers, informers, pending: &pending, stop, tasks };
     let informed = workers.manager.start_informers(&mut typed);
+    // Counts itself as pending until it has started its informers.
+    let pending_metadata = CacheSync(Arc::new(watch::Sender::new(1)));
     let metadata_informers = MetadataInformers {
         workers: Arc::clone(workers),
         informers: informers.clone(),
-        pending: pending.clone(),
+        pending: pending_metadata.clone(),
         stop: stop.clone(),
         informed,
         started: Vec::new(),
         changed: Arc::new(tokio::sync::Notify::new()),
     };
-    // Counts itself as pending until it has started its informers.
-    pending.0.send_modify(|count| *count += 1);
-    let mut receiver = pending.0.subscribe();
+    let (mut typed, mut metadata) = (pending.0.subscribe(), pending_metadata.0.subscribe());
     tasks.spawn(metadata_informers.run(resources));
     async move {
         // An error means that all tasks have exited: nothing to wait for.
-        let _ = receiver.wait_for(|count| *count == 0).await;
+        let _ = typed.wait_for(|count| *count == 0).await;
+        if tokio::time::timeout(METADATA_SYNC_TIMEOUT, metadata.wait_for(|count| *count == 0)).await.is_err()
+        {
+            tracing::warn!("some resources cannot be listed; starting the controllers without them");
+        }
     }
 }
 
@@ -173,17 +180,19 @@ impl MetadataInformers {
 
     fn update_resources(&mut self, resources: ApiResources, tasks: &mut JoinSet<()>) {
         let watchable = resources.watchable.clone();
-        if resources.failure.is_none() {
-            self.stop_unserved(&watchable);
-        }
+        self.stop_unserved(&resources);
         self.workers.update_cache(|cache| cache.set_api_resources(resources));
         for resource in watchable {
             if self.informed.contains(&resource) {
                 continue;
             }
             let informer = self.informers.metadata(resource.clone(), ListScope::all());
-            if resource.plural == CRD_PLURAL {
-                tasks.spawn(watch_crds(informer.subscribe(), self.workers.clone(), self.changed.clone()));
+            if API_DEFINITIONS.contains(&&*resource.plural) {
+                tasks.spawn(watch_definitions(
+                    informer.subscribe(),
+                    self.workers.clone(),
+                    self.changed.clone(),
+                ));
             }
             spawn_informer(
                 &self.workers,
@@ -199,10 +208,13 @@ impl MetadataInformers {
         }
     }
 
-    /// Stops informers of resources that are no longer served: they would retry forever.
-    fn stop_unserved(&mut self, served: &[RestMapping]) {
-        let unserved: Vec<RestMapping> =
-            self.started.extract_if(.., |started| !served.contains(started)).collect();
+    /// Stops informers of resources that are no longer served: they would retry forever. Those of unavailable APIs
+    /// continue, so that they report later which objects were deleted in the meantime.
+    fn stop_unserved(&mut self, resources: &ApiResources) {
+        let is_served = |resource: &RestMapping| {
+            resources.watchable.contains(resource) || resources.unavailable.contains(&resource.api_version())
+        };
+        let unserved: Vec<RestMapping> = self.started.extract_if(.., |started| !is_served(started)).collect();
         for resource in unserved {
             self.informers.forget(&resource);
             self.informed.retain(|informed| *informed != resource);
@@ -210,9 +222,9 @@ impl MetadataInformers {
     }
 }
 
-/// Triggers API discovery when a CRD changes. Until discovery has finished, no terminating namespace may be considered
-/// empty.
-async fn watch_crds(
+/// Triggers API discovery when a CRD or an APIService changes. Until discovery has finished, no terminating namespace
+/// may be considered empty.
+async fn watch_definitions(
     mut changes: ChangeStream<CompactMeta>,
     workers: Arc<Workers>,
     changed: Arc<tokio::sync::Notify>,
@@ -222,7 +234,7 @@ async fn watch_crds(
         synced |= matches!(change, CacheChange::Synced);
         if synced {
             workers.update_cache(|cache| {
-                cache.set_api_resources_outdated("CustomResourceDefinitions have changed");
+                cache.set_api_resources_outdated("the served APIs have changed");
             });
             changed.notify_one();
         }

@@ -18,14 +18,16 @@ use tokio_util::sync::CancellationToken;
 type WriteSender = mpsc::UnboundedSender<(String, Value)>;
 
 fn list(path: &str) -> Value {
-    let resource = |name: &str, kind: &str| json!({"name": name, "kind": kind, "namespaced": true, "singularName": "", "verbs": ["list", "watch", "delete"]});
+    let resource = |name: &str, kind: &str| json!({"resource": name, "responseKind": {"kind": kind}, "scope": "Namespaced", "verbs": ["list", "watch", "delete"]});
     let items = match path {
-        "/api/v1" => {
+        "/api" => {
             let resources =
                 [resource("pods", "Pod"), resource("secrets", "Secret"), resource("events", "Event")];
-            return json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "v1", "resources": resources});
+            json!([{"versions": [{"version": "v1", "resources": resources}]}])
         }
-        "/apis" => return json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": []}),
+        "/apis" => {
+            json!([{"metadata": {"name": "down"}, "versions": [{"version": "v1", "freshness": "Stale"}]}])
+        }
         "/api/v1/namespaces" => {
             json!([{"metadata": {"name": "default", "uid": "n", "resourceVersion": "3"}}])
         }

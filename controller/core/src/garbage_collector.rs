@@ -56,6 +56,7 @@ impl Controller for GarbageCollector {
             this.graph.lock().process_event(change).into_iter().map(Key::cluster).collect()
         });
         w.api_resources(Self::resources_changed);
+        w.api_resources(Self::resources_removed);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
@@ -64,6 +65,20 @@ impl Controller for GarbageCollector {
 }
 
 impl GarbageCollector {
+    /// Checks the owners of objects whose API was removed or has become unavailable.
+    fn resources_removed(&self, cache: &Cache, previous: &ApiResources) -> Vec<Key> {
+        let removed: Vec<_> =
+            previous.watchable.iter().filter(|each| !cache.resources().serves(each)).collect();
+        if removed.is_empty() {
+            return Vec::new();
+        }
+        let graph = self.graph.lock();
+        let dependents = graph.owned_by(|_| true).filter_map(|uid| graph.node(uid));
+        let owners =
+            dependents.filter(|node| removed.contains(&&node.resource)).flat_map(|node| &node.owners);
+        owners.map(|owner| Key::cluster(owner.uid.clone())).collect()
+    }
+
     /// Checks the objects whose owners have a kind that was unknown before.
     fn resources_changed(&self, cache: &Cache, previous: &ApiResources) -> Vec<Key> {
         let kinds = cache.resources().by_kind.keys();
@@ -94,7 +109,7 @@ fn reconcile(
         return orphan(graph, uid, node);
     }
     if node.is_terminating && node.has(FOREGROUND) {
-        return foreground(graph, uid, node);
+        return foreground(graph, uid, node, resources);
     }
     if node.is_terminating || node.owners.is_empty() {
         return Plan::default();
@@ -113,13 +128,13 @@ fn orphan(graph: &DependencyGraph, uid: &str, node: &GraphNode) -> Plan {
 }
 
 /// Waits until no dependent blocks the deletion of the owner, then removes the owner's finalizer. The dependents are
-/// deleted by their own requests.
-fn foreground(graph: &DependencyGraph, uid: &str, node: &GraphNode) -> Plan {
+/// deleted by their own requests; those of an unavailable API do not block, and are deleted when it returns.
+fn foreground(graph: &DependencyGraph, uid: &str, node: &GraphNode, resources: &ApiResources) -> Plan {
     let mut plan = Plan::default();
     let blocking = graph.dependents(uid).filter_map(|dependent| graph.node(dependent)).filter(|dependent| {
         dependent.owners.iter().any(|owner| &*owner.uid == uid && owner.block_owner_deletion)
     });
-    match blocking.count() {
+    match blocking.filter(|dependent| resources.serves(&dependent.resource)).count() {
         0 => plan.push_sequential(remove_finalizer(node, uid, FOREGROUND)),
         count => plan.reasons.push(format!("{} waits for the deletion of {count} dependents", node.key)),
     }

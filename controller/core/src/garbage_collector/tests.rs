@@ -116,6 +116,21 @@ fn foreground_deletion_waits_for_dependents() {
 }
 
 #[test]
+fn dependents_in_an_unavailable_api_do_not_block_foreground_deletion() {
+    let mut cluster = cluster();
+    add_replica_set(&mut cluster, "a");
+    let metadata =
+        json!({"name": "p", "ownerReferences": [owner("a")], "deletionTimestamp": cluster.now.to_string()});
+    cluster.put("pods", json!({"metadata": metadata}));
+    terminate(&mut cluster, "a", "foregroundDeletion");
+    cluster.settle();
+    assert_ne!(cluster.list("replicasets")[0]["metadata"]["finalizers"], json!([]));
+    cluster.serve(&[replica_sets()]);
+    cluster.settle();
+    assert_eq!(cluster.list("replicasets")[0]["metadata"]["finalizers"], json!([]));
+}
+
+#[test]
 fn orphaned_dependents_are_not_deleted() {
     let mut cluster = cluster();
     add_replica_set(&mut cluster, "a");
