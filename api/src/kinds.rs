@@ -254,6 +254,8 @@ pub const PERSISTENT_VOLUME_CLAIM: &Kind = &core::persistent_volume_claim::KIND;
 pub const POD: &Kind = &core::pod::KIND;
 /// PriorityClass.
 pub const PRIORITY_CLASS: &Kind = &scheduling::priority_class::KIND;
+/// ReplicationController.
+pub const REPLICATION_CONTROLLER: &Kind = &core::replication_controller::KIND;
 /// Role.
 pub const ROLE: &Kind = &rbac::role::KIND;
 /// RoleBinding.

@@ -78,6 +78,7 @@ macro_rules! impl_json {
 impl_from_json!(CompactMeta, PartialObjectMetadata);
 impl_json! {
     apps::v1: ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet;
+    autoscaling::v2: HorizontalPodAutoscaler;
     coordination::v1: Lease;
     core::v1: ConfigMap, Container, Endpoints, Event, Namespace, Node, NodeStatus, PersistentVolumeClaim,
         Pod, PodSpec, ReplicationController, ResourceQuota, Secret, Service, ServiceAccount;

@@ -16,6 +16,8 @@ pub struct ApiResources {
     pub deletable: Vec<RestMapping>,
     /// Those of them whose objects can have dependents or finalizers, and must be watched.
     pub watchable: Vec<RestMapping>,
+    /// First available version of each group.
+    pub preferred_versions: BTreeMap<String, String>,
     /// apiVersions of aggregated APIs whose servers are unavailable. Their resources are unknown.
     pub unavailable: BTreeSet<String>,
     /// Reason why resources may be missing.
@@ -65,6 +67,7 @@ impl ApiResources {
                     self.unavailable.insert(format!("{group}/{version}"));
                     continue;
                 }
+                self.preferred_versions.entry(group.clone()).or_insert_with(|| version.clone());
                 for mut each in resources {
                     let Some(kind) = each.response_kind.remove("kind").filter(|kind| !kind.is_empty()) else {
                         continue;
@@ -99,6 +102,13 @@ impl ApiResources {
     /// Returns the resource of an apiVersion and kind.
     pub fn of_kind(&self, api_version: &str, kind: &str) -> Option<&RestMapping> {
         self.by_kind.get(&(api_version.to_owned(), kind.to_owned()))
+    }
+
+    /// Like [`Self::of_kind`], but uses another version of the group if this one is not served.
+    pub fn of_group_kind(&self, api_version: &str, kind: &str) -> Option<&RestMapping> {
+        let group = api_version.split_once('/').map_or("", |(group, _)| group);
+        let any_version = || self.by_kind.values().find(|each| &*each.group == group && &*each.kind == kind);
+        self.of_kind(api_version, kind).or_else(any_version)
     }
 
     /// Returns the namespaced resources that must be empty before a namespace can be removed.

@@ -19,7 +19,9 @@ use serde::Deserialize;
 use crate::cache::Key;
 use crate::controller::Context;
 use crate::manager::{ControllerIndex, ControllerManager};
-use crate::plan::{EventInfo, LiveRead, LiveReadResult, LiveReadResults, PlannedWrite, ReconcileFailure};
+use crate::plan::{
+    EventInfo, LiveRead, LiveReadResult, LiveReadResults, PlannedWrite, ReconcileFailure, escape,
+};
 use crate::plan_execution::{
     ErrorClass, LiveReadRounds, PlanExecution, ReconcileResult, RetryDecision, WriteRetry,
 };
@@ -289,6 +291,7 @@ impl<'m> Attempt<'m> {
             LiveRead::Get(target) => (target.path(None), METADATA),
             LiveRead::GetObject(target) => (target.path(None), JSON),
             LiveRead::GetScale(target) => (target.path(Some("scale")), JSON),
+            LiveRead::Path(path) => (path.clone(), JSON),
             LiveRead::List(resource, namespace) => {
                 let path = resource.collection_path(Some(namespace));
                 let next = continue_token.map(|token| format!("&continue={}", escape(token)));
@@ -314,6 +317,9 @@ impl<'m> Attempt<'m> {
                     Some(document) => LiveReadResult::Document(Box::new(document)),
                     None => LiveReadResult::Absent,
                 })
+            }
+            LiveRead::Path(_) => {
+                response.and_then(|response| decode(&response)).map(LiveReadResult::Document)
             }
             LiveRead::List(..) => match response.and_then(|response| decode::<Page>(&response)) {
                 Ok(page) => {
@@ -362,19 +368,6 @@ fn existing<T: serde::de::DeserializeOwned>(
 
 fn metadata_in(response: Result<Bytes, ClientError>) -> Result<Option<ObjectMeta>, ClientError> {
     Ok(existing::<PartialObjectMetadata>(response)?.map(|object| object.metadata))
-}
-
-/// Percent-encodes a query parameter.
-fn escape(token: &str) -> String {
-    let mut escaped = String::with_capacity(token.len());
-    for byte in token.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

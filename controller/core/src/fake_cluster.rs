@@ -30,6 +30,8 @@ const START: i64 = 1_700_000_000;
 pub struct FakeCluster {
     pub manager: ControllerManager,
     pub objects: BTreeMap<(String, Key), Value>,
+    /// Responses to [`LiveRead::Path`].
+    pub documents: BTreeMap<String, Value>,
     pub now: Timestamp,
     pub rng: StdRng,
     /// Events of the writes, one per line.
@@ -58,6 +60,7 @@ impl FakeCluster {
         FakeCluster {
             manager,
             objects: BTreeMap::new(),
+            documents: BTreeMap::new(),
             now: Timestamp::from_second(START).unwrap(),
             rng: StdRng::seed_from_u64(seed),
             log: Vec::new(),
@@ -224,13 +227,14 @@ impl FakeCluster {
                 return plan;
             }
             for read in plan.live_reads {
+                live_reads.insert(read.clone(), self.live_read(&read));
                 let (verb, resource, subresource) = match &read {
+                    LiveRead::Path(_) => continue,
                     LiveRead::Get(target) | LiveRead::GetObject(target) => ("get", &target.resource, None),
                     LiveRead::GetScale(target) => ("get", &target.resource, Some("scale")),
                     LiveRead::List(resource, _) => ("list", resource, None),
                 };
                 self.check_permission(index, verb, resource, subresource);
-                live_reads.insert(read.clone(), self.live_read(&read));
             }
         }
     }
@@ -239,6 +243,10 @@ impl FakeCluster {
         let meta = |object: &Value| serde_json::from_value::<ObjectMeta>(object["metadata"].clone()).unwrap();
         match live_read {
             _ if !self.server_available => LiveReadResult::Failed("server unavailable".into()),
+            LiveRead::Path(path) => match self.documents.get(path) {
+                Some(document) => LiveReadResult::Document(Box::new(document.clone())),
+                None => LiveReadResult::Failed(format!("{path} not found")),
+            },
             LiveRead::Get(target) => {
                 match self.objects.get(&(target.resource.plural.to_string(), target.key.clone())) {
                     Some(object) => LiveReadResult::Found(Box::new(meta(object))),
@@ -260,7 +268,7 @@ impl FakeCluster {
         }
     }
 
-    fn apply(&mut self, action: PlannedWrite) {
+    pub fn apply(&mut self, action: PlannedWrite) {
         if let Some(event) = &action.succeeded {
             self.log.push(format!("{}: {}", event.reason, event.message));
         }

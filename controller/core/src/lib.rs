@@ -11,6 +11,7 @@ mod disruption;
 mod endpoint;
 mod endpoint_slice;
 mod garbage_collector;
+mod horizontal_pod_autoscaler;
 mod namespace;
 mod node_ipam;
 mod node_lifecycle;

@@ -33,6 +33,8 @@ pub enum LiveRead {
     GetScale(ObjectRef),
     /// Metadata of all objects of a resource in a namespace, or in all namespaces if it is empty.
     List(RestMapping, String),
+    /// JSON document at a path with a query, such as a subresource or metrics. A missing one is a failure.
+    Path(String),
 }
 
 /// Result of a live read.
@@ -128,6 +130,19 @@ pub struct ReconcileFailure {
     pub reason: &'static str,
     /// Error message of the API server.
     pub message: String,
+}
+
+/// Percent-encodes a path segment or a query parameter.
+pub(crate) fn escape(token: &str) -> String {
+    let mut escaped = String::with_capacity(token.len());
+    for byte in token.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            escaped.push(char::from(byte));
+        } else {
+            escaped.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    escaped
 }
 
 // === impl Plan ===

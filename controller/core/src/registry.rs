@@ -6,8 +6,8 @@ use crate::controller::Controller;
 use crate::settings::ControllerSettings;
 use crate::{
     crd_finalizer, daemon_set, deployment, disruption, endpoint, endpoint_slice, garbage_collector,
-    namespace, node_ipam, node_lifecycle, pod_gc, replica_set, replication_controller, resource_quota,
-    root_ca, service_account, stale_disruption, taint_eviction,
+    horizontal_pod_autoscaler, namespace, node_ipam, node_lifecycle, pod_gc, replica_set,
+    replication_controller, resource_quota, root_ca, service_account, stale_disruption, taint_eviction,
 };
 
 /// Receives the controllers.
@@ -24,6 +24,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| daemon_set::DaemonSetController::default());
     registry.add(|_| endpoint::EndpointController);
     registry.add(|_| endpoint_slice::EndpointSliceController);
+    registry.add(|_| horizontal_pod_autoscaler::HorizontalController::default());
     registry.add(|_| namespace::NamespaceController);
     registry.add(|_| crd_finalizer::CrdFinalizer::default());
     registry.add(|_| garbage_collector::GarbageCollector::default());

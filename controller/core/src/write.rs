@@ -18,6 +18,7 @@ impl WriteTarget {
     /// Returns the target of `write`, or `None` if its response is not the written object.
     pub fn of(write: &ApiWrite) -> Option<Self> {
         let (resource, is_deletion) = match write {
+            ApiWrite::Patch { subresource: Some("scale"), .. } => return None,
             ApiWrite::Create { resource, .. } => (resource, false),
             ApiWrite::Patch { target, .. } | ApiWrite::ReplaceSubresource { target, .. } => {
                 (&target.resource, false)

@@ -15,10 +15,8 @@ pub const KIND: Kind = Kind {
     },
     subresources: &[STATUS],
     other_versions: &[V1],
-    no_controller: true,
     set_defaults,
     validate,
-    generation: Generation::Absent,
     columns: COLUMNS,
     access: Access::EDIT,
     ..Kind::NAMESPACED
@@ -145,8 +143,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         }
     }
     let min = spec["minReplicas"].as_i64();
-    if min.is_some_and(|min| min < 1) {
-        let detail = "must be greater than or equal to 1";
+    if min.is_some_and(|min| min < 0) {
+        let detail = "must be greater than or equal to 0";
         errors.invalid(&root.field("minReplicas"), spec["minReplicas"].clone(), detail);
     }
     let max = spec["maxReplicas"].as_i64().unwrap_or(0);
@@ -158,6 +156,12 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.invalid(&root.field("maxReplicas"), max, detail);
     }
     let metrics = root.field("metrics");
+    let works_without_pods = |metric: &Value| matches!(text(&metric["type"]), "Object" | "External");
+    if min == Some(0) && !list(&spec["metrics"]).iter().any(works_without_pods) {
+        let detail =
+            "must specify at least one Object or External metric to support scaling to zero replicas";
+        errors.forbidden(&metrics, detail);
+    }
     for (at, metric) in list(&spec["metrics"]).iter().enumerate() {
         check_metric(metric, &metrics.index(at), errors);
     }

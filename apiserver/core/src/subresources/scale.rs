@@ -1,7 +1,7 @@
 //! `scale` subresource: the number of replicas of a workload, as a `Scale` of `autoscaling/v1`.
 
 use api::selector::LabelSelector;
-use api::{crd, schema};
+use api::{crd, kinds, schema};
 use http::StatusCode;
 use serde_json::{Value, json};
 use store_core::{Compare, Condition, Op, Txn};
@@ -122,7 +122,11 @@ fn scale_of(call: &RequestContext<'_>, workload: &Value) -> Value {
             (at(&paths.spec), at(&paths.status), selector)
         }
         None => {
-            let selector = LabelSelector::from_object(&workload["spec"]["selector"]).ok();
+            let selector = &workload["spec"]["selector"];
+            let selector = match call.is(kinds::REPLICATION_CONTROLLER) {
+                true => LabelSelector::from_object(&json!({"matchLabels": selector})).ok(),
+                false => LabelSelector::from_object(selector).ok(),
+            };
             let selector = selector.map(|selector| selector.to_string());
             (workload["spec"].get("replicas"), workload["status"].get("replicas"), selector)
         }
