@@ -49,7 +49,7 @@ pub struct CreateOptions {
     #[arg(long, global = true, help = flag_help::VALIDATE, default_value = "strict", num_args = 0..=1, default_missing_value = "strict", require_equals = true)]
     validate: String,
     #[command(flatten)]
-    connection: GlobalArgs,
+    pub(crate) connection: GlobalArgs,
 }
 
 /// Resources that can be created from flags.
@@ -108,7 +108,7 @@ pub async fn run(arguments: &CreateArgs) -> Result<()> {
             vec![Document { value, source: String::new() }]
         }
     };
-    create_all(&session, documents, &arguments.options).await
+    create_all(&session, documents, &arguments.options, "created").await
 }
 
 /// Requests a token, and prints it or, with `--output`, the response.
@@ -124,7 +124,7 @@ async fn create_token(
     let response = generators::token(session, token).await?;
     match output.is_table() {
         true => print_line(text_at(&response, "/status/token")),
-        false => show(&output, options, response),
+        false => show(&output, options, response, "created"),
     }
 }
 
@@ -146,8 +146,14 @@ async fn generate(session: &CliSession, kind: &CreateCommand) -> Result<Value> {
     }
 }
 
-/// Creates all objects. If one fails, the others are still created.
-async fn create_all(session: &CliSession, documents: Vec<Document>, options: &CreateOptions) -> Result<()> {
+/// Creates all objects. If one fails, the others are still created. `operation` is printed after the name of each
+/// object that the server has accepted.
+pub(crate) async fn create_all(
+    session: &CliSession,
+    documents: Vec<Document>,
+    options: &CreateOptions,
+    operation: &str,
+) -> Result<()> {
     let output = OutputFormat::parse(options.output.as_deref())?;
     let params = WriteParams {
         dry_run: options.dry_run == DryRun::Server,
@@ -165,7 +171,7 @@ async fn create_all(session: &CliSession, documents: Vec<Document>, options: &Cr
             {
                 metadata.insert("namespace".to_owned(), Value::String(session.namespace.clone()));
             }
-            show(&output, options, value)?;
+            show(&output, options, value, "created")?;
         }
         return Ok(());
     }
@@ -183,12 +189,12 @@ async fn create_all(session: &CliSession, documents: Vec<Document>, options: &Cr
             resolved.value
         };
         if options.dry_run == DryRun::Client {
-            show(&output, options, value)?;
+            show(&output, options, value, "created")?;
             continue;
         }
         let namespace = resolved.target.key.namespace_opt();
         match session.client.create_object(&resolved.api.resource, namespace, &value, &params).await {
-            Ok(object) => show(&output, options, object)?,
+            Ok(object) => show(&output, options, object, operation)?,
             Err(source) if resolved.source.is_empty() => {
                 errors.push(session.connection_error(flags_error(source, &resolved.api.resource.kind)))
             }
@@ -213,9 +219,9 @@ fn flags_error(error: client::ClientError, kind: &str) -> Error {
     }
 }
 
-fn show(output: &OutputFormat, options: &CreateOptions, mut object: Value) -> Result<()> {
+fn show(output: &OutputFormat, options: &CreateOptions, mut object: Value, operation: &str) -> Result<()> {
     if output.is_table() {
-        return print_line(&format!("{} created{}", name_of(&object), options.dry_run.suffix()));
+        return print_line(&format!("{} {operation}{}", name_of(&object), options.dry_run.suffix()));
     }
     without_managed_fields(&mut object);
     let mut out = std::io::stdout().lock();

@@ -10,6 +10,7 @@ mod commands;
 mod api_resources;
 mod apply;
 mod auth;
+mod autoscale;
 pub mod client_config;
 mod cluster_info;
 mod config;
@@ -67,6 +68,7 @@ commands! {
         PortForward(port_forward::PortForwardArgs) => port_forward::run,
         Rollout(rollout::RolloutArgs) => rollout::run,
         Scale(scale::ScaleArgs) => scale::run,
+        Autoscale(autoscale::AutoscaleArgs) => autoscale::run,
         Set(set::SetArgs) => set::run,
         Edit(patch::EditArgs) => patch::edit,
         Patch(patch::PatchArgs) => patch::run,
