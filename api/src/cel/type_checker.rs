@@ -208,7 +208,7 @@ impl Checker<'_> {
                     is_valid
                 }
                 ("timestamp", 0) => conversions::timestamp(text).is_some(),
-                ("duration", 0) => conversions::duration(text).is_some(),
+                ("duration", 0) => crate::time::parse_duration(text).is_some(),
                 _ => true,
             };
             if !is_valid {
