@@ -35,6 +35,8 @@ pub struct Table<K> {
     latest_revision: u64,
     /// Objects from responses that the watch has not delivered yet.
     pending_writes: OrdSet<Key>,
+    /// Revisions of such objects that we have deleted since. The watch must not restore an earlier state of them.
+    deleted_writes: OrdMap<Key, u64>,
 }
 
 // === impl Table ===
@@ -48,6 +50,7 @@ impl<K> Default for Table<K> {
             by_label: OrdSet::new(),
             latest_revision: 0,
             pending_writes: OrdSet::new(),
+            deleted_writes: OrdMap::new(),
         }
     }
 }
@@ -61,6 +64,7 @@ impl<K> Clone for Table<K> {
             by_label: self.by_label.clone(),
             latest_revision: self.latest_revision,
             pending_writes: self.pending_writes.clone(),
+            deleted_writes: self.deleted_writes.clone(),
         }
     }
 }
@@ -131,6 +135,14 @@ impl<K: Object> Table<K> {
         self.latest_revision = self.latest_revision.max(event_revision);
         let key = Key::of_meta(object.metadata());
         let cached = self.objects.get(&key).and_then(|cached| revision(cached.metadata())).unwrap_or(0);
+        if let Some(&written) = self.deleted_writes.get(&key) {
+            if event_revision >= written {
+                self.deleted_writes.remove(&key);
+            }
+            if event_revision <= written {
+                return None;
+            }
+        }
         if event_revision >= cached && !self.pending_writes.is_empty() {
             self.pending_writes.remove(&key);
         }
@@ -138,8 +150,11 @@ impl<K: Object> Table<K> {
             return None;
         }
         if event_revision != 0 && event_revision == cached {
-            // Keep the watch's copy: its memory is shared with the informer.
-            self.objects.insert(key, object);
+            // Keep the watch's copy: its memory is shared with the informer. The two only differ if our write has
+            // removed the last finalizer: that response has the previous revision.
+            if self.objects.get(&key)?.metadata().finalizers == object.metadata().finalizers {
+                self.objects.insert(key, object);
+            }
             return None;
         }
         self.insert(key, object)
@@ -176,6 +191,9 @@ impl<K: Object> Table<K> {
         if uid(&**cached) != deleted_uid {
             return None;
         }
+        if let Some(written) = revision(cached.metadata()).filter(|written| *written > self.latest_revision) {
+            self.deleted_writes.insert(key.clone(), written);
+        }
         self.remove(key)
     }
 
@@ -183,6 +201,10 @@ impl<K: Object> Table<K> {
     /// contain: they were deleted again.
     pub fn relisted(&mut self, revision: u64) -> Vec<ObjectChange<K>> {
         self.latest_revision = self.latest_revision.max(revision);
+        self.deleted_writes = std::mem::take(&mut self.deleted_writes)
+            .into_iter()
+            .filter(|(_, written)| *written > revision)
+            .collect();
         let written = |key: &Key| self.objects.get(key).and_then(|object| self::revision(object.metadata()));
         let is_older = |key: &&Key| written(key).is_none_or(|written| written <= revision);
         let deleted: Vec<Key> = self.pending_writes.iter().filter(is_older).cloned().collect();
@@ -273,7 +295,7 @@ mod tests {
     }
 
     /// Steps: `w` response to a write, `a` applied, `d` deleted, each followed by `uid@revision`. `l@revision` is a
-    /// relist.
+    /// relist, and `x` the response to a deletion.
     fn check(steps: &str, expected: &str) {
         let mut table = Table::<ConfigMap>::default();
         for step in steps.split_whitespace() {
@@ -281,6 +303,7 @@ mod tests {
             let object = object(uid, revision.parse().unwrap());
             match &step[..1] {
                 "w" => table.written(object),
+                "x" => table.deletion_confirmed(&Key::new("ns", "a"), uid),
                 "a" => table.applied(object),
                 "l" => table.relisted(revision.parse().unwrap()).pop().flatten(),
                 _ => table.deleted(&object),
@@ -301,6 +324,19 @@ mod tests {
     fn late_response_does_not_restore_a_deleted_object() {
         check("au@5 du@6 wu@5", "");
         check("au@5 du@6 wv@7", "7");
+    }
+
+    #[test]
+    fn late_event_does_not_undo_a_write() {
+        check("au@3 wu@5 xu@6 au@4", "");
+        check("au@3 wu@5 xu@6 au@4 au@5 du@6 av@7", "7");
+
+        let mut table = Table::<ConfigMap>::default();
+        table.written(object("u", 5));
+        let mut with_finalizer = object("u", 5);
+        Arc::make_mut(&mut with_finalizer).metadata.finalizers = Some(vec!["f".into()]);
+        table.applied(with_finalizer);
+        assert_eq!(table.iter().next(), Some(&object("u", 5)));
     }
 
     #[test]
