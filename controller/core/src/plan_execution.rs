@@ -221,7 +221,12 @@ pub fn requeue(
     now: ClockReading,
 ) {
     if let ReconcileResult::Failed(_) = outcome {
-        queue.add_rate_limited(key.clone(), now.moment);
+        let backoff = queue.add_rate_limited(key.clone(), now.moment);
+        // The backoff must not delay a deadline, or the next time of a schedule.
+        let wait = requeue_at.and_then(|at| Duration::try_from(at.duration_since(now.wall)).ok());
+        if let Some(wait) = wait.filter(|wait| (MIN_REQUEUE_DELAY..backoff).contains(wait)) {
+            queue.add_after(key.clone(), wait, now.moment);
+        }
     } else {
         queue.forget(key);
         if let Some(at) = requeue_at {
