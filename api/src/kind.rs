@@ -81,6 +81,8 @@ pub struct Kind {
     pub returns_deleted: bool,
     /// Whether the dependents of a deleted object become orphans, if the request has no propagation policy.
     pub orphans_dependents: bool,
+    /// Warning for a deletion without a propagation policy.
+    pub propagation_warning: Option<&'static str>,
 
     /// What `kubectl get` prints.
     pub columns: Columns,
@@ -213,6 +215,7 @@ impl Kind {
         expires: false,
         returns_deleted: false,
         orphans_dependents: false,
+        propagation_warning: None,
         columns: Columns::NAME_AND_CREATION,
         row_conditions: |_| Vec::new(),
         quota: QuotaUsage::Count,

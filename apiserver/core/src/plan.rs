@@ -196,8 +196,10 @@ fn object(call: &RequestContext<'_>, ids: &mut IdGenerator<'_>) -> PlanResult {
         RequestVerb::Create => create::plan(call, ids),
         RequestVerb::Update => update::plan(call, ids),
         RequestVerb::Patch => patch::plan(call, ids),
-        RequestVerb::Delete => delete::delete_object(call),
-        RequestVerb::DeleteCollection => delete::collection::plan(call),
+        RequestVerb::Delete => delete::warn_about_propagation(call, delete::delete_object(call)?),
+        RequestVerb::DeleteCollection => {
+            delete::warn_about_propagation(call, delete::collection::plan(call)?)
+        }
         RequestVerb::Head | RequestVerb::Options | RequestVerb::Other => {
             Err(Status::method_not_allowed_here().into())
         }

@@ -107,6 +107,11 @@ pub fn is_terminal(pod: &core::Pod) -> bool {
     phase.is_some_and(pod_status::is_terminal)
 }
 
+/// Returns whether the reason of a waiting container is a failure, and not a step of its start.
+pub fn is_start_failure(reason: &str) -> bool {
+    !matches!(reason, "ContainerCreating" | "PodInitializing")
+}
+
 /// Returns whether an init container is a sidecar.
 pub fn is_sidecar(container: &core::Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")

@@ -79,9 +79,10 @@ impl_from_json!(CompactMeta, PartialObjectMetadata);
 impl_json! {
     apps::v1: ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet;
     autoscaling::v2: HorizontalPodAutoscaler;
+    batch::v1: CronJob, Job;
     coordination::v1: Lease;
     core::v1: ConfigMap, Container, Endpoints, Event, Namespace, Node, NodeStatus, PersistentVolumeClaim,
-        Pod, PodSpec, ReplicationController, ResourceQuota, Secret, Service, ServiceAccount;
+        Pod, PodSpec, PodTemplateSpec, ReplicationController, ResourceQuota, Secret, Service, ServiceAccount;
     discovery::v1: EndpointSlice;
     node::v1: RuntimeClass;
     policy::v1: PodDisruptionBudget;

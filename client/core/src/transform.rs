@@ -6,6 +6,8 @@ use std::ops::Range;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use memchr::memmem;
 
+use crate::component::is_start_failure;
+
 /// Start of the managed fields in JSON. No cache needs them, and they are often larger than the rest of the object.
 pub const MANAGED_FIELDS: &str = "\"managedFields\":[";
 
@@ -18,7 +20,7 @@ pub struct Transform<T> {
     pub object: fn(&mut T),
 }
 
-/// Removes fields from cached pods that only the node agent needs: command, env, security context, container state, and
+/// Removes fields from cached pods that only the node agent needs: command, env, security context, container IDs, and
 /// volumes without a PersistentVolumeClaim. Also frees unused list capacity.
 ///
 /// What remains is enough to schedule, count and monitor pods, but not to run them.
@@ -30,7 +32,8 @@ const NODE_CONDITIONS: [&str; 3] = ["PodReadyToStartContainers", "Initialized", 
 /// Applies the transform [`POD`].
 fn strip_pod(pod: &mut Pod) {
     if let Some(status) = &mut pod.status {
-        let conditions = status.conditions.iter_mut();
+        // The pod failure policy of a Job can match any condition of a failed pod.
+        let conditions = status.conditions.iter_mut().filter(|_| status.phase.as_deref() != Some("Failed"));
         conditions.for_each(|all| all.retain(|condition| !NODE_CONDITIONS.contains(&&*condition.type_)));
         let statuses = [&mut status.container_statuses, &mut status.init_container_statuses];
         statuses.into_iter().flatten().flatten().for_each(strip_container_status);
@@ -74,13 +77,21 @@ fn strip_container(container: &mut Container) {
     container.volume_mounts = None;
 }
 
-/// Keeps the restart count, the readiness and the resources of a container, among others.
+/// Keeps the restart count, the readiness and the resources of a container, its exit code, and why it fails to start.
 fn strip_container_status(status: &mut ContainerStatus) {
     status.container_id = None;
     status.image = String::new();
     status.image_id = String::new();
     status.last_state = None;
-    status.state = None;
+    if let Some(state) = &mut status.state {
+        state.running = None;
+        state.waiting.take_if(|waiting| !waiting.reason.as_deref().is_some_and(is_start_failure));
+        state.waiting.iter_mut().for_each(|waiting| waiting.message = None);
+        if let Some(terminated) = &mut state.terminated {
+            (terminated.container_id, terminated.message) = (None, None);
+        }
+    }
+    status.state.take_if(|state| state.waiting.is_none() && state.terminated.is_none());
 }
 
 /// Returns the JSON of an object without its managed fields, which are expensive to decode.

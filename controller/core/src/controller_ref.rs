@@ -22,6 +22,14 @@ pub struct ClaimedObjects<K> {
     pub patches: Vec<PlannedWrite>,
 }
 
+/// Further rules of [`claim_with`].
+pub struct ClaimOptions<'a, K> {
+    /// Condition that an object must satisfy in addition to the selector.
+    pub is_member: &'a dyn Fn(&K) -> bool,
+    /// Finalizer that adopted objects get.
+    pub finalizer: Option<&'static str>,
+}
+
 /// Claims `candidates`, which are owned objects and orphans in the owner's namespace.
 ///
 /// An owner that is being deleted neither adopts nor releases objects. Before an adoption, a live read checks that the
@@ -31,11 +39,21 @@ pub fn claim<O: Object, K: Object>(
     selector: &LabelSelector,
     candidates: impl IntoIterator<Item = Arc<K>>,
 ) -> ClaimedObjects<K> {
+    claim_with(owner, selector, candidates, &ClaimOptions { is_member: &|_| true, finalizer: None })
+}
+
+/// Like [`claim`], with further rules.
+pub fn claim_with<O: Object, K: Object>(
+    owner: &O,
+    selector: &LabelSelector,
+    candidates: impl IntoIterator<Item = Arc<K>>,
+    options: &ClaimOptions<K>,
+) -> ClaimedObjects<K> {
     let mut claimed = ClaimedObjects { owned: Vec::new(), patches: Vec::new() };
     let selector = label_selector(Some(selector));
     for object in candidates {
         let meta = object.metadata();
-        let is_selected = selector.matches(&meta.labels);
+        let is_selected = selector.matches(&meta.labels) && (options.is_member)(&object);
         match controller_ref(meta) {
             Some(controller) if controller.uid != uid(owner) => {}
             Some(_) if is_selected => claimed.owned.push(object),
@@ -43,7 +61,7 @@ pub fn claim<O: Object, K: Object>(
             Some(_) => claimed.patches.push(release::<O, K>(owner, &object)),
             None if is_terminating(owner) || !is_selected || is_terminating(&*object) => {}
             None => {
-                claimed.patches.push(adopt(owner, &object));
+                claimed.patches.push(adopt(owner, &object, options.finalizer));
                 claimed.owned.push(object);
             }
         }
@@ -61,8 +79,11 @@ pub fn affects_owner(change: &Change<Pod>) -> bool {
         || old.metadata.annotations != new.metadata.annotations
 }
 
-fn adopt<O: Object, K: Object>(owner: &O, object: &Arc<K>) -> PlannedWrite {
-    let body = json!({"metadata": {"ownerReferences": [to_json(&controller_reference(owner))]}});
+fn adopt<O: Object, K: Object>(owner: &O, object: &Arc<K>, finalizer: Option<&str>) -> PlannedWrite {
+    let mut body = json!({"metadata": {"ownerReferences": [to_json(&controller_reference(owner))]}});
+    if let Some(finalizer) = finalizer {
+        body["metadata"]["finalizers"] = json!([finalizer]);
+    }
     let guard = LivePrecondition { target: target_of::<O>(owner.metadata()), uid: uid(owner).to_owned() };
     patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).guarded(guard)
 }

@@ -144,8 +144,7 @@ pub fn reconcile(
     let revisions = claim(set, &set.spec.selector, input.revisions.iter().cloned());
     plan.push_parallel(pods.patches);
     plan.push_parallel(revisions.patches);
-    let history = history::sync(set, &revisions.owned, &mut plan);
-    let Some(hash) = history.hash else {
+    let Some(hash) = history::sync(set, &revisions.owned, &mut plan) else {
         // Another revision has this name: the increased collision count leads to another name.
         status::increment_collision_count(set, &mut plan);
         return plan;

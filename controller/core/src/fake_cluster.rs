@@ -36,12 +36,15 @@ pub struct FakeCluster {
     pub rng: StdRng,
     /// Events of the writes, one per line.
     pub log: Vec<String>,
+    /// Events that belong to no write.
+    pub events: Vec<String>,
     /// Invariant to check after every write.
     pub invariant: Option<fn(&FakeCluster)>,
     /// Whether live reads succeed.
     pub server_available: bool,
     /// Names of the controllers to run.
     pub controllers: Vec<&'static str>,
+    settings: ControllerSettings,
     revision: u64,
 }
 
@@ -64,6 +67,8 @@ impl FakeCluster {
             now: Timestamp::from_second(START).unwrap(),
             rng: StdRng::seed_from_u64(seed),
             log: Vec::new(),
+            events: Vec::new(),
+            settings: settings.clone(),
             invariant: None,
             server_available: true,
             controllers: controllers.to_vec(),
@@ -95,6 +100,66 @@ impl FakeCluster {
         self.notify(plural, &object, is_created, false);
     }
 
+    /// Returns an object of the namespace `default`.
+    pub fn get(&self, plural: &str, name: &str) -> &Value {
+        &self.objects[&(plural.to_owned(), Key::new("default", name))]
+    }
+
+    /// Returns the names of all objects, separated by spaces.
+    pub fn names(&self, plural: &str) -> String {
+        self.list(plural).iter().map(|object| text(&object["metadata"]["name"])).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Applies a merge patch to an object of the namespace `default`.
+    pub fn patch(&mut self, plural: &str, name: &str, patch: Value) {
+        let mut object = self.get(plural, name).clone();
+        merge(&mut object, &patch);
+        self.put(plural, object);
+    }
+
+    /// Deletes an object of the namespace `default` like a client. It stays while it has finalizers, and a running pod
+    /// until [`FakeCluster::run_pods`] stops it.
+    pub fn delete(&mut self, plural: &str, name: &str) {
+        let mut object = self.get(plural, name).clone();
+        let is_running = object["spec"]["nodeName"].is_string()
+            && !matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        object["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
+        object["metadata"]["deletionGracePeriodSeconds"] = json!(if is_running { 30 } else { 0 });
+        self.put_or_complete_deletion(plural, object);
+    }
+
+    fn put_or_complete_deletion(&mut self, plural: &str, object: Value) {
+        if object["metadata"]["deletionGracePeriodSeconds"] == 0
+            && object["metadata"]["finalizers"][0].is_null()
+        {
+            self.remove(plural, &key_of(&object));
+        } else {
+            self.put(plural, object);
+        }
+    }
+
+    /// Replaces the controllers with new ones, which only know the stored objects.
+    pub fn restart(&mut self) {
+        self.manager = ControllerManager::new(&self.settings);
+        for ((plural, _), object) in self.objects.clone() {
+            self.notify(&plural, &object, true, false);
+        }
+    }
+
+    /// Reconciles a key, and restarts the controllers after at most this number of writes.
+    pub fn restart_after<C: Controller>(&mut self, key: &Key, writes: usize) {
+        let mut pending = std::collections::VecDeque::new();
+        for _ in 0..writes {
+            if pending.is_empty() {
+                pending.extend(self.plan::<C>(key).actions().cloned());
+            }
+            let Some(write) = pending.pop_front() else { break };
+            self.apply(write);
+        }
+        self.restart();
+    }
+
+    /// Removes an object immediately, in spite of finalizers.
     pub fn remove(&mut self, plural: &str, key: &Key) {
         if let Some(object) = self.objects.remove(&(plural.to_owned(), key.clone())) {
             self.notify(plural, &object, false, true);
@@ -158,7 +223,9 @@ impl FakeCluster {
     /// Reconciles one key. A second plan may only update the status; the third plan must be empty.
     fn handle(&mut self, index: ControllerIndex, key: &Key) {
         let plan = self.plan_at(index, key);
-        if !plan.is_empty() {
+        if plan.has_next_stage {
+            self.execute(index, &plan);
+        } else if !plan.is_empty() {
             let name = self.manager.controllers()[index].name;
             self.execute(index, &plan);
             let second = self.plan_at(index, key);
@@ -224,6 +291,8 @@ impl FakeCluster {
                 Context { now: self.now, rng: &mut self.rng, live_reads: &live_reads, failure: None };
             let plan = self.manager.plan(index, key, &mut cx);
             if plan.live_reads.is_empty() {
+                self.events
+                    .extend(plan.events.iter().map(|event| format!("{}: {}", event.reason, event.message)));
                 return plan;
             }
             for read in plan.live_reads {
@@ -297,7 +366,7 @@ impl FakeCluster {
                     PatchType::Merge => merge(&mut next, &body),
                     _ => strategic_merge(&mut next, &body),
                 }
-                self.put(&plural, next);
+                self.put_or_complete_deletion(&plural, next);
             }
             ApiWrite::Delete { target, grace_period_seconds, .. } => {
                 let plural = target.resource.plural.to_string();
@@ -405,7 +474,13 @@ fn strategic_merge(target: &mut Value, patch: &Value) {
                 *target = json!({});
             }
             for (name, value) in map {
-                strategic_merge(&mut target[name.as_str()], value);
+                match name.strip_prefix("$deleteFromPrimitiveList/") {
+                    Some(list) => target[list]
+                        .as_array_mut()
+                        .unwrap()
+                        .retain(|item| !value.as_array().unwrap().contains(item)),
+                    None => strategic_merge(&mut target[name.as_str()], value),
+                }
             }
         }
         Value::Array(items) => {

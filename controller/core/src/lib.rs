@@ -5,6 +5,7 @@ mod fake_cluster;
 
 // Controllers. The compiler warns about those that are not registered in `registry`.
 mod crd_finalizer;
+mod cron_job;
 mod daemon_set;
 mod deployment;
 mod disruption;
@@ -12,21 +13,27 @@ mod endpoint;
 mod endpoint_slice;
 mod garbage_collector;
 mod horizontal_pod_autoscaler;
+mod job;
 mod namespace;
 mod node_ipam;
 mod node_lifecycle;
 mod pod_gc;
+mod pvc_protection;
 mod replica_set;
 mod replication_controller;
 mod resource_quota;
 mod root_ca;
 mod service_account;
 mod stale_disruption;
+mod stateful_set;
 mod taint_eviction;
+mod ttl_after_finished;
 
 // What they have in common.
+mod blocker;
 mod cidr_set;
 mod controller_ref;
+mod controller_revision;
 mod int_or_percent;
 mod merge_patch;
 mod node;

@@ -48,6 +48,11 @@ pub fn diff_field<T: Serialize + PartialEq>(field: &str, old: &T, new: &T) -> Op
     Some(Value::Object(body))
 }
 
+/// Converts zero to `None`, because the API omits zero values.
+pub fn non_zero(number: i32) -> Option<i32> {
+    Some(number).filter(|number| *number != 0)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -31,6 +31,11 @@ pub fn is_terminating(object: &impl Metadata<Ty = ObjectMeta>) -> bool {
     object.metadata().deletion_timestamp.is_some()
 }
 
+/// Returns whether the object has a finalizer.
+pub fn has_finalizer(object: &impl Metadata<Ty = ObjectMeta>, finalizer: &str) -> bool {
+    object.metadata().finalizers.iter().flatten().any(|each| each == finalizer)
+}
+
 /// Returns the value of an annotation.
 pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(key).map(String::as_str)

@@ -20,6 +20,9 @@ pub struct Plan {
     pub events: Vec<EventInfo>,
     /// Reasons for the plan, most important first.
     pub reasons: Vec<String>,
+    /// Whether further writes depend on the result of these. They are planned when the watches report the changes.
+    /// Without this, tests require that the next plan only updates the status.
+    pub has_next_stage: bool,
 }
 
 /// Read that needs the latest state from the API server, because the cache may be stale.
@@ -156,6 +159,14 @@ impl Plan {
     /// Requests the next reconcile at `at`, unless an earlier one is requested already.
     pub fn requeue_at(&mut self, at: Timestamp) {
         self.requeue_at = Some(self.requeue_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    /// Returns whether a time has come. If not, requests a reconcile for that time.
+    pub fn is_due(&mut self, at: Timestamp, now: Timestamp) -> bool {
+        if at > now {
+            self.requeue_at(at);
+        }
+        at <= now
     }
 
     /// Creates a plan that only has live reads.

@@ -2,7 +2,7 @@
 
 use client_core::component::ready_condition;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 
 pub use client_core::component::is_terminal;
 
@@ -58,15 +58,20 @@ pub fn node_name(pod: &Pod) -> Option<&str> {
 
 /// Returns the highest restart count of the pod's containers.
 pub fn max_restarts(pod: &Pod) -> i32 {
-    let status = pod.status.as_ref();
-    status
-        .and_then(|status| status.container_statuses.as_ref())
-        .into_iter()
+    container_statuses(pod).map(|container| container.restart_count).max().unwrap_or(0)
+}
+
+/// Returns the statuses of the containers, then those of the init containers.
+pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status
+        .iter()
+        .flat_map(|status| status.container_statuses.iter().chain(&status.init_container_statuses))
         .flatten()
-        .chain(status.and_then(|status| status.init_container_statuses.as_ref()).into_iter().flatten())
-        .map(|container| container.restart_count)
-        .max()
-        .unwrap_or(0)
+}
+
+/// Returns a number of pods for a status.
+pub fn count(pods: impl Iterator) -> i32 {
+    i32::try_from(pods.count()).unwrap_or(i32::MAX)
 }
 
 /// Returns the IPs of the pod, primary IP first.

@@ -5,9 +5,10 @@ use api::rbac::ComponentRole;
 use crate::controller::Controller;
 use crate::settings::ControllerSettings;
 use crate::{
-    crd_finalizer, daemon_set, deployment, disruption, endpoint, endpoint_slice, garbage_collector,
-    horizontal_pod_autoscaler, namespace, node_ipam, node_lifecycle, pod_gc, replica_set,
-    replication_controller, resource_quota, root_ca, service_account, stale_disruption, taint_eviction,
+    crd_finalizer, cron_job, daemon_set, deployment, disruption, endpoint, endpoint_slice, garbage_collector,
+    horizontal_pod_autoscaler, job, namespace, node_ipam, node_lifecycle, pod_gc, pvc_protection,
+    replica_set, replication_controller, resource_quota, root_ca, service_account, stale_disruption,
+    stateful_set, taint_eviction, ttl_after_finished,
 };
 
 /// Receives the controllers.
@@ -21,7 +22,12 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| deployment::DeploymentController);
     registry.add(|_| replica_set::ReplicaSetController);
     registry.add(|_| replication_controller::ReplicationManager);
+    registry.add(|_| pvc_protection::PvcProtection);
     registry.add(|_| daemon_set::DaemonSetController::default());
+    registry.add(|_| stateful_set::StatefulSetController::default());
+    registry.add(|_| job::JobController::default());
+    registry.add(|_| cron_job::CronJobController::default());
+    registry.add(|_| ttl_after_finished::TtlAfterFinishedController);
     registry.add(|_| endpoint::EndpointController);
     registry.add(|_| endpoint_slice::EndpointSliceController);
     registry.add(|_| horizontal_pod_autoscaler::HorizontalController::default());

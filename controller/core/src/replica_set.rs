@@ -1,6 +1,6 @@
 //! ReplicaSet controller: creates missing pods and deletes surplus pods.
 
-mod rank;
+pub(crate) mod rank;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -176,7 +176,8 @@ fn create_pod<O: Object>(
         .on_failure(EventInfo::warning(subject, "FailedCreate", "Error creating: "))
 }
 
-fn delete_pod(pod: &Pod, subject: &InvolvedObject) -> PlannedWrite {
+/// Returns the write that deletes a pod, with events about its owner.
+pub(crate) fn delete_pod(pod: &Pod, subject: &InvolvedObject) -> PlannedWrite {
     delete::<Pod>(&pod.metadata)
         .on_success(EventInfo::normal(subject, "SuccessfulDelete", format!("Deleted pod: {}", name(pod))))
         .on_failure(EventInfo::warning(subject, "FailedDelete", "Error deleting: "))

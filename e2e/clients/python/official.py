@@ -112,7 +112,7 @@ def workloads():
 
 
 @steps.step
-def storage_only_kinds():
+def further_kinds():
     batch = client.BatchV1Api()
     template = {"spec": {"restartPolicy": "Never", "containers": [{"name": "main", "image": IMAGE, "args": ["echo", "done"]}]}}
     job = batch.create_namespaced_job(NAMESPACE, {"metadata": {"name": "once"}, "spec": {"suspend": True, "template": template}})

@@ -14,7 +14,6 @@ pub const KIND: Kind = Kind {
         categories: &["all"],
     },
     subresources: &[SCALE, WORKLOAD_STATUS],
-    no_controller: true,
     set_defaults,
     validate,
     validate_update,

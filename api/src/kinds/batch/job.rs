@@ -12,7 +12,11 @@ pub const KIND: Kind = Kind {
         categories: &["all"],
     },
     subresources: &[STATUS],
-    no_controller: true,
+    orphans_dependents: true,
+    propagation_warning: Some(
+        "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove \
+         them or set propagationPolicy=Orphan to suppress this warning",
+    ),
     set_defaults,
     prepare_for_create: |job, context| add_job_selector(job, context.uid),
     validate,

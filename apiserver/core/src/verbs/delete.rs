@@ -245,6 +245,16 @@ fn shorten(new: &mut Value, old: &Value, requested: Option<i64>, grace: i64) -> 
     true
 }
 
+/// Adds the kind's warning to a deletion that specifies no propagation policy.
+pub(crate) fn warn_about_propagation(call: &RequestContext<'_>, plan: RequestPlan) -> PlanResult {
+    match call.resource.behavior.propagation_warning {
+        Some(warning) if delete_options::of_request(call.request)?.propagation.is_none() => {
+            Ok(plan.warn(&[warning]))
+        }
+        _ => Ok(plan),
+    }
+}
+
 /// Returns the propagation policy of a deletion that specifies none.
 fn default_propagation(call: &RequestContext<'_>, old: &Value) -> Option<DeletionPropagation> {
     let mut finalizers = finalizers(old).iter();

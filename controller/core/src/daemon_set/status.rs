@@ -6,7 +6,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
 use super::DaemonSetInput;
 use super::nodes::{ByNode, node_eligibilities};
-use crate::merge_patch::diff_field;
+use crate::merge_patch::{diff_field, non_zero};
 use crate::metadata::{label, name};
 use crate::plan::{Plan, merge_patch_at_revision};
 use crate::pod::{is_available, is_ready};
@@ -56,9 +56,4 @@ fn store(set: &DaemonSet, next: DaemonSetStatus, plan: &mut Plan) {
     if let Some(body) = diff_field("status", &set.status, &Some(next)) {
         plan.push_finally(merge_patch_at_revision::<DaemonSet>(&set.metadata, Some("status"), body));
     }
-}
-
-/// Converts zero to `None`, because the API omits zero values.
-fn non_zero(number: i32) -> Option<i32> {
-    Some(number).filter(|number| *number != 0)
 }
