@@ -15,6 +15,7 @@ use super::printers::{OutputFormat, name_of, without_managed_fields};
 use super::resource_builder::DryRun;
 use crate::help::examples;
 
+mod batch;
 mod generators;
 mod rbac;
 
@@ -64,6 +65,11 @@ enum CreateCommand {
     /// Create a Deployment
     #[command(visible_alias = "deploy")]
     Deployment(generators::CreateDeploymentArgs),
+    /// Create a Job
+    Job(batch::CreateJobArgs),
+    /// Create a CronJob
+    #[command(visible_alias = "cj")]
+    Cronjob(batch::CreateCronJobArgs),
     /// Create a ConfigMap from files or literal values
     #[command(visible_alias = "cm")]
     Configmap(generators::CreateConfigMapArgs),
@@ -134,6 +140,8 @@ async fn generate(session: &CliSession, kind: &CreateCommand) -> Result<Value> {
         CreateCommand::Namespace { name } => Ok(generators::named_object("v1", "Namespace", name)),
         CreateCommand::Serviceaccount { name } => Ok(generators::named_object("v1", "ServiceAccount", name)),
         CreateCommand::Deployment(deployment) => Ok(deployment.object()),
+        CreateCommand::Job(job) => job.object(session).await,
+        CreateCommand::Cronjob(cron_job) => Ok(cron_job.object()),
         CreateCommand::Configmap(map) => map.object(),
         CreateCommand::Secret(secret) => secret.object(),
         CreateCommand::Service(service) => service.object(),

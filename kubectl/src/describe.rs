@@ -12,6 +12,7 @@ use super::resource_builder::{self, ParsedResources, ResourceArgs, ResourceInfo}
 use super::{pod_lookup, tabwriter};
 use crate::help::examples;
 
+mod batch;
 mod container;
 pub mod events;
 pub use self::events as event;
@@ -184,7 +185,7 @@ async fn related_objects(
             let path = leases.object_path(Some("kube-node-lease"), &info.target.key.name, None);
             related.lease = session.client.get_path(&path).await.ok();
         }
-        "ReplicaSet" | "DaemonSet" | "StatefulSet" | "Job" => {
+        "ReplicaSet" | "DaemonSet" | "StatefulSet" => {
             let mut pods = pod_lookup::of(session, value).await.unwrap_or_default();
             pods.retain(|pod| owned_by(pod, value));
             related.objects = pods;
@@ -260,6 +261,8 @@ fn describe(info: &ResourceInfo, related: &RelatedObjects, now: Timestamp) -> St
         ("apps", "ReplicaSet") => workload::replica_set(&mut text, value, &related.objects),
         ("apps", "DaemonSet") => workload::daemon_set(&mut text, value, &related.objects),
         ("apps", "StatefulSet") => workload::stateful_set(&mut text, value, &related.objects),
+        ("batch", "Job") => batch::job(&mut text, value),
+        ("batch", "CronJob") => batch::cron_job(&mut text, value),
         _ => generic::write(&mut text, value),
     }
     if let Some(list) = &related.events {

@@ -34,6 +34,13 @@ impl PrefixWriter {
         self.field(level, title, if value.is_empty() { "<none>" } else { value });
     }
 
+    /// Writes a title and a value, if there is one.
+    pub fn optional(&mut self, level: usize, title: &str, value: Option<String>) {
+        if let Some(value) = value {
+            self.field(level, title, value);
+        }
+    }
+
     /// Writes a title and several values, one per line.
     pub fn lines(&mut self, level: usize, title: &str, values: &[String]) {
         let Some((first, rest)) = values.split_first() else { return self.field(level, title, "<none>") };

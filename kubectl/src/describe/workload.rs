@@ -113,11 +113,38 @@ pub fn stateful_set(text: &mut PrefixWriter, object: &Value, pods: &[Value]) {
     text.field(0, "Selector", selector_of(object).unwrap_or_default());
     text.pairs(0, "Labels", object.pointer("/metadata/labels"));
     text.annotations(0, object.pointer("/metadata/annotations"));
+    let spec = &object["spec"];
+    text.optional(0, "Service Name", spec.get("serviceName").map(plain).filter(|name| !name.is_empty()));
+    text.optional(0, "Pod Management Policy", spec.get("podManagementPolicy").map(plain));
     let desired = object.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(1);
     text.field(0, "Replicas", format!("{desired} desired | {} total", number(object, "/status/replicas")));
-    text.field(0, "Update Strategy", text_at(object, "/spec/updateStrategy/type"));
+    text.field(0, "Update Strategy", text_at(spec, "/updateStrategy/type"));
+    let rolling = &spec["updateStrategy"]["rollingUpdate"];
+    text.optional(1, "Partition", rolling.get("partition").map(plain));
+    text.optional(1, "MaxUnavailable", rolling.get("maxUnavailable").map(plain));
+    if let Some(policy) = spec.get("persistentVolumeClaimRetentionPolicy") {
+        text.line(0, "Persistent Volume Claim Retention Policy:");
+        text.field(1, "WhenDeleted", text_at(policy, "/whenDeleted"));
+        text.field(1, "WhenScaled", text_at(policy, "/whenScaled"));
+    }
     pods_status(text, pods);
-    write_template(text, object.pointer("/spec/template"));
+    write_template(text, spec.get("template"));
+    claim_templates(text, spec["volumeClaimTemplates"].as_array().map_or(&[], Vec::as_slice));
+    text.conditions(object, &[CONDITIONS, &[("Message", "/message")]].concat());
+}
+
+fn claim_templates(text: &mut PrefixWriter, claims: &[Value]) {
+    text.line(0, if claims.is_empty() { "Volume Claims:\t<none>" } else { "Volume Claims:" });
+    for claim in claims {
+        let spec = &claim["spec"];
+        text.field(1, "Name", text_at(claim, "/metadata/name"));
+        text.field(1, "StorageClass", text_at(spec, "/storageClassName"));
+        text.pairs(1, "Labels", claim.pointer("/metadata/labels"));
+        text.pairs(1, "Annotations", claim.pointer("/metadata/annotations"));
+        text.field(1, "Capacity", spec["resources"]["requests"]["storage"].as_str().unwrap_or("<default>"));
+        let modes: Vec<String> = spec["accessModes"].as_array().into_iter().flatten().map(plain).collect();
+        text.field(1, "Access Modes", format!("[{}]", modes.join(" ")));
+    }
 }
 
 /// Writes the controller of an object, if it has one.

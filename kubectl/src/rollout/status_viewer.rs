@@ -118,8 +118,7 @@ fn stateful_set(object: &Value) -> Result<Progress> {
         return waiting(format!("Waiting for {} pods to be ready...", desired - ready));
     }
     let updated = number(object, "/status/updatedReplicas");
-    let partition = number(object, "/spec/updateStrategy/rollingUpdate/partition");
-    if partition > 0 {
+    if let Some(partition) = object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_i64() {
         if updated < desired - partition {
             return waiting(format!(
                 "Waiting for partitioned roll out to finish: {updated} out of {} new pods have been updated...",
