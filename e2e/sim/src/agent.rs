@@ -46,7 +46,7 @@ pub struct SimKubelet {
     /// Clocks.
     pub clock: Rc<Clock>,
     /// Container runtime.
-    pub runtime: Runtime,
+    pub runtime: Rc<Runtime>,
     number: u64,
     cpu_milli: i64,
     cluster: Rc<SimCluster>,
@@ -85,7 +85,7 @@ impl SimKubelet {
         let address = IpAddr::V4(Ipv4Addr::new(10, 89, 0, number));
         Rc::new(Self {
             clock: Rc::new(Clock::new(&cluster.sim)),
-            runtime: Runtime::new(number),
+            runtime: Rc::new(Runtime::new(number)),
             number: u64::from(number),
             cpu_milli,
             cluster: cluster.clone(),
@@ -329,7 +329,7 @@ impl SimKubelet {
         }
     }
 
-    fn execute(&self, target: &Arc<Pod>, action: PodAction) -> Option<PodEvent> {
+    fn execute(self: &Rc<Self>, target: &Arc<Pod>, action: PodAction) -> Option<PodEvent> {
         let now = self.clock.wall();
         Some(match action {
             PodAction::MountVolumes => PodEvent::VolumesMounted(Ok(())),
@@ -357,6 +357,8 @@ impl SimKubelet {
                 let count = self.runtime.start(&id, now);
                 self.sim().trace(format_args!("{} starts {}", self.name, id.0));
                 self.cluster.checkers.pods.started(&self.name, pod::uid(target), &container, count);
+                self.cluster.checkers.stateful_sets.started(target, &self.runtime);
+                self.finish_later(target, id);
                 PodEvent::Started { container, outcome: Ok(()) }
             }
             PodAction::StopContainer { id, .. } => {
@@ -377,6 +379,18 @@ impl SimKubelet {
                 return None;
             }
         })
+    }
+
+    /// Lets the container of a Job exit after a short time, usually with success.
+    fn finish_later(self: &Rc<Self>, target: &Pod, id: cri::ContainerId) {
+        if target.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) != Some("Never") {
+            return;
+        }
+        let (agent, uid) = (self.clone(), pod::uid(target).to_owned());
+        self.sim().after(self.sim().between(10 * MS, 4 * SECOND), move || {
+            agent.runtime.stop(&id, agent.sim().chance(0.15).into(), agent.clock.wall());
+            agent.observe(&uid);
+        });
     }
 
     fn machine_info(&self) -> MachineInfo {

@@ -5,10 +5,12 @@ pub mod capacity;
 pub mod convergence;
 pub mod fences;
 pub mod garbage;
+pub mod jobs;
 pub mod linearizable;
 pub mod pods;
 pub mod replicas;
 pub mod services;
+pub mod stateful_sets;
 pub mod watch;
 
 use std::sync::Arc;
@@ -28,6 +30,10 @@ pub struct Checkers {
     pub watch: watch::Watches,
     /// Pods are bound and started once.
     pub pods: pods::Pods,
+    /// Jobs count each pod once.
+    pub jobs: jobs::Jobs,
+    /// Names of the pods of StatefulSets are unique.
+    pub stateful_sets: stateful_sets::StatefulSets,
     /// Nodes are not overcommitted.
     pub capacity: capacity::Capacity,
     /// Former leaders cannot write.
@@ -47,6 +53,8 @@ impl Checkers {
             store: linearizable::Linearizable::new(sim),
             watch: watch::Watches::new(sim),
             pods: pods::Pods::new(sim),
+            jobs: jobs::Jobs::new(sim),
+            stateful_sets: stateful_sets::StatefulSets::new(sim),
             capacity: capacity::Capacity::new(sim),
             fences: fences::Fences::new(sim),
             services: services::Services::new(sim),
@@ -76,6 +84,7 @@ impl Checkers {
                 self.pods.applied(event);
                 self.capacity.pod(event);
             }
+            () if event.key.starts_with(b"/batch/jobs/") => self.jobs.applied(event),
             () if event.key.starts_with(b"/core/nodes/") => self.capacity.node(event),
             () if event.key.starts_with(b"/core/services/") => self.services.applied(event),
             () if let (Some(name), None) = (event.key.strip_prefix(b"/core/namespaces/"), value) => {

@@ -20,7 +20,8 @@ fn objects<'a>(state: &'a State, prefix: &'static str) -> impl Iterator<Item = (
 /// Returns the differences from the desired state, one line each. `running` has the UIDs of the running pods by node.
 pub fn differences(state: &State, running: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     let mut found = Vec::new();
-    deployments(state, &mut found);
+    replicas(state, &mut found);
+    jobs(state, &mut found);
     daemon_sets(state, &mut found);
     pods(state, running, &mut found);
     nodes(state, &mut found);
@@ -56,8 +57,8 @@ fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
 }
 
-fn deployments(state: &State, found: &mut Vec<String>) {
-    for (key, object) in objects(state, "/apps/deployments/") {
+fn replicas(state: &State, found: &mut Vec<String>) {
+    for (key, object) in objects(state, "/apps/deployments/").chain(objects(state, "/apps/statefulsets/")) {
         let (spec, status) = (&object["spec"], &object["status"]);
         let wanted = number(&spec["replicas"]);
         let counts = ["replicas", "updatedReplicas", "availableReplicas"].map(|field| number(&status[field]));
@@ -72,11 +73,30 @@ fn deployments(state: &State, found: &mut Vec<String>) {
             *pods.entry(owner["uid"].as_str().unwrap_or_default().to_owned()).or_default() += 1;
         }
     }
-    for (key, set) in objects(state, "/apps/replicasets/") {
+    for (key, set) in objects(state, "/apps/replicasets/").chain(objects(state, "/apps/statefulsets/")) {
         let wanted = number(&set["spec"]["replicas"]);
         let have = pods.get(set["metadata"]["uid"].as_str().unwrap_or_default()).copied().unwrap_or(0);
         if wanted != have {
             found.push(format!("{key} wants {wanted} and has {have} ready pods"));
+        }
+    }
+}
+
+/// Checks that each Job has finished or is suspended, and that no pod waits to be counted.
+fn jobs(state: &State, found: &mut Vec<String>) {
+    for (key, job) in objects(state, "/batch/jobs/") {
+        let is_idle = job["status"]["conditions"].as_array().into_iter().flatten().any(|it| {
+            it["type"] == "Complete"
+                || it["type"] == "Failed"
+                || (it["type"] == "Suspended" && job["spec"]["suspend"] == true)
+        });
+        if is_deleted(&job) || !is_idle {
+            found.push(format!("{key} has not finished: {}", job["status"]));
+        }
+    }
+    for (key, pod) in objects(state, "/core/pods/") {
+        if let Some(finalizer) = pod["metadata"]["finalizers"][0].as_str() {
+            found.push(format!("{key} still has the finalizer {finalizer}"));
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Simulated users of kubectl: they create, change and delete workloads, services and namespaces, and taint nodes.
 
+mod jobs_and_stateful_sets;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -47,6 +49,10 @@ pub enum UserAction {
     Delete,
     /// Create, change and delete a DaemonSet.
     DaemonSet,
+    /// Create, suspend, resume and delete a Job.
+    Job,
+    /// Create, scale, change and delete a StatefulSet.
+    StatefulSet,
     /// Create and delete Services, also two with the same address.
     Service,
     /// Create, change and delete a ConfigMap.
@@ -64,12 +70,14 @@ pub enum UserAction {
 }
 
 /// Actions with their relative frequency.
-const ACTIONS: [(UserAction, usize); 12] = [
+const ACTIONS: [(UserAction, usize); 14] = [
     (UserAction::Create, 4),
     (UserAction::Scale, 3),
     (UserAction::RollOut, 2),
     (UserAction::Delete, 1),
     (UserAction::DaemonSet, 1),
+    (UserAction::Job, 2),
+    (UserAction::StatefulSet, 2),
     (UserAction::Service, 2),
     (UserAction::ConfigMap, 1),
     (UserAction::Namespace, 1),
@@ -152,6 +160,8 @@ impl KubectlUsers {
             }
             UserAction::Delete => self.delete_deployment(client, &deployment).await,
             UserAction::DaemonSet => self.daemon_set(client, namespace).await,
+            UserAction::Job => self.job(client, namespace, name).await,
+            UserAction::StatefulSet => self.stateful_set(client, namespace).await,
             UserAction::Service => self.service(client, namespace, name).await,
             UserAction::ConfigMap => self.config_map(client, namespace).await,
             UserAction::Namespace => self.namespace(client, namespace).await,
@@ -342,7 +352,8 @@ impl KubectlUsers {
             .filter_map(|it| it["metadata"]["name"].as_str())
             .collect();
         let Some(name) = names.get(self.sim.index(names.len().max(1))) else { return Ok(()) };
-        let options = match self.sim.chance(0.3) {
+        // A user who forces the deletion of a StatefulSet's pod accepts that it may run twice.
+        let options = match self.sim.chance(0.3) && !name.starts_with(jobs_and_stateful_sets::STATEFUL_SET) {
             true => json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0}),
             false => json!({}),
         };
