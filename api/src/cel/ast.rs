@@ -91,6 +91,8 @@ pub(super) enum ComprehensionKind {
     /// `map` and `transformList`: a list of the results.
     Map,
     Filter,
+    /// `sortBy`: the elements in the order of the results.
+    SortBy,
     /// `transformMap`: a map with the same keys.
     TransformMap,
     /// `transformMapEntry`: a map of the entries that the body returns.

@@ -13,6 +13,7 @@ use super::value::{CelList, CelValue, EvalError, EvalResult};
 mod authorizer;
 pub(super) mod conversions;
 mod format;
+mod list_extension;
 mod lists;
 mod network;
 pub(super) mod opaque;
@@ -25,6 +26,7 @@ mod time;
 mod url;
 
 pub use authorizer::{AccessAttributes, AccessChecker, AccessDecision};
+pub(super) use list_extension::sort_by_keys;
 pub use opaque::OpaqueValue;
 
 /// Implementation of an overload.
@@ -50,6 +52,10 @@ pub(super) enum Cost {
     Items { argument: usize },
     /// One per list element, plus traversal of elements that are strings or bytes.
     ItemsAndStrings,
+    /// Creates a list: one per element of the result.
+    NewList,
+    /// Compares each element of a list with each other one, and creates a list.
+    Sort,
     /// Substring search.
     Search,
     /// Regular expression match.
@@ -81,6 +87,7 @@ static OVERLOADS: LazyLock<BTreeMap<&'static str, Vec<Overload>>> = LazyLock::ne
         conversions::FUNCTIONS,
         strings::FUNCTIONS,
         lists::FUNCTIONS,
+        list_extension::FUNCTIONS,
         optional::FUNCTIONS,
         time::FUNCTIONS,
         url::FUNCTIONS,
@@ -220,6 +227,7 @@ mod tests {
             conversions::FUNCTIONS,
             strings::FUNCTIONS,
             lists::FUNCTIONS,
+            list_extension::FUNCTIONS,
             optional::FUNCTIONS,
             time::FUNCTIONS,
             url::FUNCTIONS,

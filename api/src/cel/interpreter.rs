@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::ast::{Access, ComprehensionKind};
 use super::checked_ast::{CheckedComprehension, CheckedExpr, CheckedExprKind};
-use super::functions::{Cost, Overload, optional};
+use super::functions::{Cost, Overload, optional, sort_by_keys};
 use super::types::CelType;
 use super::value::{CelKey, CelMap, CelValue, EvalError, EvalResult};
 use crate::work;
@@ -40,9 +40,10 @@ pub(super) const fn iteration_cost(kind: ComprehensionKind) -> u64 {
         ComprehensionKind::All => 3,
         ComprehensionKind::Exists => 4,
         ComprehensionKind::ExistsOne => 2,
-        ComprehensionKind::Map => LIST + 2,
+        ComprehensionKind::Map | ComprehensionKind::SortBy => LIST + 2,
         ComprehensionKind::Filter => LIST + 3,
-        ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => 3,
+        ComprehensionKind::TransformMap => 3,
+        ComprehensionKind::TransformMapEntry => 2,
     }
 }
 
@@ -51,7 +52,7 @@ pub(super) const fn comprehension_cost(kind: ComprehensionKind) -> u64 {
     match kind {
         ComprehensionKind::All | ComprehensionKind::Exists => 1,
         ComprehensionKind::ExistsOne => 2,
-        ComprehensionKind::Map | ComprehensionKind::Filter => LIST + 1,
+        ComprehensionKind::Map | ComprehensionKind::Filter | ComprehensionKind::SortBy => LIST + 1,
         ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => MAP + 1,
     }
 }
@@ -62,6 +63,16 @@ const WORK_PER_COST: usize = 8;
 /// Cost of traversing a string.
 pub(super) fn traversal_cost(count: f64) -> u64 {
     (count * 0.1).ceil() as u64
+}
+
+/// Cost of a call that creates a list with `count` elements.
+pub(super) fn new_list_cost(count: u64) -> u64 {
+    count.saturating_add(LIST + 1)
+}
+
+/// Cost of sorting `count` elements, or of removing their duplicates.
+pub(super) fn sort_cost(count: u64) -> u64 {
+    new_list_cost(count.saturating_mul(count).saturating_mul(2))
 }
 
 pub(super) struct Evaluator<'e, 'a> {
@@ -138,7 +149,16 @@ impl<'a> Evaluator<'_, 'a> {
     fn call(&mut self, overloads: &[&'static Overload], exprs: &[CheckedExpr]) -> EvalResult<'a> {
         let mut arguments = Vec::with_capacity(exprs.len());
         for expr in exprs {
-            arguments.push(self.value(expr)?);
+            // `or` and `orValue` evaluate the alternative only if they need it.
+            match (overloads.first().map(|overload| overload.name), arguments.first()) {
+                (Some("or"), Some(present @ CelValue::Optional(Some(_)))) => {
+                    return Ok(CelValue::clone(present));
+                }
+                (Some("orValue"), Some(CelValue::Optional(Some(value)))) => {
+                    return Ok(CelValue::clone(value));
+                }
+                _ => arguments.push(self.value(expr)?),
+            }
         }
         let is_match = |overload: &&&Overload| {
             overload
@@ -150,8 +170,10 @@ impl<'a> Evaluator<'_, 'a> {
         let overload = overloads.iter().find(is_match).ok_or(EvalError::NoOverload)?;
         self.add_cost(cost(overload.cost, &arguments))?;
         let result = (overload.run)(&arguments)?;
-        if let Cost::Result { times } = overload.cost {
-            self.add_cost(traversal_cost(result.size() as f64 * times))?;
+        match overload.cost {
+            Cost::Result { times } => self.add_cost(traversal_cost(result.size() as f64 * times))?,
+            Cost::NewList => self.add_cost(new_list_cost(result.size()))?,
+            _ => {}
         }
         Ok(result)
     }
@@ -280,6 +302,14 @@ impl<'a> Evaluator<'_, 'a> {
                 }
                 Ok(CelValue::list(values))
             }
+            ComprehensionKind::SortBy => {
+                self.add_cost(sort_cost(range.size()))?;
+                let with_key = |(_, item): (_, CelValue<'a>)| {
+                    let key = |evaluator: &mut Self| evaluator.value(&comprehension.body);
+                    Ok((self.with_item(comprehension, None, item.clone(), key)?, item))
+                };
+                sort_by_keys(entries.into_iter().map(with_key).collect::<Result<_, EvalError>>()?)
+            }
             ComprehensionKind::Map => {
                 let mut values = Vec::new();
                 for (key, item) in entries {
@@ -384,14 +414,15 @@ fn matches_overload(expected: &CelType, found: &CelValue<'_>) -> bool {
     }
 }
 
-/// Returns the cost of a call, except [`Cost::Result`].
+/// Returns the cost of a call, except for what depends on its result.
 fn cost(cost: Cost, arguments: &[CelValue<'_>]) -> u64 {
     let size = |at: usize| arguments.get(at).map_or(1, CelValue::size);
     let both = || size(0).saturating_add(size(1)) as f64;
     match cost {
         Cost::Fixed(cost) => cost,
         Cost::Traverse { argument, times } => traversal_cost(size(argument) as f64 * times),
-        Cost::Result { .. } => 0,
+        Cost::Result { .. } | Cost::NewList => 0,
+        Cost::Sort => sort_cost(size(0)),
         Cost::Concat => traversal_cost(both()),
         Cost::Compare => traversal_cost(size(0).min(size(1)) as f64),
         Cost::Items { argument } => size(argument),

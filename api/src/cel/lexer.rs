@@ -72,6 +72,13 @@ fn token(rest: &str) -> Result<(TokenKind, usize), String> {
         };
         return Ok((kind, end));
     }
+    // A field name in backticks, such as a label key.
+    if let Some((name, _)) = rest.strip_prefix('`').and_then(|inner| inner.split_once('`'))
+        && !name.is_empty()
+        && name.chars().all(|ch| ch.is_ascii_alphanumeric() || "_.-/ ".contains(ch))
+    {
+        return Ok((TokenKind::Ident(name.into()), name.len() + 2));
+    }
     match SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
         Some(symbol) => Ok((TokenKind::Symbol(symbol), symbol.len())),
         None => {

@@ -407,8 +407,9 @@ fn comprehension_kind(name: &str, arguments: usize) -> Option<ComprehensionKind>
     Some(match (name, arguments) {
         ("all", 2 | 3) => ComprehensionKind::All,
         ("exists", 2 | 3) => ComprehensionKind::Exists,
-        ("exists_one", 2) | ("existsOne", 2 | 3) => ComprehensionKind::ExistsOne,
+        ("exists_one" | "existsOne", 2 | 3) => ComprehensionKind::ExistsOne,
         ("map", 2 | 3) | ("transformList", 3 | 4) => ComprehensionKind::Map,
+        ("sortBy", 2) => ComprehensionKind::SortBy,
         ("filter", 2) => ComprehensionKind::Filter,
         ("transformMap", 3 | 4) => ComprehensionKind::TransformMap,
         ("transformMapEntry", 3 | 4) => ComprehensionKind::TransformMapEntry,

@@ -155,6 +155,40 @@ fn estimates_equal_those_of_kubernetes() {
     assert_eq!(max_cost(schema, "has(self.x) && self.x > 0"), 4);
 }
 
+#[test]
+fn estimates_keep_limits_through_operations() {
+    let text = json!({"type": "string", "maxLength": 10});
+    let texts = json!({"type": "array", "maxItems": 10, "items": text});
+    let item = json!({"type": "object", "properties": {"a": texts, "s": text}});
+    // An unlimited list, so that the size of `self` does not limit anything.
+    let schema = json!({"type": "array", "items": item});
+    for list in [
+        "(has(x.a) ? x.a : [])",
+        "(x.a + x.a)",
+        "x.?a.orValue([])",
+        "[x].map(y, y.a)[0]",
+        "[x].filter(y, true)[0].a",
+        "[x].sortBy(y, y.s).first().value().a",
+        "{'k': x.a}.k",
+        "x.a.sort().distinct().reverse().slice(0, 2)",
+        "[x.a].flatten()",
+        "x.s.split('/')",
+        "dyn(x.a)",
+        "[x.a.min(), url(x.s).getHost()]",
+    ] {
+        let cost = max_cost(schema.clone(), &format!("[self[0]].all(x, {list}.all(k, k.contains('a')))"));
+        assert!(cost < 1000, "{list}: {cost}");
+    }
+    assert!(max_cost(schema, "type(self[0].s) == string && ip(self[0].s) == ip('::1')") < 100);
+}
+
+#[test]
+fn elements_of_computed_lists_have_the_size_of_self_as_in_kubernetes() {
+    let texts = json!({"type": "array", "maxItems": 10, "items": {"type": "string"}});
+    let schema = json!({"type": "object", "properties": {"a": texts}});
+    assert_eq!(max_cost(schema, "(has(self.a) ? self.a : []).all(k, k.contains('/'))"), 52);
+}
+
 proptest! {
     /// Every input gives a result or an error.
     #[test]

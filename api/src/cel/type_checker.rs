@@ -21,6 +21,7 @@ pub(super) fn check(environment: &Environment, expr: &Expr) -> Result<CheckedPro
         substitutions: Vec::new(),
         errors: Vec::new(),
         used_variables: BTreeSet::new(),
+        allows_mixed_literals: false,
     };
     let checked = checker.check(expr);
     match checker.errors.is_empty() {
@@ -39,6 +40,8 @@ struct Checker<'e> {
     substitutions: Vec<Option<CelType>>,
     errors: Vec<Issue>,
     used_variables: BTreeSet<usize>,
+    /// Whether the elements of a literal may have different types: in the arguments of `format`.
+    allows_mixed_literals: bool,
 }
 
 // === impl Checker ===
@@ -146,8 +149,11 @@ impl Checker<'_> {
             None => (functions::overloads(name), target.is_some()),
         };
         let target = target.filter(|_| is_member_call);
+        let outside = self.allows_mixed_literals;
+        self.allows_mixed_literals |= name == "format";
         let mut checked_exprs: Vec<CheckedExpr> =
             target.into_iter().chain(arguments).map(|one| self.check(one)).collect();
+        self.allows_mixed_literals = outside;
         if candidates.is_empty() {
             self.report(at, format!("undeclared reference to '{name}' (in container '')"));
             return (CheckedExprKind::Literal(CelValue::Null), CelType::Dyn);
@@ -243,7 +249,10 @@ impl Checker<'_> {
             None => *known = Some(found),
             Some(expected) => {
                 let expected = expected.clone();
-                if !self.is_assignable(&expected, &found) {
+                let fits = self.is_assignable(&expected, &found);
+                if !fits && self.allows_mixed_literals {
+                    *known = Some(CelType::Dyn);
+                } else if !fits {
                     let (expected, found) = (self.resolve(&expected), self.resolve(&found));
                     self.report(at, format!("expected type '{expected}' but found '{found}'"));
                 }
@@ -388,7 +397,7 @@ impl Checker<'_> {
                 CelType::Bool
             }
             ComprehensionKind::Map => body.result.clone().list(),
-            ComprehensionKind::Filter => single.list(),
+            ComprehensionKind::Filter | ComprehensionKind::SortBy => single.list(),
             ComprehensionKind::TransformMap => CelType::Map(Arc::new(key), Arc::new(body.result.clone())),
             ComprehensionKind::TransformMapEntry => body.result.clone(),
         };

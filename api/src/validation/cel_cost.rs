@@ -151,11 +151,10 @@ fn check_cost(
     let max_count = context.max_count.unwrap_or(MAX_REQUEST_BYTES / (compiled.min_serialized_size + 1));
     let (rule, message) = compiled.max_cost();
     let both = [
-        Some((rule, rule_path, "estimated rule cost")),
+        Some((rule.saturating_mul(max_count), rule_path, "estimated rule cost")),
         message.map(|cost| (cost, message_path, "estimated messageExpression cost")),
     ];
     for (cost, field_path, subject) in both.into_iter().flatten() {
-        let cost = cost.saturating_mul(max_count);
         if cost > RULE_LIMIT {
             errors.forbidden(field_path, cost_error(subject, cost, RULE_LIMIT));
         }

@@ -29,6 +29,8 @@ pub struct AccessAttributes {
     pub namespace: String,
     /// Object name.
     pub name: String,
+    /// Field selector of a request for a collection.
+    pub field_selector: String,
 }
 
 /// Authorization decision.
@@ -95,8 +97,10 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("ResourceCheck.name(string) ResourceCheck", ONE, |a| {
         with_attribute(a, |attributes| &mut attributes.name)
     }),
-    // RBAC does not evaluate selectors.
-    ("ResourceCheck.fieldSelector(string) ResourceCheck", ONE, |a| Ok(a[0].clone())),
+    ("ResourceCheck.fieldSelector(string) ResourceCheck", ONE, |a| {
+        with_attribute(a, |attributes| &mut attributes.field_selector)
+    }),
+    // Neither RBAC nor the node authorizer evaluates label selectors.
     ("ResourceCheck.labelSelector(string) ResourceCheck", ONE, |a| Ok(a[0].clone())),
     ("PathCheck.check(string) Decision", CHECK, check),
     ("ResourceCheck.check(string) Decision", CHECK, check),

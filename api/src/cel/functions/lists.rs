@@ -18,6 +18,10 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
         let at = items.iter().rposition(|item| item.equals(&a[1]));
         Ok(CelValue::Int(at.map_or(-1, |at| at as i64)))
     }),
+    ("dyn.includes(dyn) bool", ITEMS_AND_STRINGS, |a| match &a[0] {
+        CelValue::List(items) => Ok(CelValue::Bool(items.iter().any(|item| item.equals(&a[1])))),
+        single => Ok(CelValue::Bool(single.equals(&a[1]))),
+    }),
     ("sets.contains(list<T>, list<T>) bool", Cost::Pairs { times: 1.0 }, |a| {
         Ok(CelValue::Bool(contains(list(&a[0])?, list(&a[1])?)))
     }),
@@ -45,11 +49,13 @@ pub(super) fn typed_overloads() -> Vec<Overload> {
     ];
     let mut overloads = Vec::new();
     let mut add = |name: &'static str, kind: &CelType, result: CelType, run: FunctionImpl| {
+        let cost = if name == "sort" { Cost::Sort } else { ITEMS_AND_STRINGS };
         let arguments = vec![kind.clone().list()];
-        overloads.push(Overload { name, is_member: true, arguments, result, cost: ITEMS_AND_STRINGS, run });
+        overloads.push(Overload { name, is_member: true, arguments, result, cost, run });
     };
     for kind in comparable {
         add("isSorted", &kind, CelType::Bool, is_sorted);
+        add("sort", &kind, kind.clone().list(), super::list_extension::sort);
         add("min", &kind, kind.clone(), |a| extreme(a, "min", Ordering::Less));
         add("max", &kind, kind.clone(), |a| extreme(a, "max", Ordering::Greater));
     }

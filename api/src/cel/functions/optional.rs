@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::super::value::{CelValue, EvalError, EvalResult};
-use super::{FunctionDef, ONE};
+use super::{FunctionDef, ONE, list};
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("optional.of(T) optional<T>", ONE, |a| Ok(CelValue::some(a[0].clone()))),
@@ -22,7 +22,23 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("optional<T>.orValue(T) T", ONE, |a| {
         Ok(optional(&a[0])?.as_ref().map_or_else(|| a[1].clone(), |value| (**value).clone()))
     }),
+    ("list<T>.first() optional<T>", ONE, |a| Ok(CelValue::Optional(list(&a[0])?.get(0).map(Arc::new)))),
+    ("list<T>.last() optional<T>", ONE, |a| {
+        let items = list(&a[0])?;
+        Ok(CelValue::Optional(items.get(items.len().saturating_sub(1)).map(Arc::new)))
+    }),
+    ("optional.unwrap(list<optional<T>>) list<T>", ONE, present_values),
+    ("list<optional<T>>.unwrapOpt() list<T>", ONE, present_values),
 ];
+
+fn present_values<'a>(a: &[CelValue<'a>]) -> EvalResult<'a> {
+    let (items, mut values) = (list(&a[0])?, Vec::new());
+    crate::work::charge(items.len());
+    for item in items.iter() {
+        values.extend(optional(&item)?.as_deref().cloned());
+    }
+    Ok(CelValue::list(values))
+}
 
 fn optional<'v, 'a>(value: &'v CelValue<'a>) -> Result<&'v Option<Arc<CelValue<'a>>>, EvalError> {
     match value {

@@ -14,10 +14,9 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
         Err(error) => EvalError::other(error.to_string()),
     }),
     ("isQuantity(string) bool", TRAVERSE, |a| Ok(CelValue::Bool(text(&a[0])?.parse::<Quantity>().is_ok()))),
-    ("Quantity.sign() int", ONE, |a| {
-        let quantity = quantity(&a[0])?;
-        Ok(CelValue::Int(if quantity.is_zero() { 0 } else { 1 - 2 * i64::from(quantity.is_negative()) }))
-    }),
+    // Kubernetes implements the first form, and documents the second.
+    ("sign(Quantity) int", ONE, sign),
+    ("Quantity.sign() int", ONE, sign),
     ("Quantity.isInteger() bool", ONE, |a| Ok(CelValue::Bool(as_integer(quantity(&a[0])?).is_some()))),
     ("Quantity.asInteger() int", ONE, |a| match as_integer(quantity(&a[0])?) {
         Some(number) => Ok(CelValue::Int(number)),
@@ -40,6 +39,11 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("Quantity.sub(Quantity) Quantity", ONE, |a| Ok(difference(quantity(&a[0])?, quantity(&a[1])?))),
     ("Quantity.sub(int) Quantity", ONE, |a| Ok(difference(quantity(&a[0])?, quantity_from_int(int(&a[1])?)))),
 ];
+
+fn sign<'a>(a: &[CelValue<'a>]) -> super::EvalResult<'a> {
+    let quantity = quantity(&a[0])?;
+    Ok(CelValue::Int(if quantity.is_zero() { 0 } else { 1 - 2 * i64::from(quantity.is_negative()) }))
+}
 
 fn quantity(value: &CelValue<'_>) -> Result<Quantity, EvalError> {
     match opaque(value)? {

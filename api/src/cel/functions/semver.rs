@@ -16,15 +16,12 @@ pub struct Semver {
 }
 
 const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
-const TRAVERSE_TWICE: Cost = Cost::Traverse { argument: 0, times: 2.0 };
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("semver(string) Semver", TRAVERSE, |a| semver_value(Semver::parse(text(&a[0])?))),
-    ("semver(string, bool) Semver", TRAVERSE_TWICE, |a| semver_value(parse_as(text(&a[0])?, &a[1])?)),
+    ("semver(string, bool) Semver", TRAVERSE, |a| semver_value(parse_as(text(&a[0])?, &a[1])?)),
     ("isSemver(string) bool", TRAVERSE, |a| Ok(CelValue::Bool(Semver::parse(text(&a[0])?).is_ok()))),
-    ("isSemver(string, bool) bool", TRAVERSE_TWICE, |a| {
-        Ok(CelValue::Bool(parse_as(text(&a[0])?, &a[1])?.is_ok()))
-    }),
+    ("isSemver(string, bool) bool", TRAVERSE, |a| Ok(CelValue::Bool(parse_as(text(&a[0])?, &a[1])?.is_ok()))),
     ("Semver.major() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[0] as i64))),
     ("Semver.minor() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[1] as i64))),
     ("Semver.patch() int", ONE, |a| Ok(CelValue::Int(version(&a[0])?.numbers[2] as i64))),

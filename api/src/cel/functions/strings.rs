@@ -68,7 +68,7 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("list<string>.join(string) string", Cost::Result { times: 2.0 }, |a| join(a, text(&a[1])?)),
     ("string.format(list<dyn>) string", TRAVERSE, format),
     ("strings.quote(string) string", TRAVERSE, |a| Ok(CelValue::text(quote(text(&a[0])?)))),
-    ("jsonpatch.escapeKey(string) string", TRAVERSE_TWICE, |a| {
+    ("jsonpatch.escapeKey(string) string", TRAVERSE, |a| {
         Ok(CelValue::text(text(&a[0])?.replace('~', "~0").replace('/', "~1")))
     }),
 ];
@@ -317,17 +317,27 @@ fn format_value(value: &CelValue<'_>) -> String {
         CelValue::Timestamp(time) => time.to_string(),
         CelValue::Duration(span) => conversions::duration_text(*span),
         CelValue::List(list) => {
-            let items: Vec<String> = list.iter().map(|item| format_value(&item)).collect();
+            let items: Vec<String> = list.iter().map(|item| format_element(&item)).collect();
             format!("[{}]", items.join(", "))
         }
         CelValue::Map(map) => {
             let entry = |key: &super::super::value::CelKey| {
-                let value = map.get(key).map_or_else(String::new, |value| format_value(&value));
-                format!("{}: {value}", format_value(&key.value()))
+                let value = map.get(key).map_or_else(String::new, |value| format_element(&value));
+                format!("{}:{value}", format_element(&key.value()))
             };
             let entries: Vec<String> = map.keys().iter().map(entry).collect();
             format!("{{{}}}", entries.join(", "))
         }
         other => other.to_string(),
+    }
+}
+
+/// Formats an element of a list or map for `%s`: in CEL syntax, as version 2 of the strings extension does.
+fn format_element(value: &CelValue<'_>) -> String {
+    match value {
+        CelValue::String(text) => crate::field_error::quote(text),
+        CelValue::Double(number) if number.is_finite() => format!("{number:.6}"),
+        CelValue::Bytes(_) | CelValue::Timestamp(_) | CelValue::Duration(_) => value.to_string(),
+        other => format_value(other),
     }
 }

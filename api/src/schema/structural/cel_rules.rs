@@ -227,7 +227,7 @@ fn with_type(decl_type: &DeclType, kind: CelType) -> DeclType {
         kind,
         max_elements: decl_type.max_elements,
         min_serialized_size: decl_type.min_serialized_size,
-        items: None,
+        items: decl_type.items.clone(),
     }
 }
 

@@ -192,7 +192,7 @@ impl AccessChecker for UserAuthorizer<'_> {
             namespace: &requested.namespace,
             name: &requested.name,
             path: &requested.path,
-            field_selector: "",
+            field_selector: &requested.field_selector,
         };
         match authz::authorize(&self.call.state, user, &attributes) {
             authz::AuthzDecision::Allow(reason) => AccessDecision { allowed: true, reason },
