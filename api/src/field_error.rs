@@ -11,6 +11,8 @@ pub enum ErrorKind {
     Required,
     /// The value is invalid.
     Invalid,
+    /// Like `Invalid`, but the message does not show the value.
+    InvalidWithoutValue,
     /// The value is not one of the supported values.
     NotSupported,
     /// The value must be unique.
@@ -49,7 +51,7 @@ impl ErrorKind {
     pub fn reason(self) -> &'static str {
         match self {
             Self::Required => "FieldValueRequired",
-            Self::Invalid => "FieldValueInvalid",
+            Self::Invalid | Self::InvalidWithoutValue => "FieldValueInvalid",
             Self::NotSupported => "FieldValueNotSupported",
             Self::Duplicate => "FieldValueDuplicate",
             Self::Forbidden => "FieldValueForbidden",
@@ -64,7 +66,7 @@ impl ErrorKind {
     fn label(self) -> &'static str {
         match self {
             Self::Required => "Required value",
-            Self::Invalid | Self::TypeInvalid => "Invalid value",
+            Self::Invalid | Self::InvalidWithoutValue | Self::TypeInvalid => "Invalid value",
             Self::NotSupported => "Unsupported value",
             Self::Duplicate => "Duplicate value",
             Self::Forbidden => "Forbidden",
@@ -131,7 +133,7 @@ impl FieldError {
         let label = self.kind.label();
         let mut body = match (self.kind, &self.value) {
             (ErrorKind::Required | ErrorKind::Forbidden | ErrorKind::TooLong, _) => label.to_owned(),
-            (ErrorKind::Internal, _) => label.to_owned(),
+            (ErrorKind::Internal | ErrorKind::InvalidWithoutValue, _) => label.to_owned(),
             (_, Value::String(text)) => format!("{label}: {}", quote(text)),
             (_, value) => format!("{label}: {value}"),
         };

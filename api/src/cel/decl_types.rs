@@ -115,11 +115,15 @@ fn add_object_meta_fields(fields: &mut BTreeMap<Box<str>, Arc<DeclType>>, name: 
         })
     };
     let names = ["name", "generateName"].map(|field| (Box::from(field), text()));
-    let metadata = CelObjectType { name: format!("{name}.metadata").into(), fields: BTreeMap::from(names) };
+    let mut metadata =
+        CelObjectType { name: format!("{name}.metadata").into(), fields: BTreeMap::from(names) };
+    if let Some(CelType::Object(declared)) = fields.get("metadata").map(|declared| &declared.kind) {
+        metadata.fields.extend(declared.fields.clone());
+    }
     let metadata = DeclType::plain(CelType::Object(Arc::new(metadata)));
-    fields.insert("apiVersion".into(), text());
-    fields.insert("kind".into(), text());
-    fields.entry("metadata".into()).or_insert_with(|| Arc::new(metadata));
+    fields.entry("apiVersion".into()).or_insert_with(text);
+    fields.entry("kind".into()).or_insert_with(text);
+    fields.insert("metadata".into(), Arc::new(metadata));
 }
 
 /// Returns how many elements of this minimum size fit into a request.

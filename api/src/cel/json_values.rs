@@ -60,9 +60,9 @@ fn unescape_field_name(name: &str) -> String {
     out + rest
 }
 
-/// Whether a field exists in every API object, whatever the schema declares.
+/// Whether a field exists in every API object or in its metadata, whatever the schema declares.
 fn is_object_meta_field(name: &str) -> bool {
-    matches!(name, "apiVersion" | "kind" | "metadata")
+    matches!(name, "apiVersion" | "kind" | "metadata" | "name" | "generateName")
 }
 
 // === impl ContainerSchema ===
@@ -82,7 +82,9 @@ impl<'a> ContainerSchema<'a> {
         }
         let name = if name.contains("__") { unescape_field_name(name) } else { name.to_owned() };
         self.visible_name(&name)?;
-        entries.get(&name).map(|value| CelValue::read(value, self.0.and_then(|node| node.member(&name))))
+        // A field that is null counts as absent.
+        let value = entries.get(&name).filter(|value| !value.is_null())?;
+        Some(CelValue::read(value, self.0.and_then(|node| node.member(&name))))
     }
 
     /// Returns the name of a field in expressions; `None` if expressions cannot access it.

@@ -251,8 +251,9 @@ impl<'a> CelMap<'a> {
         match self {
             CelMap::Owned(entries) | CelMap::Struct(_, entries) => entries.keys().cloned().collect(),
             CelMap::Json(entries, schema) => entries
-                .keys()
-                .filter_map(|name| Some(CelKey::String(schema.visible_name(name)?.into())))
+                .iter()
+                .filter(|(_, value)| !value.is_null() || schema.allows_any_name())
+                .filter_map(|(name, _)| Some(CelKey::String(schema.visible_name(name)?.into())))
                 .collect(),
         }
     }

@@ -24,6 +24,7 @@ const STRUCTURAL_FIELDS: &[&str] = &[
     "x-kubernetes-list-type",
     "x-kubernetes-list-map-keys",
     "x-kubernetes-map-type",
+    "x-kubernetes-validations",
 ];
 
 /// Position of a node. The error message for a missing type depends on it.

@@ -60,6 +60,8 @@ pub(super) struct RuleInput<'a> {
     pub path: &'a str,
     /// Whether the value is an API object.
     pub is_resource: bool,
+    /// Whether an update leaves the value unchanged. Then only transition rules apply (ratcheting, KEP-4008).
+    pub is_unchanged: bool,
 }
 
 /// Indexes of the variables.
@@ -148,7 +150,8 @@ impl ValidationRule {
                 return invalid(format!("rule compile error: {error}"));
             }
         };
-        if compiled.is_transition && input.old.is_none() && !self.optional_old {
+        let lacks_old = input.old.is_none() && !self.optional_old;
+        if (compiled.is_transition && lacks_old) || (!compiled.is_transition && input.is_unchanged) {
             return None;
         }
         if budget.cost >= RUNTIME_COST_BUDGET {
@@ -187,7 +190,20 @@ impl ValidationRule {
             true => format!("failed rule: {}", self.text.trim()),
             false => self.message.to_string(),
         });
-        Some(FieldError::new(self.reason, self.path(input.path), kind, message))
+        Some(self.failure(input, message))
+    }
+
+    /// Returns the error for a value that violates the rule. It does not repeat objects and lists.
+    fn failure(&self, input: RuleInput<'_>, message: String) -> FieldError {
+        let (reason, value) = match (self.reason, input.value) {
+            (ErrorKind::Invalid, Value::Object(_) | Value::Array(_)) => {
+                (ErrorKind::InvalidWithoutValue, Value::Null)
+            }
+            (reason, Value::Object(_)) => (reason, "object".into()),
+            (reason, Value::Array(_)) => (reason, "array".into()),
+            (reason, value) => (reason, value.clone()),
+        };
+        FieldError::new(reason, self.path(input.path), value, message)
     }
 
     fn variables<'a>(&self, node: &'a StructuralSchema, input: RuleInput<'a>) -> [cel::CelValue<'a>; 2] {

@@ -62,12 +62,12 @@ impl StructuralSchema {
         self.check_value(object, old, &SchemaPath::Root, &mut errors);
         // Validation rules rely on valid types and on required fields, so these errors skip them.
         let blocking = |error: &FieldError| {
-            use ErrorKind::{Required, TooLong, TooMany, TypeInvalid};
-            matches!(error.kind, Required | TooLong | TooMany | TypeInvalid)
+            use ErrorKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
+            matches!(error.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid)
         };
         match errors.iter().any(blocking) {
             true if self.has_validation_rules => {
-                errors.push(FieldError::invalid(NO_FIELD, "null", RULES_SKIPPED))
+                errors.push(FieldError::invalid(NO_FIELD, Value::Null, RULES_SKIPPED))
             }
             true => {}
             false => self.check_validation_rules(
@@ -88,12 +88,13 @@ impl StructuralSchema {
         budget: &mut RuleBudget,
         errors: &mut Vec<FieldError>,
     ) {
-        if !self.has_validation_rules || value.is_null() || old == Some(value) {
+        if !self.has_validation_rules || value.is_null() {
             return;
         }
+        let is_unchanged = old == Some(value);
         let is_resource = self.embedded_resource || matches!(path, SchemaPath::Root);
         for rule in &self.validation_rules {
-            let input = RuleInput { value, old, path: &path.field_path(), is_resource };
+            let input = RuleInput { value, old, path: &path.field_path(), is_resource, is_unchanged };
             errors.extend(rule.check(self, input, budget));
         }
         match value {
@@ -104,7 +105,8 @@ impl StructuralSchema {
                     node.check_validation_rules((value, old), &SchemaPath::Field(path, name), budget, errors);
                 }
             }
-            Value::Array(items) => {
+            // Only the items of a list of type map can have transition rules.
+            Value::Array(items) if !is_unchanged || self.list_type == ListType::Map => {
                 let Some(node) = &self.items else { return };
                 let old_items = self.old_items(old);
                 for (at, item) in items.iter().enumerate() {

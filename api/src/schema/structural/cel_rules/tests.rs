@@ -46,7 +46,7 @@ fn reports_failed_rules_in_the_wording_of_kubernetes() {
         json!({"rule": rule}),
         json!({"min": 3, "max": 2}),
         None,
-        &[r#"spec: Invalid value: "object": failed rule: self.min <= self.max"#],
+        &["spec: Invalid value: failed rule: self.min <= self.max"],
     );
     check(
         json!({"rule": rule, "message": "min is above max", "fieldPath": ".min", "reason": "FieldValueForbidden"}),
@@ -58,7 +58,7 @@ fn reports_failed_rules_in_the_wording_of_kubernetes() {
         json!({"rule": rule, "message": "no", "messageExpression": "'min is ' + string(self.min)"}),
         json!({"min": 3, "max": 2}),
         None,
-        &[r#"spec: Invalid value: "object": min is 3"#],
+        &["spec: Invalid value: min is 3"],
     );
     check(
         json!({"rule": rule}),
@@ -73,12 +73,28 @@ fn evaluates_transition_rules_only_for_updates() {
     let rule = json!({"rule": "self.min >= oldSelf.min", "message": "must grow"});
     check(rule.clone(), json!({"min": 1}), None, &[]);
     check(rule.clone(), json!({"min": 3}), Some(json!({"min": 2})), &[]);
-    check(rule, json!({"min": 1}), Some(json!({"min": 2})), &[r#"spec: Invalid value: "object": must grow"#]);
+    check(rule, json!({"min": 1}), Some(json!({"min": 2})), &["spec: Invalid value: must grow"]);
     let rule =
         json!({"rule": "!oldSelf.hasValue() || self.min >= oldSelf.value().min", "optionalOldSelf": true});
     check(rule.clone(), json!({"min": 1}), None, &[]);
-    let failed = "spec: Invalid value: \"object\": failed rule: !oldSelf.hasValue() || self.min >= oldSelf.value().min";
+    let failed = "spec: Invalid value: failed rule: !oldSelf.hasValue() || self.min >= oldSelf.value().min";
     check(rule, json!({"min": 1}), Some(json!({"min": 2})), &[failed]);
+}
+
+#[test]
+fn unchanged_values_are_checked_only_by_transition_rules() {
+    let (spec, old) = (|| json!({"min": 1}), || Some(json!({"min": 1})));
+    check(json!({"rule": "self.min > 1"}), spec(), old(), &[]);
+    let rule = json!({"rule": "self.min > oldSelf.min", "message": "must grow"});
+    check(rule, spec(), old(), &["spec: Invalid value: must grow"]);
+}
+
+#[test]
+fn rules_see_the_name_but_no_null_fields() {
+    let node = StructuralSchema::read(&json!({"type": "object",
+        "x-kubernetes-validations": [{"rule": "self.metadata.name == 'a' && !has(self.note) && self == self"}],
+        "properties": {"metadata": {"type": "object"}, "note": {"type": "string", "nullable": true}}}));
+    assert_eq!(node.check(&json!({"metadata": {"name": "a"}, "note": null}), None), []);
 }
 
 #[test]
