@@ -171,6 +171,13 @@ pub(crate) fn errors(spec: &Value) -> Vec<FieldError> {
     errors.into_iter().map(|error| FieldError::invalid(error.path, error.text, error.detail)).collect()
 }
 
+/// Returns the compilation errors of the `matchConditions` of the webhook at `path` as field errors.
+pub(crate) fn webhook_errors(webhook: &Value, path: &str) -> impl Iterator<Item = FieldError> {
+    errors(webhook)
+        .into_iter()
+        .map(move |error| FieldError { path: error.path.replacen("spec", path, 1), ..error })
+}
+
 // === impl Compiler ===
 
 impl Compiler {

@@ -83,4 +83,5 @@ fn check_webhook(webhook: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) 
     }
     webhook_client::check(&webhook["clientConfig"], &path.field("clientConfig"), errors);
     match_rules::check_conditions(&webhook["matchConditions"], &path.field("matchConditions"), errors);
+    crate::admission_policy::webhook_errors(webhook, &path.to_string()).for_each(|error| errors.add(error));
 }
