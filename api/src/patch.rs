@@ -20,6 +20,9 @@ pub enum PatchError {
     /// The patch cannot be applied to the object.
     #[error("{0}")]
     DoesNotApply(String),
+    /// A `test` operation of a JSON patch has failed.
+    #[error("{0}")]
+    TestFailed(String),
     /// The patch is too large.
     #[error("{0}")]
     TooLarge(String),
@@ -32,7 +35,7 @@ impl PatchError {
     pub fn to_status(&self) -> Status {
         match self {
             Self::Malformed(message) => Status::bad_request(message),
-            Self::DoesNotApply(message) => Status::unprocessable(message),
+            Self::DoesNotApply(message) | Self::TestFailed(message) => Status::unprocessable(message),
             Self::TooLarge(message) => Status { message: message.clone(), ..Status::too_large(0) },
         }
     }

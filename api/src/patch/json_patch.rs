@@ -80,7 +80,7 @@ fn apply_operation(document: &mut Value, operation: &Value, copied: &mut usize) 
             let actual = find(document, path).unwrap_or(&Value::Null);
             match *actual == value() {
                 true => Ok(()),
-                false => Err(failed(format!("testing value {path} failed: test failed"))),
+                false => Err(PatchError::TestFailed(format!("testing value {path} failed: test failed"))),
             }
         }
         other => Err(failed(format!("Unexpected kind: {other}"))),

@@ -81,7 +81,15 @@ fn apply_mutations(
         let object = input.object_mut();
         let patch_error = |why: String| format!("error applying patch: {why}");
         match mutation.is_patch {
-            true => api::patch::json(object, &patch).map_err(|error| patch_error(error.to_string()))?,
+            true => {
+                let mut patched = object.clone();
+                match api::patch::json(&mut patched, &patch) {
+                    Ok(()) => *object = patched,
+                    // A `test` operation is a condition for the whole patch.
+                    Err(api::patch::PatchError::TestFailed(_)) => {}
+                    Err(error) => return Err(patch_error(error.to_string())),
+                }
+            }
             false => {
                 let names = ["apiVersion", "kind", "metadata"].map(|field| object[field].clone());
                 let schema = request_kind.schema.ok_or_else(|| patch_error(no_type(&request_kind)))?;
