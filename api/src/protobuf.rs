@@ -126,6 +126,51 @@ fn schema_or_numbers(other: &FieldType) -> (u32, u32) {
     if *other == FieldType::Bool { (2, 1) } else { (1, 2) }
 }
 
+/// Decodes what [`encode_document`] encodes: an object, a list or partial metadata.
+///
+/// # Errors
+///
+/// Fails if the bytes are malformed, or the kind has no protobuf encoding.
+pub fn decode_response(bytes: &[u8]) -> Result<Value, ProtobufError> {
+    let error = match decode_object(bytes) {
+        Err(error @ ProtobufError::UnknownKind { .. }) => error,
+        decoded => return decoded.map(|object| object.value),
+    };
+    let schemas = schema::builtin();
+    let envelope = decode::envelope(bytes.get(MAGIC.len()..).unwrap_or_default())?;
+    let item_kind = envelope.kind.strip_suffix("List");
+    let item_type =
+        MessageType::of(schemas, envelope.api_version, item_kind.unwrap_or(envelope.kind)).ok_or(error)?;
+    let mut document = decode_container(schemas, item_kind.map(|_| item_type), envelope.raw)?;
+    set_type_meta(&mut document, envelope.api_version, envelope.kind);
+    Ok(Value::Object(document))
+}
+
+/// Decodes a list of `item_type`, or partial metadata if that is `None`.
+fn decode_container(
+    schemas: &Schemas,
+    item_type: Option<MessageType>,
+    bytes: &[u8],
+) -> Result<Map<String, Value>, ProtobufError> {
+    let metadata_type = schemas.by_name(item_type.map_or("meta.v1.ObjectMeta", |_| "meta.v1.ListMeta"));
+    let (mut reader, mut document, mut items) = (wire::ProtoReader::new(bytes), Map::new(), Vec::new());
+    while let Some((number, value)) = reader.next()? {
+        let bytes = value.bytes("items")?;
+        match (number, metadata_type, item_type) {
+            (1, Some(id), _) => {
+                document.insert("metadata".to_owned(), decode::message(schemas, id, bytes, 0)?.into());
+            }
+            (2, _, Some(MessageType::Typed(id))) => items.push(decode::message(schemas, id, bytes, 0)?),
+            (2, _, Some(MessageType::Partial)) => items.push(decode_container(schemas, None, bytes)?),
+            _ => {}
+        }
+    }
+    if item_type.is_some() {
+        document.insert("items".to_owned(), items.into());
+    }
+    Ok(document)
+}
+
 fn set_type_meta(map: &mut Map<String, Value>, api_version: &str, kind: &str) {
     for (name, text) in [("apiVersion", api_version), ("kind", kind)] {
         if !text.is_empty() {

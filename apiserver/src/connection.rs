@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::server::TlsStream;
 use tower::Service as _;
 
+use crate::audit_log::PeerAddress;
 use crate::handler::ConnectionIdentity;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{ConnectionLimits, ServerState};
@@ -166,7 +167,8 @@ impl ConnectionAcceptor {
         unauthenticated: UnauthenticatedConnection,
         drain_timeout: Pin<&mut impl Future<Output = ()>>,
     ) {
-        let (_, session) = stream.get_ref();
+        let (socket, session) = stream.get_ref();
+        let address = self.state.audit_log.as_ref().and_then(|_| socket.peer_addr().ok());
         let is_http2 = session.alpn_protocol() == Some(b"h2");
         let is_peer_stream = session.alpn_protocol() == Some(PEER_PROTOCOL);
         let subject = session.peer_certificates().and_then(|chain| tls::certificate_subject(chain.first()?));
@@ -189,7 +191,10 @@ impl ConnectionAcceptor {
             return;
         }
         let (state, peer) = (self.state.clone(), Arc::new(peer));
-        let service = service_fn(move |request: Request<Incoming>| {
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            if let Some(address) = address {
+                request.extensions_mut().insert(PeerAddress(address.ip().to_canonical()));
+            }
             let (state, peer, cert_identity) = (state.clone(), peer.clone(), cert_identity.clone());
             async move { Ok::<_, Infallible>(route(&state, &peer, cert_identity, request).await) }
         });

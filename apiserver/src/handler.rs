@@ -8,7 +8,7 @@ use std::{
 use api::status::Status;
 use apiserver_core::aggregator::discovered;
 use apiserver_core::authn::{self, TokenError, impersonation};
-use apiserver_core::authz::{AuthzAttributes, check};
+use apiserver_core::authz::{AuthzAttributes, check_audited};
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::request::RequestVerb;
 use apiserver_core::{ClusterState, ParsedRequest, RequestInfo, Response as CoreResponse, User};
@@ -27,6 +27,7 @@ use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
 use crate::unauthenticated::UnauthenticatedConnection;
 
+mod audit;
 mod execute;
 mod watch_conversion;
 
@@ -81,6 +82,25 @@ impl ServerState {
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,
     {
+        let mut audited = None;
+        let mut response = self.serve_request(request, peer, &mut audited).await;
+        if let Some(audited) = &audited {
+            Box::pin(self.audit_response(audited, &mut response)).await;
+        }
+        response
+    }
+
+    /// Returns the response to a request. Sets `audited` if the audit policy logs the request.
+    async fn serve_request<B>(
+        self: &Arc<Self>,
+        request: http::Request<B>,
+        peer: &ConnectionIdentity,
+        audited: &mut Option<audit::Audited>,
+    ) -> Response<ServerBody>
+    where
+        B: HttpBody<Data = Bytes> + Send + 'static,
+        B::Error: Into<BodyError>,
+    {
         let start = Instant::now();
         let (mut parts, body) = request.into_parts();
         let path = parts.uri.path();
@@ -90,11 +110,7 @@ impl ServerState {
         if !self.ready.load(Ordering::Acquire) {
             return errors::starting().into_http();
         }
-        let caller = match self.authenticated(&parts, peer).await {
-            Ok(caller) => caller,
-            Err(error) => return error.into_http(),
-        };
-        let caller = match self.impersonate(&parts.headers, caller) {
+        let caller = match self.identify(&parts, peer, audited).await {
             Ok(caller) => caller,
             Err(error) => return error.into_http(),
         };
@@ -133,6 +149,9 @@ impl ServerState {
                     }
                 };
                 request.body = body;
+                if let Some(audited) = audited {
+                    Box::pin(self.audit_request(audited, &request)).await;
+                }
                 self.execute(&mut request, parts, ServerBody::empty(), &caller).await
             })
             .await;
@@ -150,6 +169,23 @@ impl ServerState {
         self.metrics.rejected.inc();
         let message = "too many concurrent requests for this user, please try again later";
         Status::too_many_requests(message, 1).into()
+    }
+
+    /// Returns the user that a request acts as. Starts the audit event between authentication and impersonation.
+    async fn identify(
+        &self,
+        parts: &Parts,
+        peer: &ConnectionIdentity,
+        audited: &mut Option<audit::Audited>,
+    ) -> Result<AuthenticatedUser, ApiError> {
+        let caller = self.authenticated(parts, peer).await;
+        if let Some(log) = &self.audit_log {
+            let caller = caller.as_ref().ok();
+            let audit = Box::pin(audit::begin(log, parts, caller.map(|caller| &*caller.user))).await;
+            *audited = audit.map(|audit| (audit, caller.and_then(|caller| caller.limit.user_key())));
+        }
+        let audit = audited.as_ref().map(|(audit, _)| audit.clone());
+        self.impersonate(&parts.headers, AuthenticatedUser { audit, ..caller? })
     }
 
     /// Authenticates the request. If a token could be valid, retries once the issuer's keys or this server's state are
@@ -239,6 +275,9 @@ impl ServerState {
         let (derived, config) = (self.derived.load(), self.config.load());
         let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
         let user = impersonation::impersonated_user(&cluster, &caller.user, headers)?;
+        if let Some(audit) = &caller.audit {
+            audit.event().set_impersonated_user(&user);
+        }
         Ok(AuthenticatedUser { user: Arc::new(user), ..caller })
     }
 
@@ -264,7 +303,8 @@ impl ServerState {
             let snapshot = self.store.snapshot();
             let (derived, config) = (self.derived.load(), self.config.load());
             let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
-            check(&cluster, &caller.user, &AuthzAttributes::of(info, &info.method_verb()))
+            let audit = caller.audit_annotations();
+            check_audited(&cluster, &caller.user, &AuthzAttributes::of(info, &info.method_verb()), &audit)
         };
         if let Err(error) = allowed {
             return error.into_http();

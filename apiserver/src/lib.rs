@@ -5,6 +5,7 @@
 mod admin_handlers;
 mod aggregator_client;
 mod api_service_checker;
+mod audit_log;
 mod bootstrap_reconciler;
 mod cert_verifier;
 mod connection;
@@ -37,8 +38,10 @@ mod watch_response;
 mod webhook_client;
 mod worker_pool;
 
+pub use apiserver_core::audit::AuditPolicy;
 pub use apiserver_core::{ApiServerConfig, User};
 pub use apiserver_core::{admin_api as join, authn::bootstrap, authn::oidc, fencing, keyring as keys};
+pub use audit_log::{AuditOptions, LogRotation};
 pub use in_process::{Identity, InProcessService};
 pub use oidc_authenticator::OidcSetupError;
 pub use peer_tls::PeerConnector;

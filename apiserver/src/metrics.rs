@@ -23,6 +23,8 @@ use prometheus_client::{
 use store::LeaderStatus;
 use tokio::sync::watch;
 
+use crate::audit_log::RequestAudit;
+
 /// Content type of `/metrics`.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -96,7 +98,11 @@ struct KindLabels {
 }
 
 /// Counts a long-running request until it is dropped.
-pub(crate) struct LongRunningGuard(Gauge);
+pub(crate) struct LongRunningGuard {
+    gauge: Gauge,
+    /// Delays the last audit event until the request ends.
+    _audit: Option<Arc<RequestAudit>>,
+}
 
 /// Exports the Raft state of this server.
 #[derive(Debug)]
@@ -193,7 +199,11 @@ impl Metrics {
     }
 
     /// Counts a watch or stream until the returned guard is dropped.
-    pub(crate) fn long_running(&self, info: &RequestInfo) -> LongRunningGuard {
+    pub(crate) fn long_running(
+        &self,
+        info: &RequestInfo,
+        audit: Option<Arc<RequestAudit>>,
+    ) -> LongRunningGuard {
         let labels = LongRunningLabels {
             component: "apiserver",
             group: info.group.clone(),
@@ -205,7 +215,7 @@ impl Metrics {
         };
         let gauge = self.longrunning.get_or_create_owned(&labels);
         gauge.inc();
-        LongRunningGuard(gauge)
+        LongRunningGuard { gauge, _audit: audit }
     }
 
     /// Returns all metrics in the OpenMetrics text format.
@@ -273,7 +283,7 @@ impl Collector for RaftCollector {
 
 impl Drop for LongRunningGuard {
     fn drop(&mut self) {
-        self.0.dec();
+        self.gauge.dec();
     }
 }
 

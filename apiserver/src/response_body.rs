@@ -75,6 +75,20 @@ impl ServerBody {
         ServerBody::from_source(BodySource::Gzip(Box::new(stream)))
     }
 
+    /// Whether the body is produced while it is sent.
+    pub(crate) fn is_stream(&self) -> bool {
+        matches!(self.source, BodySource::Stream(_))
+    }
+
+    /// Returns the buffers of a body that has not been sent; `None` for a stream or a compressed body.
+    pub(crate) fn chunks(&self) -> Option<apiserver_core::BodyChunks> {
+        match &self.source {
+            BodySource::One(bytes) => Some(apiserver_core::BodyChunks::One(bytes.clone())),
+            BodySource::Many { chunks, .. } => Some(apiserver_core::BodyChunks::Many(chunks.clone())),
+            BodySource::Gzip(_) | BodySource::Stream(_) => None,
+        }
+    }
+
     fn from_source(source: BodySource) -> ServerBody {
         ServerBody { source, _permits: (None, None) }
     }

@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::aggregator_client::AggregatorClients;
+use crate::audit_log::{AuditLog, AuditOptions};
 use crate::connection::{self, ConnectionAcceptor, HttpBuilders};
 use crate::conversion_cache::ConversionCache;
 use crate::in_process::InProcessService;
@@ -67,6 +68,8 @@ pub struct ServerOptions {
     pub limits: ConnectionLimits,
     /// OIDC issuers whose ID tokens are accepted.
     pub issuers: Vec<OidcIssuer>,
+    /// Audit log; `None` if there is none.
+    pub audit: Option<AuditOptions>,
 }
 
 /// A running API server.
@@ -92,6 +95,9 @@ pub enum StartError {
     /// An OIDC issuer is not configured correctly.
     #[error(transparent)]
     Issuer(#[from] OidcSetupError),
+    /// The audit log cannot be opened.
+    #[error("cannot open the audit log; check --audit-log-path")]
+    AuditLog(#[source] std::io::Error),
     /// The bootstrap objects cannot be written.
     #[error("cannot create the bootstrap objects")]
     Bootstrap(#[from] PlannedWriteError),
@@ -115,6 +121,7 @@ impl ServerOptions {
             join_info: serde_json::Value::Null,
             limits: ConnectionLimits::default(),
             issuers: Vec::new(),
+            audit: None,
         }
     }
 }
@@ -133,6 +140,7 @@ impl Server {
             join_info,
             limits,
             issuers,
+            audit,
         } = options;
         let oidc = Arc::new(OidcAuthenticator::new(issuers)?);
         let listeners = listen.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?;
@@ -165,6 +173,7 @@ impl Server {
             limiter: InflightLimiter::default(),
             workers: Arc::default(),
             oidc: oidc.clone(),
+            audit_log: audit.map(AuditLog::open).transpose().map_err(StartError::AuditLog)?,
             write_locks: KeyedMutex::default(),
             openapi: OpenApiCache::default(),
             stop: stop.clone(),
@@ -229,6 +238,11 @@ impl Server {
         self.state.tasks.close();
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.state.tasks.wait()).await.is_err() {
             tracing::warn!("shutdown timeout: some connections are still open");
+        }
+        if let Some(log) = &self.state.audit_log
+            && tokio::time::timeout(SHUTDOWN_TIMEOUT, log.flush()).await.is_err()
+        {
+            tracing::warn!("shutdown timeout: some audit events are not written");
         }
     }
 }

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use apiserver_core::audit::AuditAnnotations;
 use apiserver_core::{ApiServerConfig, StateIndexes, User};
 use arc_swap::ArcSwap;
 use store::Store;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::aggregator_client::AggregatorClients;
+use crate::audit_log::{AuditLog, RequestAudit};
 use crate::conversion_cache::ConversionCache;
 use crate::inflight_limit::{InflightLimiter, UserLimit};
 use crate::keyed_mutex::KeyedMutex;
@@ -60,6 +62,7 @@ pub(crate) struct ServerState {
     /// Threads for expensive requests.
     pub(crate) workers: Arc<WorkerPool>,
     pub(crate) oidc: Arc<OidcAuthenticator>,
+    pub(crate) audit_log: Option<Arc<AuditLog>>,
     pub(crate) write_locks: KeyedMutex,
     pub(crate) openapi: OpenApiCache,
     pub(crate) stop: CancellationToken,
@@ -73,6 +76,17 @@ pub(crate) struct ServerState {
 pub(crate) struct AuthenticatedUser {
     pub(crate) user: Arc<User>,
     pub(crate) limit: UserLimit,
+    /// Audit event of the current request, if it is logged.
+    pub(crate) audit: Option<Arc<RequestAudit>>,
+}
+
+// === impl AuthenticatedUser ===
+
+impl AuthenticatedUser {
+    /// Returns the annotations of the current request's audit event.
+    pub(crate) fn audit_annotations(&self) -> AuditAnnotations {
+        self.audit.as_ref().map(|audit| audit.event().annotations()).unwrap_or_default()
+    }
 }
 
 // === impl ConnectionLimits ===
@@ -95,6 +109,6 @@ impl Default for ConnectionLimits {
 impl ServerState {
     /// Returns the user with the limit of its concurrent requests.
     pub(crate) fn caller(&self, user: User) -> AuthenticatedUser {
-        AuthenticatedUser { limit: self.limiter.user_limit(&user), user: Arc::new(user) }
+        AuthenticatedUser { limit: self.limiter.user_limit(&user), user: Arc::new(user), audit: None }
     }
 }

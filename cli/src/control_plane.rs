@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use apiserver::AuditOptions;
 use apiserver::oidc::OidcIssuer;
 use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority, kubeconfig, write_private};
 use apiserver::{PeerConnector, Server, User};
@@ -40,6 +41,8 @@ pub struct ControlPlaneConfig {
     pub networks: ClusterNetwork,
     /// OpenID Connect issuers whose ID tokens are accepted.
     pub issuers: Vec<OidcIssuer>,
+    /// Audit log; `None` if there is none.
+    pub audit: Option<AuditOptions>,
     /// Settings of the node lifecycle controller.
     pub node_lifecycle: NodeLifecycleOptions,
     /// Components that run as separate processes.
@@ -72,6 +75,7 @@ impl ControlPlane {
             url,
             networks,
             issuers,
+            audit,
             node_lifecycle,
             disabled,
             manifests,
@@ -102,6 +106,7 @@ impl ControlPlane {
         server_options.config.cluster_domain = networks.cluster_domain.clone();
         server_options.config.component_roles = controller::roles();
         server_options.issuers = issuers;
+        server_options.audit = audit;
         let server = Server::start(server_options).await?;
         create_store_marker(&layout)?;
         std::fs::create_dir_all(&manifests).with_context(|| format!("creating {}", manifests.display()))?;

@@ -15,6 +15,7 @@ use controller::NodeLifecycleOptions;
 use jiff::SignedDuration;
 
 use crate::agent::HostArgs;
+use crate::audit::AuditArgs;
 use crate::data_dir::DataDir;
 use crate::oidc::OidcArgs;
 use crate::stop_signals::StopSignals;
@@ -42,6 +43,7 @@ pub async fn run() -> Result<bool> {
         runtime: RuntimeKind::Embedded,
         host: HostArgs::default(),
         oidc: OidcArgs::default(),
+        audit: AuditArgs::default(),
     };
     let lifecycle = NodeLifecycleOptions {
         node_monitor_grace_period: NODE_GRACE,

@@ -20,6 +20,7 @@ mod admin;
 mod agent;
 #[cfg(feature = "jemalloc")]
 mod allocator;
+mod audit;
 mod cluster_network;
 mod container_init;
 mod control_plane;

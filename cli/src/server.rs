@@ -16,6 +16,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::audit::AuditArgs;
 use crate::cluster_network::ClusterNetwork;
 use crate::control_plane::{self, ControlPlane};
 use crate::data_dir::{self, DataDir};
@@ -70,6 +71,9 @@ pub struct ServerArgs {
     /// OpenID Connect flags.
     #[command(flatten)]
     pub oidc: OidcArgs,
+    /// Audit log flags.
+    #[command(flatten)]
+    pub audit: AuditArgs,
 }
 
 // === impl ServerArgs ===
@@ -207,6 +211,7 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         url,
         networks: file.networks.clone(),
         issuers: arguments.oidc.issuers()?,
+        audit: arguments.audit.options()?,
         node_lifecycle: NodeLifecycleOptions::default(),
         disabled: arguments.disabled,
     })

@@ -22,6 +22,7 @@ use k8s_openapi::api::core::v1::Node;
 use runtime::pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 
 use crate::agent::HostArgs;
+use crate::audit::AuditArgs;
 use crate::cluster_network::ClusterNetwork;
 use crate::data_dir::{self, DataDir};
 use crate::oidc::OidcArgs;
@@ -69,6 +70,9 @@ pub struct UpArgs {
     /// OpenID Connect flags.
     #[command(flatten)]
     pub oidc: OidcArgs,
+    /// Audit log flags.
+    #[command(flatten)]
+    pub audit: AuditArgs,
 }
 
 /// Container runtime of the nodes.
@@ -205,6 +209,7 @@ impl LocalCluster {
         let PreparedHost { layout, lock, servers, names, networks, local_network, started } = host;
         let namespaces = local_network.as_ref().map_or(&[][..], |local_network| &local_network.nodes);
         let (server_namespaces, node_namespaces) = namespaces.split_at(servers.len());
+        let audit = arguments.audit.options()?;
         let plane = match servers.is_empty() {
             true => {
                 let (port, issuers) = (arguments.port, arguments.oidc.issuers()?);
@@ -214,12 +219,19 @@ impl LocalCluster {
                     port,
                     &networks,
                     issuers,
+                    audit,
                     node_lifecycle,
                 )
                 .await?
             }
             false => {
-                let extra_args = arguments.oidc.to_arguments();
+                anyhow::ensure!(
+                    !arguments.audit.uses_stdout(),
+                    "with --servers, --audit-log-path must be a file"
+                );
+                let extra_args = |server: &str| {
+                    [arguments.oidc.to_arguments(), arguments.audit.to_arguments(server)].concat()
+                };
                 LocalControlPlane::Subprocesses(
                     ServerSupervisor::start(&layout, server_namespaces, arguments.port, &extra_args).await?,
                 )

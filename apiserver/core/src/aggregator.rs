@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api::status::Status;
 use http::{HeaderMap, StatusCode, header};
 
+use crate::audit_annotations::AuditAnnotations;
 use crate::authz::{self, AuthzAttributes};
 use crate::cluster_state::ClusterState;
 pub use crate::cluster_state::aggregated_apis::{AggregatedApi, ServiceBackend};
@@ -41,11 +42,12 @@ pub fn plan(
     state: &ClusterState<'_>,
     request: &ParsedRequest,
     user: &User,
+    audit: &AuditAnnotations,
 ) -> Result<Option<ForwardedRequest>, ApiError> {
     let info = &request.info;
     let Some((group, version, query)) = requested_version(info) else { return Ok(None) };
     let Some(api) = state.derived.aggregated().get(group, version) else { return Ok(None) };
-    authz::check(state, user, &AuthzAttributes::of(info, &info.method_verb()))?;
+    authz::check_audited(state, user, &AuthzAttributes::of(info, &info.method_verb()), audit)?;
     check_path(info)?;
     let route = availability::route(state.snapshot, &api.service).ok().filter(|_| api.is_available);
     let route = route.ok_or_else(|| {

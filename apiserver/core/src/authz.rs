@@ -3,6 +3,7 @@
 
 use api::status::{GroupResource, Status};
 
+use crate::audit_annotations::{AuditAnnotations, DECISION, REASON};
 use crate::cluster_state::ClusterState;
 use crate::errors::ApiError;
 use crate::node_names;
@@ -40,10 +41,21 @@ pub fn check(
     user: &User,
     attributes: &AuthzAttributes<'_>,
 ) -> Result<(), ApiError> {
-    match authorize(state, user, attributes) {
-        AuthzDecision::Allow(_) => Ok(()),
-        AuthzDecision::NoOpinion(reason) => Err(forbidden(user, attributes, &reason)),
-    }
+    check_audited(state, user, attributes, &AuditAnnotations::default())
+}
+
+/// Like [`check`], and records the decision for the audit log.
+pub fn check_audited(
+    state: &ClusterState<'_>,
+    user: &User,
+    attributes: &AuthzAttributes<'_>,
+    audit: &AuditAnnotations,
+) -> Result<(), ApiError> {
+    let decision = authorize(state, user, attributes);
+    let (AuthzDecision::Allow(reason) | AuthzDecision::NoOpinion(reason)) = &decision;
+    audit.add(DECISION, if decision.allowed() { "allow" } else { "forbid" });
+    audit.add(REASON, reason);
+    if decision.allowed() { Ok(()) } else { Err(forbidden(user, attributes, reason)) }
 }
 
 /// Returns the 403 response, with the wording of Kubernetes.

@@ -8,6 +8,8 @@ pub mod admin_api;
 mod admission;
 pub mod aggregator;
 mod allocations;
+pub mod audit;
+mod audit_annotations;
 pub mod authn;
 mod authorizer;
 pub mod authz;

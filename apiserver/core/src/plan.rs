@@ -7,6 +7,7 @@ use api::registry::{Resource, ResourceRegistry, ResourceVerb as Allowed};
 use api::status::Status;
 use jiff::Timestamp;
 
+use crate::audit_annotations::AuditAnnotations;
 use crate::authz::{self, AuthzAttributes};
 use crate::cluster_state::ClusterState;
 use crate::errors::{self, ApiError};
@@ -32,6 +33,8 @@ pub struct PlanProgress {
     pub deletion_cursor: Option<DeletionCursor>,
     /// Responses of webhooks.
     pub webhook_responses: WebhookResponses,
+    /// Receives the annotations for the audit event of the request.
+    pub audit: AuditAnnotations,
 }
 
 /// Whether the request opens a stream to a node. The backend of a stream decides about its content type.
@@ -105,7 +108,11 @@ fn plan(
 ) -> PlanResult {
     let info = &request.info;
     let method = info.method_verb();
-    authz::check(state, user, &AuthzAttributes::of(info, &method))?;
+    // Only the last plan takes effect, except for the batches of a deletion.
+    if progress.deletion_cursor.is_none() {
+        progress.audit.clear();
+    }
+    authz::check_audited(state, user, &AuthzAttributes::of(info, &method), &progress.audit)?;
     if request.body.len() > state.config.max_body {
         return Err(Status::too_large(state.config.max_body).into());
     }
@@ -137,6 +144,7 @@ fn plan(
         accepted,
         deletion_cursor,
         webhook_responses,
+        audit: &progress.audit,
     };
     let planned = if info.subresource.is_empty() { object(&call, ids) } else { subresource(&call, ids) };
     match &resource.deprecation {

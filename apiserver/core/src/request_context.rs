@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use store_core::KeyValue;
 
+use crate::audit_annotations::AuditAnnotations;
 use crate::cluster_state::ClusterState;
 use crate::errors::{self, ApiError};
 use crate::object::{self, meta, meta_mut};
@@ -35,6 +36,8 @@ pub(crate) struct RequestContext<'a> {
     pub deletion_cursor: Option<&'a DeletionCursor>,
     /// Responses of webhooks so far.
     pub webhook_responses: &'a WebhookResponses,
+    /// Annotations for the audit event of the request.
+    pub audit: &'a AuditAnnotations,
 }
 
 // === impl RequestContext ===

@@ -14,6 +14,7 @@
 //! - `webhook URL RESPONSE`: set the response of a webhook. A string is a connection error.
 //! - `called URL…`: check which webhooks the last request has called. Then `/calls` contains the calls.
 //! - `check [DOCUMENT]`: check the aggregated APIs, whose servers respond with this discovery document or not at all.
+//! - `audited`: replace the response with the audit annotations of the last request, for the following checks.
 //! - `reconcile`: reconcile the bootstrap objects, as the leader does while it runs.
 
 #[cfg(test)]
@@ -90,6 +91,11 @@ fn pods_are_admitted_bound_and_evicted() {
 #[test]
 fn default_admission_plugins_mutate_and_validate() {
     check(include_str!("fixtures/admission.txt"));
+}
+
+#[test]
+fn authorization_and_admission_add_audit_annotations() {
+    check(include_str!("fixtures/audit.txt"));
 }
 
 #[test]

@@ -39,9 +39,9 @@ const MAX_WEBHOOK_CALLS: usize = 256;
 
 /// Maximum work of planning a request on the threads that serve all connections, as [`work::charge`] measures it: about
 /// half a millisecond. Requests that need more are expensive, and are planned by [`ServerState::workers`].
-const MAX_INLINE_WORK: u64 = 128 << 10;
+pub(super) const MAX_INLINE_WORK: u64 = 128 << 10;
 /// Maximum work of planning an expensive request: some seconds.
-const MAX_WORK: u64 = 4 << 30;
+pub(super) const MAX_WORK: u64 = 4 << 30;
 /// A watch that starts more than this many revisions ago is expensive.
 const MAX_INLINE_REVISIONS: u64 = 1000;
 /// A watch that starts with more bytes is expensive until it has sent them.
@@ -72,8 +72,10 @@ impl ServerState {
         body: ServerBody,
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
-        match aggregated::plan(self, request, &caller.user) {
-            Ok(Some(plan)) => return Box::pin(aggregated::forward(self, plan, request, parts, body)).await,
+        match aggregated::plan(self, request, caller) {
+            Ok(Some(plan)) => {
+                return Box::pin(aggregated::forward(self, plan, request, parts, body, caller)).await;
+            }
             Ok(None) => {}
             Err(error) => return error.into_http(),
         }
@@ -85,7 +87,7 @@ impl ServerState {
             return self.server_endpoint(request, caller).await;
         }
         let mut consistency = request.required_consistency();
-        let mut attempt = AttemptState::new();
+        let mut attempt = AttemptState::new(caller);
         let (mut write_lock, mut attempts) = (None, 0);
         while attempts < MAX_PLANS {
             attempts += 1;
@@ -136,7 +138,7 @@ impl ServerState {
                 // The watch would end immediately, and the client would retry.
                 RequestPlan::Watch(_) if self.stop.is_cancelled() => return errors::stopping().into_http(),
                 RequestPlan::Watch(plan) => {
-                    let guard = self.metrics.long_running(&request.info);
+                    let guard = self.metrics.long_running(&request.info, caller.audit.clone());
                     let needs_conversion = plan.output.needs_webhook_conversion();
                     if snapshot.revision().saturating_sub(plan.after) > MAX_INLINE_REVISIONS
                         && let Err(error) = self.mark_expensive(caller, &mut attempt).await
@@ -174,7 +176,7 @@ impl ServerState {
                     return self.stats.respond(&self.tunnels, *plan).await.into_http();
                 }
                 RequestPlan::Connect(plan) => {
-                    let guard = self.metrics.long_running(&request.info);
+                    let guard = self.metrics.long_running(&request.info, caller.audit.clone());
                     parts.headers = std::mem::take(&mut request.headers);
                     return streams::serve_stream(self, *plan, parts, body, guard).await;
                 }
@@ -335,8 +337,9 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: AttemptState,
     ) -> Response<ServerBody> {
-        let compressed =
-            response.status == StatusCode::OK && compression::should_compress(headers, response.body.len());
+        let compressed = response.status == StatusCode::OK
+            && compression::should_compress(headers, response.body.len())
+            && !caller.audit.as_ref().is_some_and(|audit| audit.event().needs_response_body(200));
         let response = if compressed {
             let body = std::mem::replace(&mut response.body, BodyChunks::One(Bytes::new()));
             let stream = GzipStream::new(body, self.workers.clone(), caller.limit.clone());
@@ -393,10 +396,10 @@ impl ServerState {
 // === impl AttemptState ===
 
 impl AttemptState {
-    fn new() -> AttemptState {
+    fn new(caller: &AuthenticatedUser) -> AttemptState {
         let rng = StdRng::from_rng(&mut rand::rng());
         AttemptState {
-            progress: PlanProgress::default(),
+            progress: PlanProgress { audit: caller.audit_annotations(), ..PlanProgress::default() },
             now: Timestamp::now(),
             rng,
             webhook_calls: 0,

@@ -2,26 +2,32 @@
 
 use apiserver_core::aggregator::{self, ForwardedRequest};
 use apiserver_core::errors::ApiError;
-use apiserver_core::{ClusterState, ParsedRequest, User};
+use apiserver_core::{ClusterState, ParsedRequest};
 use http::{Response, header, request::Parts};
 
 use super::proxy::{relay, take_upgrade, unreachable_backend};
+use crate::audit_log::AUDIT_ID;
 use crate::http_response::IntoHttp as _;
 use crate::response_body::ServerBody;
-use crate::server_state::ServerState;
+use crate::server_state::{AuthenticatedUser, ServerState};
 
 /// Plans a request for an aggregated API; `None` for other requests.
 pub(crate) fn plan(
     state: &ServerState,
     request: &ParsedRequest,
-    user: &User,
+    caller: &AuthenticatedUser,
 ) -> Result<Option<ForwardedRequest>, ApiError> {
     let derived = state.derived.load();
     if derived.aggregated().is_empty() {
         return Ok(None);
     }
     let (snapshot, config) = (state.store.snapshot(), state.config.load());
-    aggregator::plan(&ClusterState { snapshot: &snapshot, derived: &derived, config: &config }, request, user)
+    aggregator::plan(
+        &ClusterState { snapshot: &snapshot, derived: &derived, config: &config },
+        request,
+        &caller.user,
+        &caller.audit_annotations(),
+    )
 }
 
 /// Forwards the request and returns the server's response. `streamed` is the body, unless `request` contains it.
@@ -31,10 +37,14 @@ pub(crate) async fn forward(
     request: &ParsedRequest,
     mut parts: Parts,
     streamed: ServerBody,
+    caller: &AuthenticatedUser,
 ) -> Response<ServerBody> {
     parts.headers = std::mem::take(&mut forwarded.headers);
     let upgrade = take_upgrade(&mut parts);
     forwarded.headers = parts.headers;
+    if let Some(audit) = &caller.audit {
+        forwarded.headers.insert(AUDIT_ID, audit.id.clone());
+    }
     if upgrade.is_none() {
         forwarded.headers.remove(header::CONNECTION);
     }
@@ -46,7 +56,7 @@ pub(crate) async fn forward(
         None => return unreachable_backend("the server is stopping".into()),
     };
     match aggregator::response_headers(response.status(), response.headers()) {
-        Ok(headers) => relay(state, upgrade, response, headers, Box::new(())),
+        Ok(headers) => relay(state, upgrade, response, headers, Box::new(caller.audit.clone())),
         Err(error) => error.into_http(),
     }
 }

@@ -3,6 +3,7 @@
 
 mod agent;
 mod aggregation;
+mod audit;
 mod authentication;
 mod bootstrap_reconcile;
 mod cluster;

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::Result;
+use apiserver::AuditOptions;
 use apiserver::User;
 use apiserver::oidc::OidcIssuer;
 use apiserver::pki::CertificateAuthority;
@@ -42,6 +43,7 @@ impl LocalControlPlane {
         port: u16,
         networks: &ClusterNetwork,
         issuers: Vec<OidcIssuer>,
+        audit: Option<AuditOptions>,
         node_lifecycle: NodeLifecycleOptions,
     ) -> Result<LocalControlPlane> {
         let localhost = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
@@ -57,6 +59,7 @@ impl LocalControlPlane {
             url: localhost,
             networks: networks.clone(),
             issuers,
+            audit,
             node_lifecycle,
             disabled: DisabledComponents::default(),
             manifests: layout.manifests(),

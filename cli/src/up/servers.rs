@@ -56,7 +56,7 @@ struct ServerProcess {
     /// Manifests that the cluster applies; the same directory for all servers.
     manifests: PathBuf,
     address: SocketAddr,
-    /// Arguments that all servers have.
+    /// Additional arguments.
     extra_args: Vec<OsString>,
 }
 
@@ -64,15 +64,17 @@ struct ServerProcess {
 
 impl ServerSupervisor {
     /// Starts the servers; new ones join the first. A load balancer on `port` of this host forwards connections to
-    /// them. `extra_args` are arguments for all servers.
+    /// them. `extra_args` returns additional arguments for the server with a name.
     pub async fn start(
         layout: &DataDir,
         namespaces: &[NodeNetns],
         port: u16,
-        extra_args: &[OsString],
+        extra_args: &(dyn Fn(&str) -> Vec<OsString> + Sync),
     ) -> Result<ServerSupervisor> {
-        let servers: Vec<Arc<ServerProcess>> =
-            namespaces.iter().map(|netns| Arc::new(ServerProcess::new(layout, netns, extra_args))).collect();
+        let servers: Vec<Arc<ServerProcess>> = namespaces
+            .iter()
+            .map(|netns| Arc::new(ServerProcess::new(layout, netns, &extra_args(&netns.name))))
+            .collect();
         let Some(first) = servers.first() else { bail!("a cluster needs a server") };
         let stopping = CancellationToken::new();
         let guard = stopping.clone().drop_guard();

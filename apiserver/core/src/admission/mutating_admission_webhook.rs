@@ -8,6 +8,7 @@ use super::dynamic::reinvocation::Mutator;
 use super::dynamic::versions::VersionedObjects;
 use super::dynamic::webhook::{CallState, apply_failure_policy, check_allowed};
 use super::plugin::prelude::*;
+use crate::audit_annotations::PATCH_PREFIX;
 use crate::cluster_state::admission_webhooks::AdmissionWebhook;
 use crate::errors;
 use crate::plan_types::PlanError;
@@ -19,6 +20,9 @@ pub const PLUGIN: Plugin = Plugin {
     ..Plugin::NO_OP
 };
 
+/// Prefix of the audit annotations that say whether a webhook has changed the object.
+const MUTATION_PREFIX: &str = "mutation.webhook.admission.k8s.io/";
+
 fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     let matcher = Matcher::new(admission);
     for (index, hook) in admission.call.state.derived.webhooks().mutating().enumerate() {
@@ -27,17 +31,26 @@ fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
             continue;
         }
         let Some(objects) = matcher.match_webhook(hook, object)? else { continue };
-        let result = call_webhook(&matcher, hook, objects)?;
-        admission.reinvocation.record(mutator, hook.is_reinvoked, object, result);
+        let position = format!("round_{}_index_{index}", admission.reinvocation.round());
+        let result = call_webhook(&matcher, hook, objects, &position);
+        if matcher.call.audit.is_enabled() {
+            let mutated = matches!(&result, Ok(Some(changed)) if changed != object);
+            let value =
+                json!({"configuration": hook.configuration, "webhook": hook.name, "mutated": mutated});
+            matcher.call.audit.add(format_args!("{MUTATION_PREFIX}{position}"), value);
+        }
+        admission.reinvocation.record(mutator, hook.is_reinvoked, object, result?);
     }
     Ok(())
 }
 
-/// Calls one webhook. Returns the patched object; `None` if there is no patch.
+/// Calls one webhook. Returns the patched object; `None` if there is no patch. `position` identifies the call in
+/// audit annotations.
 fn call_webhook(
     matcher: &Matcher<'_>,
     hook: &AdmissionWebhook,
     objects: VersionedObjects<'_>,
+    position: &str,
 ) -> PlanResult<Option<Value>> {
     let (matched, object) = (objects.resource, objects.object.clone());
     let response = match matcher.call_webhook(hook, objects) {
@@ -48,12 +61,19 @@ fn call_webhook(
         Ok(parsed) => parsed,
         Err(error) => {
             apply_failure_policy(hook, &error)?;
+            matcher.call.audit.add(format_args!("failed-open.{MUTATION_PREFIX}{position}"), &hook.name);
             return Ok(None);
         }
     };
-    check_allowed(hook, response)?;
+    check_allowed(matcher.call, hook, response)?;
     let Some(patch) = patch else { return Ok(None) };
-    matcher.decode_changed(matched, apply(hook, object, &patch)?).map(Some)
+    let patched = matcher.decode_changed(matched, apply(hook, object, &patch)?)?;
+    if matcher.call.audit.is_enabled() {
+        let value = json!({"configuration": hook.configuration, "webhook": hook.name, "patch": patch,
+            "patchType": "JSONPatch"});
+        matcher.call.audit.add(format_args!("{PATCH_PREFIX}{position}"), value);
+    }
+    Ok(Some(patched))
 }
 
 /// Returns the patch of a response; `None` if it has no operations.

@@ -1,7 +1,7 @@
 //! PodSecurity: checks pods against the Pod Security Standards that the labels of their namespace select.
 //!
 //! Pods that violate the `enforce` level are rejected. Pods and workloads that violate the `warn` level cause a
-//! warning. There is no audit log, so `audit` labels are only validated.
+//! warning. Violations of the `audit` level are recorded in the audit log.
 
 use self::checks::{PodView, Violation};
 use self::policy::{LevelVersion, NamespacePolicy, SecurityLevel};
@@ -37,10 +37,14 @@ fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
         }
     } else if !call.is(kinds::POD) {
         workload(call, new, warnings)?;
-    } else if (old.is_null() || is_significant(new, old))
-        && let Some(policy) = namespace_policy(call)?
-    {
-        check(call, &policy, new, warnings)?;
+    } else if old.is_null() || is_significant(new, old) {
+        let policy = namespace_policy(call)?;
+        let enforced = policy.map_or(policy::PRIVILEGED_LATEST, |policy| policy.enforce);
+        call.audit.add("pod-security.kubernetes.io/enforce-policy", enforced);
+        if let Some(policy) = policy {
+            audit(call, &policy, new);
+            check(call, &policy, new, warnings)?;
+        }
     }
     Ok(())
 }
@@ -73,6 +77,14 @@ fn check(
     }
     warn(policy, pod, warnings);
     Ok(())
+}
+
+fn audit(call: &RequestContext<'_>, policy: &NamespacePolicy, pod: &Value) {
+    let found = if call.audit.is_enabled() { violations(policy.audit, pod) } else { Vec::new() };
+    if !found.is_empty() {
+        let message = format!("would violate PodSecurity \"{}\": {}", policy.audit, details(&found));
+        call.audit.add("pod-security.kubernetes.io/audit-violations", message);
+    }
 }
 
 fn warn(policy: &NamespacePolicy, pod: &Value, warnings: &mut Vec<String>) {
@@ -119,6 +131,7 @@ fn is_significant(new: &Value, old: &Value) -> bool {
 fn workload(call: &RequestContext<'_>, workload: &Value, warnings: &mut Vec<String>) -> Result<(), ApiError> {
     let Some(template) = template(call, workload) else { return Ok(()) };
     if let Some(policy) = namespace_policy(call)? {
+        audit(call, &policy, template);
         warn(&policy, template, warnings);
     }
     Ok(())

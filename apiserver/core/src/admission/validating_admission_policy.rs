@@ -1,5 +1,7 @@
 //! ValidatingAdmissionPolicy: rejects a request that violates a policy, or warns the client.
 
+use std::collections::BTreeMap;
+
 use api::admission_policy::{CompiledPolicy, Validation};
 use api::cel::CelValue as Cel;
 use api::status::{Status, StatusCause};
@@ -19,16 +21,29 @@ pub const PLUGIN: Plugin = Plugin {
 
 /// Maximum length of a message from `messageExpression`, in bytes.
 const MAX_MESSAGE: usize = 5 * 1024;
+/// Maximum length of a value in `auditAnnotations`, in characters.
+const MAX_ANNOTATION: usize = 10 * 1024;
+/// Maximum number of failed validations in an audit event.
+const MAX_AUDITED_FAILURES: usize = 50;
+
+/// Values of `auditAnnotations` by key: the distinct ones of all bindings and parameters.
+type Annotations = BTreeMap<String, Vec<String>>;
 
 /// Violation of a policy.
+#[derive(Default)]
 struct Denial {
     message: String,
     /// Empty if the policy sets none.
     reason: String,
+    /// Position in `spec.validations`.
+    index: usize,
+    /// Whether the policy cannot be evaluated. This rejects the request whatever the actions of the binding are.
+    is_configuration: bool,
 }
 
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let (call, matcher) = (admission.call, Matcher::new(admission));
+    let (mut rejected, mut audited, mut annotations) = (None, Vec::new(), Annotations::new());
     for (policy, mut bindings) in call.state.derived.policies().validating.with_bindings() {
         let Some(matched) = matcher.matching_version(&policy.constraints, object) else { continue };
         bindings.retain(|binding| matcher.matches_binding(&binding.constraints, object));
@@ -37,26 +52,32 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         }
         let input = CelInput::of_policy(&matcher, matcher.in_version(matched, object)?);
         for binding in bindings {
-            for denial in denials(call, policy, binding, &input) {
-                if denial.is_configuration || binding.has_action("Deny") {
-                    return Err(rejection(admission, policy, binding, denial.denial).into());
+            for denial in denials(call, policy, binding, &input, &mut annotations) {
+                if binding.has_action("Audit")
+                    && !denial.is_configuration
+                    && audited.len() < MAX_AUDITED_FAILURES
+                {
+                    audited.push(json!({"message": denial.message, "policy": policy.name, "binding": binding.name,
+                        "expressionIndex": denial.index, "validationActions": binding.spec["validationActions"]}));
                 }
-                if binding.has_action("Warn") {
+                if denial.is_configuration || binding.has_action("Deny") {
+                    rejected.get_or_insert_with(|| rejection(admission, policy, binding, denial));
+                } else if binding.has_action("Warn") {
                     admission.warnings.push(format!(
                         "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {}",
-                        policy.name, binding.name, denial.denial.message
+                        policy.name, binding.name, denial.message
                     ));
                 }
             }
         }
     }
-    Ok(())
-}
-
-/// A denial. Configuration errors reject the request whatever the actions of the binding are.
-struct PolicyDenial {
-    denial: Denial,
-    is_configuration: bool,
+    for (key, values) in annotations {
+        call.audit.add(key, values.join(", "));
+    }
+    if !audited.is_empty() {
+        call.audit.add("validation.policy.admission.k8s.io/validation_failure", Value::from(audited));
+    }
+    rejected.map_or(Ok(()), |rejection| Err(rejection.into()))
 }
 
 /// Returns the denials of a policy with the parameters of one binding.
@@ -65,13 +86,10 @@ fn denials(
     policy: &AdmissionPolicy,
     binding: &PolicyBinding,
     input: &CelInput<'_>,
-) -> Vec<PolicyDenial> {
-    let configuration_error = |why: String| match policy.ignore_failures {
-        true => Vec::new(),
-        false => {
-            let denial = Denial { message: why, reason: String::new() };
-            vec![PolicyDenial { denial, is_configuration: true }]
-        }
+    annotations: &mut Annotations,
+) -> Vec<Denial> {
+    let configuration_error = |why: String| {
+        Vec::from_iter(failure(policy, why).map(|denial| Denial { is_configuration: true, ..denial }))
     };
     let compiled = match policy.compiled() {
         Ok(compiled) => compiled,
@@ -84,16 +102,22 @@ fn denials(
     let mut found = Vec::new();
     for params in &parameters {
         let variables = input.variables(compiled, params);
-        let denied = evaluate(policy, compiled, &variables);
-        found.extend(denied.into_iter().map(|denial| PolicyDenial { denial, is_configuration: false }));
-        if let Err(error) = annotate(compiled, &variables)
-            && !policy.ignore_failures
-        {
-            let denial = Denial { message: error, reason: String::new() };
-            found.push(PolicyDenial { denial, is_configuration: true });
+        match variables.all_hold(&compiled.conditions) {
+            Ok(true) => {
+                found.extend(evaluate(policy, compiled, &variables));
+                let errors = annotate(policy, compiled, &variables, annotations);
+                found.extend(errors.into_iter().flat_map(configuration_error));
+            }
+            Ok(false) => {}
+            Err(why) => found.extend(failure(policy, why)),
         }
     }
     found
+}
+
+/// Returns the denial for an error, unless the policy ignores failures.
+fn failure(policy: &AdmissionPolicy, message: String) -> Option<Denial> {
+    (!policy.ignore_failures).then(|| Denial { message, ..Denial::default() })
 }
 
 fn evaluate(
@@ -101,25 +125,19 @@ fn evaluate(
     compiled: &CompiledPolicy,
     variables: &CelVariables<'_>,
 ) -> Vec<Denial> {
-    // Evaluation errors deny the request, unless the policy ignores failures.
-    let error =
-        |message: String| (!policy.ignore_failures).then_some(Denial { message, reason: String::new() });
-    match variables.all_hold(&compiled.conditions) {
-        Ok(true) => {}
-        Ok(false) => return Vec::new(),
-        Err(why) => return error(why).into_iter().collect(),
-    }
     let mut budget = CelBudget::new();
     let mut denials = Vec::new();
-    for validation in &compiled.validations {
+    for (index, validation) in compiled.validations.iter().enumerate() {
         let expression = &validation.expression;
         match variables.value(&expression.program, &expression.text, &mut budget) {
             Ok(Cel::Bool(true)) => {}
             Ok(_) => denials.push(Denial {
                 message: message(validation, variables, &mut budget),
                 reason: validation.reason.to_string(),
+                index,
+                is_configuration: false,
             }),
-            Err(why) => denials.extend(error(why)),
+            Err(why) => denials.extend(failure(policy, why).map(|denial| Denial { index, ..denial })),
         }
     }
     denials
@@ -141,22 +159,34 @@ fn message(validation: &Validation, variables: &CelVariables<'_>, budget: &mut C
     }
 }
 
-/// Evaluates `auditAnnotations`. There is no audit log, but evaluation errors deny the request.
-fn annotate(compiled: &CompiledPolicy, variables: &CelVariables<'_>) -> Result<(), String> {
-    let mut budget = CelBudget::new();
-    for annotation in &compiled.annotations {
-        match variables.value(&annotation.program, &annotation.text, &mut budget)? {
-            Cel::String(_) | Cel::Null => {}
-            other => {
-                return Err(format!(
-                    "valueExpression '{}' resulted in unsupported return type: {}. Return type must be either string or null.",
-                    annotation.text,
-                    other.kind()
-                ));
+/// Evaluates `auditAnnotations`. Returns the errors.
+fn annotate(
+    policy: &AdmissionPolicy,
+    compiled: &CompiledPolicy,
+    variables: &CelVariables<'_>,
+    annotations: &mut Annotations,
+) -> Vec<String> {
+    let (mut budget, mut errors) = (CelBudget::new(), Vec::new());
+    for (annotation, spec) in compiled.annotations.iter().zip(items(&policy.spec["auditAnnotations"])) {
+        match variables.value(&annotation.program, &annotation.text, &mut budget) {
+            Ok(Cel::String(text)) if !text.trim().is_empty() => {
+                let key = format!("{}/{}", policy.name, spec["key"].as_str().unwrap_or_default());
+                let value = text.trim().chars().take(MAX_ANNOTATION).collect();
+                let values = annotations.entry(key).or_default();
+                if !values.contains(&value) {
+                    values.push(value);
+                }
             }
+            Ok(Cel::String(_) | Cel::Null) => {}
+            Ok(other) => errors.push(format!(
+                "valueExpression '{}' resulted in unsupported return type: {}. Return type must be either string or null.",
+                annotation.text,
+                other.kind()
+            )),
+            Err(why) => errors.push(why),
         }
     }
-    Ok(())
+    errors
 }
 
 fn rejection(

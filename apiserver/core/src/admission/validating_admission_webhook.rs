@@ -12,11 +12,17 @@ pub const PLUGIN: Plugin = Plugin {
     ..Plugin::NO_OP
 };
 
+/// Prefix of the audit annotations for ignored failures. The position among the matching webhooks follows.
+const FAILED_OPEN_PREFIX: &str = "failed-open.validating.webhook.admission.k8s.io/round_0_index_";
+
 fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
     let matcher = Matcher::new(admission);
     let (mut pending, mut result) = (Vec::new(), Ok(()));
+    let mut matched = 0;
     for hook in admission.call.state.derived.webhooks().validating() {
         let Some(objects) = matcher.match_webhook(hook, object)? else { continue };
+        let index = matched;
+        matched += 1;
         let response = match matcher.call_webhook(hook, objects) {
             CallState::Completed(response) => response.and_then(check_no_patch),
             CallState::Pending(webhook_call) => {
@@ -26,8 +32,10 @@ fn validate(admission: &mut Admission<'_>, object: &Value) -> PlanResult<()> {
         };
         // Report the first rejection in the order of the webhooks, whichever response arrived first.
         result = result.and(match response {
-            Ok(response) => check_allowed(hook, response),
-            Err(error) => apply_failure_policy(hook, &error),
+            Ok(response) => check_allowed(matcher.call, hook, response),
+            Err(error) => apply_failure_policy(hook, &error).map(|()| {
+                matcher.call.audit.add(format_args!("{FAILED_OPEN_PREFIX}{index}"), &hook.name);
+            }),
         });
     }
     match pending.is_empty() {

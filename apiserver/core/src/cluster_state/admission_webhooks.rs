@@ -26,6 +26,8 @@ pub struct WebhookIndex {
 #[derive(Debug)]
 pub(crate) struct AdmissionWebhook {
     pub name: String,
+    /// Name of the configuration.
+    pub configuration: String,
     pub constraints: MatchConstraints,
     /// `matchConditions`: all of them must be true.
     pub conditions: Vec<CompiledExpression>,
@@ -65,8 +67,10 @@ impl WebhookIndex {
     pub(crate) fn put(&mut self, key: &Bytes, value: &[u8]) {
         let Some(webhooks) = self.webhooks_of_key(key) else { return };
         let Some(configuration) = object::parse(value) else { return };
-        let hooks: Arc<[AdmissionWebhook]> =
-            items(&configuration["webhooks"]).iter().map(AdmissionWebhook::read).collect();
+        let hooks: Arc<[AdmissionWebhook]> = items(&configuration["webhooks"])
+            .iter()
+            .map(|hook| AdmissionWebhook::read(&configuration, hook))
+            .collect();
         match hooks.is_empty() {
             true => webhooks.remove(key),
             false => webhooks.insert(key.clone(), hooks),
@@ -92,11 +96,12 @@ impl WebhookIndex {
 // === impl AdmissionWebhook ===
 
 impl AdmissionWebhook {
-    fn read(webhook: &Value) -> AdmissionWebhook {
+    fn read(configuration: &Value, webhook: &Value) -> AdmissionWebhook {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let seconds = webhook["timeoutSeconds"].as_u64().unwrap_or(10);
         AdmissionWebhook {
             name: text(&webhook["name"]),
+            configuration: text(&configuration["metadata"]["name"]),
             constraints: MatchConstraints::read(webhook, "rules"),
             conditions: admission_policy::compile(webhook, &PolicyTypes::default()).0.conditions,
             client: WebhookClientConfig::read(&webhook["clientConfig"]),

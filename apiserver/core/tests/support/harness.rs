@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::rbac::{ComponentRole, READ, Rule};
 use apiserver_core::aggregator::availability::{self, Unavailable};
 use apiserver_core::aggregator::{self, discovered::DiscoveredApi};
+use apiserver_core::audit::AuditAnnotations;
 use apiserver_core::bootstrap::{self, ReconcileInput};
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::webhook_calls::{ReviewKind, WebhookCall, WebhookError};
@@ -35,6 +36,8 @@ struct Cluster {
     webhooks: BTreeMap<String, Value>,
     /// Webhook calls since the last request started.
     calls: Vec<Value>,
+    /// Audit annotations of the last request.
+    audit: AuditAnnotations,
 }
 
 /// Runs a fixture on a new cluster.
@@ -80,6 +83,7 @@ impl Cluster {
             delayed: None,
             webhooks: BTreeMap::new(),
             calls: Vec::new(),
+            audit: AuditAnnotations::enabled(),
         };
         cluster.bootstrap();
         for namespace in ["default", "kube-system"] {
@@ -145,7 +149,7 @@ impl Cluster {
     fn forward(&self, request: &ParsedRequest) -> Option<(u16, Value)> {
         let state =
             ClusterState { snapshot: self.machine.snapshot(), derived: &self.derived, config: &self.config };
-        let forwarded = match aggregator::plan(&state, request, &self.user) {
+        let forwarded = match aggregator::plan(&state, request, &self.user, &self.audit) {
             Ok(forwarded) => forwarded?,
             Err(error) => return Some(response_json(&error)),
         };
@@ -193,6 +197,10 @@ impl Cluster {
                 Ok(())
             }
             "->" => self.expect_status(rest),
+            "audited" => {
+                self.response.1 = json!(self.audit.to_map());
+                Ok(())
+            }
             "reconcile" => {
                 self.reconcile();
                 Ok(())
@@ -303,6 +311,7 @@ impl Cluster {
     }
 
     fn plan(&mut self, request: &ParsedRequest, progress: &PlanProgress) -> RequestPlan {
+        let progress = &PlanProgress { audit: self.audit.clone(), ..progress.clone() };
         let latest = self.machine.snapshot().clone();
         let snapshot = match request.required_consistency() {
             Consistency::Exact(revision) => self.history.get(&revision).cloned().unwrap_or(latest),

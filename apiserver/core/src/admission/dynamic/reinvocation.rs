@@ -30,6 +30,11 @@ impl Reinvocation {
         self.is_changed
     }
 
+    /// Returns the number of the current round: 0 or 1.
+    pub fn round(&self) -> u8 {
+        u8::from(self.is_second_round)
+    }
+
     /// Whether a mutator runs in the current round.
     pub fn should_run(&self, mutator: Mutator, object: &Value) -> bool {
         !self.is_second_round || self.results.get(&mutator).is_some_and(|result| result != object)

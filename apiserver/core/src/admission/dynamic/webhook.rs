@@ -86,8 +86,16 @@ pub(crate) fn apply_failure_policy(hook: &AdmissionWebhook, error: &WebhookError
     }
 }
 
-/// Checks that a response allows the request. The error contains the message of the webhook.
-pub(crate) fn check_allowed(hook: &AdmissionWebhook, response: &Value) -> Result<(), ApiError> {
+/// Records the audit annotations of a response, and checks that it allows the request. The error contains the message
+/// of the webhook.
+pub(crate) fn check_allowed(
+    call: &RequestContext<'_>,
+    hook: &AdmissionWebhook,
+    response: &Value,
+) -> Result<(), ApiError> {
+    for (key, value) in response["auditAnnotations"].as_object().into_iter().flatten() {
+        call.audit.add(format_args!("{}/{key}", hook.name), value.as_str().unwrap_or_default());
+    }
     if response["allowed"] == true {
         return Ok(());
     }

@@ -37,10 +37,12 @@ pub(super) struct NamespacePolicy {
     pub enforce: LevelVersion,
     /// Pods and workloads that violate this level cause a warning.
     pub warn: LevelVersion,
+    /// Pods and workloads that violate this level get an audit annotation.
+    pub audit: LevelVersion,
 }
 
 /// Default without labels: allows everything.
-const PRIVILEGED_LATEST: LevelVersion =
+pub(super) const PRIVILEGED_LATEST: LevelVersion =
     LevelVersion { level: SecurityLevel::Privileged, version: SecurityVersion::Latest };
 
 // === impl NamespacePolicy ===
@@ -53,9 +55,9 @@ impl NamespacePolicy {
         let labels = &namespace["metadata"]["labels"];
         let mut errors = Vec::new();
         let enforce = parse_level(labels, "enforce", SecurityLevel::Restricted, &mut errors);
-        parse_level(labels, "audit", SecurityLevel::Privileged, &mut errors);
+        let audit = parse_level(labels, "audit", SecurityLevel::Privileged, &mut errors);
         let warn = parse_level(labels, "warn", SecurityLevel::Privileged, &mut errors);
-        (NamespacePolicy { enforce, warn }, errors)
+        (NamespacePolicy { enforce, warn, audit }, errors)
     }
 }
 

@@ -1,0 +1,74 @@
+//! Bodies of requests and responses in audit events. They are logged as JSON, whatever their encoding is.
+
+use serde_json::{Map, Value};
+
+use super::policy::{AuditLevel, AuditSettings};
+use crate::object;
+use crate::request::{ParsedRequest, RequestVerb, body};
+
+/// What an event contains of a body.
+#[derive(Debug, Default)]
+pub struct AuditedBody {
+    /// Fields for the `objectRef` of a request, or for the `responseStatus` of a response.
+    pub(super) summary: Map<String, Value>,
+    /// The whole body, if the level includes it.
+    pub(super) json: Option<String>,
+}
+
+// === impl AuditedBody ===
+
+impl AuditedBody {
+    /// Decodes the body of a request for a resource. An invalid body is not logged.
+    pub fn of_request(request: &ParsedRequest, settings: &AuditSettings) -> AuditedBody {
+        let (is_patch, is_logged) =
+            (request.info.verb == RequestVerb::Patch, settings.level >= AuditLevel::Request);
+        let document = match is_patch {
+            true if !is_logged => None,
+            true => {
+                object::parse(&request.body).or_else(|| body::apply_config(request, &mut Vec::new()).ok())
+            }
+            false => body::document(request, &mut Vec::new()).ok(),
+        };
+        let Some(document) = document else { return AuditedBody::default() };
+        let identity: &[&str] = if is_patch { &[] } else { &["name", "uid", "resourceVersion"] };
+        let mut summary = select(&document["metadata"], identity);
+        summary.retain(|_, value| value.is_string());
+        AuditedBody { summary, json: is_logged.then(|| encode(document, settings)) }
+    }
+
+    /// Decodes the body of the response to a request for a resource, or that of an error.
+    pub fn of_response(bytes: &[u8], settings: &AuditSettings) -> AuditedBody {
+        let document = object::parse(bytes).or_else(|| api::protobuf::decode_response(bytes).ok());
+        let Some(document) = document else { return AuditedBody::default() };
+        let is_status = document["kind"] == "Status" && document["apiVersion"] == "v1";
+        let fields: &[&str] = if is_status { &["status", "message", "reason", "details"] } else { &[] };
+        let is_logged = settings.level == AuditLevel::RequestResponse;
+        AuditedBody {
+            summary: select(&document, fields),
+            json: is_logged.then(|| encode(document, settings)),
+        }
+    }
+}
+
+fn select(value: &Value, fields: &[&str]) -> Map<String, Value> {
+    let field =
+        |name: &&str| Some(((*name).to_owned(), value.get(name).filter(|field| *field != "")?.clone()));
+    fields.iter().filter_map(field).collect()
+}
+
+fn encode(mut document: Value, settings: &AuditSettings) -> String {
+    if settings.omit_managed_fields {
+        remove_managed_fields(&mut document, "/metadata");
+        for (list, metadata) in [("items", "/metadata"), ("rows", "/object/metadata")] {
+            let items = document.get_mut(list).and_then(Value::as_array_mut);
+            items.into_iter().flatten().for_each(|item| remove_managed_fields(item, metadata));
+        }
+    }
+    document.to_string()
+}
+
+fn remove_managed_fields(value: &mut Value, metadata: &str) {
+    if let Some(Value::Object(metadata)) = value.pointer_mut(metadata) {
+        metadata.remove("managedFields");
+    }
+}
