@@ -27,6 +27,7 @@ mod priority;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
+mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
 mod validating_admission_policy;
 mod validating_admission_webhook;
@@ -48,6 +49,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     priority::PLUGIN,
     default_toleration_seconds::PLUGIN,
     default_storage_class::PLUGIN,
+    storage_object_in_use_protection::PLUGIN,
     persistent_volume_claim_resize::PLUGIN,
     runtime_class::PLUGIN,
     certificate_approval::PLUGIN,
