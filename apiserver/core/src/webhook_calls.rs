@@ -75,8 +75,11 @@ pub type WebhookResponse = Result<Value, WebhookError>;
 /// All webhook responses for one API request.
 #[derive(Clone, Debug, Default)]
 pub struct WebhookResponses {
-    responses: BTreeMap<(String, Bytes), WebhookResponse>,
+    responses: BTreeMap<CallKey, WebhookResponse>,
 }
+
+/// URL (with the timeout), CA bundle and request of a call. Webhooks with the same URL can trust different CAs.
+type CallKey = (String, Bytes, Bytes);
 
 // === impl ReviewKind ===
 
@@ -103,6 +106,10 @@ impl WebhookCall {
     pub(crate) fn new(review: ReviewKind, target: WebhookTarget, request: &Value) -> WebhookCall {
         let WebhookTarget { url, route, ca_bundle, timeout } = target;
         WebhookCall { url, route, ca_bundle, timeout, review, request: request.to_string().into() }
+    }
+
+    fn key(&self) -> CallKey {
+        (self.url.clone(), self.ca_bundle.clone(), self.request.clone())
     }
 
     /// Returns the request body. `uid` identifies this call.
@@ -164,12 +171,12 @@ pub(crate) struct WebhookTarget {
 impl WebhookResponses {
     /// Stores the response to a call.
     pub fn put(&mut self, webhook_call: &WebhookCall, response: WebhookResponse) {
-        self.responses.insert((webhook_call.url.clone(), webhook_call.request.clone()), response);
+        self.responses.insert(webhook_call.key(), response);
     }
 
     /// Returns the response to a call.
     pub(crate) fn get(&self, webhook_call: &WebhookCall) -> Option<&WebhookResponse> {
-        self.responses.get(&(webhook_call.url.clone(), webhook_call.request.clone()))
+        self.responses.get(&webhook_call.key())
     }
 
     /// Returns the distinct warnings of all responses.
@@ -206,6 +213,14 @@ mod tests {
     fn check(response: Value, expected: Result<Value, &str>) {
         let found = webhook_call().read("u", response.to_string().as_bytes());
         assert_eq!(found.map_err(|error| error.to_string()), expected.map_err(str::to_owned));
+    }
+
+    #[test]
+    fn calls_with_different_ca_bundles_have_their_own_responses() {
+        let mut responses = WebhookResponses::default();
+        responses.put(&webhook_call(), Err(WebhookError::Call("unknown issuer".to_owned())));
+        assert!(responses.get(&webhook_call()).is_some());
+        assert!(responses.get(&WebhookCall { ca_bundle: "PEM".into(), ..webhook_call() }).is_none());
     }
 
     #[test]
