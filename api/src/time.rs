@@ -12,6 +12,8 @@ pub struct TimeError {
     element: &'static str,
 }
 
+/// Earliest Unix time that RFC 3339 can express in UTC. No client could read an earlier one.
+const YEAR_ZERO: i64 = -62_167_219_200;
 const LAYOUT: &str = "2006-01-02T15:04:05Z07:00";
 const MICRO_LAYOUT: &str = "2006-01-02T15:04:05.000000Z07:00";
 
@@ -59,7 +61,10 @@ fn parse_as(text: &str, layout: &'static str) -> Result<Timestamp, TimeError> {
             return Err(failed(from, element));
         }
     }
-    text.parse::<Timestamp>().map_err(|_| failed(19, "Z07:00"))
+    text.parse::<Timestamp>()
+        .ok()
+        .filter(|time| time.as_second() >= YEAR_ZERO)
+        .ok_or_else(|| failed(19, "Z07:00"))
 }
 
 /// Returns the canonical form with second precision; `None` if `text` already has it.

@@ -43,6 +43,31 @@ impl Schemas {
         }
     }
 
+    /// Sets Go's zero time where a required time or a time in a map is missing or null. For readers whose types need one.
+    pub fn set_required_times(&self, kind: &FieldType, value: &mut Value) {
+        match (kind, value) {
+            (FieldType::Time | FieldType::MicroTime, value @ Value::Null) => {
+                *value = "0001-01-01T00:00:00Z".into()
+            }
+            (FieldType::Object(id), Value::Object(map)) => {
+                for field in &self.get(*id).fields {
+                    if field.required && field.zero == Some(Value::Null) {
+                        self.set_required_times(&field.kind, map.entry(&*field.name).or_insert(Value::Null));
+                    } else if let Some(value) = map.get_mut(&*field.name).filter(|value| !value.is_null()) {
+                        self.set_required_times(&field.kind, value);
+                    }
+                }
+            }
+            (FieldType::List(inner), Value::Array(items)) => {
+                items.iter_mut().for_each(|item| self.set_required_times(inner, item))
+            }
+            (FieldType::Map(inner), Value::Object(map)) => {
+                map.values_mut().for_each(|value| self.set_required_times(inner, value))
+            }
+            _ => {}
+        }
+    }
+
     fn default_kind(&self, kind: &FieldType, value: &mut Value) {
         match (kind, value) {
             (FieldType::Object(id), Value::Object(map)) => self.default_object(*id, map),
