@@ -100,23 +100,20 @@ const COLUMNS: Columns = Columns {
 };
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let age_of_first = |fields: &[&Value]| {
-        fields
-            .iter()
-            .find(|value| value.is_string())
-            .map_or_else(|| "<unknown>".to_owned(), |value| cell::since(value, now))
-    };
-    let first =
-        age_of_first(&[&object["firstTimestamp"], &object["deprecatedFirstTimestamp"], &object["eventTime"]]);
-    let last = age_of_first(&[
+    let mut object = object.clone();
+    object.as_object_mut().into_iter().for_each(to_stored);
+    let object = &object;
+    let times = [
         &object["series"]["lastObservedTime"],
         &object["lastTimestamp"],
-        &object["deprecatedLastTimestamp"],
+        &object["firstTimestamp"],
         &object["eventTime"],
-    ]);
-    let involved_object =
-        if object["involvedObject"].is_object() { &object["involvedObject"] } else { &object["regarding"] };
-    let source = if object["source"].is_object() { &object["source"] } else { &object["deprecatedSource"] };
+    ];
+    let age_of_first = |times: &[&Value]| {
+        cell::since(times.iter().find(|time| time.is_string()).unwrap_or(&&Value::Null), now)
+    };
+    let (first, last) = (age_of_first(&times[2..]), age_of_first(&times));
+    let (involved_object, source) = (&object["involvedObject"], &object["source"]);
     let component = match cell::str(&source["component"]) {
         "" => cell::str(&object["reportingComponent"]),
         component => component,
@@ -126,9 +123,9 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         host => host,
     };
     let source = if host.is_empty() { component.to_owned() } else { format!("{component}, {host}") };
-    let count = [&object["series"]["count"], &object["count"], &object["deprecatedCount"]];
+    let count = [&object["series"]["count"], &object["count"]];
     let count = count.iter().find_map(|value| value.as_i64().filter(|count| *count > 0)).unwrap_or(1);
-    let message = object["message"].as_str().unwrap_or(cell::str(&object["note"])).trim();
+    let message = cell::str(&object["message"]).trim();
     vec![
         last.into(),
         cell::str(&object["type"]).into(),
@@ -138,6 +135,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
             cell::str(&involved_object["kind"]).to_lowercase(),
             cell::str(&involved_object["name"])
         )
+        .trim_end_matches('/')
         .into(),
         cell::str(&involved_object["fieldPath"]).into(),
         source.into(),
@@ -171,6 +169,13 @@ mod tests {
     use crate::kind::testing::*;
     use crate::registry::ResourceRegistry;
     use crate::{conversion, schema};
+
+    #[test]
+    fn row_uses_the_fields_that_are_set() {
+        let event = json!({"deprecatedFirstTimestamp": "2026-01-01T00:30:00Z", "regarding": {"kind": "Node"}, "note": "m",
+            "reportingController": "c", "reportingInstance": "n", "type": "Normal", "reason": "R"});
+        check_row(&KIND, event, "30m | Normal | R | node |  | c, n | m | 30m | 1 | it");
+    }
 
     #[test]
     fn prints_involved_object_and_source() {

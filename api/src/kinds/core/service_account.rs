@@ -19,13 +19,7 @@ pub const KIND: Kind = Kind {
     )],
     generation: Generation::Absent,
     returns_deleted: true,
-    columns: COLUMNS,
+    columns: Columns::NAME_AND_AGE,
     access: Access::EDIT,
     ..Kind::NAMESPACED
 };
-
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::number("Secrets"), AGE], cells };
-
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![cell::name(object), cell::list(&object["secrets"]).len().into(), cell::age(object, now)]
-}

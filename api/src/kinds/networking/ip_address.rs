@@ -24,9 +24,9 @@ pub const KIND: Kind = Kind {
     ..Kind::CLUSTER
 };
 
-const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("ParentRef"), AGE], cells };
+const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("ParentRef")], cells };
 
-fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
     let parent = match &object["spec"]["parentRef"] {
         Value::Null => cell::NONE.to_owned(),
         parent => {
@@ -37,7 +37,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
             format!("{}/{namespace}{slash}{name}", format!("{resource}{dot}{group}").to_lowercase())
         }
     };
-    vec![cell::name(object), parent.into(), cell::age(object, now)]
+    vec![cell::name(object), parent.into()]
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -19,17 +19,8 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["storageClassName"], errors);
     },
     generation: Generation::Absent,
-    columns: COLUMNS,
     ..Kind::NAMESPACED
 };
-
-const COLUMNS: Columns =
-    Columns { definitions: &[NAME, Column::text("StorageClassName"), Column::text("Capacity")], cells };
-
-fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
-    let size = object["capacity"].as_str().unwrap_or(cell::UNSET);
-    vec![cell::name(object), cell::str(&object["storageClassName"]).into(), size.into()]
-}
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     match text(&object["storageClassName"]) {
