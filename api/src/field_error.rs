@@ -113,8 +113,18 @@ impl FieldError {
 
     /// Error for a value that is not one of the `accepted` values.
     pub fn not_supported(path: impl Into<String>, value: impl Into<Value>, accepted: &[&str]) -> Self {
-        let mut accepted: Vec<String> = accepted.iter().map(|word| format!("\"{word}\"")).collect();
-        accepted.sort();
+        let mut sorted = accepted.to_vec();
+        sorted.sort_unstable();
+        Self::not_supported_in_order(path, value, &sorted)
+    }
+
+    /// Same as [`FieldError::not_supported`], but does not sort the `accepted` values.
+    pub fn not_supported_in_order(
+        path: impl Into<String>,
+        value: impl Into<Value>,
+        accepted: &[&str],
+    ) -> Self {
+        let accepted: Vec<String> = accepted.iter().map(|word| quote(word)).collect();
         Self::new(ErrorKind::NotSupported, path, value, format!("supported values: {}", accepted.join(", ")))
     }
 

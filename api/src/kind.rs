@@ -54,6 +54,8 @@ pub struct Kind {
     /// Restores the fields that an update cannot change, given the previous object. Metadata and status are already
     /// restored.
     pub prepare_for_update: fn(&mut JsonObject, &JsonObject),
+    /// Sets times in the spec, given the previous object (null if there is none) and the current time.
+    pub set_timestamps: fn(&mut JsonObject, &Value, &str),
     /// Returns why a name is invalid.
     pub check_name: fn(&str) -> Vec<String>,
     /// Checks a new or changed object.
@@ -62,6 +64,8 @@ pub struct Kind {
     pub validate_create: fn(&Value, &mut ErrorList),
     /// Checks a changed object against the previous one, such as immutable fields.
     pub validate_update: fn(&Value, &Value, &mut ErrorList),
+    /// Returns warnings about a new object, besides those about its pod template.
+    pub warnings_on_create: fn(&Value) -> Vec<String>,
     /// Whether an update without changes of the spec is accepted even if the spec has become invalid.
     pub accepts_unchanged_spec: bool,
     /// Whether new objects keep the status of the request.
@@ -144,6 +148,12 @@ pub enum Generation {
     Content,
     /// Changes of content or annotations.
     ContentAndAnnotations,
+    /// Changes of content or labels.
+    ContentAndLabels,
+    /// Changes of content. A new object has no generation.
+    ContentFromZero,
+    /// No change: the generation is always 1.
+    Constant,
 }
 
 /// Values that must be unique across objects. The API server assigns and releases them in the transaction of a write.
@@ -202,10 +212,12 @@ impl Kind {
         set_defaults: |_| {},
         prepare_for_create: |_, _| {},
         prepare_for_update: |_, _| {},
+        set_timestamps: |_, _, _| {},
         check_name: names::dns1123_subdomain,
         validate: |_, _| {},
         validate_create: |_, _| {},
         validate_update: |_, _, _| {},
+        warnings_on_create: |_| Vec::new(),
         accepts_unchanged_spec: false,
         keeps_status: false,
         generation: Generation::Content,

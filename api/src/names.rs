@@ -14,6 +14,8 @@ const SUBDOMAIN_MESSAGE: &str = "a lowercase RFC 1123 subdomain must consist of 
 const LABEL_1035_MESSAGE: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
 const QUALIFIED_NAME_MESSAGE: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
 const LABEL_VALUE_MESSAGE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
+const SEARCH_DOMAIN_MESSAGE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')";
+const SYSCTL_MESSAGE: &str = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 const ENV_VAR_MESSAGE: &str =
     "a valid environment variable name must consist only of printable ASCII characters other than '='";
 const CONFIG_KEY_MESSAGE: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
@@ -32,6 +34,17 @@ fn check_name(text: &str, max: usize, is_valid: bool, message: &str) -> Vec<Stri
         reasons.push(message.to_owned());
     }
     reasons
+}
+
+/// Same as [`check_name`]. Kubernetes gives the maximum length of DNS names in characters.
+fn check_dns_name(text: &str, max: usize, is_valid: bool, message: &str) -> Vec<String> {
+    let length = (text.len() > max).then(|| format!("must be no more than {max} characters"));
+    length.into_iter().chain((!is_valid).then(|| message.to_owned())).collect()
+}
+
+/// Whether a text has the format of a DNS label, except for underscores inside of it.
+fn is_label_with_underscores(text: &str) -> bool {
+    is_label_format(&text.replace('_', "-"))
 }
 
 fn is_lower_alphanumeric(byte: u8) -> bool {
@@ -54,18 +67,19 @@ fn is_qualified_format(text: &str) -> bool {
 
 /// Validates a DNS label (RFC 1123), such as the name of a namespace, container or volume.
 pub fn dns1123_label(text: &str) -> Vec<String> {
-    check_name(text, LABEL_MAX, is_label_format(text), LABEL_MESSAGE)
+    let message = if text.split('.').all(is_label_format) { "must not contain dots" } else { LABEL_MESSAGE };
+    check_dns_name(text, LABEL_MAX, is_label_format(text), message)
 }
 
 /// Validates a DNS subdomain (RFC 1123): the name of most objects.
 pub fn dns1123_subdomain(text: &str) -> Vec<String> {
-    check_name(text, SUBDOMAIN_MAX, text.split('.').all(is_label_format), SUBDOMAIN_MESSAGE)
+    check_dns_name(text, SUBDOMAIN_MAX, text.split('.').all(is_label_format), SUBDOMAIN_MESSAGE)
 }
 
 /// Validates a DNS label that starts with a letter (RFC 1035): the name of a Service.
 pub fn dns1035_label(text: &str) -> Vec<String> {
     let is_valid = is_label_format(text) && text.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
-    check_name(text, LABEL_MAX, is_valid, LABEL_1035_MESSAGE)
+    check_dns_name(text, LABEL_MAX, is_valid, LABEL_1035_MESSAGE)
 }
 
 /// Validates a qualified name, `[subdomain/]name`: a key of labels, annotations or taints, or an extended resource.
@@ -75,7 +89,7 @@ pub fn qualified_name(text: &str) -> Vec<String> {
         None => text,
         Some((_, name)) if name.contains('/') => {
             let message = "with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
-            return vec![format!("a qualified name {QUALIFIED_NAME_MESSAGE} {message}")];
+            return vec![format!("a valid label key {QUALIFIED_NAME_MESSAGE} {message}")];
         }
         Some(("", name)) => {
             reasons.push("prefix part must be non-empty".to_owned());
@@ -134,10 +148,10 @@ pub fn port_name(text: &str) -> Vec<String> {
             reasons.push(message.to_owned());
         }
     };
-    add(text.len() > 15, "must be no more than 15 bytes");
+    add(text.len() > 15, "must be no more than 15 characters");
     let has_allowed_characters =
         text.bytes().all(|byte| is_lower_alphanumeric(byte) || byte == b'-') && !text.is_empty();
-    add(!has_allowed_characters, "must contain only alphanumeric characters (a-z, 0-9), and hyphens ('-')");
+    add(!has_allowed_characters, "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)");
     add(!text.bytes().any(|byte| byte.is_ascii_lowercase()), "must contain at least one letter (a-z)");
     add(text.contains("--"), "must not contain consecutive hyphens");
     add(text.starts_with('-') || text.ends_with('-'), "must not begin or end with a hyphen");
@@ -156,6 +170,39 @@ pub fn path_segment(text: &str) -> Vec<String> {
         .filter(|letter| text.contains(**letter))
         .map(|letter| format!("may not contain '{letter}'"))
         .collect()
+}
+
+/// Validates a DNS search domain: a subdomain that can have underscores (KEP-4427).
+pub(crate) fn dns_search_domain(text: &str) -> Vec<String> {
+    let is_valid =
+        text.split('.').all(|label| is_label_with_underscores(label.strip_prefix('_').unwrap_or(label)));
+    check_dns_name(text, SUBDOMAIN_MAX, is_valid, SEARCH_DOMAIN_MESSAGE)
+}
+
+/// Validates the name of a sysctl, with dots or slashes.
+pub(crate) fn sysctl_name(text: &str) -> Vec<String> {
+    let is_valid = text.len() <= SUBDOMAIN_MAX && text.split(['.', '/']).all(is_label_with_underscores);
+    check_name(text, usize::MAX, is_valid, SYSCTL_MESSAGE)
+}
+
+/// Validates a file path without `..`.
+pub(crate) fn path_without_backsteps(text: &str) -> Vec<String> {
+    check_name(text, usize::MAX, text.split('/').all(|part| part != ".."), "must not contain '..'")
+}
+
+/// Validates a relative file path without `..`.
+pub(crate) fn relative_path(text: &str) -> Vec<String> {
+    [
+        check_name(text, usize::MAX, !text.starts_with('/'), "must be a relative path"),
+        path_without_backsteps(text),
+    ]
+    .concat()
+}
+
+/// Whether the part of a name before its first slash is the domain or one of its subdomains.
+pub(crate) fn is_in_domain(name: &str, domain: &str) -> bool {
+    let host = name.split('/').next().and_then(|host| host.strip_suffix(domain));
+    host.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 /// Whether a name is a DNS label.
@@ -216,11 +263,11 @@ mod tests {
     fn validates_names() {
         assert!(dns1123_subdomain("web.example-1").is_empty());
         assert_eq!(dns1123_subdomain("Web").len(), 1);
-        assert_eq!(dns1123_label(&"a".repeat(64)), ["must be no more than 63 bytes"]);
+        assert_eq!(dns1123_label(&"a".repeat(64)), ["must be no more than 63 characters"]);
         assert!(!is_dns1035_label("1abc"));
         assert!(qualified_name("example.com/My_name").is_empty());
         assert_eq!(qualified_name("/x"), ["prefix part must be non-empty"]);
-        assert!(qualified_name("a/b/c")[0].starts_with("a qualified name must"));
+        assert!(qualified_name("a/b/c")[0].starts_with("a valid label key must"));
         assert!(label_value("").is_empty());
         assert_eq!(label_value("-x").len(), 1);
         assert!(config_map_key("a.b_c").is_empty());

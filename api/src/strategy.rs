@@ -9,6 +9,7 @@ use crate::kind::{Action, CreateContext, Generation, Subresource};
 use crate::registry::Resource;
 use crate::schema;
 
+pub(crate) mod disabled_fields;
 pub mod scale;
 
 /// Metadata fields that an update cannot change.
@@ -39,7 +40,7 @@ pub fn create(resource: &Resource, object: &mut Value, context: &CreateContext<'
     if !resource.namespaced() {
         metadata.remove("namespace");
     }
-    if has_generation(resource) {
+    if has_generation(resource) && resource.behavior.generation != Generation::ContentFromZero {
         metadata.insert("generation".to_owned(), 1.into());
     }
     if resource.has_status() && !resource.behavior.keeps_status {
@@ -50,6 +51,10 @@ pub fn create(resource: &Resource, object: &mut Value, context: &CreateContext<'
             map.insert("status".to_owned(), status);
         }
     }
+    if !resource.behavior.pod_template.is_empty() {
+        disabled_fields::remove(map, None, resource.behavior.pod_template);
+    }
+    (resource.behavior.set_timestamps)(map, &Value::Null, context.time);
     (resource.behavior.prepare_for_create)(map, context);
 }
 
@@ -64,12 +69,16 @@ fn zero_status(resource: &Resource) -> Option<Value> {
 /// Prepares an update: restores server-owned metadata and the status. Increments the generation if the object changed.
 ///
 /// Call this after defaulting and managed fields, and before validation.
-pub fn update(resource: &Resource, new: &mut Value, old: &Value) {
+pub fn update(resource: &Resource, new: &mut Value, old: &Value, time: &str) {
     let (Value::Object(map), Value::Object(before)) = (new, old) else { return };
     restore_metadata(map, before);
     if resource.has_status() {
         restore_field(map, before, "status");
     }
+    if !resource.behavior.pod_template.is_empty() {
+        disabled_fields::remove(map, Some(before), resource.behavior.pod_template);
+    }
+    (resource.behavior.set_timestamps)(map, old, time);
     (resource.behavior.prepare_for_update)(map, before);
     if has_generation(resource) && is_new_generation(resource, map, before) {
         let generation = before
@@ -164,13 +173,16 @@ fn is_new_generation(resource: &Resource, map: &JsonObject, before: &JsonObject)
     };
     let changed = map.iter().any(|(name, value)| is_content(name) && before.get(name) != Some(value))
         || before.keys().any(|name| is_content(name) && !map.contains_key(name));
-    if changed || resource.behavior.generation != Generation::ContentAndAnnotations {
-        return changed;
-    }
-    let annotations = |object: &JsonObject| {
-        object.get("metadata").and_then(|metadata| metadata.get("annotations")).cloned()
+    let metadata_changed = |name: &str| {
+        map.get("metadata").and_then(|metadata| metadata.get(name))
+            != before.get("metadata").and_then(|metadata| metadata.get(name))
     };
-    annotations(map) != annotations(before)
+    match resource.behavior.generation {
+        Generation::Absent | Generation::Constant => false,
+        Generation::Content | Generation::ContentFromZero => changed,
+        Generation::ContentAndAnnotations => changed || metadata_changed("annotations"),
+        Generation::ContentAndLabels => changed || metadata_changed("labels"),
+    }
 }
 
 fn restore_metadata(map: &mut JsonObject, before: &JsonObject) {

@@ -6,18 +6,29 @@
 mod cel_cost;
 mod containers;
 pub(crate) mod endpoints;
-mod ephemeral_containers;
+mod environment;
+mod field;
 pub mod finalizers;
 pub(crate) mod immutable;
 pub(crate) mod labels;
 mod metadata;
+pub(crate) mod pod_annotations;
+mod pod_os;
 mod pod_security_context;
 pub(crate) mod pod_spec;
+pub(crate) mod pod_warnings;
 mod probes;
+pub(crate) mod resources;
 pub(crate) mod scheduling;
+pub(crate) mod signer;
 pub(crate) mod structural_schema;
+pub(crate) mod volume_claims;
+mod volume_drivers;
+mod volume_files;
+mod volume_mounts;
 mod volumes;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde_json::Value;
@@ -25,6 +36,8 @@ use serde_json::Value;
 use crate::field_error::FieldError;
 use crate::kind::Subresource;
 use crate::registry::Resource;
+
+pub(crate) use field::{CONTAINER_LISTS, Field};
 
 /// Validates a new object.
 pub fn create(resource: &Resource, object: &Value) -> Vec<FieldError> {
@@ -50,6 +63,20 @@ pub fn update(resource: &Resource, new: &Value, old: &Value) -> Vec<FieldError> 
     if !kind.accepts_unchanged_spec || new["spec"] != old["spec"] {
         (kind.validate)(new, &mut errors);
     }
+    if !errors.0.is_empty()
+        && !kind.pod_template.is_empty()
+        && pod_template(resource, new) == pod_template(resource, old)
+    {
+        // A workload from before a rule was added can still be scaled and deleted.
+        let mut existing = ErrorList::default();
+        pod_spec::check_template(
+            pod_template(resource, old),
+            &FieldPath::root(&kind.pod_template.join(".")),
+            &mut existing,
+        );
+        let existing: BTreeSet<String> = existing.0.iter().map(ToString::to_string).collect();
+        errors.0.retain(|error| !existing.contains(&error.to_string()));
+    }
     (kind.validate_update)(new, old, &mut errors);
     errors.0
 }
@@ -69,6 +96,23 @@ pub fn subresource_update(
     }
     (subresource.validate_update)(new, old, &mut errors);
     errors.0
+}
+
+/// Returns the warnings about a valid object. `old` is the object before an update.
+pub fn warnings(resource: &Resource, new: &Value, old: Option<&Value>) -> Vec<String> {
+    let kind = resource.behavior;
+    let mut warnings = if old.is_none() { (kind.warnings_on_create)(new) } else { Vec::new() };
+    if !kind.pod_template.is_empty()
+        && old.is_none_or(|old| old["metadata"]["generation"] != new["metadata"]["generation"])
+    {
+        let path = kind.pod_template.join(".");
+        warnings.extend(pod_warnings::of(Field::new(pod_template(resource, new), &FieldPath::root(&path))));
+    }
+    warnings
+}
+
+fn pod_template<'a>(resource: &Resource, object: &'a Value) -> &'a Value {
+    resource.behavior.pod_template.iter().fold(object, |parent, name| &parent[name])
 }
 
 /// Message for an invalid IP network.

@@ -156,7 +156,7 @@ fn write(resource: &Resource, old: Option<&Value>, object: &mut Value, manager: 
     schemas.decode(resource.schema, object);
     defaults::apply(resource, object).expect("small defaults");
     if let Some(old) = old {
-        strategy::update(resource, object, old);
+        strategy::update(resource, object, old, "2024-01-01T00:00:00Z");
     }
     managed_fields::update(
         &managed_fields::BuiltinVersions,

@@ -121,3 +121,70 @@ fn new_objects_have_a_status() {
         assert!(created(resource, object)["status"].is_object(), "{}", resource.kind);
     }
 }
+
+#[test]
+fn generation_counts_what_kubernetes_counts() {
+    for (kind, change, expected) in [
+        (
+            r#""apiVersion":"discovery.k8s.io/v1","kind":"EndpointSlice""#,
+            r#""metadata":{"labels":{"a":"b"}}"#,
+            2,
+        ),
+        (r#""apiVersion":"scheduling.k8s.io/v1","kind":"PriorityClass""#, r#""description":"d""#, 1),
+        (r#""apiVersion":"storage.k8s.io/v1","kind":"CSIDriver""#, r#""spec":{"podInfoOnMount":true}"#, 1),
+    ] {
+        let (resource, old) = read(&format!("{{{kind}}}"));
+        let mut new = created(resource, read(&format!("{{{kind},{change}}}")).1);
+        strategy::update(resource, &mut new, &created(resource, old), NOW);
+        assert_eq!(new["metadata"]["generation"], expected, "{kind}");
+    }
+}
+
+/// Returns the pod of a line in `fixtures/pods.txt`.
+fn pod_of(line: &str) -> (&'static Resource, Value) {
+    let (resource, mut pod) = read(
+        r#"{"apiVersion":"v1","kind":"Pod","spec":{"serviceAccountName":"s","containers":[{"name":"a","image":"x"}]}}"#,
+    );
+    for (name, value) in serde_json::from_str::<serde_json::Map<_, _>>(line).expect(line) {
+        match (name.as_str(), value) {
+            ("container", Value::Object(fields)) => {
+                pod["spec"]["containers"][0].as_object_mut().expect("a container").extend(fields)
+            }
+            ("annotations", value) => pod["metadata"][&name] = value,
+            (_, value) => pod["spec"][&name] = value,
+        }
+    }
+    (resource, created(resource, pod))
+}
+
+#[test]
+fn pods_get_the_errors_and_warnings_of_kubernetes() {
+    let mut differences = Vec::new();
+    for case in include_str!("fixtures/pods.txt").split("\n\n").skip(1) {
+        let (line, expected) = case.split_once('\n').unwrap_or((case, ""));
+        let (resource, pod) = pod_of(line);
+        let mut errors = validation::create(resource, &pod);
+        errors.iter_mut().filter(|error| error.value.is_object()).for_each(|error| error.value = "…".into());
+        let mut found: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        if found.is_empty() {
+            found.extend(
+                validation::warnings(resource, &pod, None).iter().map(|text| format!("Warning: {text}")),
+            );
+        }
+        found.sort();
+        if !found.iter().map(|text| text.split(" (e.g. '").next().unwrap_or(text)).eq(expected.lines()) {
+            differences.push(format!("{case}\nbut got:\n{}", found.join("\n")));
+        }
+    }
+    assert!(differences.is_empty(), "\n\n{}", differences.join("\n\n"));
+}
+
+#[test]
+fn status_of_newer_kinds_cannot_change_metadata() {
+    let (resource, old) = read(r#"{"apiVersion":"resource.k8s.io/v1","kind":"ResourceClaim"}"#);
+    let mut new = old.clone();
+    new["metadata"]["annotations"]["a"] = "b".into();
+    let status = resource.subresource("status").expect("a status").behavior;
+    strategy::subresource_update(resource, status, &mut new, &old, NOW);
+    assert_eq!(new, old);
+}

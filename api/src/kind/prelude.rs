@@ -3,7 +3,7 @@
 pub(crate) use jiff::Timestamp;
 pub(crate) use serde_json::{Value, json};
 
-pub(crate) use super::subresource::{PROXY_VERBS, WORKLOAD_STATUS};
+pub(crate) use super::subresource::{PROXY_VERBS, STATUS_ONLY, WORKLOAD_STATUS};
 pub(crate) use super::{
     Access, Action, Allocation, CreateContext, Deletion, Generation, Kind, Names, SCALE, STATUS,
     SelectableField, ServedVersion, Subresource,
@@ -23,6 +23,6 @@ pub(crate) use crate::registry::{ResourceScope, ResourceVerb};
 pub(crate) use crate::selector::LabelSelector;
 pub(crate) use crate::validation::immutable::{check_same, forbid_changes};
 pub(crate) use crate::validation::{
-    ErrorList, FieldPath, NOT_A_CIDR, endpoints, labels, pod_spec, scheduling,
+    ErrorList, FieldPath, NOT_A_CIDR, endpoints, labels, pod_spec, pod_warnings, scheduling,
 };
 pub(crate) use crate::{cidr, time, webhook_client, work};

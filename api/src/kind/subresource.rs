@@ -116,6 +116,19 @@ pub(crate) const WORKLOAD_STATUS: Subresource = Subresource {
     ..STATUS
 };
 
+/// `status` of a kind whose metadata a write of the status cannot change (`ResetObjectMetaForStatus` in Kubernetes).
+pub(crate) const STATUS_ONLY: Subresource = Subresource {
+    fixed_fields: &[
+        "spec",
+        "metadata.ownerReferences",
+        "metadata.finalizers",
+        "metadata.deletionTimestamp",
+        "metadata.labels",
+        "metadata.annotations",
+    ],
+    ..STATUS
+};
+
 /// `scale` of a workload: the number of replicas.
 pub(crate) const SCALE: Subresource = Subresource {
     body: Some(("autoscaling", "v1", "Scale")),

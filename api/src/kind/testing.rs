@@ -33,7 +33,7 @@ pub(crate) fn created(kind: &Kind, mut object: Value) -> Value {
 
 /// Returns a changed object as it is stored, without defaults.
 pub(crate) fn updated(kind: &Kind, old: &Value, mut new: Value) -> Value {
-    strategy::update(resource(kind), &mut new, old);
+    strategy::update(resource(kind), &mut new, old, TIME);
     new
 }
 

@@ -17,11 +17,11 @@ fn update_increments_generation_and_restores_status() {
     let old = json!({"metadata": {"name": "a", "uid": "u", "generation": 3}, "spec": {"replicas": 1},
         "status": {"replicas": 1}});
     let mut new = json!({"metadata": {"name": "a", "uid": "x", "generation": 9}, "spec": {"replicas": 2}});
-    update(deployments, &mut new, &old);
+    update(deployments, &mut new, &old, "");
     assert_eq!(new["metadata"], json!({"name": "a", "uid": "u", "generation": 4}));
     assert_eq!(new["status"], json!({"replicas": 1}));
     let mut same = json!({"metadata": {"name": "a", "labels": {"a": "b"}}, "spec": {"replicas": 1}});
-    update(deployments, &mut same, &old);
+    update(deployments, &mut same, &old, "");
     assert_eq!(same["metadata"]["generation"], 3);
 }
 

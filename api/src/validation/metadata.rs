@@ -59,7 +59,8 @@ pub fn check_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     }
 }
 
-fn check_annotations(annotations: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+/// Checks the keys and the total size of annotations.
+pub fn check_annotations(annotations: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     let mut size = 0;
     for (key, value) in entries(annotations) {
         // The prefix of an annotation key can contain upper case letters.

@@ -1,165 +1,115 @@
-//! Checks the fields of a pod that depend on its operating system, and the security settings of pods and containers.
+//! Checks the security contexts of pods and containers.
+
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath};
-use crate::json::fields::{is_set, list, text};
+use super::{ErrorList, Field, pod_os};
+use crate::json::fields::list;
+use crate::names;
 
-const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+/// Maximum length of the name of an AppArmor profile: that of a path.
+const MAX_PROFILE_BYTES: usize = 4095;
+/// Sysctls below `kernel` that belong to the IPC namespace.
+const IPC_SYSCTLS: &[&str] =
+    &["msg", "msgmax", "msgmnb", "msgmni", "sem", "shm", "shm_rmid_forced", "shmall", "shmmax", "shmmni"];
 
-/// Fields of the pod spec that only Linux has.
-const LINUX_POD_FIELDS: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
-/// Fields of the pod's `securityContext` that only Linux has.
-const LINUX_POD_SECURITY_FIELDS: [&str; 11] = [
-    "appArmorProfile",
-    "seLinuxOptions",
-    "seccompProfile",
-    "fsGroup",
-    "fsGroupChangePolicy",
-    "sysctls",
-    "runAsUser",
-    "runAsGroup",
-    "supplementalGroups",
-    "supplementalGroupsPolicy",
-    "seLinuxChangePolicy",
-];
-/// Fields of a container's `securityContext` that only Linux has.
-const LINUX_CONTAINER_SECURITY_FIELDS: [&str; 10] = [
-    "appArmorProfile",
-    "seLinuxOptions",
-    "seccompProfile",
-    "capabilities",
-    "readOnlyRootFilesystem",
-    "privileged",
-    "allowPrivilegeEscalation",
-    "procMount",
-    "runAsUser",
-    "runAsGroup",
-];
-
-/// Checks `os`, and that the pod has no fields of another operating system.
-///
-/// Other checks rely on this: the Pod Security Standards do not apply Linux rules to Windows pods.
-pub fn check_os(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let os = &spec["os"];
-    if os.is_null() {
-        return;
-    }
-    let (on_pod, on_container, detail): (&[&str], &[&str], _) = match text(&os["name"]) {
-        "linux" => {
-            (&["windowsOptions"], &["windowsOptions"], "windows options cannot be set for a linux pod")
+/// Checks the `securityContext` of a pod spec.
+pub fn check_pod(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    let context = spec.get("securityContext");
+    context.get("fsGroup").check_id(errors);
+    check_common(context, errors);
+    context.get("supplementalGroups").items().for_each(|group| group.check_id(errors));
+    context.get("fsGroupChangePolicy").one_of(&["Always", "OnRootMismatch"], errors);
+    context.get("supplementalGroupsPolicy").one_of(&["Merge", "Strict"], errors);
+    context.get("seLinuxChangePolicy").one_of(&["MountOption", "Recursive"], errors);
+    let mut seen = BTreeSet::new();
+    for sysctl in context.get("sysctls").items() {
+        let name = sysctl.get("name");
+        name.check_required(names::sysctl_name, errors);
+        if !seen.insert(name.text()) {
+            errors.duplicate(&name, name.text());
         }
-        "windows" => {
-            for field in LINUX_POD_FIELDS {
-                // `false` is the same as not set for the fields that are not pointers in Kubernetes.
-                let is_default = matches!(field, "hostPID" | "hostIPC") && spec[field] == false;
-                if !spec[field].is_null() && !is_default {
-                    errors.forbidden(&path.field(field), "cannot be set for a windows pod");
-                }
+        let host_namespace = match name.text().split(['.', '/']).collect::<Vec<_>>()[..] {
+            ["net", _, ..] => "hostNetwork",
+            ["fs", "mqueue", _, ..] => "hostIPC",
+            ["kernel", name] if IPC_SYSCTLS.contains(&name) => "hostIPC",
+            _ => continue,
+        };
+        if spec.value[host_namespace] == true {
+            name.invalid(format!("may not be specified when '{host_namespace}' is true"), errors);
+        }
+    }
+}
+
+/// Checks the `securityContext` of a container in the pod with this spec.
+pub fn check_container(context: Field<'_, '_>, spec: &Value, errors: &mut ErrorList) {
+    check_common(context, errors);
+    let proc_mount = context.get("procMount");
+    proc_mount.one_of(&["Default", "Unmasked"], errors);
+    // An unmasked `/proc` is safe only in a user namespace.
+    if proc_mount.text() == "Unmasked" && spec["hostUsers"] != false {
+        proc_mount.invalid("`hostUsers` must be false to use `Unmasked`", errors);
+    }
+    if context.value["allowPrivilegeEscalation"] == false {
+        if context.value["privileged"] == true {
+            context
+                .invalid("cannot set `allowPrivilegeEscalation` to false and `privileged` to true", errors);
+        }
+        if list(&context.value["capabilities"]["add"]).iter().any(|name| name == "CAP_SYS_ADMIN") {
+            context.invalid(
+                "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN",
+                errors,
+            );
+        }
+    }
+}
+
+fn check_common(context: Field<'_, '_>, errors: &mut ErrorList) {
+    context.get("runAsUser").check_id(errors);
+    context.get("runAsGroup").check_id(errors);
+    if let Some(profile) = context.find("seccompProfile") {
+        check_profile_type(profile, "seccompProfile", errors);
+        let file = profile.get("localhostProfile");
+        match (profile.text_of("type"), file.value.as_str()) {
+            ("Localhost", None) => errors.required(&file, "must be set when seccomp type is Localhost"),
+            ("Localhost", Some(_)) => file.check(names::relative_path, errors),
+            (_, Some(_)) => {
+                profile.at(&file).invalid("can only be set when seccomp type is Localhost", errors)
             }
-            let fields = (&LINUX_POD_SECURITY_FIELDS, &LINUX_CONTAINER_SECURITY_FIELDS);
-            (fields.0, fields.1, "cannot be set for a windows pod")
-        }
-        _ => return errors.one_of(&path.field("os").field("name"), &os["name"], &["linux", "windows"]),
-    };
-    forbid(&spec["securityContext"], on_pod, &path.field("securityContext"), detail, errors);
-    for field in CONTAINER_LISTS {
-        let field_path = path.field(field);
-        for (index, container) in list(&spec[field]).iter().enumerate() {
-            let context_path = field_path.index(index);
-            let context_path = context_path.field("securityContext");
-            forbid(&container["securityContext"], on_container, &context_path, detail, errors);
+            (_, None) => {}
         }
     }
-}
-
-fn forbid(context: &Value, fields: &[&str], path: &FieldPath<'_>, detail: &str, errors: &mut ErrorList) {
-    for field in fields.iter().filter(|field| !context[**field].is_null()) {
-        errors.forbidden(&path.field(field), detail);
+    pod_os::check_windows_options(context.get("windowsOptions"), errors);
+    if let Some(profile) = context.find("appArmorProfile") {
+        check_app_armor(profile, errors);
     }
 }
 
-/// Checks the policies of a pod's `securityContext`.
-pub fn check_pod_policies(context: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (field, accepted) in [
-        ("fsGroupChangePolicy", ["Always", "OnRootMismatch"]),
-        ("seLinuxChangePolicy", ["MountOption", "Recursive"]),
-        ("supplementalGroupsPolicy", ["Merge", "Strict"]),
-    ] {
-        errors.optional_one_of(&path.field(field), &context[field], &accepted);
-    }
-    check_app_armor(&context["appArmorProfile"], &path.field("appArmorProfile"), errors);
-}
-
-/// Checks `procMount` of a container. An unmasked `/proc` is safe only in a user namespace.
-pub fn check_proc_mount(spec: &Value, context: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let field_path = path.field("procMount");
-    errors.optional_one_of(&field_path, &context["procMount"], &["Default", "Unmasked"]);
-    if context["procMount"] == "Unmasked" && spec["hostUsers"] != false {
-        errors.invalid(&field_path, "Unmasked", "`hostUsers` must be false to use `Unmasked`");
+fn check_profile_type(profile: Field<'_, '_>, name: &str, errors: &mut ErrorList) {
+    match profile.get("type") {
+        kind if kind.text().is_empty() => {
+            errors.required(&kind, &format!("type is required when {name} is set"))
+        }
+        kind => kind.one_of(&["Localhost", "RuntimeDefault", "Unconfined"], errors),
     }
 }
 
 /// Checks an `appArmorProfile`.
-pub fn check_app_armor(profile: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if profile.is_null() {
-        return;
-    }
-    errors.one_of(&path.field("type"), &profile["type"], &["Localhost", "RuntimeDefault", "Unconfined"]);
-    let name = &profile["localhostProfile"];
-    let field_path = path.field("localhostProfile");
-    match (text(&profile["type"]) == "Localhost", is_set(name)) {
-        (true, false) => errors.required(&field_path, "must be set when AppArmor type is Localhost"),
-        (true, true) if text(name).trim() != text(name) => {
-            errors.invalid(&field_path, name.clone(), "must not be padded with whitespace");
+pub fn check_app_armor(profile: Field<'_, '_>, errors: &mut ErrorList) {
+    check_profile_type(profile, "appArmorProfile", errors);
+    let name = profile.get("localhostProfile");
+    match (profile.text_of("type"), name.value.as_str()) {
+        ("Localhost", None | Some("")) => {
+            errors.required(&name, "must be set when AppArmor type is Localhost")
         }
-        (false, true) => {
-            errors.invalid(&field_path, name.clone(), "can only be set when AppArmor type is Localhost");
+        ("Localhost", Some(text)) if text.trim() != text => {
+            name.invalid("must not be padded with whitespace", errors)
+        }
+        ("Localhost", _) => name.max_bytes(MAX_PROFILE_BYTES, errors),
+        ("RuntimeDefault" | "Unconfined", Some(_)) => {
+            name.invalid("can only be set when AppArmor type is Localhost", errors)
         }
         _ => {}
-    }
-}
-
-/// Checks the options of a volume mount that restrict the container.
-pub fn check_mount_options(mount: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let field_path = path.field("recursiveReadOnly");
-    let accepted = ["Disabled", "Enabled", "IfPossible"];
-    errors.optional_one_of(&field_path, &mount["recursiveReadOnly"], &accepted);
-    if matches!(text(&mount["recursiveReadOnly"]), "Enabled" | "IfPossible") {
-        if mount["readOnly"] != true {
-            errors.forbidden(&field_path, "may only be specified when readOnly is true");
-        }
-        if !matches!(text(&mount["mountPropagation"]), "" | "None") {
-            let detail = "may only be specified when mountPropagation is None or not specified";
-            errors.forbidden(&field_path, detail);
-        }
-    }
-    let field_path = path.field("bindMountOptions");
-    for (index, option) in list(&mount["bindMountOptions"]).iter().enumerate() {
-        errors.one_of(&field_path.index(index), option, &["nodev", "noexec", "nosuid"]);
-    }
-}
-
-/// Checks the restart policy of a container, and its rules for single exit codes.
-pub fn check_restart_policy(container: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let policies = ["Always", "Never", "OnFailure"];
-    errors.optional_one_of(&path.field("restartPolicy"), &container["restartPolicy"], &policies);
-    let rules = list(&container["restartPolicyRules"]);
-    if !rules.is_empty() && !is_set(&container["restartPolicy"]) {
-        let detail = "must specify restartPolicy when restart rules are used";
-        errors.required(&path.field("restartPolicy"), detail);
-    }
-    let rules_path = path.field("restartPolicyRules");
-    for (index, rule) in rules.iter().enumerate() {
-        let rule_path = rules_path.index(index);
-        let actions = ["Restart", "RestartAllContainers"];
-        errors.one_of(&rule_path.field("action"), &rule["action"], &actions);
-        let codes_path = rule_path.field("exitCodes");
-        match rule["exitCodes"].is_null() {
-            true => errors.required(&codes_path, "must be specified"),
-            false => {
-                errors.one_of(&codes_path.field("operator"), &rule["exitCodes"]["operator"], &["In", "NotIn"])
-            }
-        }
     }
 }

@@ -1,154 +1,181 @@
-//! Checks the spec of pods and pod templates.
+//! Checks the spec of pods and pod templates, like `ValidatePodSpec` of Kubernetes with default feature gates.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath, containers, pod_security_context, scheduling, volumes};
+use super::{
+    ErrorList, Field, FieldPath, containers, labels, metadata, pod_annotations, pod_os, pod_security_context,
+    resources, scheduling, volumes,
+};
 use crate::json::fields::{is_set, list, text};
 use crate::names;
 
-/// Maximum length of a host name.
-const MAX_HOSTNAME_BYTES: usize = 63;
+const MAX_HOSTNAME_OVERRIDE_BYTES: usize = 64;
 const MAX_NAMESERVERS: usize = 3;
 const MAX_SEARCH_PATHS: usize = 32;
+const MAX_SEARCH_LIST_BYTES: usize = 2048;
 
-pub fn check_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let names = volumes::check(&spec["volumes"], &path.field("volumes"), errors);
-    containers::check(spec, path, &names, errors);
-    errors.one_of(&path.field("restartPolicy"), &spec["restartPolicy"], &["Always", "OnFailure", "Never"]);
-    errors.one_of(
-        &path.field("dnsPolicy"),
-        &spec["dnsPolicy"],
-        &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
-    );
-    check_dns(spec, path, errors);
-    errors.not_negative(&path.field("terminationGracePeriodSeconds"), &spec["terminationGracePeriodSeconds"]);
-    if let Some(seconds) = spec["activeDeadlineSeconds"].as_i64()
-        && seconds < 1
-    {
-        let detail = "must be between 1 and 2147483647, inclusive";
-        errors.invalid(&path.field("activeDeadlineSeconds"), seconds, detail);
-    }
-    for field in ["hostname", "subdomain"] {
-        let value = text(&spec[field]);
-        if !value.is_empty() {
-            errors.reasons(&path.field(field), value, names::dns1123_label(value));
-        }
-    }
-    for (field, check) in [
-        ("serviceAccountName", names::dns1123_subdomain as fn(&str) -> Vec<String>),
-        ("nodeName", names::dns1123_subdomain),
-        ("priorityClassName", names::dns1123_subdomain),
-    ] {
-        let value = text(&spec[field]);
-        if !value.is_empty() {
-            errors.reasons(&path.field(field), value, check(value));
-        }
-    }
-    check_security(spec, path, errors);
-    pod_security_context::check_os(spec, path, errors);
-    check_host_users(spec, path, errors);
-    check_host_aliases(spec, path, errors);
-    scheduling::check(spec, path, errors);
-}
-
-/// Checks a pod template: labels and spec.
-pub fn check_template(template: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let metadata = path.field("metadata");
-    super::labels::check(&template["metadata"]["labels"], &metadata.field("labels"), errors);
-    check_spec(&template["spec"], &path.field("spec"), errors);
-}
-
-fn check_dns(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let field_path = path.field("dnsConfig");
-    let config = &spec["dnsConfig"];
-    let servers = list(&config["nameservers"]);
-    if text(&spec["dnsPolicy"]) == "None" && servers.is_empty() {
-        let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-        errors.required(&field_path.field("nameservers"), detail);
-    }
-    if servers.len() > MAX_NAMESERVERS {
-        let detail = format!("must not have more than {MAX_NAMESERVERS} nameservers");
-        errors.invalid(&field_path.field("nameservers"), config["nameservers"].clone(), detail);
-    }
-    let field = field_path.field("nameservers");
-    for (index, server) in servers.iter().enumerate() {
-        check_ip(server, &field.index(index), errors);
-    }
-    if list(&config["searches"]).len() > MAX_SEARCH_PATHS {
-        let detail = format!("must not have more than {MAX_SEARCH_PATHS} search paths");
-        errors.invalid(&field_path.field("searches"), config["searches"].clone(), detail);
-    }
-}
-
-pub fn check_ip(value: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if text(value).parse::<IpAddr>().is_err() {
-        errors.invalid(path, value.clone(), "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)");
-    }
-}
-
-fn check_security(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let field_path = path.field("securityContext");
-    let context = &spec["securityContext"];
-    for field in ["runAsUser", "runAsGroup", "fsGroup"] {
-        containers::check_id(&context[field], &field_path.field(field), errors);
-    }
-    let groups = field_path.field("supplementalGroups");
-    for (index, group) in list(&context["supplementalGroups"]).iter().enumerate() {
-        containers::check_id(group, &groups.index(index), errors);
-    }
-    containers::check_seccomp(&context["seccompProfile"], &field_path.field("seccompProfile"), errors);
-    pod_security_context::check_pod_policies(context, &field_path, errors);
-    if spec["hostPID"] == true && spec["shareProcessNamespace"] == true {
-        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errors.invalid(&path.field("shareProcessNamespace"), true, detail);
-    }
-    if text(&spec["hostname"]).len() > MAX_HOSTNAME_BYTES {
-        errors.invalid(
-            &path.field("hostname"),
-            spec["hostname"].clone(),
-            names::too_long(MAX_HOSTNAME_BYTES),
-        );
-    }
-}
-
-/// Checks that a pod with its own user namespace uses nothing that belongs to the host's. As in Kubernetes, two of the
-/// fields are reported with a capital letter.
-fn check_host_users(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if spec["hostUsers"] != false {
-        return;
-    }
-    let detail = "when `hostUsers` is false";
-    for (field, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
-        if spec[field] == true {
-            errors.forbidden(&path.field(shown), detail);
-        }
-    }
-    for field in ["initContainers", "containers", "ephemeralContainers"] {
-        let containers = path.field(field);
-        for (index, container) in list(&spec[field]).iter().enumerate() {
-            if !list(&container["volumeDevices"]).is_empty() {
-                errors.forbidden(&containers.index(index).field("volumeDevices"), detail);
+/// Checks a pod. Some rules do not apply to templates, because admission completes the pods that are made from them.
+pub fn check_pod(pod: &Value, errors: &mut ErrorList) {
+    let pod = Field::root(pod);
+    let (metadata, spec) = (pod.get("metadata"), pod.get("spec"));
+    pod_annotations::check(metadata.get("annotations"), spec, errors);
+    check_spec(spec, metadata.value, errors);
+    for volume in spec.get("volumes").items().filter(|_| !spec.has("serviceAccountName")) {
+        for source in volume.get("projected").get("sources").items() {
+            if let Some(token) = source.find("serviceAccountToken") {
+                errors.forbidden(&token, "must not be specified when serviceAccountName is not set");
             }
         }
     }
+    spec.each_container(|container| {
+        let image = container.get("image");
+        if image.text().trim() != image.text() {
+            image.invalid("must not have leading or trailing whitespace", errors);
+        }
+    });
 }
 
-fn check_host_aliases(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let aliases = path.field("hostAliases");
-    for (index, alias) in list(&spec["hostAliases"]).iter().enumerate() {
-        let field_path = aliases.index(index);
-        check_ip(&alias["ip"], &field_path.field("ip"), errors);
-        let names = field_path.field("hostnames");
-        for (index, host) in list(&alias["hostnames"]).iter().enumerate() {
-            errors.reasons(&names.index(index), text(host), names::dns1123_subdomain(text(host)));
+/// Checks a pod template.
+pub fn check_template(template: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+    // Kubernetes omits `metadata` in these paths.
+    let metadata = Field::new(&template["metadata"], path);
+    let template = Field::new(template, path);
+    let (annotations, spec) = (metadata.get("annotations"), template.get("spec"));
+    labels::check(&metadata.value["labels"], &path.field("labels"), errors);
+    metadata::check_annotations(annotations.value, &annotations, errors);
+    pod_annotations::check(annotations, spec, errors);
+    check_spec(spec, &Value::Null, errors);
+    pod_annotations::check_profiles_match(template, errors);
+    if let Some(containers) = spec.find("ephemeralContainers") {
+        errors.forbidden(&containers, "ephemeral containers not allowed in pod template");
+    }
+}
+
+/// Checks a spec. `metadata` is that of the pod, and null for a template.
+fn check_spec(spec: Field<'_, '_>, metadata: &Value, errors: &mut ErrorList) {
+    let volumes = volumes::check(spec.get("volumes"), text(&metadata["name"]), errors);
+    let claims = resources::check_pod_claims(spec.get("resourceClaims"), metadata, errors);
+    containers::check(&containers::PodContext { spec, volumes, claims: &claims }, errors);
+    resources::check_pod_level(spec, &claims, errors);
+    spec.get("restartPolicy").require_one_of(&["Always", "OnFailure", "Never"], errors);
+    spec.get("dnsPolicy")
+        .require_one_of(&["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], errors);
+    pod_security_context::check_pod(spec, errors);
+    scheduling::check(spec, errors);
+    check_dns(spec, errors);
+    for gate in spec.get("readinessGates").items() {
+        gate.get("conditionType").check(names::qualified_name, errors);
+    }
+    let mut gates = BTreeSet::new();
+    for gate in spec.get("schedulingGates").items() {
+        gate.get("name").at(&gate).check(names::qualified_name, errors);
+        if !gates.insert(gate.text_of("name")) {
+            errors.duplicate(&gate, gate.text_of("name"));
         }
     }
-    let secrets = path.field("imagePullSecrets");
-    for (index, secret) in list(&spec["imagePullSecrets"]).iter().enumerate() {
-        if !is_set(&secret["name"]) {
-            errors.required(&secrets.index(index).field("name"), "");
+    check_host_namespaces(spec, errors);
+    check_host_names(spec, errors);
+    for name in ["serviceAccountName", "nodeName", "priorityClassName", "runtimeClassName"] {
+        spec.get(name).check(names::dns1123_subdomain, errors);
+    }
+    spec.get("activeDeadlineSeconds").in_range(
+        1..=i32::MAX.into(),
+        "must be between 1 and 2147483647, inclusive",
+        errors,
+    );
+    if let Some(policy) = spec.find("preemptionPolicy") {
+        policy.require_one_of(&["PreemptLowerPriority", "Never"], errors);
+    }
+    pod_os::check(spec, errors);
+}
+
+fn check_dns(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    let config = spec.get("dnsConfig");
+    let (servers, searches) = (config.get("nameservers"), config.get("searches"));
+    if spec.text_of("dnsPolicy") == "None" && !is_set(servers.value) {
+        return match config.value {
+            Value::Null => errors.required(&config, "must provide `dnsConfig` when `dnsPolicy` is None"),
+            _ => {
+                errors.required(&servers, "must provide at least one DNS nameserver when `dnsPolicy` is None")
+            }
+        };
+    }
+    if list(servers.value).len() > MAX_NAMESERVERS {
+        servers.invalid(format!("must not have more than {MAX_NAMESERVERS} nameservers"), errors);
+    }
+    servers.items().for_each(|server| check_ip(server.value, &server, errors));
+    if list(searches.value).len() > MAX_SEARCH_PATHS {
+        searches.invalid(format!("must not have more than {MAX_SEARCH_PATHS} search paths"), errors);
+    }
+    if searches.items().map(|search| search.text().len() + 1).sum::<usize>() > MAX_SEARCH_LIST_BYTES + 1 {
+        let detail = format!(
+            "must not have more than {MAX_SEARCH_LIST_BYTES} characters (including spaces) in the search list"
+        );
+        searches.invalid(detail, errors);
+    }
+    for search in searches.items().filter(|search| search.text() != ".") {
+        let domain = search.text().strip_suffix('.').unwrap_or(search.text());
+        errors.reasons(&search, domain, names::dns_search_domain(domain));
+    }
+    for option in config.get("options").items().filter(|option| !option.has("name")) {
+        errors.required(&option, "must not be empty");
+    }
+}
+
+/// Checks an IP address. Forms that programs read in different ways are invalid (KEP-4858).
+pub fn check_ip(value: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
+    let address = text(value);
+    let is_octet = |part: &str| !part.starts_with('+') && part.parse::<u8>().is_ok();
+    let detail = match address.parse::<IpAddr>() {
+        Ok(ip) if ip.to_canonical() == ip => return,
+        Ok(_) => "must not be an IPv4-mapped IPv6 address",
+        Err(_) if address.split('.').count() == 4 && address.split('.').all(is_octet) => {
+            "must not have leading 0s"
         }
+        Err(_) => "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
+    };
+    errors.invalid(path, address, detail);
+}
+
+/// Checks which namespaces of the host the pod uses. As in Kubernetes, two fields are reported with a capital letter.
+fn check_host_namespaces(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    if spec.value["hostPID"] == true && spec.value["shareProcessNamespace"] == true {
+        spec.get("shareProcessNamespace")
+            .invalid("ShareProcessNamespace and HostPID cannot both be enabled", errors);
+    }
+    if spec.value["hostUsers"] != false {
+        return;
+    }
+    let detail = "when `hostUsers` is false";
+    for (name, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
+        if spec.value[name] == true {
+            errors.forbidden(&spec.field(shown), detail);
+        }
+    }
+    spec.each_container(|container| {
+        if let Some(devices) = container.find("volumeDevices") {
+            errors.forbidden(&devices, detail);
+        }
+    });
+}
+
+fn check_host_names(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    if let Some(name) = spec.find("hostnameOverride") {
+        for other in
+            ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|other| spec.value[other] == true)
+        {
+            errors.forbidden(&name, format!("may not be specified when {other} is true"));
+        }
+        name.max_bytes(MAX_HOSTNAME_OVERRIDE_BYTES, errors);
+        name.check(names::dns1123_subdomain, errors);
+    }
+    spec.get("hostname").check(names::dns1123_label, errors);
+    spec.get("subdomain").check(names::dns1123_label, errors);
+    for alias in spec.get("hostAliases").items() {
+        check_ip(&alias.value["ip"], &alias.field("ip"), errors);
+        alias.get("hostnames").items().for_each(|name| name.check(names::dns1123_subdomain, errors));
     }
 }

@@ -2,80 +2,62 @@
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath};
-use crate::json::fields::{is_set, list, text};
+use super::{ErrorList, Field};
 
-pub fn check(kind: &str, probe: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    check_handler(probe, path, &["exec", "httpGet", "tcpSocket", "grpc"], errors);
-    for field in
-        ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"]
-    {
-        errors.not_negative(&path.field(field), &probe[field]);
+const INVALID_HEADER: &str = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')";
+
+/// Checks the hooks and probes of a container in the pod with this spec.
+pub fn check(container: Field<'_, '_>, spec: &Value, errors: &mut ErrorList) {
+    let lifecycle = container.get("lifecycle");
+    for hook in ["postStart", "preStop"].iter().filter_map(|name| lifecycle.find(name)) {
+        check_handler(hook, spec, errors);
     }
-    if kind != "readinessProbe" && probe["successThreshold"].as_i64().is_some_and(|threshold| threshold != 1)
-    {
-        errors.invalid(&path.field("successThreshold"), probe["successThreshold"].clone(), "must be 1");
-    }
-    if let Some(seconds) = probe["terminationGracePeriodSeconds"].as_i64() {
-        let field_path = path.field("terminationGracePeriodSeconds");
-        if kind == "readinessProbe" {
-            errors.invalid(&field_path, seconds, "must not be set for readinessProbes");
-        } else if seconds < 1 {
-            errors.invalid(&field_path, seconds, "must be greater than 0");
+    for kind in ["livenessProbe", "readinessProbe", "startupProbe"] {
+        let Some(probe) = container.find(kind) else { continue };
+        check_handler(probe, spec, errors);
+        for name in
+            ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"]
+        {
+            errors.not_negative(&probe.field(name), &probe.value[name]);
+        }
+        let grace_period = probe.get("terminationGracePeriodSeconds");
+        grace_period.in_range(1..=i64::MAX, "must be greater than 0", errors);
+        if kind != "readinessProbe" {
+            probe.get("successThreshold").in_range(1..=1, "must be 1", errors);
+        } else if !grace_period.value.is_null() {
+            grace_period.invalid("must not be set for readinessProbes", errors);
         }
     }
 }
 
-pub fn check_hooks(lifecycle: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for field in ["postStart", "preStop"] {
-        if !lifecycle[field].is_null() {
-            check_handler(
-                &lifecycle[field],
-                &path.field(field),
-                &["exec", "httpGet", "tcpSocket", "sleep"],
-                errors,
-            );
+fn check_handler(handler: Field<'_, '_>, spec: &Value, errors: &mut ErrorList) {
+    let mut kinds =
+        ["exec", "httpGet", "tcpSocket", "grpc", "sleep"].into_iter().filter(|kind| handler.has(kind));
+    let Some(kind) = kinds.next() else { return errors.required(&handler, "must specify a handler type") };
+    let action = handler.get(kind);
+    errors.port_or_name(&action.field("port"), &action.value["port"]);
+    match kind {
+        "exec" => {
+            action.get("command").require(errors);
         }
-    }
-}
-
-fn check_handler(handler: &Value, path: &FieldPath<'_>, kinds: &[&str], errors: &mut ErrorList) {
-    let handlers: Vec<&&str> = kinds.iter().filter(|kind| !handler[**kind].is_null()).collect();
-    if let [_, others @ ..] = handlers.as_slice() {
-        for other in others {
-            errors.forbidden(&path.field(other), "may not specify more than 1 handler type");
-        }
-    } else {
-        errors.required(path, "must specify a handler type");
-    }
-    let exec = &handler["exec"];
-    if !exec.is_null() && list(&exec["command"]).is_empty() {
-        errors.required(&path.field("exec").field("command"), "");
-    }
-    let http = &handler["httpGet"];
-    if !http.is_null() {
-        let field_path = path.field("httpGet");
-        if !is_set(&http["path"]) {
-            errors.required(&field_path.field("path"), "");
-        }
-        errors.port_or_name(&field_path.field("port"), &http["port"]);
-        errors.one_of(&field_path.field("scheme"), &http["scheme"], &["HTTP", "HTTPS"]);
-        let headers = field_path.field("httpHeaders");
-        for (index, header) in list(&http["httpHeaders"]).iter().enumerate() {
-            let name = text(&header["name"]);
-            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-            if name.is_empty() || !name.bytes().all(is_allowed) {
-                let detail = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')";
-                errors.invalid(&headers.index(index).field("name"), name, detail);
+        "httpGet" => {
+            action.get("scheme").one_of(&["HTTP", "HTTPS"], errors);
+            let headers = action.get("httpHeaders");
+            for name in headers.items().map(|header| header.text_of("name")) {
+                if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+                    errors.invalid(&headers, name, INVALID_HEADER);
+                }
             }
         }
+        "sleep" => {
+            let limit = spec["terminationGracePeriodSeconds"].as_i64().unwrap_or(i64::MAX);
+            let detail =
+                format!("must be non-negative and less than terminationGracePeriodSeconds ({limit})");
+            action.get("seconds").at(&action).in_range(0..=limit, &detail, errors);
+        }
+        _ => {}
     }
-    let tcp = &handler["tcpSocket"];
-    if !tcp.is_null() {
-        errors.port_or_name(&path.field("tcpSocket").field("port"), &tcp["port"]);
-    }
-    let grpc = &handler["grpc"];
-    if !grpc.is_null() {
-        errors.port(&path.field("grpc").field("port"), &grpc["port"]);
-    }
+    kinds.for_each(|other| {
+        errors.forbidden(&handler.field(other), "may not specify more than 1 handler type")
+    });
 }

@@ -1,197 +1,190 @@
 //! Checks scheduling constraints of pods (affinity, tolerations, topology spread), and taints and capacity of nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath, labels};
-use crate::json::fields::{entries, is_set, list, text};
+use super::{ErrorList, Field, FieldPath, labels};
+use crate::json::fields::{entries, list, text};
 use crate::names;
 
+/// Field of an affinity with its required terms.
+pub const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+/// Field of an affinity with its weighted terms.
+pub const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+const INVALID_OPERATOR: &str = "not a valid selector operator";
 
-pub fn check(spec: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    labels::check(&spec["nodeSelector"], &path.field("nodeSelector"), errors);
-    check_node_affinity(
-        &spec["affinity"]["nodeAffinity"],
-        &path.field("affinity").field("nodeAffinity"),
-        errors,
-    );
-    for field in ["podAffinity", "podAntiAffinity"] {
-        check_pod_affinity(&spec["affinity"][field], &path.field("affinity").field(field), errors);
-    }
-    let tolerations = path.field("tolerations");
-    for (index, toleration) in list(&spec["tolerations"]).iter().enumerate() {
-        check_toleration(toleration, &tolerations.index(index), errors);
-    }
-    let constraints = path.field("topologySpreadConstraints");
-    for (index, constraint) in list(&spec["topologySpreadConstraints"]).iter().enumerate() {
-        check_spread(constraint, &constraints.index(index), errors);
-    }
-}
-
-fn check_node_affinity(affinity: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let required = &affinity["requiredDuringSchedulingIgnoredDuringExecution"];
-    let required_path = path.field("requiredDuringSchedulingIgnoredDuringExecution");
-    let terms_path = required_path.field("nodeSelectorTerms");
-    if !required.is_null() {
-        let terms = list(&required["nodeSelectorTerms"]);
-        if terms.is_empty() {
-            errors.required(&terms_path, "must have at least one node selector term");
-        }
-        for (index, term) in terms.iter().enumerate() {
-            check_node_term(term, &terms_path.index(index), errors);
+/// Checks the scheduling constraints of a pod spec.
+pub fn check(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    labels::check(&spec.value["nodeSelector"], &spec.field("nodeSelector"), errors);
+    let affinity = spec.get("affinity");
+    for kind in ["nodeAffinity", "podAffinity", "podAntiAffinity"] {
+        for weighted in affinity.get(kind).get(PREFERRED).items() {
+            weighted.get("weight").in_range(1..=100, "must be in the range 1-100", errors);
         }
     }
-    let preferred_path = path.field("preferredDuringSchedulingIgnoredDuringExecution");
-    for (index, preferred) in
-        list(&affinity["preferredDuringSchedulingIgnoredDuringExecution"]).iter().enumerate()
-    {
-        let field_path = preferred_path.index(index);
-        check_weight(&preferred["weight"], &field_path.field("weight"), errors);
-        check_node_term(&preferred["preference"], &field_path.field("preference"), errors);
-    }
-}
-
-fn check_weight(weight: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if !(1..=100).contains(&weight.as_i64().unwrap_or(0)) {
-        errors.invalid(path, weight.clone(), "must be in the range 1-100");
-    }
-}
-
-fn check_node_term(term: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for field in ["matchExpressions", "matchFields"] {
-        let requirements = path.field(field);
-        for (index, requirement) in list(&term[field]).iter().enumerate() {
-            let field_path = requirements.index(index);
-            let count = list(&requirement["values"]).len();
-            let values = field_path.field("values");
-            match text(&requirement["operator"]) {
-                "In" | "NotIn" if count == 0 => {
-                    errors.required(&values, "must be specified when `operator` is 'In' or 'NotIn'")
-                }
-                "Exists" | "DoesNotExist" if count > 0 => errors
-                    .forbidden(&values, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'"),
-                "Gt" | "Lt" if count != 1 => {
-                    errors.required(&values, "must be specified single value when `operator` is 'Lt' or 'Gt'")
-                }
-                "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
-                _ => errors.invalid(
-                    &field_path.field("operator"),
-                    requirement["operator"].clone(),
-                    "not a valid selector operator",
-                ),
-            }
-            let key = text(&requirement["key"]);
-            if field == "matchExpressions" {
-                errors.reasons(&field_path.field("key"), key, names::qualified_name(key));
-            } else if key != "metadata.name" {
-                errors.invalid(&field_path.field("key"), key, "not a valid field selector key");
-            }
-        }
-    }
-}
-
-fn check_pod_affinity(affinity: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let required = path.field("requiredDuringSchedulingIgnoredDuringExecution");
-    for (index, term) in list(&affinity["requiredDuringSchedulingIgnoredDuringExecution"]).iter().enumerate()
-    {
-        check_pod_term(term, &required.index(index), errors);
-    }
-    let preferred = path.field("preferredDuringSchedulingIgnoredDuringExecution");
-    for (index, weighted) in
-        list(&affinity["preferredDuringSchedulingIgnoredDuringExecution"]).iter().enumerate()
-    {
-        let field_path = preferred.index(index);
-        check_weight(&weighted["weight"], &field_path.field("weight"), errors);
-        check_pod_term(&weighted["podAffinityTerm"], &field_path.field("podAffinityTerm"), errors);
-    }
-}
-
-fn check_pod_term(term: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for field in ["labelSelector", "namespaceSelector"] {
-        labels::check_selector(&term[field], &path.field(field), errors);
-    }
-    let namespaces = path.field("namespaces");
-    for (index, namespace) in list(&term["namespaces"]).iter().enumerate() {
-        errors.reasons(&namespaces.index(index), text(namespace), names::dns1123_label(text(namespace)));
-    }
-    match text(&term["topologyKey"]) {
-        "" => errors.required(&path.field("topologyKey"), "can not be empty"),
-        key => errors.reasons(&path.field("topologyKey"), key, names::qualified_name(key)),
-    }
-}
-
-fn check_toleration(toleration: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let key = text(&toleration["key"]);
-    let operator = text(&toleration["operator"]);
-    if !key.is_empty() {
-        errors.reasons(&path.field("key"), key, names::qualified_name(key));
-    } else if operator != "Exists" {
-        errors.invalid(
-            &path.field("operator"),
-            operator,
-            "operator must be Exists when `key` is empty, which means \"match all values and all keys\"",
-        );
-    }
-    if toleration["tolerationSeconds"].is_i64() && text(&toleration["effect"]) != "NoExecute" {
-        errors.invalid(
-            &path.field("effect"),
-            toleration["effect"].clone(),
-            "effect must be 'NoExecute' when `tolerationSeconds` is set",
-        );
-    }
-    match operator {
-        "Exists" if is_set(&toleration["value"]) => {
-            errors.invalid(
-                &path.field("operator"),
-                toleration["value"].clone(),
-                "value must be empty when `operator` is 'Exists'",
-            );
-        }
-        "" | "Equal" => {
-            let value = text(&toleration["value"]);
-            errors.reasons(&path.field("operator"), value, names::label_value(value));
-        }
-        _ => errors.optional_one_of(
-            &path.field("operator"),
-            &toleration["operator"],
-            &["Equal", "Exists", "Lt", "Gt"],
-        ),
-    }
-    errors.optional_one_of(&path.field("effect"), &toleration["effect"], &EFFECTS);
-}
-
-fn check_spread(constraint: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if constraint["maxSkew"].as_i64().unwrap_or(0) < 1 {
-        errors.invalid(&path.field("maxSkew"), constraint["maxSkew"].clone(), "must be greater than zero");
-    }
-    match text(&constraint["topologyKey"]) {
-        "" => errors.required(&path.field("topologyKey"), "can not be empty"),
-        key => errors.reasons(&path.field("topologyKey"), key, names::qualified_name(key)),
-    }
-    let actions = ["DoNotSchedule", "ScheduleAnyway"];
-    errors.one_of(&path.field("whenUnsatisfiable"), &constraint["whenUnsatisfiable"], &actions);
-    if let Some(domains) = constraint["minDomains"].as_i64() {
-        let field_path = path.field("minDomains");
-        if domains < 1 {
-            errors.invalid(&field_path, domains, "must be greater than zero");
-        }
-        if text(&constraint["whenUnsatisfiable"]) != "DoNotSchedule" {
-            errors.invalid(
-                &field_path,
-                domains,
-                "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway",
+    check_node_affinity(affinity.get("nodeAffinity"), errors);
+    each_pod_term(affinity, |term| check_pod_term(term, errors));
+    let constraints = spec.get("topologySpreadConstraints");
+    let mut seen = BTreeMap::new();
+    for constraint in constraints.items() {
+        check_spread(constraint, errors);
+        let (key, action) = (constraint.text_of("topologyKey"), constraint.text_of("whenUnsatisfiable"));
+        if let Some(earlier) = seen.insert((key, action), constraint) {
+            errors.duplicate(
+                &earlier.field("{topologyKey, whenUnsatisfiable}"),
+                format!("{{{key}, {action}}}"),
             );
         }
     }
-    for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-        errors.optional_one_of(&path.field(field), &constraint[field], &["Ignore", "Honor"]);
+    check_tolerations(spec.get("tolerations"), errors);
+}
+
+/// Visits all terms of pod affinity and anti-affinity.
+pub fn each_pod_term(affinity: Field<'_, '_>, mut visit: impl FnMut(Field<'_, '_>)) {
+    for kind in ["podAffinity", "podAntiAffinity"] {
+        affinity.get(kind).get(REQUIRED).items().for_each(&mut visit);
+        affinity.get(kind).get(PREFERRED).items().for_each(|weighted| visit(weighted.get("podAffinityTerm")));
     }
-    labels::check_selector(&constraint["labelSelector"], &path.field("labelSelector"), errors);
+}
+
+fn check_node_affinity(affinity: Field<'_, '_>, errors: &mut ErrorList) {
+    if let Some(required) = affinity.find(REQUIRED) {
+        let terms = required.get("nodeSelectorTerms");
+        if list(terms.value).is_empty() {
+            errors.required(&terms, "must have at least one node selector term");
+        }
+        terms.items().for_each(|term| check_node_term(term, names::label_value, errors));
+    }
+    for weighted in affinity.get(PREFERRED).items() {
+        // An invalid value only causes a warning.
+        check_node_term(weighted.get("preference"), |_| Vec::new(), errors);
+    }
+}
+
+fn check_node_term(term: Field<'_, '_>, check_value: fn(&str) -> Vec<String>, errors: &mut ErrorList) {
+    for requirement in term.get("matchExpressions").items() {
+        let values = requirement.get("values");
+        match (requirement.text_of("operator"), list(values.value).len()) {
+            ("In" | "NotIn", 1..) | ("Exists" | "DoesNotExist", 0) | ("Gt" | "Lt", 1) => {}
+            ("In" | "NotIn", _) => {
+                errors.required(&values, "must be specified when `operator` is 'In' or 'NotIn'")
+            }
+            ("Exists" | "DoesNotExist", _) => errors
+                .forbidden(&values, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'"),
+            ("Gt" | "Lt", _) => {
+                errors.required(&values, "must be specified single value when `operator` is 'Lt' or 'Gt'")
+            }
+            _ => requirement.get("operator").invalid(INVALID_OPERATOR, errors),
+        }
+        requirement.get("key").check(names::qualified_name, errors);
+        values.items().for_each(|value| value.check(check_value, errors));
+    }
+    for requirement in term.get("matchFields").items() {
+        let values = requirement.get("values");
+        match (requirement.text_of("operator"), list(values.value).len()) {
+            ("In" | "NotIn", 1) => {}
+            ("In" | "NotIn", _) => errors.required(
+                &values,
+                "must be only one value when `operator` is 'In' or 'NotIn' for node field selector",
+            ),
+            _ => requirement.get("operator").invalid(INVALID_OPERATOR, errors),
+        }
+        match requirement.text_of("key") {
+            "metadata.name" => values.items().for_each(|value| value.check(names::dns1123_subdomain, errors)),
+            _ => requirement.get("key").invalid("not a valid field selector key", errors),
+        }
+    }
+}
+
+fn check_pod_term(term: Field<'_, '_>, errors: &mut ErrorList) {
+    check_pod_selection(term, errors);
+    labels::check_selector(&term.value["namespaceSelector"], &term.field("namespaceSelector"), errors);
+    for namespace in term.get("namespaces").items() {
+        namespace.at(&term.field("namespace")).check(names::dns1123_label, errors);
+    }
+    term.get("topologyKey").check(names::qualified_name, errors);
+}
+
+/// Checks the fields that affinity terms and spread constraints share.
+fn check_pod_selection(term: Field<'_, '_>, errors: &mut ErrorList) {
+    let selector = term.get("labelSelector");
+    labels::check_selector(selector.value, &selector, errors);
+    for keys in ["matchLabelKeys", "mismatchLabelKeys"].iter().filter_map(|name| term.find(name)) {
+        match selector.value {
+            Value::Null => errors.forbidden(&keys, "must not be specified when labelSelector is not set"),
+            _ => keys.items().for_each(|key| key.check(names::qualified_name, errors)),
+        }
+    }
+    // The selector of a pod already has one expression for each of its `matchLabelKeys`.
+    let mut selected: BTreeSet<&str> = entries(&selector.value["matchLabels"]).map(|(key, _)| key).collect();
+    let repeated: BTreeSet<&str> = selector
+        .get("matchExpressions")
+        .items()
+        .map(|expression| expression.text_of("key"))
+        .filter(|key| !selected.insert(*key))
+        .collect();
+    let mismatched: BTreeSet<&str> = list(&term.value["mismatchLabelKeys"]).iter().map(text).collect();
+    for (index, key) in term.get("matchLabelKeys").items().enumerate() {
+        if repeated.contains(key.text()) {
+            key.at(&term.index(index)).invalid("exists in both matchLabelKeys and labelSelector", errors);
+        }
+        if mismatched.contains(key.text()) {
+            key.invalid("exists in both matchLabelKeys and mismatchLabelKeys", errors);
+        }
+    }
+    if term.text_of("topologyKey").is_empty() {
+        errors.required(&term.field("topologyKey"), "can not be empty");
+    }
+}
+
+/// Checks a list of tolerations.
+pub fn check_tolerations(tolerations: Field<'_, '_>, errors: &mut ErrorList) {
+    const EMPTY_KEY: &str =
+        "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
+    for toleration in tolerations.items() {
+        let (operator, effect) = (toleration.get("operator").or_empty(), toleration.get("effect"));
+        toleration.get("key").check(names::qualified_name, errors);
+        if !toleration.has("key") && operator.text() != "Exists" {
+            operator.invalid(EMPTY_KEY, errors);
+        }
+        if toleration.has("tolerationSeconds") && effect.text() != "NoExecute" {
+            effect.or_empty().invalid("effect must be 'NoExecute' when `tolerationSeconds` is set", errors);
+        }
+        let value = toleration.get("value").at(&operator);
+        match operator.text() {
+            "" | "Equal" => value.check(names::label_value, errors),
+            "Exists" if !value.text().is_empty() => {
+                value.invalid("value must be empty when `operator` is 'Exists'", errors)
+            }
+            _ => operator.one_of(&["Equal", "Exists"], errors),
+        }
+        effect.one_of(&EFFECTS, errors);
+    }
+}
+
+fn check_spread(constraint: Field<'_, '_>, errors: &mut ErrorList) {
+    for name in ["maxSkew", "minDomains"] {
+        constraint.get(name).in_range(1..=i64::MAX, "must be greater than zero", errors);
+    }
+    let action = constraint.get("whenUnsatisfiable");
+    action.one_of(&["DoNotSchedule", "ScheduleAnyway"], errors);
+    if let Some(domains) = constraint.find("minDomains").filter(|_| action.text() != "DoNotSchedule") {
+        domains.invalid(
+            format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {}", action.text()),
+            errors,
+        );
+    }
+    for name in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
+        constraint.get(name).one_of(&["Honor", "Ignore"], errors);
+    }
+    check_pod_selection(constraint, errors);
 }
 
 /// Checks the taints of a node.
 pub fn check_taints(taints: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for (index, taint) in list(taints).iter().enumerate() {
         let field_path = path.index(index);
         let (key, effect) = (text(&taint["key"]), text(&taint["effect"]));

@@ -1,179 +1,145 @@
 //! Checks the volumes of a pod.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath, containers};
-use crate::json::fields::{entries, is_set, list, text};
+use super::{
+    ErrorList, Field, containers, labels, metadata, volume_claims, volume_drivers as drivers,
+    volume_files as files,
+};
+use crate::field_error::quote;
+use crate::json::fields::entries;
 use crate::names;
 
-const MAX_MODE: i64 = 0o777;
-/// Pod fields that `fieldRef` of a downward API volume can use.
-const DOWNWARD_API_FIELDS: &[&str] =
-    &["metadata.name", "metadata.namespace", "metadata.labels", "metadata.annotations", "metadata.uid"];
-const HOST_PATH_KINDS: [&str; 7] =
-    ["DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice"];
+/// Volumes of a pod by name.
+pub type Volumes<'v> = BTreeMap<&'v str, &'v Value>;
 
-/// Checks all volumes and returns their names.
-pub fn check(volumes: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for (index, volume) in list(volumes).iter().enumerate() {
-        let field_path = path.index(index);
-        let name = text(&volume["name"]);
-        if name.is_empty() {
-            errors.required(&field_path.field("name"), "");
-        } else {
-            errors.reasons(&field_path.field("name"), name, names::dns1123_label(name));
-            if !names.insert(name.to_owned()) {
-                errors.duplicate(&field_path.field("name"), name);
-            }
-        }
-        check_source(volume, &field_path, errors);
-    }
-    names
-}
+/// Name of a volume type, its required fields, and its other checks.
+type VolumeType = (&'static str, &'static [&'static str], fn(Field<'_, '_>, &mut ErrorList));
 
-fn check_source(volume: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let sources: Vec<&str> = entries(volume)
-        .filter(|(key, value)| *key != "name" && !value.is_null())
-        .map(|(key, _)| key)
-        .collect();
-    match sources.as_slice() {
-        [] => errors.required(path, "must specify a volume type"),
-        [_, others @ ..] => others.iter().for_each(|other| {
-            errors.forbidden(&path.field(other), "may not specify more than 1 volume type")
-        }),
-    }
-    let host_path = &volume["hostPath"];
-    if !host_path.is_null() {
-        let field_path = path.field("hostPath");
-        match text(&host_path["path"]) {
-            "" => errors.required(&field_path.field("path"), ""),
-            path if path.split('/').any(|part| part == "..") => {
-                errors.invalid(&field_path.field("path"), path, "must not contain '..'")
-            }
-            _ => {}
-        }
-        errors.optional_one_of(&field_path.field("type"), &host_path["type"], &HOST_PATH_KINDS);
-    }
-    let config_map = &volume["configMap"];
-    if !config_map.is_null() {
-        let field_path = path.field("configMap");
-        require_name(&config_map["name"], &field_path.field("name"), errors);
-        check_mode(&config_map["defaultMode"], &field_path.field("defaultMode"), errors);
-        check_items(&config_map["items"], &field_path.field("items"), errors);
-    }
-    let secret = &volume["secret"];
-    if !secret.is_null() {
-        let field_path = path.field("secret");
-        require_name(&secret["secretName"], &field_path.field("secretName"), errors);
-        check_mode(&secret["defaultMode"], &field_path.field("defaultMode"), errors);
-        check_items(&secret["items"], &field_path.field("items"), errors);
-    }
-    let downward = &volume["downwardAPI"];
-    if !downward.is_null() {
-        let field_path = path.field("downwardAPI");
-        check_mode(&downward["defaultMode"], &field_path.field("defaultMode"), errors);
-        check_downward(&downward["items"], &field_path.field("items"), errors);
-    }
-    let projected = &volume["projected"];
-    if !projected.is_null() {
-        check_projected(projected, &path.field("projected"), errors);
-    }
-    let claim = &volume["persistentVolumeClaim"];
-    if !claim.is_null() {
-        require_name(&claim["claimName"], &path.field("persistentVolumeClaim").field("claimName"), errors);
-    }
-}
+/// All volume types. If a volume has several, the first one counts and the others are reported.
+const TYPES: &[VolumeType] = &[
+    ("emptyDir", &[], check_empty_dir),
+    ("hostPath", &["path"], check_host_path),
+    ("gitRepo", &["repository"], |source, errors| {
+        source.get("directory").check(names::relative_path, errors)
+    }),
+    ("gcePersistentDisk", &["pdName"], drivers::check_partition),
+    ("awsElasticBlockStore", &["volumeID"], drivers::check_partition),
+    ("secret", &["secretName"], files::check_keys),
+    ("nfs", &["server", "path"], drivers::check_nfs),
+    ("iscsi", &["targetPortal"], drivers::check_iscsi),
+    ("glusterfs", &["endpoints", "path"], |_, _| {}),
+    ("flocker", &[], drivers::check_flocker),
+    ("persistentVolumeClaim", &["claimName"], |_, _| {}),
+    ("rbd", &["monitors", "image"], |_, _| {}),
+    ("cinder", &["volumeID"], drivers::check_secret_ref),
+    ("cephfs", &["monitors"], |_, _| {}),
+    ("quobyte", &["volume"], drivers::check_quobyte),
+    ("downwardAPI", &[], files::check_downward_api),
+    ("fc", &[], drivers::check_fibre_channel),
+    ("flexVolume", &["driver"], drivers::check_flex),
+    ("configMap", &["name"], files::check_keys),
+    ("azureFile", &["secretName", "shareName"], |_, _| {}),
+    ("vsphereVolume", &["volumePath"], |_, _| {}),
+    ("photonPersistentDisk", &["pdID"], |_, _| {}),
+    ("portworxVolume", &["volumeID"], |_, _| {}),
+    ("azureDisk", &["diskName", "diskURI"], drivers::check_azure_disk),
+    ("storageos", &["volumeName"], drivers::check_storage_os),
+    ("projected", &[], files::check_projected),
+    ("scaleIO", &["gateway", "system", "volumeName"], |_, _| {}),
+    ("csi", &[], drivers::check_csi),
+    ("ephemeral", &["volumeClaimTemplate"], check_ephemeral),
+    ("image", &["reference"], |source, errors| {
+        source.get("pullPolicy").require_one_of(&containers::PULL_POLICIES, errors)
+    }),
+];
 
-fn check_projected(projected: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    check_mode(&projected["defaultMode"], &path.field("defaultMode"), errors);
-    let sources = path.field("sources");
-    for (index, source) in list(&projected["sources"]).iter().enumerate() {
-        let field_path = sources.index(index);
-        for kind in ["configMap", "secret"] {
-            if !source[kind].is_null() {
-                let field_path = field_path.field(kind);
-                require_name(&source[kind]["name"], &field_path.field("name"), errors);
-                check_items(&source[kind]["items"], &field_path.field("items"), errors);
-            }
-        }
-        check_downward(
-            &source["downwardAPI"]["items"],
-            &field_path.field("downwardAPI").field("items"),
-            errors,
-        );
-        let token = &source["serviceAccountToken"];
-        if !token.is_null() {
-            let field_path = field_path.field("serviceAccountToken");
-            if token["expirationSeconds"].as_i64().is_some_and(|seconds| seconds < 600) {
-                errors.invalid(
-                    &field_path.field("expirationSeconds"),
-                    token["expirationSeconds"].clone(),
-                    "may not specify a duration less than 10 minutes",
-                );
-            }
-            check_file(&token["path"], &field_path.field("path"), errors);
+/// Checks all volumes and returns them. `pod_name` is empty for a template.
+pub fn check<'v>(volumes: Field<'v, '_>, pod_name: &str, errors: &mut ErrorList) -> Volumes<'v> {
+    let mut by_name = Volumes::new();
+    for volume in volumes.items() {
+        check_source(volume, errors);
+        let name = volume.get("name");
+        name.check_required(names::dns1123_label, errors);
+        if by_name.insert(name.text(), volume.value).is_some() {
+            errors.duplicate(&name, name.text());
         }
     }
+    if names::is_dns1123_subdomain(pod_name) {
+        volumes.items().for_each(|volume| check_claim_name(volume, pod_name, &by_name, errors));
+    }
+    by_name
 }
 
-fn check_downward(items: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (index, item) in list(items).iter().enumerate() {
-        let field_path = path.index(index);
-        check_file(&item["path"], &field_path.field("path"), errors);
-        check_mode(&item["mode"], &field_path.field("mode"), errors);
-        containers::check_field(
-            &item["fieldRef"],
-            &field_path.field("fieldRef"),
-            DOWNWARD_API_FIELDS,
-            errors,
-        );
-        match (item["fieldRef"].is_null(), item["resourceFieldRef"].is_null()) {
-            (true, true) => errors.required(&field_path, "one of fieldRef and resourceFieldRef is required"),
-            (false, false) => errors.invalid(
-                &field_path,
-                "resource",
-                "fieldRef and resourceFieldRef can not be specified simultaneously",
-            ),
-            _ => {}
+fn check_source(volume: Field<'_, '_>, errors: &mut ErrorList) {
+    let mut types = TYPES.iter().filter(|(name, ..)| volume.has(name));
+    let Some((name, required, check)) = types.next() else {
+        return errors.required(&volume, "must specify a volume type");
+    };
+    let source = volume.get(name);
+    for field in *required {
+        source.get(field).require(errors);
+    }
+    check(source, errors);
+    types.for_each(|(other, ..)| {
+        errors.forbidden(&volume.field(other), "may not specify more than 1 volume type")
+    });
+    if source.has("initiatorName")
+        && volume.text_of("name").len() + source.text_of("targetPortal").len() >= 64
+    {
+        let detail = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.";
+        volume.get("name").invalid(detail, errors);
+    }
+}
+
+/// Checks `POD-VOLUME`, the name of the claim of an ephemeral volume: it must be valid, and no other volume can use it.
+fn check_claim_name(volume: Field<'_, '_>, pod_name: &str, all: &Volumes<'_>, errors: &mut ErrorList) {
+    let name = volume.get("name");
+    if volume.has("ephemeral") && !name.text().is_empty() {
+        let claim = format!("{pod_name}-{}", name.text());
+        for reason in names::dns1123_subdomain(&claim) {
+            name.invalid(format!("PVC name {}: {reason}", quote(&claim)), errors);
         }
     }
+    let source = volume.get("persistentVolumeClaim");
+    let owner =
+        source.text_of("claimName").strip_prefix(pod_name).and_then(|rest| all.get(rest.strip_prefix('-')?));
+    if owner.is_some_and(|owner| owner["ephemeral"].is_object()) {
+        source
+            .get("claimName")
+            .invalid("must not reference a PVC that gets created for an ephemeral volume", errors);
+    }
 }
 
-fn check_items(items: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    for (index, item) in list(items).iter().enumerate() {
-        let field_path = path.index(index);
-        if !is_set(&item["key"]) {
-            errors.required(&field_path.field("key"), "");
+fn check_empty_dir(source: Field<'_, '_>, errors: &mut ErrorList) {
+    if source.text_of("sizeLimit").starts_with('-') {
+        errors.forbidden(&source.field("sizeLimit"), "SizeLimit field must be a valid resource quantity");
+    }
+    source.get("mode").in_range(
+        0..=0o1777,
+        "must be a number between 0 and 01777 (octal), both inclusive",
+        errors,
+    );
+}
+
+fn check_host_path(source: Field<'_, '_>, errors: &mut ErrorList) {
+    source.get("path").check(names::path_without_backsteps, errors);
+    let types =
+        ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
+    source.get("type").one_of(&types, errors);
+}
+
+fn check_ephemeral(source: Field<'_, '_>, errors: &mut ErrorList) {
+    let Some(template) = source.find("volumeClaimTemplate") else { return };
+    let metadata = template.get("metadata");
+    for (name, value) in entries(metadata.value) {
+        match name {
+            "annotations" => metadata::check_annotations(value, &metadata.field(name), errors),
+            "labels" => labels::check(value, &metadata.field(name), errors),
+            _ => errors.forbidden(&metadata.field(name), "cannot be set"),
         }
-        check_file(&item["path"], &field_path.field("path"), errors);
-        check_mode(&item["mode"], &field_path.field("mode"), errors);
     }
-}
-
-fn check_file(file: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let file = text(file);
-    if file.is_empty() {
-        errors.required(path, "");
-    } else if file.starts_with('/') {
-        errors.invalid(path, file, "must be a relative path");
-    } else if file.split('/').any(|part| part == "..") {
-        errors.invalid(path, file, "must not contain '..'");
-    } else if file.starts_with("..") {
-        errors.invalid(path, file, "must not start with '..'");
-    }
-}
-
-fn check_mode(mode: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if mode.as_i64().is_some_and(|mode| !(0..=MAX_MODE).contains(&mode)) {
-        errors.invalid(path, mode.clone(), "must be a number between 0 and 0777 (octal), both inclusive");
-    }
-}
-
-fn require_name(name: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    if !is_set(name) {
-        errors.required(path, "");
-    }
+    volume_claims::check_spec(template.get("spec"), errors);
 }

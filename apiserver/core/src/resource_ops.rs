@@ -58,7 +58,7 @@ pub(crate) fn before_update(
             let time = api::time::format(now);
             api::strategy::subresource_update(resource, subresource, new, old, &time);
         }
-        None => api::strategy::update(resource, new, old),
+        None => api::strategy::update(resource, new, old, &api::time::format(now)),
     }
 }
 

@@ -15,7 +15,7 @@ pub const KIND: Kind = Kind {
     },
     allows_unqualified_finalizers: true,
     requires_resource_version: true,
-    subresources: &[STATUS],
+    subresources: &[STATUS_ONLY],
     set_defaults: policies::set_policy_defaults,
     validate,
     columns: COLUMNS,

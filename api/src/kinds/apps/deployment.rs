@@ -22,6 +22,7 @@ pub const KIND: Kind = Kind {
     columns: COLUMNS,
     pod_template: &["spec", "template"],
     access: Access::EDIT,
+    warnings_on_create: pod_warnings::of_workload_name,
     ..Kind::NAMESPACED
 };
 

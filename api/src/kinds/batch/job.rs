@@ -29,6 +29,7 @@ pub const KIND: Kind = Kind {
     }],
     pod_template: &["spec", "template"],
     access: Access::EDIT,
+    warnings_on_create: pod_warnings::of_workload_name,
     ..Kind::NAMESPACED
 };
 

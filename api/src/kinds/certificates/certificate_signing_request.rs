@@ -1,6 +1,6 @@
 //! CertificateSigningRequest: request for an X.509 certificate.
 
-use super::signer::check_signer;
+use crate::validation::signer::check_signer;
 use base64::Engine as _;
 
 use crate::kind::prelude::*;

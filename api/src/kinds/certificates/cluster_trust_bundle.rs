@@ -1,7 +1,7 @@
 //! ClusterTrustBundle: trusted root certificates.
 
-use super::signer::check_signer;
 use crate::kind::prelude::*;
+use crate::validation::signer::check_signer;
 
 pub const KIND: Kind = Kind {
     names: Names {

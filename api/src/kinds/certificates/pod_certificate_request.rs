@@ -1,7 +1,7 @@
 //! PodCertificateRequest: request of a node for a certificate of one of its pods.
 
-use super::signer::check_signer;
 use crate::kind::prelude::*;
+use crate::validation::signer::check_signer;
 
 pub const KIND: Kind = Kind {
     names: Names {

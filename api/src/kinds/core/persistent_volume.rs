@@ -1,7 +1,8 @@
 //! PersistentVolume: storage that a claim can use.
 
-use super::volumes::{check_modes, check_positive, class, modes, phase};
+use super::volumes::{class, modes, phase};
 use crate::kind::prelude::*;
+use crate::validation::volume_claims::{check_modes, check_positive};
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -20,6 +21,7 @@ pub const KIND: Kind = Kind {
     validate_update,
     generation: Generation::Absent,
     columns: COLUMNS,
+    returns_deleted: true,
     ..Kind::CLUSTER
 };
 

@@ -1,7 +1,8 @@
 //! PersistentVolumeClaim: request for storage.
 
-use super::volumes::{check_modes, check_positive, class, modes, phase};
+use super::volumes::{class, modes, phase};
 use crate::kind::prelude::*;
+use crate::validation::{Field, volume_claims};
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -24,6 +25,7 @@ pub const KIND: Kind = Kind {
     columns: COLUMNS,
     quota: QuotaUsage::Measured(QUOTA_USAGE),
     access: Access::EDIT,
+    returns_deleted: true,
     ..Kind::NAMESPACED
 };
 
@@ -68,23 +70,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 pub fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let spec = &object["spec"];
-    check_modes(spec, &root, "at least 1 access mode is required", errors);
-    labels::check_selector(&spec["selector"], &root.field("selector"), errors);
-    let (resources, requests) = (root.field("resources"), &spec["resources"]["requests"]);
-    let field_path = resources.entry("storage");
-    if requests["storage"].is_null() {
-        errors.required(&field_path, "");
-    }
-    check_positive(&requests["storage"], &field_path, errors);
-    if let (Some(source), Some(reference)) =
-        (spec["dataSource"].as_object(), spec["dataSourceRef"].as_object())
-        && source != reference
-    {
-        let detail = "must match dataSourceRef";
-        errors.invalid(&root.field("dataSource"), spec["dataSource"].clone(), detail);
-    }
+    volume_claims::check_spec(Field::root(object).get("spec"), errors);
 }
 
 /// Checks the immutable fields of a PersistentVolumeClaim: only the requested size and the VolumeAttributesClass of a

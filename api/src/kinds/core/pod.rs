@@ -1,9 +1,14 @@
 //! Pod: containers that run together on a node.
 
-use crate::component;
+use std::collections::BTreeSet;
+
 use crate::kind::prelude::*;
+use crate::strategy::disabled_fields;
+use crate::validation::{Field, pod_annotations};
 
 mod columns;
+mod creation;
+mod gated_updates;
 mod subresources;
 
 pub const KIND: Kind = Kind {
@@ -17,9 +22,11 @@ pub const KIND: Kind = Kind {
     },
     subresources: subresources::SUBRESOURCES,
     set_defaults,
-    prepare_for_create,
+    prepare_for_create: creation::prepare,
+    prepare_for_update,
     validate,
-    validate_create: subresources::check_create,
+    validate_create,
+    warnings_on_create: pod_warnings::of_pod,
     validate_update,
     accepts_unchanged_spec: true,
     returns_deleted: true,
@@ -43,9 +50,12 @@ pub const KIND: Kind = Kind {
     ..Kind::NAMESPACED
 };
 
-fn prepare_for_create(pod: &mut JsonObject, _: &CreateContext<'_>) {
-    let class = component::json::qos_class(pod.get("spec").unwrap_or(&Value::Null));
-    pod.insert("status".to_owned(), json!({"phase": "Pending", "qosClass": class.as_str()}));
+fn prepare_for_update(pod: &mut JsonObject, old: &JsonObject) {
+    disabled_fields::remove(pod, Some(old), &[]);
+    // Clients that do not know pod-level resources omit them.
+    if let Some(resources) = old.get("spec").and_then(|spec| spec.get("resources")) {
+        set_default(object_in(pod, "spec"), "resources", resources.clone());
+    }
 }
 
 const POD_UPDATE_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
@@ -63,7 +73,11 @@ fn set_defaults(map: &mut JsonObject) {
             }
         });
     }
-    requests_from_limits(spec);
+    if let Some(seconds) =
+        spec.get_mut("terminationGracePeriodSeconds").filter(|seconds| seconds.as_i64() < Some(0))
+    {
+        *seconds = 1.into();
+    }
     pod_defaults::spec(spec);
 }
 
@@ -88,10 +102,24 @@ fn host_port(port: &mut JsonObject) {
 }
 
 fn validate(pod: &Value, errors: &mut ErrorList) {
-    pod_spec::check_spec(&pod["spec"], &FieldPath::root("spec"), errors);
+    pod_spec::check_pod(pod, errors);
+}
+
+fn validate_create(pod: &Value, errors: &mut ErrorList) {
+    let pod = Field::root(pod);
+    let spec = pod.get("spec");
+    if let Some(containers) = spec.find("ephemeralContainers") {
+        errors.forbidden(&containers, "cannot be set on create");
+    }
+    if spec.has("nodeName") && spec.has("schedulingGates") {
+        errors
+            .forbidden(&spec.field("nodeName"), "cannot be set until all schedulingGates have been cleared");
+    }
+    pod_annotations::check_profiles_match(pod, errors);
 }
 
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
+    check_annotation_update(new, old, errors);
     let spec = FieldPath::root("spec");
     for field in ["containers", "initContainers"] {
         let (now, before) = (list(&new["spec"][field]), list(&old["spec"][field]));
@@ -117,12 +145,8 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
             }
         }
     }
-    // Agents treat a negative grace period as one second.
-    let grace_period = &old["spec"]["terminationGracePeriodSeconds"];
-    if grace_period.as_i64().is_some_and(|seconds| seconds < 0)
-        && comparable["terminationGracePeriodSeconds"] == 1
-    {
-        comparable["terminationGracePeriodSeconds"] = grace_period.clone();
+    if is_set(&old["spec"]["schedulingGates"]) {
+        gated_updates::check_and_restore(&mut comparable, &old["spec"], errors);
     }
     if comparable != old["spec"] {
         errors.forbidden(&spec, POD_UPDATE_MESSAGE);
@@ -141,14 +165,26 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
             "existing toleration can not be modified except its tolerationSeconds",
         );
     }
-    if list(&new["spec"]["schedulingGates"])
-        .iter()
-        .any(|gate| !list(&old["spec"]["schedulingGates"]).contains(gate))
-    {
-        errors.forbidden(
-            &spec.field("schedulingGates"),
-            "only deletion is allowed, but found new scheduling gate",
-        );
+    let old_gates: BTreeSet<&str> =
+        list(&old["spec"]["schedulingGates"]).iter().map(|gate| text(&gate["name"])).collect();
+    for gate in Field::new(&new["spec"], &spec).get("schedulingGates").items() {
+        let name = gate.text_of("name");
+        if !old_gates.contains(name) {
+            errors.forbidden(
+                &gate.field("name"),
+                format!("only deletion is allowed, but found new scheduling gate '{name}'"),
+            );
+        }
+    }
+}
+
+fn check_annotation_update(new: &Value, old: &Value, errors: &mut ErrorList) {
+    let (annotations, before) = (&new["metadata"]["annotations"], &old["metadata"]["annotations"]);
+    pod_annotations::check_update(annotations, before, errors);
+    // With a changed spec, `validate` has checked them.
+    if annotations != before && new["spec"] == old["spec"] {
+        let pod = Field::root(new);
+        pod_annotations::check(pod.get("metadata").get("annotations"), pod.get("spec"), errors);
     }
 }
 
@@ -238,6 +274,41 @@ mod tests {
         check_update(deadline(10), deadline(11), &[&longer]);
         let removed = format!("{path}: null: must not update from a positive integer to nil value");
         check_update(deadline(10), json!({}), &[&removed]);
+    }
+
+    #[test]
+    fn gated_pod_can_only_narrow_its_nodes() {
+        let gated = |selector: Value| json!({"schedulingGates": [{"name": "g"}], "nodeSelector": selector});
+        check_update(gated(json!({"a": "1"})), gated(json!({"a": "1", "b": "2"})), &[]);
+        let error = r#"spec.nodeSelector: Invalid value: {"a":"2"}: only additions to spec.nodeSelector are allowed (no mutations or deletions)"#;
+        check_update(gated(json!({"a": "1"})), gated(json!({"a": "2"})), &[error]);
+        let pod = created(&KIND, json!({"spec": gated(json!({}))}));
+        assert_eq!(pod["status"]["conditions"][0]["reason"], "SchedulingGated");
+    }
+
+    #[test]
+    fn new_pod_gets_selectors_profiles_and_pod_level_resources() {
+        let pod = json!({"metadata": {"labels": {"a": "1"},
+                "annotations": {"container.apparmor.security.beta.kubernetes.io/c": "unconfined"}},
+            "spec": {"topologySpreadConstraints": [{"labelSelector": {}, "matchLabelKeys": ["a", "b"]}],
+                "resources": {"limits": {"memory": "1Gi"}},
+                "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}}]}});
+        let spec = &created(&KIND, pod)["spec"];
+        let expressions = &spec["topologySpreadConstraints"][0]["labelSelector"]["matchExpressions"];
+        assert_eq!(*expressions, json!([{"key": "a", "operator": "In", "values": ["1"]}]));
+        assert_eq!(spec["containers"][0]["securityContext"]["appArmorProfile"]["type"], "Unconfined");
+        assert_eq!(
+            spec["resources"],
+            json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "2", "memory": "1Gi"}})
+        );
+    }
+
+    #[test]
+    fn disabled_fields_stay_only_if_they_are_in_use() {
+        let pod =
+            json!({"spec": {"containers": [{"lifecycle": {"stopSignal": "SIGINT"}}], "schedulingGroup": {}}});
+        assert_eq!(created(&KIND, pod.clone())["spec"], json!({"containers": [{}]}));
+        assert_eq!(updated(&KIND, &pod, pod.clone())["spec"], pod["spec"]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ pub const KIND: Kind = Kind {
     validate,
     columns: COLUMNS,
     pod_template: &["template"],
+    returns_deleted: true,
     ..Kind::NAMESPACED
 };
 

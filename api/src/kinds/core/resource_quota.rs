@@ -20,6 +20,7 @@ pub const KIND: Kind = Kind {
     columns: COLUMNS,
     quota: QuotaUsage::Name,
     access: Access::VIEW,
+    returns_deleted: true,
     ..Kind::NAMESPACED
 };
 

@@ -20,6 +20,7 @@ pub const KIND: Kind = Kind {
     },
     columns: COLUMNS,
     access: Access::VIEW,
+    generation: Generation::ContentAndLabels,
     ..Kind::NAMESPACED
 };
 

@@ -11,7 +11,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
-    subresources: &[STATUS],
+    subresources: &[STATUS_ONLY],
     no_controller: true,
     set_defaults,
     validate,

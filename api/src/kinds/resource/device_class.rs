@@ -15,6 +15,7 @@ pub const KIND: Kind = Kind {
     no_controller: true,
     validate,
     columns: Columns::NAME_AND_AGE,
+    returns_deleted: true,
     ..Kind::CLUSTER
 };
 

@@ -12,12 +12,47 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     requires_resource_version: true,
-    subresources: &[STATUS],
+    subresources: &[STATUS_ONLY],
     no_controller: true,
     validate,
-    columns: Columns::NAME_AND_AGE,
+    columns: COLUMNS,
+    set_timestamps,
     ..Kind::CLUSTER
 };
+
+const COLUMNS: Columns = Columns {
+    definitions: &[
+        NAME,
+        Column::text("Key"),
+        Column::text("Value"),
+        Column::text("Effect"),
+        Column::text("TimeAdded"),
+        AGE,
+    ],
+    cells,
+};
+
+fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+    let taint = &object["spec"]["taint"];
+    let [key, value, effect] = ["key", "value", "effect"].map(|field| text(&taint[field]).into());
+    vec![
+        cell::name(object),
+        key,
+        value,
+        effect,
+        cell::since(&taint["timeAdded"], now).into(),
+        cell::age(object, now),
+    ]
+}
+
+/// Sets `timeAdded` if it is missing, or if the effect has changed and the client has left the time as it was.
+fn set_timestamps(rule: &mut JsonObject, old: &Value, time: &str) {
+    let (taint, old) = (object_in(object_in(rule, "spec"), "taint"), &old["spec"]["taint"]);
+    if taint.get("effect") != old.get("effect") && taint.get("timeAdded") == old.get("timeAdded") {
+        taint.remove("timeAdded");
+    }
+    set_default(taint, "timeAdded", time);
+}
 
 fn validate(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec.taint");
@@ -27,4 +62,23 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         key => errors.reasons(&root.field("key"), key, names::qualified_name(key)),
     }
     errors.one_of(&root.field("effect"), &taint["effect"], &["NoExecute", "NoSchedule", "None"]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kind::testing::*;
+
+    #[test]
+    fn time_added_is_that_of_the_effect() {
+        let new = created(&KIND, json!({"spec": {"taint": {"key": "k", "effect": "None"}}}));
+        check_row(&KIND, new, "it | k |  | None | 60m | 60m");
+        let rule = |effect: &str| json!({"spec": {"taint": {"key": "k", "effect": effect, "timeAdded": "2025-12-22T01:00:00Z"}}});
+        check_row(&KIND, updated(&KIND, &rule("None"), rule("None")), "it | k |  | None | 10d | 60m");
+        check_row(
+            &KIND,
+            updated(&KIND, &rule("None"), rule("NoExecute")),
+            "it | k |  | NoExecute | 60m | 60m",
+        );
+    }
 }

@@ -12,7 +12,7 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
-    subresources: &[STATUS],
+    subresources: &[STATUS_ONLY],
     no_controller: true,
     set_defaults: |claim| {
         existing_child(claim, "spec").into_iter().for_each(device_claims::set_defaults);
@@ -26,6 +26,7 @@ pub const KIND: Kind = Kind {
     generation: Generation::Absent,
     columns: COLUMNS,
     access: Access::EDIT,
+    returns_deleted: true,
     ..Kind::NAMESPACED
 };
 

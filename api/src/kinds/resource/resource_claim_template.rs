@@ -26,5 +26,6 @@ pub const KIND: Kind = Kind {
     generation: Generation::Absent,
     columns: Columns::NAME_AND_AGE,
     access: Access::EDIT,
+    returns_deleted: true,
     ..Kind::NAMESPACED
 };

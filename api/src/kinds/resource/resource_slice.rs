@@ -22,6 +22,8 @@ pub const KIND: Kind = Kind {
     },
     columns: COLUMNS,
     selectable_fields: &[SelectableField::new("spec.nodeName"), SelectableField::new("spec.driver")],
+    returns_deleted: true,
+    set_timestamps,
     ..Kind::CLUSTER
 };
 
@@ -39,6 +41,12 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
         cell::str(&spec["pool"]["name"]).into(),
         cell::age(object, now),
     ]
+}
+
+fn set_timestamps(slice: &mut JsonObject, _: &Value, time: &str) {
+    each(object_in(slice, "spec"), "devices", |device| {
+        each(device, "taints", |taint| set_default(taint, "timeAdded", time))
+    });
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {

@@ -15,6 +15,7 @@ pub const KIND: Kind = Kind {
     validate,
     validate_update,
     columns: COLUMNS,
+    generation: Generation::Constant,
     ..Kind::CLUSTER
 };
 

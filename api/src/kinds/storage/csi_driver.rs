@@ -20,6 +20,8 @@ pub const KIND: Kind = Kind {
         check_same(new, old, &["spec", "volumeLifecycleModes"], errors);
     },
     columns: COLUMNS,
+    returns_deleted: true,
+    generation: Generation::ContentFromZero,
     ..Kind::CLUSTER
 };
 
@@ -40,7 +42,13 @@ const COLUMNS: Columns = Columns {
 fn set_defaults(map: &mut JsonObject) {
     let Some(spec) = child(map, "spec") else { return };
     set_default(spec, "attachRequired", true);
-    for name in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
+    for name in [
+        "podInfoOnMount",
+        "storageCapacity",
+        "requiresRepublish",
+        "seLinuxMount",
+        "preventPodSchedulingIfMissing",
+    ] {
         set_default(spec, name, false);
     }
     set_default(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");

@@ -18,6 +18,8 @@ pub const KIND: Kind = Kind {
     validate,
     generation: Generation::Absent,
     columns: COLUMNS,
+    returns_deleted: true,
+    subresources: &[STATUS_ONLY],
     ..Kind::CLUSTER
 };
 

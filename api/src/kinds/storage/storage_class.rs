@@ -20,6 +20,7 @@ pub const KIND: Kind = Kind {
     },
     generation: Generation::Absent,
     columns: COLUMNS,
+    returns_deleted: true,
     ..Kind::CLUSTER
 };
 

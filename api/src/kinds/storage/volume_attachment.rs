@@ -12,7 +12,7 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     requires_resource_version: true,
-    subresources: &[STATUS],
+    subresources: &[STATUS_ONLY],
     no_controller: true,
     validate,
     validate_update: |new, old, errors| {
@@ -20,6 +20,7 @@ pub const KIND: Kind = Kind {
     },
     generation: Generation::Absent,
     columns: COLUMNS,
+    returns_deleted: true,
     ..Kind::CLUSTER
 };
 

@@ -16,6 +16,7 @@ pub const KIND: Kind = Kind {
     validate_update: |new, old, errors| forbid_changes(new, old, &["driverName", "parameters"], errors),
     generation: Generation::Absent,
     columns: COLUMNS,
+    returns_deleted: true,
     ..Kind::CLUSTER
 };
 

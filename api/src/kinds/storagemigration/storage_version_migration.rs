@@ -12,8 +12,35 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     requires_resource_version: true,
-    subresources: &[STATUS],
+    subresources: &[STATUS_ONLY],
     no_controller: true,
     generation: Generation::Absent,
+    columns: Columns { definitions: &[NAME, Column::text("Resource"), Column::text("Status")], cells },
     ..Kind::CLUSTER
 };
+
+fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
+    let resource = &object["spec"]["resource"];
+    let resource = format!("{}.{}", text(&resource["resource"]), text(&resource["group"]));
+    let reached =
+        list(&object["status"]["conditions"]).iter().filter(|condition| condition["status"] == "True");
+    let state = reached
+        .map(|condition| text(&condition["type"]))
+        .rfind(|state| matches!(*state, "Running" | "Failed" | "Succeeded"));
+    vec![cell::name(object), resource.trim_end_matches('.').into(), state.unwrap_or("Unknown").into()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kind::testing::*;
+
+    #[test]
+    fn row_has_the_last_state() {
+        check_row(&KIND, json!({"spec": {"resource": {"resource": "pods"}}}), "it | pods | Unknown");
+        let conditions =
+            json!([{"type": "Succeeded", "status": "True"}, {"type": "Running", "status": "False"}]);
+        let migration = json!({"spec": {"resource": {"resource": "jobs", "group": "batch"}}, "status": {"conditions": conditions}});
+        check_row(&KIND, migration, "it | jobs.batch | Succeeded");
+    }
+}

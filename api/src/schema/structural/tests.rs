@@ -95,7 +95,7 @@ fn reports_errors_in_the_wording_of_kubernetes() {
     );
     check(
         json!({"size": 1, "color": "x"}),
-        &[r#"spec.color: Unsupported value: "x": supported values: "blue", "red""#],
+        &[r#"spec.color: Unsupported value: "x": supported values: "red", "blue""#],
     );
     check(
         json!({"size": 1, "name": "Abcdef"}),

@@ -346,7 +346,7 @@ impl ValueValidation {
             .map(|enum_values| enum_values.as_str().map_or_else(|| enum_values.to_string(), str::to_owned))
             .collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        errors.push(FieldError::not_supported(path.field_path(), value.clone(), &words));
+        errors.push(FieldError::not_supported_in_order(path.field_path(), value.clone(), &words));
     }
 
     fn check_junctors(&self, value: &Value, path: &SchemaPath<'_>, errors: &mut Vec<FieldError>) {

@@ -79,6 +79,7 @@ pub(crate) fn create_object(
         let name_or_base = if name.is_empty() { meta(&new, "generateName") } else { &name };
         return Err(Status::invalid(&call.resource.group, &call.resource.kind, name_or_base, &errors).into());
     }
+    warnings.extend(api::validation::warnings(resource, &new, None));
     warnings.extend(admission.validate(&new)?);
     admission.append_to(&mut claims);
     if resource.crd_version.is_some() && resource.has_status() {

@@ -213,6 +213,9 @@ pub(crate) fn prepare_update(
     if !errors.is_empty() {
         return Err(Status::invalid(&call.resource.group, &call.resource.kind, call.name(), &errors).into());
     }
+    if part == ObjectPart::Main {
+        warnings.extend(api::validation::warnings(resource, new, Some(old)));
+    }
     if let Some(mut admission) = admission {
         warnings.extend(admission.validate(new)?);
         admission.append_to(txn);

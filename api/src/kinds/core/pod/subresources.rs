@@ -2,6 +2,8 @@
 
 use crate::component::json;
 use crate::kind::prelude::*;
+use crate::strategy::disabled_fields;
+use crate::validation::pod_annotations::MIRROR;
 
 const CONNECT_VERBS: &[ResourceVerb] = &[ResourceVerb::Create, ResourceVerb::Get];
 const CREATE: &[ResourceVerb] = &[ResourceVerb::Create];
@@ -43,19 +45,13 @@ fn restore_qos_class(new: &mut Value, old: &Value, _: &str) {
     }
 }
 
-const MIRROR: &str = "kubernetes.io/config.mirror";
-
-/// Checks that a new pod has no ephemeral containers.
-pub fn check_create(pod: &Value, errors: &mut ErrorList) {
-    if is_set(&pod["spec"]["ephemeralContainers"]) && !list(&pod["spec"]["ephemeralContainers"]).is_empty() {
-        errors.forbidden(&FieldPath::root("spec.ephemeralContainers"), "cannot be set on create");
-    }
-}
-
 /// Checks that existing ephemeral containers are neither changed nor removed.
 fn check_ephemeral_update(new: &Value, old: &Value, errors: &mut ErrorList) {
     super::validate(new, errors);
     let path = FieldPath::root("spec.ephemeralContainers");
+    if old["metadata"]["annotations"].get(MIRROR).is_some() {
+        return errors.forbidden(&path, "static pods do not support ephemeral containers");
+    }
     let now = list(&new["spec"]["ephemeralContainers"]);
     for before in list(&old["spec"]["ephemeralContainers"]) {
         let name = text(&before["name"]);
@@ -140,6 +136,9 @@ fn check_not_removed(now: &Value, before: &Value, path: &FieldPath<'_>, errors: 
 
 /// Prepares an update of `ephemeralcontainers`: only the list of ephemeral containers changes.
 fn ephemeral_update(new: &mut Value, old: &Value, _: &str) {
+    if let Value::Object(pod) = new {
+        disabled_fields::remove(pod, old.as_object(), &[]);
+    }
     let list = new["spec"]["ephemeralContainers"].take();
     restore_except(new, old, |spec| match list {
         Value::Null => drop(spec.as_object_mut().and_then(|spec| spec.remove("ephemeralContainers"))),

@@ -1,0 +1,38 @@
+//! Checks the names of certificate signers.
+
+use super::{ErrorList, FieldPath};
+use crate::field_error::{FieldError, quote};
+use crate::names;
+
+const MAX_DOMAIN_BYTES: usize = 253;
+/// Enough for `DOMAIN/NAMESPACE.NAME`.
+const MAX_BYTES: usize = 571;
+
+/// Checks a name of the form `example.com/signer-name`.
+pub fn check_signer(signer: &str, path: &FieldPath<'_>, errors: &mut ErrorList) {
+    if signer.is_empty() {
+        return errors.required(path, "");
+    }
+    let Some((domain, name)) = signer.split_once('/').filter(|(_, name)| !name.contains('/')) else {
+        return errors.invalid(
+            path,
+            signer,
+            "must be a fully qualified domain and path of the form 'example.com/signer-name'",
+        );
+    };
+    errors.reasons(path, domain, first_invalid_label(domain, names::dns1123_label));
+    if !domain.contains('.') {
+        errors.invalid(path, domain, "should be a domain with at least two segments separated by dots");
+    }
+    errors.reasons(path, name, first_invalid_label(name, names::dns1123_subdomain));
+    for (text, max) in [(domain, MAX_DOMAIN_BYTES), (signer, MAX_BYTES)] {
+        if text.len() > max {
+            errors.add(FieldError::too_long(path.to_string(), max));
+        }
+    }
+}
+
+fn first_invalid_label(text: &str, rule: fn(&str) -> Vec<String>) -> Vec<String> {
+    let Some(label) = text.split('.').find(|label| !rule(label).is_empty()) else { return Vec::new() };
+    rule(label).iter().map(|reason| format!("validating label {}: {reason}", quote(label))).collect()
+}
