@@ -181,6 +181,23 @@ fn value_from(
     Ok(Some(OsString::new()))
 }
 
+/// Like [`expand`], but each variable must have a value.
+///
+/// # Errors
+/// With the names of the variables that are unknown or empty.
+pub fn expand_required(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> Result<OsString, String> {
+    let missing = std::cell::RefCell::new(std::collections::BTreeSet::new());
+    let expanded = expand(text, |name| {
+        let value = lookup(name).filter(|value| !value.is_empty());
+        if value.is_none() {
+            missing.borrow_mut().insert(name.to_owned());
+        }
+        value
+    });
+    let missing = Vec::from_iter(missing.into_inner());
+    if missing.is_empty() { Ok(expanded) } else { Err(format!("missing value for {}", missing.join(", "))) }
+}
+
 /// Replaces `$(NAME)` by its value from `lookup`, and `$$` by `$`. Unknown names stay unchanged.
 pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> OsString {
     let mut out = OsString::with_capacity(text.len());

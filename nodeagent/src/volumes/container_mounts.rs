@@ -25,7 +25,7 @@ pub(crate) fn container_mounts(
             .and_then(|volume| Some((volume, source(volume)?)))
             .ok_or_else(|| format!("volume \"{}\" not found", volume_mount.name))?;
         let mut host_path = source.host_path(&volume_dir(pod_dir, &volume.name));
-        let mut path = sub_path(volume_mount, environment);
+        let mut path = sub_path(volume_mount, environment)?;
         let image = source.image().map(|name| ImageMount {
             reference: name.to_owned(),
             sub_path: path.take().unwrap_or_default().into(),
@@ -54,15 +54,19 @@ pub(crate) fn container_mounts(
 }
 
 /// Returns the `subPath` of a mount, or its `subPathExpr` with the values of the variables.
-fn sub_path(volume_mount: &VolumeMount, environment: &[(String, OsString)]) -> Option<String> {
+///
+/// A missing or empty variable is an error: otherwise pods would share a directory that is meant for one of them.
+fn sub_path(
+    volume_mount: &VolumeMount,
+    environment: &[(String, OsString)],
+) -> Result<Option<String>, String> {
     let expression = volume_mount.sub_path_expr.as_deref().filter(|text| !text.is_empty());
     let value = |name: &str| {
         environment.iter().rev().find(|(variable, _)| variable == name).map(|(_, value)| value.clone())
     };
-    let path = expression
-        .map(|text| env::expand(text, value).to_string_lossy().into_owned())
-        .or_else(|| volume_mount.sub_path.clone());
-    path.filter(|path| !path.is_empty())
+    let path = expression.map(|text| env::expand_required(text, value)).transpose()?;
+    let path = path.map(|path| path.to_string_lossy().into_owned());
+    Ok(path.or_else(|| volume_mount.sub_path.clone()).filter(|path| !path.is_empty()))
 }
 
 fn bind_sub_path(
@@ -92,4 +96,19 @@ fn mount_options(volume_mount: &VolumeMount) -> Vec<String> {
         options.push("rro".to_owned());
     }
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sub_path_expression_needs_all_its_variables() {
+        let expand = |expression: &str| {
+            let mount = VolumeMount { sub_path_expr: Some(expression.into()), ..VolumeMount::default() };
+            sub_path(&mount, &[("POD".into(), "web".into()), ("EMPTY".into(), "".into())])
+        };
+        assert_eq!(expand("logs/$(POD)"), Ok(Some("logs/web".into())));
+        assert_eq!(expand("$(UNSET)/$(EMPTY)"), Err("missing value for EMPTY, UNSET".into()));
+    }
 }

@@ -1,17 +1,18 @@
 //! Resolves `subPath` of a volume mount so that symlinks cannot lead out of the volume, and pins the result with a
 //! bind mount.
 
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Component, Path};
 
 use cri::IdMapping;
 use nix::mount::{MsFlags, mount};
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, mkdirat, openat, openat2};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, openat, openat2};
 
 use crate::userns_manager;
 
-/// Opens `path` below `root`. Creates missing directories.
+/// Opens `path` below `root`. Creates missing directories with the mode of `root`, as the kubelet does.
 pub(crate) fn open(root: &Path, path: &str) -> io::Result<OwnedFd> {
     let base = openat(CWD, root, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let mut current = base.try_clone()?;
@@ -33,13 +34,24 @@ pub(crate) fn open(root: &Path, path: &str) -> io::Result<OwnedFd> {
         current = match openat2(&base, &walked, flags, Mode::empty(), resolve) {
             Ok(next) => next,
             Err(rustix::io::Errno::NOENT) => {
-                mkdirat(&current, name, Mode::from_bits_truncate(0o750))?;
+                create_dir(&current, name, Mode::from_raw_mode(fstat(&base)?.st_mode))?;
                 openat2(&base, &walked, flags, Mode::empty(), resolve)?
             }
             Err(error) => return Err(error.into()),
         };
     }
     Ok(current)
+}
+
+/// Creates a directory with exactly this mode: `mkdir` applies the umask, and ignores the setgid bit.
+fn create_dir(parent: &OwnedFd, name: &OsStr, mode: Mode) -> io::Result<()> {
+    match mkdirat(parent, name, mode) {
+        // Another container of the pod has the same subPath, and is being created at the same time.
+        Err(rustix::io::Errno::EXIST) => return Ok(()),
+        outcome => outcome?,
+    }
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(fchmod(openat(parent, name, flags, Mode::empty())?, mode)?)
 }
 
 /// Gives the directories that [`open`] has created to the root user of a user namespace.
@@ -124,5 +136,17 @@ mod tests {
             over.store(true, Ordering::Relaxed);
             assert!(!led_out, "subPath led out of the volume");
         });
+    }
+
+    #[test]
+    fn created_directories_have_the_mode_of_the_volume() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let volume = tempfile::tempdir().expect("a directory");
+        std::fs::set_permissions(volume.path(), std::fs::Permissions::from_mode(0o2777)).expect("changed");
+        open(volume.path(), "data/db").expect("created");
+        for path in ["data", "data/db"] {
+            let mode = std::fs::metadata(volume.path().join(path)).expect("there").permissions().mode();
+            assert_eq!(mode & 0o7777, 0o2777, "{path}");
+        }
     }
 }
