@@ -65,6 +65,11 @@ pub(crate) trait VolumeSource: Sync {
         None
     }
 
+    /// Prepares the result of [`host_path`](Self::host_path), each time that a container is about to mount it.
+    fn prepare_mount(&self, _path: &Path) -> Result<(), VolumeError> {
+        Ok(())
+    }
+
     /// Whether containers can only read the volume.
     fn is_read_only(&self) -> bool {
         false

@@ -25,6 +25,7 @@ pub(crate) fn container_mounts(
             .and_then(|volume| Some((volume, source(volume)?)))
             .ok_or_else(|| format!("volume \"{}\" not found", volume_mount.name))?;
         let mut host_path = source.host_path(&volume_dir(pod_dir, &volume.name));
+        source.prepare_mount(&host_path).map_err(|error| format!("volume \"{}\": {error}", volume.name))?;
         let mut path = sub_path(volume_mount, environment)?;
         let image = source.image().map(|name| ImageMount {
             reference: name.to_owned(),
