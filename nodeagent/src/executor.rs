@@ -377,6 +377,7 @@ async fn run_sandbox(
         wait_for_network(node, pods, pod).await?;
     }
     let settings = &node.config;
+    network_files::check_uts_hostname(pod, &settings.node_name, &settings.cluster_domain)?;
     let mut config = cri_config::sandbox_config(
         pod,
         attempt,

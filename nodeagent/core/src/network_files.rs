@@ -18,6 +18,8 @@ pub struct DnsConfig {
 }
 
 const MAX_NAMESERVERS: usize = 3;
+/// Maximum length of a host name in Linux.
+const MAX_HOSTNAME: usize = 64;
 const MAX_SEARCH: usize = 32;
 
 /// Returns the pod's host name.
@@ -32,18 +34,36 @@ pub fn hostname(pod: &Pod, node_name: &str) -> String {
     short.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// Returns the pod's fully qualified domain name, if it has a subdomain.
+/// Returns the pod's fully qualified domain name, if it has a subdomain and no `hostnameOverride`.
 pub fn fqdn(pod: &Pod, node_name: &str, cluster_domain: &str) -> Option<String> {
-    let subdomain = pod::spec(pod).subdomain.as_deref().filter(|it| !it.is_empty())?;
+    let spec = pod::spec(pod);
+    let subdomain =
+        spec.subdomain.as_deref().filter(|it| !it.is_empty() && spec.hostname_override.is_none())?;
     Some(format!("{}.{subdomain}.{}.svc.{cluster_domain}", hostname(pod, node_name), pod::namespace(pod)))
 }
 
 /// Returns the host name that the kernel reports inside the pod.
 pub fn uts_hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> String {
     match fqdn(pod, node_name, cluster_domain) {
-        Some(name) if pod::spec(pod).set_hostname_as_fqdn == Some(true) => name,
+        Some(name) if pod::spec(pod).set_hostname_as_fqdn == Some(true) && !pod::host_network(pod) => name,
         _ => hostname(pod, node_name),
     }
+}
+
+/// Checks that the kernel accepts the result of [`uts_hostname`].
+///
+/// # Errors
+/// If `setHostnameAsFQDN` makes it too long.
+pub fn check_uts_hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> Result<(), String> {
+    let name = uts_hostname(pod, node_name, cluster_domain);
+    if name.len() <= MAX_HOSTNAME || pod::host_network(pod) {
+        return Ok(());
+    }
+    Err(format!(
+        "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long \
+         ({MAX_HOSTNAME} characters is the max, {} characters requested)",
+        name.len()
+    ))
 }
 
 /// Returns the pod's `/etc/hosts`. With `hostNetwork`, this is the node's file plus the pod's `hostAliases`.
@@ -249,5 +269,16 @@ mod tests {
                 "dnsConfig": {"nameservers": ["1.1.1.1"], "options": [{"name": "ndots", "value": "2"}]}}),
             "nameserver 1.1.1.1\noptions ndots:2\n",
         );
+    }
+
+    #[test]
+    fn fqdn_must_fit_and_is_replaced_by_an_override() {
+        let pod = |spec| serde_json::from_value::<Pod>(serde_json::json!({"spec": spec})).expect("a pod");
+        let overridden = pod(serde_json::json!({"hostnameOverride": "a.example", "subdomain": "s"}));
+        assert_eq!(fqdn(&overridden, "n", "cluster.local"), None);
+        for (length, fits) in [(36, true), (37, false)] {
+            let spec = serde_json::json!({"hostname": "h".repeat(length), "subdomain": "s", "setHostnameAsFQDN": true});
+            assert_eq!(check_uts_hostname(&pod(spec), "n", "cluster.local").is_ok(), fits);
+        }
     }
 }
