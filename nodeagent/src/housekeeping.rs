@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use cri::ContainerState;
 use jiff::Timestamp;
 use nodeagent_core::image_gc::{self, ImageGcPolicy};
-use nodeagent_core::lifecycle::PodWorkerState;
+use nodeagent_core::lifecycle::PodEvent;
 use nodeagent_core::pod;
 use nodeagent_core::stats::StatsSample;
 
 use crate::context::KubeletContext;
 use crate::pod_manager::PodManager;
-use crate::{container_log, eviction, machine, volumes};
+use crate::{container_log, eviction, machine};
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval of resource usage samples.
@@ -29,8 +29,8 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
         round = round.wrapping_add(1);
         rotate_logs(&pods).await;
+        refresh_volumes(&pods, round);
         if round.is_multiple_of(VOLUME_UPDATE_ROUNDS) {
-            refresh_volumes(&pods).await;
             eviction::evict_pods_over_limit(&pods).await;
         }
         if round.is_multiple_of(IMAGE_GC_ROUNDS) {
@@ -85,17 +85,12 @@ async fn rotate_logs(pods: &PodManager) {
     }
 }
 
-async fn refresh_volumes(pods: &PodManager) {
-    let handles: Vec<_> = pods.workers().values().cloned().collect();
-    for handle in handles {
-        let (pod, state) = {
-            let machine = handle.state_machine();
-            (machine.pod().clone(), machine.state())
-        };
-        if state == PodWorkerState::Syncing
-            && let Err(error) = volumes::set_up(&pods.node, &pod, None).await
-        {
-            tracing::debug!(pod = pod::full_name(&pod), %error, "cannot update volumes, will retry");
+/// Updates the volumes of the pods whose turn it is, so that not all pods send their requests at the same time.
+fn refresh_volumes(pods: &PodManager, round: u32) {
+    for (uid, handle) in pods.workers().iter() {
+        let turn = uid.bytes().map(u32::from).fold(round, u32::wrapping_add);
+        if turn.is_multiple_of(VOLUME_UPDATE_ROUNDS) {
+            handle.send(PodEvent::VolumesOutdated);
         }
     }
 }

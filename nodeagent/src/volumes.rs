@@ -191,12 +191,13 @@ pub(crate) async fn set_up(
     let dir = node.pod_dir(pod::uid(pod));
     record_volumes(&dir, pod::spec(pod).volumes.as_deref().unwrap_or_default())
         .map_err(|error| SetUpError { volume: String::new(), source: error.into() })?;
+    // Continue after an error: a deleted ConfigMap must not prevent the renewal of a token.
+    let mut outcome = Ok(());
     for volume in pod::spec(pod).volumes.iter().flatten() {
-        set_up_volume(node, pod, volume, &dir, since)
-            .await
-            .map_err(|source| SetUpError { volume: volume.name.clone(), source })?;
+        let set_up = set_up_volume(node, pod, volume, &dir, since).await;
+        outcome = outcome.and(set_up.map_err(|source| SetUpError { volume: volume.name.clone(), source }));
     }
-    Ok(())
+    outcome
 }
 
 async fn set_up_volume(

@@ -59,6 +59,10 @@ pub struct PodStateMachine {
     removed_from_api: bool,
     failure: Option<PodFailure>,
     volumes: RetryState,
+    /// Whether the volumes were set up once. Later updates do not delay containers.
+    has_volumes: bool,
+    /// Whether the content of the volumes may have changed since their last update began.
+    volumes_outdated: bool,
     unmount: RetryState,
     run_sandbox: RetryState,
     /// Sandboxes, oldest first. The last one is the current one if it is ready.
@@ -105,6 +109,8 @@ impl PodStateMachine {
             removed_from_api: false,
             failure: None,
             volumes: RetryState::default(),
+            has_volumes: false,
+            volumes_outdated: false,
             unmount: RetryState::default(),
             run_sandbox: RetryState::default(),
             sandboxes: Vec::new(),
@@ -225,6 +231,7 @@ impl PodStateMachine {
             PodEvent::Evicted { message } => self.evict(message),
             PodEvent::Relisted(relist) => self.relisted(relist, now),
             PodEvent::VolumesMounted(outcome) => self.volumes_mounted(outcome, now),
+            PodEvent::VolumesOutdated => self.volumes_outdated = true,
             PodEvent::Unmounted(outcome) => self.unmount.complete(outcome.is_ok(), now),
             PodEvent::SandboxStarted(outcome) => self.sandbox_started(outcome, now),
             PodEvent::SandboxStopped(id, outcome) => {
@@ -269,6 +276,12 @@ impl PodStateMachine {
             .filter(|managed| managed.role == container::ContainerType::Ephemeral)
             .count();
         self.containers.extend(container::ephemeral(&pod, count));
+        // The downward API has labels, annotations and resources. The generation counts changes of the latter.
+        let (old, new) = (&self.pod.metadata, &pod.metadata);
+        self.volumes_outdated |= pod::spec(&pod).volumes.is_some()
+            && (old.labels != new.labels
+                || old.annotations != new.annotations
+                || old.generation != new.generation);
         self.pod = pod;
     }
 
@@ -286,6 +299,7 @@ impl PodStateMachine {
 
     fn volumes_mounted(&mut self, outcome: Result<(), String>, now: Timestamp) {
         self.volumes.complete(outcome.is_ok(), now);
+        self.has_volumes |= outcome.is_ok();
         if let Err(message) = outcome {
             self.record_event(true, "FailedMount", message, String::new());
         }

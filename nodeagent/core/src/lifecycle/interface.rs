@@ -62,6 +62,8 @@ pub enum PodEvent {
         /// Human-readable message.
         message: String,
     },
+    /// The content of the pod's volumes may have changed.
+    VolumesOutdated,
     /// Result of [`PodAction::MountVolumes`].
     VolumesMounted(Result<(), String>),
     /// Result of [`PodAction::UnmountVolumes`].
@@ -246,7 +248,7 @@ pub enum LifecycleHook {
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::large_enum_variant)] // Actions are few and short-lived.
 pub enum PodAction {
-    /// Create the pod's directories and mount its volumes.
+    /// Create the pod's directories and mount its volumes, or update their content.
     MountVolumes,
     /// Unmount the pod's volumes and remove its directories.
     UnmountVolumes,

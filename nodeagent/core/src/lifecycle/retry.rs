@@ -68,6 +68,11 @@ impl RetryState {
         self.failures = self.failures.saturating_add(1);
     }
 
+    /// Lets the action start again immediately. If it keeps failing, the delay keeps growing.
+    pub(super) fn repeat(&mut self) {
+        self.phase = Phase::Pending;
+    }
+
     /// Resets the action, so that it can start again immediately.
     pub(super) fn reset(&mut self) {
         *self = Self::default();

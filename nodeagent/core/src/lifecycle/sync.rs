@@ -20,6 +20,9 @@ impl PodStateMachine {
     /// Requests the next actions to reach the desired state of a running pod.
     pub(super) fn sync_running_pod(&mut self, now: Timestamp) {
         self.replace_lost_sandbox(now);
+        if !self.volumes.is_in_flight() && std::mem::take(&mut self.volumes_outdated) {
+            self.volumes.repeat();
+        }
         if self.volumes.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::MountVolumes);
         }
@@ -122,7 +125,7 @@ impl PodStateMachine {
             }
         }
         let Some(image) = self.ensure_image(index, now) else { return };
-        let Some(sandbox) = sandbox.filter(|_| self.volumes.is_done()).cloned() else { return };
+        let Some(sandbox) = sandbox.filter(|_| self.has_volumes).cloned() else { return };
         let managed = &mut self.containers[index];
         if !managed.create.try_begin(&mut self.wake, now) {
             return;

@@ -1,5 +1,7 @@
 //! Tests the pod state machine in scripted situations and with random orders of events.
 
+mod volumes;
+
 use std::collections::BTreeMap;
 
 use cri::{ContainerId, ContainerState, Image, SandboxId};

@@ -1,0 +1,44 @@
+//! Tests when the pod state machine sets up and updates volumes.
+
+use super::*;
+
+fn node_with_volume() -> TestNode {
+    TestNode::new(pod(json!({"containers": [{"name": "a", "image": "x"}], "volumes": [{"name": "v"}]})))
+}
+
+/// Removes the pending requests to set up volumes, and returns their number.
+fn take_updates(node: &mut TestNode) -> usize {
+    node.pending.extract_if(.., |action| *action == PodAction::MountVolumes).count()
+}
+
+fn set_label(node: &mut TestNode, value: &str) {
+    let mut pod = (**node.machine.pod()).clone();
+    pod.metadata.labels = Some([("tier".to_owned(), value.to_owned())].into());
+    node.handle(PodEvent::PodUpdated(Arc::new(pod)));
+}
+
+#[test]
+fn changed_labels_update_volumes_at_once_but_never_concurrently() {
+    let mut node = node_with_volume();
+    node.settle();
+    set_label(&mut node, "1");
+    set_label(&mut node, "2");
+    assert_eq!(take_updates(&mut node), 1);
+    node.complete(PodAction::MountVolumes);
+    assert_eq!(take_updates(&mut node), 1);
+    node.complete(PodAction::MountVolumes);
+    set_label(&mut node, "2");
+    assert_eq!(take_updates(&mut node), 0);
+}
+
+#[test]
+fn failed_update_does_not_prevent_restarts() {
+    let mut node = node_with_volume();
+    node.settle();
+    node.take_log();
+    node.handle(PodEvent::VolumesOutdated);
+    assert_eq!(take_updates(&mut node), 1);
+    node.handle(PodEvent::VolumesMounted(Err("not found".into())));
+    node.exit("a", 1);
+    assert_eq!(node.take_log(), "create a/1, start a");
+}
