@@ -63,6 +63,8 @@ pub struct PodStateMachine {
     has_volumes: bool,
     /// Whether the content of the volumes may have changed since their last update began.
     volumes_outdated: bool,
+    /// Last error of setting up the volumes or the sandbox.
+    set_up_error: Option<Box<str>>,
     unmount: RetryState,
     run_sandbox: RetryState,
     /// Sandboxes, oldest first. The last one is the current one if it is ready.
@@ -111,6 +113,7 @@ impl PodStateMachine {
             volumes: RetryState::default(),
             has_volumes: false,
             volumes_outdated: false,
+            set_up_error: None,
             unmount: RetryState::default(),
             run_sandbox: RetryState::default(),
             sandboxes: Vec::new(),
@@ -301,6 +304,7 @@ impl PodStateMachine {
         self.volumes.complete(outcome.is_ok(), now);
         self.has_volumes |= outcome.is_ok();
         if let Err(message) = outcome {
+            self.set_up_error = Some(message.as_str().into());
             self.record_event(true, "FailedMount", message, String::new());
         }
     }
@@ -317,6 +321,7 @@ impl PodStateMachine {
                     return;
                 }
                 let message = format!("Failed to create pod sandbox: {message}");
+                self.set_up_error = Some(message.as_str().into());
                 self.record_event(true, "FailedCreatePodSandBox", message, String::new());
             }
         }

@@ -77,7 +77,7 @@ fn find_container(handle: &PodHandle, container: &str, request: &Logs) -> Result
             if request.previous {
                 format!("previous terminated container \"{container}\" in pod \"{pod}\" not found")
             } else {
-                format!("container \"{container}\" in pod \"{pod}\" is waiting to start: ContainerCreating")
+                state_machine.missing_log_reason(container)
             },
         )
     })

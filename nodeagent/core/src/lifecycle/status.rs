@@ -347,6 +347,29 @@ impl PodStateMachine {
         waiting_state(if has_init { "PodInitializing" } else { "ContainerCreating" }, String::new())
     }
 
+    /// Returns why a container that was never created has no log. The text starts like that of the kubelet
+    /// (`validateContainerLogStatus`), and continues with the cause.
+    pub fn missing_log_reason(&self, container: &str) -> String {
+        let subject = format!("container {container:?} in pod {:?}", pod::name(&self.pod));
+        if let Some(failure) = &self.failure {
+            return format!("{subject} is not available: {}", failure.message);
+        }
+        let Some(managed) = self.containers.iter().find(|it| *it.name == *container) else {
+            return format!("{subject} is not available");
+        };
+        let waiting = self.waiting_reason(managed).waiting.unwrap_or_default();
+        let reason = match waiting.reason.as_deref().unwrap_or_default() {
+            "ErrImagePull" => format!("image can't be pulled: failed to pull image {:?}", managed.pull_image),
+            "ImagePullBackOff" => "trying and failing to pull image".to_owned(),
+            other => other.to_owned(),
+        };
+        let is_set_up = self.has_volumes && !self.sandboxes.is_empty();
+        match waiting.message.as_deref().or(self.set_up_error.as_deref().filter(|_| !is_set_up)) {
+            Some(cause) => format!("{subject} is waiting to start: {reason}: {cause}"),
+            None => format!("{subject} is waiting to start: {reason}"),
+        }
+    }
+
     /// Returns `spec.restartPolicy`, for displaying the pod.
     pub fn restart_policy(&self) -> RestartPolicy {
         pod::restart_policy(&self.pod)

@@ -1,5 +1,6 @@
 //! Tests the pod state machine in scripted situations and with random orders of events.
 
+mod logs;
 mod volumes;
 
 use std::collections::BTreeMap;
