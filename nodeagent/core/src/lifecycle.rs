@@ -7,6 +7,7 @@ mod container;
 mod interface;
 mod relist;
 mod resize;
+mod restart_all;
 mod retry;
 mod status;
 mod status_patch;
@@ -73,6 +74,8 @@ pub struct PodStateMachine {
     replaced_sandboxes: Vec<Sandbox>,
     next_sandbox: u32,
     containers: Vec<ManagedContainer>,
+    /// Whether all containers are being stopped because of a restart rule.
+    restarting_all: bool,
     started_at: Timestamp,
     /// Containers get no stop signal before this time, unless the endpoints are drained earlier.
     drain_until: Option<Timestamp>,
@@ -120,6 +123,7 @@ impl PodStateMachine {
             replaced_sandboxes: Vec::new(),
             next_sandbox: 0,
             containers,
+            restarting_all: false,
             started_at,
             drain_until: None,
             stop_deadline: None,

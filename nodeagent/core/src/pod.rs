@@ -164,13 +164,13 @@ pub fn container_restart_policy(pod: &Pod, container: &Container) -> RestartPoli
     parse_policy(container.restart_policy.as_deref()).unwrap_or_else(|| restart_policy(pod))
 }
 
-/// Returns whether a rule of the container restarts it after this exit code, whatever its restart policy is.
-pub fn restart_rule_matches(container: &Container, exit_code: i32) -> bool {
-    let mut conditions =
-        container.restart_policy_rules.iter().flatten().filter_map(|rule| rule.exit_codes.as_ref());
-    conditions.any(|condition| {
+/// Returns the action of the container's first restart rule that matches this exit code. It takes precedence over the
+/// restart policy.
+pub fn restart_rule_action(container: &Container, exit_code: i32) -> Option<&str> {
+    container.restart_policy_rules.iter().flatten().find_map(|rule| {
+        let condition = rule.exit_codes.as_ref()?;
         let listed = condition.values.iter().flatten().any(|value| *value == exit_code);
-        listed == (condition.operator == "In")
+        (listed == (condition.operator == "In")).then_some(rule.action.as_str())
     })
 }
 

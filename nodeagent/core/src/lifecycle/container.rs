@@ -93,6 +93,8 @@ pub(super) struct ManagedContainer {
     /// Whether the current instance is being stopped in order to restart it.
     pub(super) restarting: bool,
     pub(super) restart_deadline: Option<Timestamp>,
+    /// Whether the current instance does not count any more, because all containers of the pod are restarted.
+    pub(super) superseded: bool,
     pub(super) pull: ImagePull,
     /// Image name that `pull` refers to. Empty if the image in the spec has changed since.
     pub(super) pull_image: Box<str>,
@@ -153,6 +155,7 @@ impl ManagedContainer {
             stop_phase: StopPhase::NotStopping,
             restarting: false,
             restart_deadline: None,
+            superseded: false,
             pull: ImagePull::None,
             pull_image: Box::default(),
             previous_pull_error: None,
@@ -234,16 +237,20 @@ impl ManagedContainer {
         }
     }
 
+    /// Returns whether it has an instance in this sandbox that is not superseded.
+    pub(super) fn ran_in(&self, sandbox: &SandboxId) -> bool {
+        !self.superseded && self.current.as_ref().is_some_and(|it| it.status.sandbox == *sandbox)
+    }
+
     /// Returns whether it exited with code 0 in this sandbox.
     pub(super) fn completed_in(&self, sandbox: &SandboxId) -> bool {
-        self.current.as_ref().is_some_and(|it| it.status.sandbox == *sandbox)
-            && self.exited().is_some_and(|(code, _)| code == 0)
+        self.ran_in(sandbox) && self.exited().is_some_and(|(code, _)| code == 0)
     }
 
     /// Returns whether the container is restarted after exiting with this code.
     pub(super) fn restarts(&self, pod: &Pod, exit_code: i32) -> bool {
         let spec = self.spec(pod);
-        if spec.is_some_and(|container| pod::restart_rule_matches(container, exit_code)) {
+        if self.superseded || spec.is_some_and(|it| pod::restart_rule_action(it, exit_code).is_some()) {
             return true;
         }
         let policy = spec.map_or(RestartPolicy::Always, |it| pod::container_restart_policy(pod, it));
@@ -270,6 +277,7 @@ impl ManagedContainer {
         self.start_phase = StartPhase::None;
         self.stop_phase = StopPhase::NotStopping;
         self.restarting = false;
+        self.superseded = false;
         self.backoff_event_sent = false;
         self.probe_workers.clear();
         self.started = false;
@@ -298,7 +306,7 @@ impl ManagedContainer {
         let result = |kind: ProbeType| {
             self.probe_workers.iter().find(|worker| worker.kind() == kind).map(|worker| worker.result())
         };
-        let is_up = self.is_running() && self.start_phase == StartPhase::None;
+        let is_up = self.is_running() && !self.superseded && self.start_phase == StartPhase::None;
         let startup = result(ProbeType::Startup).is_none_or(|result| result == Some(true));
         let readiness = result(ProbeType::Readiness).is_none_or(|result| result == Some(true));
         self.started = is_up && startup;

@@ -14,6 +14,7 @@ impl PodStateMachine {
         self.merge_containers(relist.containers, relist.began, now);
         if self.state == PodWorkerState::Restoring {
             self.restore(now);
+            self.restore_restart_all();
         }
     }
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::container::{ContainerType, ImagePull, Instance, ManagedContainer, exit_reason};
-use super::{PodAction, PodStateMachine, PodWorkerState, StatusPatchError, status_patch};
+use super::{PodAction, PodStateMachine, PodWorkerState, StatusPatchError, restart_all, status_patch};
 use crate::pod::{self, RestartPolicy};
 use crate::{backoff, qos, saturating_time};
 
@@ -95,6 +95,7 @@ impl PodStateMachine {
         let phase = self.phase();
         status.phase = Some(phase.to_owned());
         self.set_conditions(&mut status, phase, now);
+        self.set_restart_all_condition(status.conditions.get_or_insert_default(), phase, now);
         status
     }
 
@@ -246,7 +247,7 @@ impl PodStateMachine {
     fn is_init_done(&self, managed: &ManagedContainer) -> bool {
         match managed.role {
             ContainerType::Sidecar => managed.started,
-            _ => managed.exited().is_some_and(|(code, _)| code == 0),
+            _ => !managed.superseded && managed.exited().is_some_and(|(code, _)| code == 0),
         }
     }
 
@@ -326,6 +327,9 @@ impl PodStateMachine {
                     && (managed.start_error.is_some() || matches!(managed.pull, ImagePull::Failed { .. }))
                 {
                     (self.waiting_reason(managed), terminated_state(current))
+                } else if will_restart && managed.superseded {
+                    let (reason, message) = restart_all::WAITING;
+                    (waiting_state(reason, message.to_owned()), terminated_state(current))
                 } else {
                     (terminated_state(current), previous())
                 }
@@ -376,7 +380,7 @@ impl PodStateMachine {
     }
 }
 
-fn container_id(instance: &Instance) -> Option<String> {
+pub(super) fn container_id(instance: &Instance) -> Option<String> {
     let id = &instance.status.id.0;
     (!id.is_empty()).then(|| format!("orlop://{id}"))
 }

@@ -30,6 +30,9 @@ impl PodStateMachine {
         if sandbox.is_none() && self.sandboxes.is_empty() && self.run_sandbox.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::RunSandbox { attempt: self.next_sandbox });
         }
+        if self.restarting_all && !self.stop_for_restart(now) {
+            return;
+        }
         let initialized = self.is_initialized();
         let mut previous_done = true;
         for index in 0..self.containers.len() {
@@ -60,10 +63,10 @@ impl PodStateMachine {
     /// Returns whether all init containers have completed and all sidecars have started in the current sandbox.
     pub(super) fn is_initialized(&self) -> bool {
         let Some(sandbox) = self.sandboxes.last().map(|it| &it.status.id) else { return false };
-        let app_ran = self.containers.iter().any(|managed| {
-            managed.role == ContainerType::App
-                && managed.current.as_ref().is_some_and(|it| it.status.sandbox == *sandbox)
-        });
+        let app_ran = self
+            .containers
+            .iter()
+            .any(|managed| managed.role == ContainerType::App && managed.ran_in(sandbox));
         app_ran
             || self.containers.iter().all(|managed| match managed.role {
                 ContainerType::Init => managed.completed_in(sandbox),

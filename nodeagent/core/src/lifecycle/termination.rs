@@ -28,6 +28,7 @@ impl PodStateMachine {
         }
         if self.state == PodWorkerState::Syncing {
             self.check_deadline(now);
+            self.restarting_all |= self.has_exit_that_restarts_all();
             let deleted = self.is_deleted();
             if deleted || self.failure.is_some() || self.node_stop_deadline.is_some() || self.has_completed()
             {
@@ -108,7 +109,7 @@ impl PodStateMachine {
 
     /// Returns whether its containers have exited and none will be restarted.
     fn has_completed(&self) -> bool {
-        if self.containers.iter().any(|managed| managed.start_phase.is_in_flight()) {
+        if self.restarting_all || self.containers.iter().any(|managed| managed.start_phase.is_in_flight()) {
             return false;
         }
         let pod = &self.pod;

@@ -1,6 +1,7 @@
 //! Tests the pod state machine in scripted situations and with random orders of events.
 
 mod logs;
+mod restart_rules;
 mod volumes;
 
 use std::collections::BTreeMap;

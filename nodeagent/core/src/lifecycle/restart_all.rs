@@ -1,0 +1,94 @@
+//! The action `RestartAllContainers` of a restart rule (KEP-5532): kills all containers, and starts them again from the
+//! first init container on. Sandbox, IP address and volumes stay.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PodCondition;
+
+use super::PodStateMachine;
+use super::container::ContainerType;
+use super::status::container_id;
+use crate::{pod, saturating_time};
+
+const ACTION: &str = "RestartAllContainers";
+const CONDITION: &str = "AllContainersRestarting";
+/// Reason and message of a container that waits for its turn, as in the kubelet.
+pub(super) const WAITING: (&str, &str) =
+    ("RestartingAllContainers", "The container is removed because RestartAllContainers in place");
+
+impl PodStateMachine {
+    /// Returns whether a container has exited with a code for which its rules restart all containers.
+    pub(super) fn has_exit_that_restarts_all(&self) -> bool {
+        self.containers.iter().filter(|managed| !managed.superseded).any(|managed| {
+            let exit = managed.spec(&self.pod).zip(managed.exited());
+            exit.is_some_and(|(spec, (code, _))| pod::restart_rule_action(spec, code) == Some(ACTION))
+        })
+    }
+
+    /// Stops all containers without their grace period and hooks. Returns whether all have stopped.
+    pub(super) fn stop_for_restart(&mut self, now: Timestamp) -> bool {
+        self.restarting_all = false;
+        for index in 0..self.containers.len() {
+            let managed = &mut self.containers[index];
+            if managed.role == ContainerType::Ephemeral {
+                continue;
+            }
+            managed.superseded = managed.current.is_some();
+            managed.probe_workers.clear();
+            managed.update_readiness();
+            let (is_starting, has_process) = (managed.start_phase.is_in_flight(), managed.may_have_process());
+            self.restarting_all |= is_starting || has_process;
+            if has_process && !is_starting {
+                self.stop_container(index, now, None, now);
+            }
+        }
+        !self.restarting_all
+    }
+
+    /// Continues a restart that a previous agent has begun, according to the pod's status.
+    pub(super) fn restore_restart_all(&mut self) {
+        let status = pod::status(&self.pod);
+        self.restarting_all =
+            status.conditions.iter().flatten().any(|it| it.type_ == CONDITION && it.status == "True");
+        for reported in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
+            let reason = reported.state.as_ref().and_then(|it| it.waiting.as_ref()?.reason.as_deref());
+            for managed in self.containers.iter_mut().filter(|it| *it.name == *reported.name) {
+                managed.superseded = reason == Some(WAITING.0)
+                    && managed.current.as_ref().and_then(container_id) == reported.container_id;
+            }
+        }
+    }
+
+    /// Sets the condition `AllContainersRestarting`, if the pod has a rule with this action.
+    pub(super) fn set_restart_all_condition(
+        &self,
+        list: &mut Vec<PodCondition>,
+        phase: &str,
+        now: Timestamp,
+    ) {
+        let mut rules =
+            pod::all_containers(&self.pod).flat_map(|it| it.restart_policy_rules.iter().flatten());
+        if !rules.any(|rule| rule.action == ACTION) {
+            return;
+        }
+        let (status, reason, message) = match phase {
+            "Succeeded" => ("False", Some("PodCompleted"), None),
+            "Failed" => ("False", Some("PodFailed"), None),
+            _ if self.restarting_all => (
+                "True",
+                Some("RestartAllContainersStarted"),
+                Some("container exited with restart policy rule"),
+            ),
+            _ => ("False", None, None),
+        };
+        let old = list.extract_if(.., |it| it.type_ == CONDITION).next();
+        let since = old.filter(|it| it.status == status).and_then(|it| it.last_transition_time);
+        list.push(PodCondition {
+            last_transition_time: since.or_else(|| Some(saturating_time::to_api_time(now))),
+            message: message.map(str::to_owned),
+            reason: reason.map(str::to_owned),
+            status: status.to_owned(),
+            type_: CONDITION.to_owned(),
+            ..PodCondition::default()
+        });
+    }
+}
