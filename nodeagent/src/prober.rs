@@ -1,20 +1,26 @@
-//! Executes probes and lifecycle hooks: commands in the container, HTTP requests and TCP connections to the pod.
+//! Executes probes and lifecycle hooks: commands in the container, and HTTP, gRPC and TCP connections to the pod.
 
+mod dialer;
+mod grpc;
+mod http_get;
 mod tls;
 
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::core::event_correlator::{EventInfo, EventType};
 use cri::{ContainerId, RuntimeError};
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use nodeagent_core::pod;
 use nodeagent_core::probe_worker::{ProbeResult, ProbeType};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use nodeagent_core::{env, pod};
 
+use self::dialer::Dialer;
+use self::http_get::HttpGet;
 use crate::context::KubeletContext;
-use crate::netns_tcp;
+
+const PROBE_USER_AGENT: &str = "kube-probe/1.37";
+const HOOK_USER_AGENT: &str = "kube-lifecycle/1.37";
 
 /// Runs a probe once.
 pub(crate) async fn probe(
@@ -35,11 +41,21 @@ pub(crate) async fn probe(
     };
     let Some(probe) = probe else { return ProbeResult::Success };
     if let Some(exec) = &probe.exec {
-        let command = exec.command.clone().unwrap_or_default();
+        // As in the kubelet, only variables with a `value` in the spec are expanded.
+        let value = |name: &str| {
+            let variable = spec.env.iter().flatten().rfind(|it| it.name == name)?;
+            Some(variable.value.clone().unwrap_or_default().into())
+        };
+        let command = exec
+            .command
+            .iter()
+            .flatten()
+            .map(|word| env::expand(word, value).to_string_lossy().into_owned())
+            .collect();
         return match node.runtime.exec_sync(id, command, timeout).await {
             Ok(output) if output.exit_code == 0 => ProbeResult::Success,
             Ok(output) => {
-                let bytes = if output.stdout.is_empty() { output.stderr } else { output.stdout };
+                let bytes = [output.stdout, output.stderr].concat();
                 ProbeResult::Failure(String::from_utf8_lossy(&bytes).trim_end().to_owned())
             }
             Err(RuntimeError::Timeout(after)) => {
@@ -48,34 +64,31 @@ pub(crate) async fn probe(
             Err(error) => ProbeResult::Unknown(error.to_string()),
         };
     }
-    if probe.grpc.is_some() {
-        return ProbeResult::Unknown("gRPC probes are not supported by this node".to_owned());
+    probe_network(node, pod, spec, probe, timeout).await.unwrap_or_else(ProbeResult::Unknown)
+}
+
+/// Runs an HTTP, gRPC or TCP probe. Returns an error if its target is invalid.
+async fn probe_network(
+    node: &KubeletContext,
+    pod: &Pod,
+    spec: &Container,
+    probe: &Probe,
+    timeout: Duration,
+) -> Result<ProbeResult, String> {
+    let dialer = Dialer { node: &node.config, timeout };
+    if let Some(action) = &probe.http_get {
+        return Ok(http_request(node, pod, spec, action, PROBE_USER_AGENT)?.probe(dialer).await);
     }
-    let attempt = async {
-        if let Some(http) = &probe.http_get {
-            let (status, body) = http_get(node, pod, spec, http, "kube-probe").await?;
-            return if (200..400).contains(&status) {
-                Ok(())
-            } else {
-                tracing::debug!(body, "an HTTP probe got an error response");
-                Err(format!("HTTP probe failed with statuscode: {status}"))
-            };
-        }
-        let Some(tcp) = &probe.tcp_socket else { return Err("missing probe handler".to_owned()) };
-        let (host, port) = (tcp.host.as_deref(), resolve_port(&tcp.port, spec)?);
-        let address = resolve_address(node, pod, host, port)?;
-        netns_tcp::connect(node.config.netns.as_deref(), address, timeout)
-            .await
-            .map(drop)
-            .map_err(|error| error.to_string())
+    let outcome = if let Some(action) = &probe.grpc {
+        let port = resolve_port(&IntOrString::Int(action.port), spec)?;
+        grpc::check(dialer, &target_host(node, pod, None)?, port, action).await
+    } else {
+        let action = probe.tcp_socket.as_ref().ok_or("missing probe handler")?;
+        let (host, port) =
+            (target_host(node, pod, action.host.as_deref())?, resolve_port(&action.port, spec)?);
+        dialer.connect_tcp(&host, port).await.map(drop).map_err(|error| error.to_string())
     };
-    match tokio::time::timeout(timeout, attempt).await {
-        Ok(Ok(())) => ProbeResult::Success,
-        Ok(Err(detail)) => ProbeResult::Failure(detail),
-        Err(_) => ProbeResult::Failure(
-            "context deadline exceeded (timed out while waiting for a response)".to_owned(),
-        ),
-    }
+    Ok(outcome.map_or_else(ProbeResult::Failure, |()| ProbeResult::Success))
 }
 
 /// Runs a lifecycle hook.
@@ -109,8 +122,16 @@ pub(crate) async fn run_hook(
             return Ok(());
         }
         if let Some(http) = &handler.http_get {
-            let (status, _) = http_get(node, pod, spec, http, "kube-lifecycle").await?;
-            return if (200..400).contains(&status) { Ok(()) } else { Err(format!("HTTP status {status}")) };
+            let request = http_request(node, pod, spec, http, HOOK_USER_AGENT)?;
+            if let Some(warning) = request.call_hook(Dialer { node: &node.config, timeout }).await? {
+                node.recorder.record(EventInfo::new_for(
+                    pod,
+                    EventType::Warning,
+                    "LifecycleHTTPFallback",
+                    warning,
+                ));
+            }
+            return Ok(());
         }
         Err("the lifecycle hook has no supported handler".to_owned())
     };
@@ -133,77 +154,23 @@ fn resolve_port(port: &IntOrString, spec: &Container) -> Result<u16, String> {
     u16::try_from(number).map_err(|_| format!("invalid port number: {number}"))
 }
 
-fn resolve_address(
-    node: &KubeletContext,
-    pod: &Pod,
-    host: Option<&str>,
-    port: u16,
-) -> Result<SocketAddr, String> {
-    let ip: Option<IpAddr> = match host.filter(|host| !host.is_empty()) {
-        Some(host) => Some(host.parse().map_err(|_| format!("host {host:?} is not an IP address"))?),
-        None if pod::host_network(pod) => node.config.addresses.first().copied(),
-        None => node.pod_ips(pod).first().copied(),
+/// Returns the host to connect to: that of the action, or else the pod's IP address.
+fn target_host(node: &KubeletContext, pod: &Pod, host: Option<&str>) -> Result<String, String> {
+    let host = match host.filter(|host| !host.is_empty()) {
+        Some(host) => Some(host.to_owned()),
+        None if pod::host_network(pod) => node.config.addresses.first().map(ToString::to_string),
+        None => node.pod_ips(pod).first().map(ToString::to_string),
     };
-    ip.map(|ip| SocketAddr::new(ip, port)).ok_or_else(|| "the pod has no IP address yet".to_owned())
+    host.ok_or_else(|| "the pod has no IP address yet".to_owned())
 }
 
-/// Sends an HTTP GET request. Returns the status code and the start of the response.
-async fn http_get(
+fn http_request(
     node: &KubeletContext,
     pod: &Pod,
     spec: &Container,
-    http: &HTTPGetAction,
-    agent: &str,
-) -> Result<(u16, String), String> {
-    let port = resolve_port(&http.port, spec)?;
-    let address = resolve_address(node, pod, http.host.as_deref(), port)?;
-    let path = http.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
-    let slash = if path.starts_with('/') { "" } else { "/" };
-    let mut head = format!(
-        "GET {slash}{path} HTTP/1.1\r\nUser-Agent: {agent}/1.37\r\nAccept: */*\r\nConnection: close\r\n"
-    );
-    let mut has_host = false;
-    for header in http.http_headers.iter().flatten() {
-        if header.name.contains(['\r', '\n']) || header.value.contains(['\r', '\n']) {
-            return Err("a header of the probe contains a line break".to_owned());
-        }
-        has_host |= header.name.eq_ignore_ascii_case("host");
-        head.push_str(&format!("{}: {}\r\n", header.name, header.value));
-    }
-    if !has_host {
-        head.push_str(&format!("Host: {address}\r\n"));
-    }
-    head.push_str("\r\n");
-    let text = |error: std::io::Error| format!("Get \"http://{address}{slash}{path}\": {error}");
-    let stream = netns_tcp::connect(node.config.netns.as_deref(), address, Duration::from_secs(30))
-        .await
-        .map_err(text)?;
-    if http.scheme.as_deref() == Some("HTTPS") {
-        let stream = tls::connect_tls_insecure(stream, address.ip()).await.map_err(text)?;
-        http_round_trip(stream, &head).await.map_err(text)
-    } else {
-        http_round_trip(stream, &head).await.map_err(text)
-    }
-}
-
-async fn http_round_trip(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    head: &str,
-) -> std::io::Result<(u16, String)> {
-    stream.write_all(head.as_bytes()).await?;
-    let mut response = Vec::new();
-    let mut chunk = [0; 2048];
-    loop {
-        let read = stream.read(&mut chunk).await?;
-        response.extend_from_slice(&chunk[..read]);
-        let complete = response.windows(2).any(|pair| pair == b"\r\n");
-        if read == 0 || complete || response.len() > 10 * 1024 {
-            break;
-        }
-    }
-    let text = String::from_utf8_lossy(&response);
-    let status = text.split_whitespace().nth(1).and_then(|code| code.parse().ok());
-    let status = status.filter(|_| text.starts_with("HTTP/"));
-    let status = status.ok_or_else(|| std::io::Error::other("malformed HTTP response"))?;
-    Ok((status, text.chars().take(512).collect()))
+    action: &HTTPGetAction,
+    user_agent: &'static str,
+) -> Result<HttpGet, String> {
+    let host = target_host(node, pod, action.host.as_deref())?;
+    HttpGet::new(action, &host, resolve_port(&action.port, spec)?, user_agent)
 }

@@ -23,6 +23,8 @@ pub enum ProbeType {
 pub enum ProbeResult {
     /// The probe succeeded.
     Success,
+    /// The probe succeeded, but may not have tested what it should.
+    Warning(String),
     /// The probe failed for this reason.
     Failure(String),
     /// The probe could not be executed. The result is ignored.
@@ -110,7 +112,7 @@ impl ProbeWorker {
         self.in_flight = false;
         self.next_at = self.next_at.max(now);
         let success = match outcome {
-            ProbeResult::Success => true,
+            ProbeResult::Success | ProbeResult::Warning(_) => true,
             ProbeResult::Failure(_) => false,
             ProbeResult::Unknown(_) => return None,
         };

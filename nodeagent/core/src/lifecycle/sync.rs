@@ -534,24 +534,14 @@ impl PodStateMachine {
         let grace = probe_spec
             .and_then(|probe| probe.termination_grace_period_seconds)
             .map_or_else(|| pod::termination_grace_period(&pod), pod::seconds);
-        match outcome {
-            ProbeResult::Failure(detail) => {
-                self.record_event(
-                    true,
-                    "Unhealthy",
-                    format!("{} probe failed: {detail}", kind.as_str()),
-                    path,
-                );
-            }
-            ProbeResult::Unknown(detail) => {
-                self.record_event(
-                    true,
-                    "ProbeError",
-                    format!("{} probe errored: {detail}", kind.as_str()),
-                    path,
-                );
-            }
-            ProbeResult::Success => {}
+        let event = match outcome {
+            ProbeResult::Success => None,
+            ProbeResult::Warning(detail) => Some(("ProbeWarning", "warning", detail)),
+            ProbeResult::Failure(detail) => Some(("Unhealthy", "failed", detail)),
+            ProbeResult::Unknown(detail) => Some(("ProbeError", "errored", detail)),
+        };
+        if let Some((reason, verb, detail)) = event {
+            self.record_event(true, reason, format!("{} probe {verb}: {detail}", kind.as_str()), path);
         }
         if needs_restart && self.state == PodWorkerState::Syncing {
             let probe_name = kind.as_str().to_lowercase();

@@ -1,0 +1,131 @@
+//! gRPC probes: the method `Check` of the [health checking protocol](https://grpc.io/docs/guides/health-checking/).
+
+use std::io;
+
+use futures::FutureExt;
+use http::uri::PathAndQuery;
+use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::GRPCAction;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
+use tonic_prost::ProstCodec;
+
+use super::PROBE_USER_AGENT;
+use super::dialer::{Dialer, authority};
+
+const CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct HealthCheckResponse {
+    /// `ServingStatus`.
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+/// Checks the health of a service. Errors have the messages of the kubelet.
+pub(super) async fn check(
+    dialer: Dialer<'_>,
+    host: &str,
+    port: u16,
+    action: &GRPCAction,
+) -> Result<(), String> {
+    let exchange = async {
+        let channel =
+            connect(dialer, host, port, action.mode.as_deref() == Some("TLS")).await.map_err(|error| {
+                format!("error: failed to connect service at {:?}: {error}", authority(host, port))
+            })?;
+        call(channel, action.service.clone().unwrap_or_default()).await.map_err(|status| describe(&status))
+    };
+    let timed_out = |_| format!("timeout: health rpc did not complete within {:?}", dialer.timeout);
+    let status =
+        match tokio::time::timeout(dialer.timeout, exchange.boxed()).await.map_err(timed_out)??.status {
+            1 => return Ok(()),
+            2 => "NOT_SERVING",
+            3 => "SERVICE_UNKNOWN",
+            _ => "UNKNOWN",
+        };
+    Err(format!("service unhealthy (responded with {status:?})"))
+}
+
+async fn connect(dialer: Dialer<'_>, host: &str, port: u16, tls: bool) -> io::Result<Channel> {
+    let (scheme, protocols): (_, &[&str]) = if tls { ("https", &["h2"]) } else { ("http", &[]) };
+    let mut stream = Some(TokioIo::new(dialer.connect(host, port, protocols).await?));
+    let connector = tower::service_fn(move |_: http::Uri| {
+        std::future::ready(stream.take().ok_or_else(|| io::Error::other("the server closed the connection")))
+    });
+    let origin = format!("{scheme}://{}", authority(host, port)).parse().map_err(io::Error::other)?;
+    // The connector ignores the endpoint's own address.
+    let endpoint = Endpoint::from_static("http://pod").origin(origin).user_agent(PROBE_USER_AGENT);
+    Ok(endpoint.map_err(io::Error::other)?.connect_with_connector_lazy(connector))
+}
+
+async fn call(channel: Channel, service: String) -> Result<HealthCheckResponse, Status> {
+    let mut client = tonic::client::Grpc::new(channel);
+    client.ready().await.map_err(|error| Status::from_error(error.into()))?;
+    let request = tonic::Request::new(HealthCheckRequest { service });
+    Ok(client
+        .unary(request, PathAndQuery::from_static(CHECK_PATH), ProstCodec::default())
+        .await?
+        .into_inner())
+}
+
+fn describe(status: &Status) -> String {
+    let message = status.message();
+    match status.code() {
+        Code::Unimplemented => {
+            format!(
+                "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
+            )
+        }
+        code => format!("error: health rpc probe failed: rpc error: code = {code:?} desc = {message}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::time::Duration;
+
+    use hyper::server::conn::http2;
+
+    use super::*;
+    use crate::config::KubeletConfig;
+
+    async fn health(
+        request: tonic::Request<HealthCheckRequest>,
+    ) -> Result<tonic::Response<HealthCheckResponse>, Status> {
+        let status = request.get_ref().service.parse().map_err(|_| Status::not_found("unknown service"))?;
+        Ok(HealthCheckResponse { status }.into())
+    }
+
+    #[tokio::test]
+    async fn only_a_serving_service_is_healthy() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let service =
+                    hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async {
+                        let mut server = tonic::server::Grpc::new(ProstCodec::default());
+                        Ok::<_, Infallible>(server.unary(tower::service_fn(health), request).await)
+                    });
+                let builder = http2::Builder::new(hyper_util::rt::TokioExecutor::new());
+                tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
+            }
+        });
+        let dialer = Dialer { node: &KubeletConfig::new("n", "", vec![]), timeout: Duration::from_secs(60) };
+        for (service, expected) in
+            [("1", "Ok"), ("2", "NOT_SERVING"), ("0", "UNKNOWN"), ("x", "code = NotFound")]
+        {
+            let action = GRPCAction { service: Some(service.into()), ..GRPCAction::default() };
+            let found = format!("{:?}", check(dialer, "127.0.0.1", port, &action).await);
+            assert!(found.contains(expected), "{service}: {found}");
+        }
+    }
+}
