@@ -31,6 +31,7 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
         let Some(_lock) = lock_file::take(&dir.join(data_dir::AGENT_LOCK))? else {
             bail!("the agent in {} is still running; stop it first", dir.display());
         };
+        nodeagent::remove_pod_logs(&dir).context("removing the logs of pods")?;
         runtime::purge(&dir)?;
         let path = dir.join(data_dir::AGENT_FILE);
         if !path.exists() {

@@ -253,6 +253,7 @@ impl Drop for TestHosts {
         // Clean up what a failed test left behind, as far as possible.
         for dir in std::fs::read_dir(self.folder.path()).into_iter().flatten().flatten() {
             for node in std::fs::read_dir(dir.path().join("nodes")).into_iter().flatten().flatten() {
+                let _ = nodeagent::remove_pod_logs(&node.path());
                 let _ = runtime::purge(&node.path());
             }
         }

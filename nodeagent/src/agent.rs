@@ -1,7 +1,7 @@
 //! Node agent (kubelet): registers the node, runs the pods that are bound to it, and serves requests through the
 //! tunnel.
 
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -43,10 +43,15 @@ pub async fn run(
     runtime: Arc<dyn ContainerRuntime>,
     shutdown: CancellationToken,
 ) -> Result<(), KubeletError> {
-    create_data_dirs(&config.data_dir)?;
+    create_pods_dir(&config.data_dir)?;
     runtime.list_sandboxes().await.map_err(KubeletError::Runtime)?;
     let recorder = EventRecorder::new(&client, "kubelet", Some(&config.node_name));
     let node = KubeletContext::new(config, client, informers, runtime, recorder);
+    for path in node.logs.dirs() {
+        // The kubelet's mode for `/var/log/pods`: logs are not for all users of the host.
+        let created = std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&path);
+        created.map_err(|source| KubeletError::State { path, source })?;
+    }
     let pods = pod_manager::PodManager::new(node.clone());
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
@@ -69,14 +74,13 @@ pub async fn run(
     Ok(())
 }
 
-/// Creates the directories of pods and logs. The pods directory contains Secrets, so other users of the host get no
-/// access; containers access their volumes through mounts.
-fn create_data_dirs(data_dir: &Path) -> Result<(), KubeletError> {
-    let (pods, logs) = (data_dir.join("pods"), data_dir.join("logs"));
+/// Creates the directory of pods. It contains Secrets, so other users of the host get no access; containers access
+/// their volumes through mounts.
+fn create_pods_dir(data_dir: &Path) -> Result<(), KubeletError> {
+    let pods = data_dir.join("pods");
     std::fs::create_dir_all(&pods)
         .and_then(|()| std::fs::set_permissions(&pods, std::fs::Permissions::from_mode(0o700)))
-        .map_err(|source| KubeletError::State { path: pods, source })?;
-    std::fs::create_dir_all(&logs).map_err(|source| KubeletError::State { path: logs, source })
+        .map_err(|source| KubeletError::State { path: pods, source })
 }
 
 #[cfg(test)]
@@ -89,7 +93,7 @@ mod tests {
         let pods = folder.path().join("pods");
         std::fs::create_dir(&pods).unwrap();
         std::fs::set_permissions(&pods, std::fs::Permissions::from_mode(0o755)).unwrap();
-        create_data_dirs(folder.path()).unwrap();
+        create_pods_dir(folder.path()).unwrap();
         assert_eq!(std::fs::metadata(&pods).unwrap().permissions().mode() & 0o777, 0o700);
     }
 }

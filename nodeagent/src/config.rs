@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
 use nodeagent_core::lifecycle::NodeStopReason;
 use nodeagent_core::node_shutdown::ShutdownGracePeriods;
 use tokio::sync::watch;
+
+/// Directory of a node with the logs of its pods.
+pub(crate) const VAR_LOG: &str = "/var/log";
 
 /// Configuration of a node agent.
 #[derive(Clone, Debug)]
@@ -86,6 +89,17 @@ impl KubeletConfig {
             stop: watch::Sender::default().subscribe(),
             shutdown_grace_periods: ShutdownGracePeriods::default(),
             tunnels: watch::Sender::default().subscribe(),
+        }
+    }
+
+    /// Returns where a path of the node is on the host. Nodes that share a host each have their own `/var/log`, so that
+    /// the log collector of a node finds only the pods of that node.
+    pub(crate) fn host_path(&self, path: &Path) -> PathBuf {
+        match path.strip_prefix(VAR_LOG) {
+            Ok(rest) if self.netns.is_some() && !path.starts_with(&self.data_dir) => {
+                self.data_dir.join("logs").join(rest)
+            }
+            _ => path.to_owned(),
         }
     }
 }

@@ -17,6 +17,7 @@ use nodeagent_core::stats::StatsCollector;
 use crate::config::KubeletConfig;
 use crate::machine;
 use crate::object_cache::ReferencedObjects;
+use crate::pod_logs::PodLogs;
 use crate::token_manager::TokenManager;
 
 /// Configuration, clients and caches that all parts of the agent share.
@@ -28,6 +29,7 @@ pub(crate) struct KubeletContext {
     pub(crate) recorder: EventRecorder,
     pub(crate) objects: ReferencedObjects,
     pub(crate) tokens: TokenManager,
+    pub(crate) logs: PodLogs,
     pub(crate) settings: Arc<NodeSettings>,
     pub(crate) machine: nodeagent_core::node_status::MachineInfo,
     /// Pod IPs by pod uid, so that they need not be requested from the runtime.
@@ -58,6 +60,7 @@ impl KubeletContext {
             machine: machine::machine_info(&config, &runtime.version()),
             objects: ReferencedObjects::new(&client),
             tokens: TokenManager::new(client.clone()),
+            logs: PodLogs::new(&config),
             config,
             client,
             informers,
@@ -97,18 +100,6 @@ impl KubeletContext {
     /// Returns the parent of all pod directories.
     pub(crate) fn pods_dir(&self) -> PathBuf {
         self.config.data_dir.join("pods")
-    }
-
-    /// Returns the log directory of a pod.
-    pub(crate) fn log_dir(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
-        self.config.data_dir.join("logs").join(format!("{namespace}_{name}_{uid}"))
-    }
-
-    /// Returns the log file of a container. `attempt` is the container's restart count.
-    pub(crate) fn log_path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        self.log_dir(pod::namespace(pod), pod::name(pod), pod::uid(pod))
-            .join(container)
-            .join(format!("{attempt}.log"))
     }
 
     /// Returns the host file that is mounted at the container's `terminationMessagePath`.

@@ -77,24 +77,32 @@ impl KubeletContext {
         )
         .map_err(|error| config_error(error.to_string()))?;
         let env = self.environment(pod, spec, &sandbox.ips, first_seen).await?;
-        let mut mounts =
-            volumes::container_mounts(&self.pod_dir(pod::uid(pod)), pod, spec, &env).map_err(config_error)?;
+        let mut mounts = volumes::container_mounts(self, pod, spec, &env).map_err(config_error)?;
         self.managed_files(pod, spec, attempt, &sandbox.ips, &mut mounts).map_err(|error| {
             CreateContainerError::Runtime(format!(
                 "cannot write the pod's hosts, hostname, resolv.conf or termination message file: {error}"
             ))
         })?;
-        let log_path = self.log_path(pod, container, attempt);
+        let log_path = self.logs.path(pod, container, attempt);
         if let Some(dir) = log_path.parent() {
-            std::fs::create_dir_all(dir).map_err(|error| CreateContainerError::Runtime(error.to_string()))?;
+            std::fs::create_dir_all(dir).map_err(|error| {
+                CreateContainerError::Runtime(format!(
+                    "cannot create the log directory {}: {error}",
+                    dir.display()
+                ))
+            })?;
         }
         let node_memory = self.machine.memory_bytes;
         let options = RunContainerOptions { attempt, image, env, mounts, log_path, security, node_memory };
         let config = cri_config::container_config(pod, spec, options);
-        self.runtime.create_container(&sandbox.id, config).await.map_err(|error| match error {
+        let id = self.runtime.create_container(&sandbox.id, config).await.map_err(|error| match error {
             RuntimeError::InvalidConfig(message) => CreateContainerError::Config(message),
             error => CreateContainerError::Runtime(error.to_string()),
-        })
+        })?;
+        if let Err(error) = self.logs.link(pod, container, attempt, &id) {
+            tracing::warn!(id = id.0, %error, "cannot create the link to a log in /var/log/containers");
+        }
+        Ok(id)
     }
 
     async fn environment(
@@ -254,7 +262,7 @@ async fn execute(
         PodAction::MountVolumes => {
             PodEvent::VolumesMounted(error_to_string(volumes::set_up(node, pod, Some(first_seen)).await))
         }
-        PodAction::UnmountVolumes => PodEvent::Unmounted(clean_up_pod(node, pod).await),
+        PodAction::UnmountVolumes => PodEvent::Unmounted(clean_up_pod(node, pod::uid(pod)).await),
         PodAction::PullImage { container } => {
             let on_pull = || events.send(PodEvent::Pulling { container: container.clone() });
             let images = ImageManager { node, pod, since: first_seen };
@@ -326,22 +334,25 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
         tracing::debug!(id = id.0, %error, "cannot remove an exited container");
     }
     if let Some(exited) = containers.iter().find(|it| it.id == *id)
-        && let Err(error) = container_log::remove(&exited.log_path)
+        && let Err(error) =
+            container_log::remove(&exited.log_path).and(node.logs.remove_links(&exited.log_path))
     {
         tracing::warn!(path = ?exited.log_path, %error, "cannot remove the log of an exited container");
     }
 }
 
 /// Removes a pod's volumes, logs and cached data.
-async fn clean_up_pod(node: &KubeletContext, pod: &Pod) -> Result<(), String> {
-    let dir = node.pod_dir(pod::uid(pod));
-    let outcome = tokio::task::spawn_blocking(move || volumes::tear_down(&dir)).await;
-    node.tokens.forget(pod::uid(pod));
-    node.pod_ips.lock().unwrap_or_else(PoisonError::into_inner).remove(pod::uid(pod));
-    let logs = node.log_dir(pod::namespace(pod), pod::name(pod), pod::uid(pod));
-    // Fails for a pod that never ran.
-    let _ = tokio::fs::remove_dir_all(logs).await;
-    error_to_string(outcome).and_then(error_to_string)
+pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> Result<(), String> {
+    node.tokens.forget(uid);
+    node.pod_ips.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+    let (dir, logs, uid) = (node.pod_dir(uid), node.logs.clone(), uid.to_owned());
+    let outcome = tokio::task::spawn_blocking(move || {
+        if let Err(error) = logs.remove_pod(&uid) {
+            tracing::warn!(uid, %error, "cannot remove the logs of a pod");
+        }
+        volumes::tear_down(&dir)
+    });
+    error_to_string(outcome.await).and_then(error_to_string)
 }
 
 /// Whether the kernel of this node uses SELinux.

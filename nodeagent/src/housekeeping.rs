@@ -67,7 +67,7 @@ async fn rotate_logs(pods: &PodManager) {
                 .filter_map(|container| machine.container_instances(&container.name)?.0.cloned())
                 // The shim of an exited container could not open a new file.
                 .filter(|status| matches!(status.state, ContainerState::Running { .. }))
-                .map(|status| (status.id.clone(), pods.node.log_path(&pod, &status.name, status.attempt)))
+                .map(|status| (status.id.clone(), pods.node.logs.path(&pod, &status.name, status.attempt)))
                 .collect()
         };
         for (id, path) in running {

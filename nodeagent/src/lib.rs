@@ -15,6 +15,7 @@ mod netns_tcp;
 mod node_shutdown;
 mod node_status;
 mod object_cache;
+mod pod_logs;
 mod pod_manager;
 mod pod_worker;
 mod prober;
@@ -26,3 +27,4 @@ mod volumes;
 
 pub use self::agent::{KubeletError, run};
 pub use self::config::{KubeletConfig, TunnelConfig};
+pub use self::pod_logs::remove_pod_logs;

@@ -19,9 +19,8 @@ use nodeagent_core::{admission, logs, node_status, pod};
 use tokio::sync::Semaphore;
 
 use crate::context::KubeletContext;
-use crate::executor::{NodePods, PodActionExecutor, empty_runtime_status};
+use crate::executor::{NodePods, PodActionExecutor, clean_up_pod, empty_runtime_status};
 use crate::pod_worker::PodHandle;
-use crate::volumes;
 
 /// Maximum length of a termination message. The rest is cut off.
 const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4096;
@@ -268,7 +267,7 @@ impl PodManager {
         }
         let falls_back = spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
         if message.is_empty() && falls_back && *exit_code != 0 {
-            let log = self.node.log_path(pod, &status.name, status.attempt);
+            let log = self.node.logs.path(pod, &status.name, status.attempt);
             *message = crate::container_log::read_tail(&log, 64 * 1024)
                 .map(|(_, end)| logs::termination_message_from_logs(&end))
                 .unwrap_or_default();
@@ -278,7 +277,7 @@ impl PodManager {
     /// Stops and removes a pod that does not exist in the API.
     fn remove_orphan(&self, uid: &str, sandboxes: Vec<SandboxStatus>) {
         tracing::info!(uid, "removing a pod that does not exist in the API");
-        let (node, dir) = (self.node.clone(), self.node.pod_dir(uid));
+        let (node, uid) = (self.node.clone(), uid.to_owned());
         tokio::spawn(async move {
             for sandbox in &sandboxes {
                 if let Err(error) = node.runtime.stop_sandbox(&sandbox.id).await {
@@ -287,8 +286,7 @@ impl PodManager {
                     return;
                 }
             }
-            let removed = tokio::task::spawn_blocking(move || volumes::tear_down(&dir)).await;
-            if let Err(error) = removed.map_err(std::io::Error::other).flatten() {
+            if let Err(error) = clean_up_pod(&node, &uid).await {
                 // The sandboxes stay, so that the next relist finds the pod again.
                 tracing::warn!(%error, "cannot remove the volumes of an orphaned pod");
                 return;
@@ -297,9 +295,6 @@ impl PodManager {
                 if let Err(error) = node.runtime.remove_sandbox(&sandbox.id).await {
                     tracing::warn!(sandbox = sandbox.id.0, %error, "cannot remove the sandbox of an orphaned pod");
                 }
-                let logs = node.log_dir(&sandbox.pod_namespace, &sandbox.pod_name, &sandbox.pod_uid);
-                // Fails for a pod that never ran.
-                let _ = tokio::fs::remove_dir_all(logs).await;
             }
         });
     }

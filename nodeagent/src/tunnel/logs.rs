@@ -26,7 +26,7 @@ pub(super) async fn read(
     let pod = handle.pod();
     let container = default_container(&pod, &request.container);
     let status = find_container(&handle, &container, &request)?;
-    let path = pods.node.log_path(&pod, &container, status.attempt);
+    let path = pods.node.logs.path(&pod, &container, status.attempt);
     let (log_options, follow) = (log_options(&request), request.follow);
     let permit = match follow {
         true => Some(pods.log_followers.clone().try_acquire_owned().map_err(|_| {

@@ -9,22 +9,24 @@ use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use nodeagent_core::{env, pod};
 
 use super::{VolumeSource, source, subpath, volume_dir};
+use crate::context::KubeletContext;
 use crate::userns_manager;
 
 /// Returns the mounts for a container's `volumeMounts`. `environment` has the variables for `subPathExpr`.
 pub(crate) fn container_mounts(
-    pod_dir: &Path,
+    node: &KubeletContext,
     pod: &Pod,
     container: &Container,
     environment: &[(String, OsString)],
 ) -> Result<Vec<Mount>, String> {
+    let pod_dir = &node.pod_dir(pod::uid(pod));
     let mut mounts = Vec::new();
     for (index, volume_mount) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == volume_mount.name);
         let (volume, source) = volume
             .and_then(|volume| Some((volume, source(volume)?)))
             .ok_or_else(|| format!("volume \"{}\" not found", volume_mount.name))?;
-        let mut host_path = source.host_path(&volume_dir(pod_dir, &volume.name));
+        let mut host_path = node.config.host_path(&source.host_path(&volume_dir(pod_dir, &volume.name)));
         source.prepare_mount(&host_path).map_err(|error| format!("volume \"{}\": {error}", volume.name))?;
         let mut path = sub_path(volume_mount, environment)?;
         let image = source.image().map(|name| ImageMount {

@@ -16,7 +16,7 @@ impl VolumeSource for HostPathVolumeSource {
         async {
             // The volume's own directory records that it is set up. There is nothing to update after that.
             if !volume.dir.exists() {
-                check_type(self, Path::new(&self.path))?;
+                check_type(self, &volume.node.config.host_path(Path::new(&self.path)))?;
                 fs::create_dir(&volume.dir)?;
             }
             Ok(())

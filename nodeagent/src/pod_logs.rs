@@ -1,0 +1,131 @@
+//! Layout of the log files of pods, where log collectors expect them:
+//! `/var/log/pods/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`, with a link to each in `/var/log/containers`.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use cri::ContainerId;
+use k8s_openapi::api::core::v1::Pod;
+use nodeagent_core::pod;
+
+use crate::config::{KubeletConfig, VAR_LOG};
+
+/// Maximum length of a file name in bytes.
+const MAX_NAME: usize = 255;
+const SUFFIX: &str = ".log";
+
+/// Log directories of one node.
+#[derive(Clone, Debug)]
+pub(crate) struct PodLogs {
+    /// Path of the node's `/var/log` on the host.
+    root: PathBuf,
+    /// Directory with the logs of pods that an earlier version of the agent has started.
+    former: PathBuf,
+}
+
+/// Removes the logs of all pods that the node with this state directory has on a host of its own.
+///
+/// # Errors
+/// If a file cannot be removed.
+pub fn remove_pod_logs(state_dir: &Path) -> io::Result<()> {
+    let logs = PodLogs::new(&KubeletConfig::new("", state_dir, Vec::new()));
+    entries(&state_dir.join("pods"))
+        .try_for_each(|dir| logs.remove_pod(&dir.file_name().unwrap_or_default().to_string_lossy()))
+}
+
+impl PodLogs {
+    pub(crate) fn new(config: &KubeletConfig) -> Self {
+        Self { root: config.host_path(Path::new(VAR_LOG)), former: config.data_dir.join("logs") }
+    }
+
+    /// Returns the directories that must exist before a pod starts.
+    pub(crate) fn dirs(&self) -> [PathBuf; 2] {
+        [self.root.join("pods"), self.root.join("containers")]
+    }
+
+    /// Returns the log file of a container. `attempt` is the container's restart count.
+    pub(crate) fn path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
+        let uid = format!("_{}", pod::uid(pod));
+        let name = shortened(&format!("{}_{}", pod::namespace(pod), pod::name(pod)), &uid);
+        let dir = Some(self.former.join(&name)).filter(|dir| dir.exists());
+        dir.unwrap_or_else(|| self.root.join("pods").join(name))
+            .join(container)
+            .join(format!("{attempt}{SUFFIX}"))
+    }
+
+    /// Creates the link `POD_NAMESPACE_CONTAINER-ID.log` to the log of a container.
+    pub(crate) fn link(&self, pod: &Pod, container: &str, attempt: u32, id: &ContainerId) -> io::Result<()> {
+        // Fluent Bit and Fluentd only accept ids with 64 digits.
+        let name = format!("{}_{}_{container}-{:0<64}", pod::name(pod), pod::namespace(pod), id.0);
+        let link = self.root.join("containers").join(shortened(&name, SUFFIX));
+        // A shortened name may be that of the previous instance.
+        ignore_not_found(fs::remove_file(&link))?;
+        symlink(self.link_target(&self.path(pod, container, attempt)), link)
+    }
+
+    /// Removes the links to a log file, or to the files of a directory.
+    pub(crate) fn remove_links(&self, path: &Path) -> io::Result<()> {
+        let path = self.link_target(path);
+        entries(&self.root.join("containers"))
+            .filter(|link| {
+                path.is_absolute() && fs::read_link(link).is_ok_and(|target| target.starts_with(&path))
+            })
+            .try_for_each(|link| ignore_not_found(fs::remove_file(link)))
+    }
+
+    /// Removes all logs and links of a pod. Blocks.
+    pub(crate) fn remove_pod(&self, uid: &str) -> io::Result<()> {
+        let suffix = format!("_{uid}");
+        let dirs = entries(&self.root.join("pods")).chain(entries(&self.former));
+        for dir in dirs.filter(|dir| dir.to_string_lossy().ends_with(&suffix)) {
+            self.remove_links(&dir)?;
+            ignore_not_found(hostfs::remove_tree(&dir))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the path of a log for a pod that mounts the node's `/var/log`.
+    fn link_target(&self, path: &Path) -> PathBuf {
+        path.strip_prefix(&self.root).map_or_else(|_| path.to_owned(), |rest| Path::new(VAR_LOG).join(rest))
+    }
+}
+
+/// Appends a suffix to as much of `name` as fits into a file name. Names of Kubernetes are ASCII.
+fn shortened(name: &str, suffix: &str) -> String {
+    name.chars().take(MAX_NAME.saturating_sub(suffix.len())).chain(suffix.chars()).collect()
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
+    outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logs_and_links_are_where_collectors_look_until_their_pod_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let config =
+            KubeletConfig { netns: Some("ns".into()), ..KubeletConfig::new("n", dir.path(), vec![]) };
+        let logs = PodLogs::new(&config);
+        let links = config.host_path(Path::new("/var/log/containers"));
+        fs::create_dir_all(&links).unwrap();
+        for (name, uid) in [("web", "u1"), (&"long".repeat(63), "u2")] {
+            let pod = serde_json::json!({"metadata": {"name": name, "namespace": "shop", "uid": uid}});
+            let pod = serde_json::from_value(pod).unwrap();
+            fs::create_dir_all(logs.path(&pod, "main", 3).parent().unwrap()).unwrap();
+            logs.link(&pod, "main", 3, &ContainerId("abcd".into())).unwrap();
+        }
+        logs.remove_pod("u2").unwrap();
+        assert_eq!(logs.dirs().map(|dir| entries(&dir).count()), [1, 1]);
+        let link = links.join(format!("web_shop_main-abcd{}.log", "0".repeat(60)));
+        assert_eq!(fs::read_link(link).unwrap(), Path::new("/var/log/pods/shop_web_u1/main/3.log"));
+    }
+}
