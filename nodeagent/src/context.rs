@@ -6,15 +6,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use client::event_recorder::EventRecorder;
-use client::{Client, InformerFactory};
+use client::{Client, InformerFactory, ListScope};
 use cri::ContainerRuntime;
+use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::fieldpath::FieldContext;
 use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
 use nodeagent_core::pod;
 use nodeagent_core::stats::StatsCollector;
 
+use crate::certificate_manager::CertificateManager;
 use crate::config::KubeletConfig;
+use crate::lazy_informer::LazyInformer;
 use crate::machine;
 use crate::object_cache::ReferencedObjects;
 use crate::pod_logs::PodLogs;
@@ -29,6 +32,8 @@ pub(crate) struct KubeletContext {
     pub(crate) recorder: EventRecorder,
     pub(crate) objects: ReferencedObjects,
     pub(crate) tokens: TokenManager,
+    pub(crate) certificates: CertificateManager,
+    pub(crate) trust_bundles: LazyInformer<ClusterTrustBundle>,
     pub(crate) logs: PodLogs,
     pub(crate) settings: Arc<NodeSettings>,
     pub(crate) machine: nodeagent_core::node_status::MachineInfo,
@@ -60,6 +65,8 @@ impl KubeletContext {
             machine: machine::machine_info(&config, &runtime.version()),
             objects: ReferencedObjects::new(&client),
             tokens: TokenManager::new(client.clone()),
+            certificates: CertificateManager::new(&informers, recorder.clone(), &config.node_name),
+            trust_bundles: LazyInformer::new(&informers, ListScope::all()),
             logs: PodLogs::new(&config),
             config,
             client,

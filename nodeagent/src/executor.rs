@@ -344,6 +344,7 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
 /// Removes a pod's volumes, logs and cached data.
 pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> Result<(), String> {
     node.tokens.forget(uid);
+    node.certificates.forget(uid);
     node.pod_ips.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     let (dir, logs, uid) = (node.pod_dir(uid), node.logs.clone(), uid.to_owned());
     let outcome = tokio::task::spawn_blocking(move || {

@@ -1,6 +1,7 @@
 //! Node agent (kubelet): runs the pods of one node with a container runtime.
 
 pub mod agent;
+mod certificate_manager;
 mod config;
 mod container_log;
 mod context;
@@ -10,6 +11,7 @@ mod executor;
 pub mod hollow;
 mod housekeeping;
 mod image_manager;
+mod lazy_informer;
 mod machine;
 mod netns_tcp;
 mod node_shutdown;
@@ -23,6 +25,7 @@ mod server;
 mod token_manager;
 mod tunnel;
 mod userns_manager;
+mod volume_updates;
 mod volumes;
 
 pub use self::agent::{KubeletError, run};

@@ -113,6 +113,8 @@ pub(crate) fn source(volume: &Volume) -> Option<&dyn VolumeSource> {
 pub(crate) struct VolumeContext<'a> {
     node: &'a KubeletContext,
     pod: &'a Pod,
+    /// Name of the volume in the pod's spec.
+    name: &'a str,
     /// The volume's own directory.
     dir: PathBuf,
     /// User namespace of the pod.
@@ -130,6 +132,8 @@ pub(crate) enum VolumeError {
     Api(#[from] client::ClientError),
     #[error(transparent)]
     Disk(#[from] io::Error),
+    #[error("{0}")]
+    Certificates(String),
     #[error("hostPath type check failed: {0}")]
     HostPath(String),
     #[error("{0} is not supported by this node")]
@@ -209,7 +213,7 @@ async fn set_up_volume(
 ) -> Result<(), VolumeError> {
     let source = source(volume).ok_or_else(|| VolumeError::Unsupported("the volume type".to_owned()))?;
     let (dir, ids) = (volume_dir(pod_dir, &volume.name), userns_manager::id_mapping(pod_dir, pod)?);
-    source.set_up(&VolumeContext { node, pod, dir, ids, since }).await
+    source.set_up(&VolumeContext { node, pod, name: &volume.name, dir, ids, since }).await
 }
 
 /// Creates the directory of a pod and records its volumes, unless that was done before: they never change.

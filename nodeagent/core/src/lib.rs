@@ -16,6 +16,7 @@ pub mod network_files;
 pub mod node_shutdown;
 pub mod node_status;
 pub mod pod;
+pub mod pod_certificate;
 pub mod pod_fields;
 pub mod pod_worker;
 pub mod probe_worker;
@@ -23,6 +24,7 @@ pub mod qos;
 pub mod saturating_time;
 pub mod security_context;
 pub mod stats;
+pub mod trust_bundle;
 pub mod volume_payload;
 
 pub use lifecycle::PodStateMachine;

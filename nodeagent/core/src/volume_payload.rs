@@ -21,9 +21,10 @@ pub struct FileProjection {
     pub owner: Option<u32>,
 }
 
-/// Returns permission bits and owner of a service account token. The mode is 0600 if all containers run as the same
-/// user, who then owns the file, or if the pod has an `fsGroup`. Otherwise it is `default_mode`.
-pub fn token_file_permissions(pod: &Pod, default_mode: u32) -> (u32, Option<u32>) {
+/// Returns permission bits and owner of a service account token, pod certificate or trust bundle. The owner is `user`,
+/// or else the user of all containers if they have the same. The mode is 0600 if there is an owner or the pod has an
+/// `fsGroup`, and otherwise `default_mode`.
+pub fn credential_permissions(pod: &Pod, default_mode: u32, user: Option<i64>) -> (u32, Option<u32>) {
     let spec = pod::spec(pod);
     let context = spec.security_context.as_ref();
     let default_user = context.and_then(|it| it.run_as_user);
@@ -31,7 +32,8 @@ pub fn token_file_permissions(pod: &Pod, default_mode: u32) -> (u32, Option<u32>
     let mut users =
         containers.map(|it| it.security_context.as_ref().and_then(|it| it.run_as_user).or(default_user));
     let first = users.next().flatten();
-    let owner = first.filter(|_| users.all(|user| user == first)).and_then(|user| u32::try_from(user).ok());
+    let owner =
+        user.or(first.filter(|_| users.all(|user| user == first))).and_then(|user| u32::try_from(user).ok());
     let restricted = owner.is_some() || context.is_some_and(|it| it.fs_group.is_some());
     (if restricted { 0o600 } else { default_mode }, owner)
 }
@@ -200,7 +202,8 @@ mod tests {
     fn token_permissions_follow_user_and_fs_group() {
         let check = |spec: &str, expected| {
             let pod: Pod = serde_json::from_str(&format!(r#"{{"spec":{spec}}}"#)).expect("a pod");
-            assert_eq!(token_file_permissions(&pod, 0o644), expected, "{spec}");
+            assert_eq!(credential_permissions(&pod, 0o644, None), expected, "{spec}");
+            assert_eq!(credential_permissions(&pod, 0o644, Some(9)), (0o600, Some(9)), "{spec}");
         };
         check(r#"{"containers":[{"name":"a"}]}"#, (0o644, None));
         check(r#"{"securityContext":{"fsGroup":7},"containers":[{"name":"a"}]}"#, (0o600, None));

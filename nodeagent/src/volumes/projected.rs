@@ -1,8 +1,11 @@
-//! `projected` volumes: files of several ConfigMaps, Secrets, pod fields and service account tokens in one directory.
+//! `projected` volumes: files of several ConfigMaps, Secrets, pod fields, service account tokens, ClusterTrustBundles
+//! and pod certificates in one directory.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{ProjectedVolumeSource, ServiceAccountTokenProjection, VolumeProjection};
+use k8s_openapi::api::core::v1::{ProjectedVolumeSource, VolumeProjection};
+use nodeagent_core::pod_certificate::Credentials;
+use nodeagent_core::trust_bundle::trust_anchors;
 use nodeagent_core::volume_payload::{self, FileProjection, VolumePayload};
 
 use super::{VolumeContext, VolumeError, VolumeSource, config_map, downward_api, file_mode, secret};
@@ -10,14 +13,18 @@ use super::{VolumeContext, VolumeError, VolumeSource, config_map, downward_api, 
 impl VolumeSource for ProjectedVolumeSource {
     fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         async {
-            let mode = file_mode(self.default_mode);
             let mut all = VolumePayload::new();
+            // Continue after an error, so that all certificates are requested at once.
+            let mut outcome = Ok(());
             for (index, part) in self.sources.iter().flatten().enumerate() {
-                if let Some(kind) = unsupported_source(part) {
-                    return Err(VolumeError::Unsupported(format!("projected source {index} ({kind})")));
-                }
-                all.extend(files(volume, part, mode).await?);
+                let part = async {
+                    all.extend(files(volume, part, file_mode(self.default_mode)).await?);
+                    all.extend(credential_files(volume, self, index, part).await?);
+                    Ok::<_, VolumeError>(())
+                };
+                outcome = outcome.and(part.await);
             }
+            outcome?;
             volume.write_files(self, all, self.default_user)
         }
         .boxed()
@@ -30,22 +37,6 @@ impl VolumeSource for ProjectedVolumeSource {
     fn is_in_memory(&self) -> bool {
         true
     }
-}
-
-/// Returns the type of a source that this node does not support. It fails the pod, because a silently missing file
-/// would be worse.
-fn unsupported_source(part: &VolumeProjection) -> Option<&'static str> {
-    if part.cluster_trust_bundle.is_some() {
-        return Some("clusterTrustBundle");
-    }
-    if part.pod_certificate.is_some() {
-        return Some("podCertificate");
-    }
-    let known = part.config_map.is_some()
-        || part.secret.is_some()
-        || part.downward_api.is_some()
-        || part.service_account_token.is_some();
-    (!known).then_some("unknown")
 }
 
 async fn files(
@@ -63,41 +54,51 @@ async fn files(
     if let Some(it) = &part.downward_api {
         all.extend(downward_api::files(volume, it.items.as_deref(), mode)?);
     }
-    if let Some(it) = &part.service_account_token {
-        let (path, file) = token_file(volume, it, mode).await?;
-        all.insert(path, file);
-    }
     Ok(all)
 }
 
-async fn token_file(
+/// Returns the files of the sources whose permissions depend on the pod's user.
+async fn credential_files(
     volume: &VolumeContext<'_>,
-    source: &ServiceAccountTokenProjection,
-    mode: u32,
-) -> Result<(String, FileProjection), VolumeError> {
-    let seconds = source.expiration_seconds.unwrap_or(3600);
-    let audience = source.audience.as_deref().unwrap_or_default();
-    let token = volume.node.tokens.get(volume.pod, audience, seconds).await?;
-    let path = volume_payload::validate_path(&source.path)?;
-    let (mode, owner) = volume_payload::token_file_permissions(volume.pod, mode);
-    let owner = source.user.and_then(|user| u32::try_from(user).ok()).or(owner);
-    Ok((path, FileProjection { content: token.as_bytes().to_vec(), mode, owner }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unsupported_sources_are_detected() {
-        let check = |text: &str, expected: Option<&str>| {
-            let part: VolumeProjection = serde_json::from_str(text).expect("a source");
-            assert_eq!(unsupported_source(&part), expected, "{text}");
-        };
-        check(r#"{"configMap":{"name":"a"}}"#, None);
-        check(r#"{"serviceAccountToken":{"path":"token"}}"#, None);
-        check(r#"{"clusterTrustBundle":{"path":"ca.pem","name":"a"}}"#, Some("clusterTrustBundle"));
-        check(r#"{"podCertificate":{"signerName":"a/b","keyType":"ED25519"}}"#, Some("podCertificate"));
-        check("{}", Some("unknown"));
+    settings: &ProjectedVolumeSource,
+    index: usize,
+    part: &VolumeProjection,
+) -> Result<VolumePayload, VolumeError> {
+    let (node, pod) = (volume.node, volume.pod);
+    let mut all = VolumePayload::new();
+    let mut add = |path: &str, content: &str, user: Option<i64>| {
+        let (mode, owner) = volume_payload::credential_permissions(
+            pod,
+            file_mode(settings.default_mode),
+            user.or(settings.default_user),
+        );
+        all.insert(
+            volume_payload::validate_path(path)?,
+            FileProjection { content: content.into(), mode, owner },
+        );
+        Ok::<_, VolumeError>(())
+    };
+    if let Some(it) = &part.service_account_token {
+        let audience = it.audience.as_deref().unwrap_or_default();
+        let token = node.tokens.get(pod, audience, it.expiration_seconds.unwrap_or(3600)).await?;
+        add(&it.path, &token, it.user)?;
     }
+    if let Some(it) = &part.cluster_trust_bundle {
+        let bundles = node.trust_bundles.synced().await.map_err(VolumeError::Certificates)?.store();
+        let anchors = trust_anchors(it, bundles.iter().map(|bundle| &**bundle));
+        add(&it.path, &anchors.map_err(VolumeError::Certificates)?, it.user)?;
+    }
+    if let Some(it) = &part.pod_certificate {
+        let credentials = node.certificates.get(pod, (volume.name, index), it).await;
+        let Credentials { key, chain } = credentials.map_err(VolumeError::Certificates)?;
+        let bundle = format!("{key}{chain}");
+        for (path, content) in
+            [(&it.credential_bundle_path, bundle), (&it.key_path, key), (&it.certificate_chain_path, chain)]
+        {
+            if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
+                add(path, &content, it.user)?;
+            }
+        }
+    }
+    Ok(all)
 }

@@ -1,0 +1,163 @@
+//! Generates the keys of `podCertificate` sources, and requests their certificates. Keys are only kept in memory.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use client::core::event_correlator::{EventInfo, EventType};
+use client::event_recorder::EventRecorder;
+use client::{Client, ClientError, InformerFactory, ListScope};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::certificates::v1::{PodCertificateRequest, PodCertificateRequestSpec};
+use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use nodeagent_core::pod;
+use nodeagent_core::pod_certificate::{Credentials, MAX_REFRESH_JITTER, PodCertificate};
+
+use crate::lazy_informer::LazyInformer;
+
+/// Pod uid, name of the volume, and index of the source in it.
+type SourceKey = (String, String, usize);
+
+/// Certificates of the node's pods.
+pub(crate) struct CertificateManager {
+    /// Requests of this node.
+    pub(crate) requests: LazyInformer<PodCertificateRequest>,
+    client: Client,
+    recorder: EventRecorder,
+    node_name: String,
+    sources: Mutex<BTreeMap<SourceKey, PodCertificate>>,
+}
+
+impl CertificateManager {
+    pub(crate) fn new(informers: &InformerFactory, recorder: EventRecorder, node_name: &str) -> Self {
+        Self {
+            requests: LazyInformer::new(informers, ListScope::fields(format!("spec.nodeName={node_name}"))),
+            client: informers.client().clone(),
+            recorder,
+            node_name: node_name.to_owned(),
+            sources: Mutex::default(),
+        }
+    }
+
+    /// Returns the credentials of a source, and requests new ones if they are due. Does not wait for the signer. Calls
+    /// for the same source must not overlap.
+    pub(crate) async fn get(
+        &self,
+        pod: &Pod,
+        (volume, index): (&str, usize),
+        source: &PodCertificateProjection,
+    ) -> Result<Credentials, String> {
+        let requests = self.requests.synced().await?.store();
+        let (key, now) = ((pod::uid(pod).to_owned(), volume.to_owned(), index), Timestamp::now());
+        let needs_request = self.update(&key, |state| {
+            let request =
+                state.pending_request().and_then(|name| requests.get_by_name(pod::namespace(pod), name));
+            state.observe(request.map(|it| &**it), MAX_REFRESH_JITTER.mul_f64(rand::random()), now);
+            if let Some((reason, message)) = state.poll_warning(now) {
+                self.recorder.record(EventInfo::new_for(pod, EventType::Warning, reason, message.to_owned()));
+            }
+            state.needs_request(now)
+        });
+        if needs_request {
+            let (private_key, proof) = generate_key(&source.key_type)?;
+            let name = self.create_request(pod, source, proof).await;
+            let name = name.map_err(|error| format!("cannot create a PodCertificateRequest: {error}"))?;
+            self.update(&key, |state| state.requested(name, private_key, now));
+        }
+        self.update(&key, |state| state.credentials(&source.signer_name).cloned())
+    }
+
+    /// Drops the keys of a removed pod.
+    pub(crate) fn forget(&self, uid: &str) {
+        self.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
+    }
+
+    /// Creates a request and returns its name.
+    async fn create_request(
+        &self,
+        pod: &Pod,
+        source: &PodCertificateProjection,
+        proof: Vec<u8>,
+    ) -> Result<String, ClientError> {
+        let account_name = pod::spec(pod).service_account_name.as_deref().unwrap_or("default");
+        let account = self.client.get::<ServiceAccount>(Some(pod::namespace(pod)), account_name).await?;
+        let node = self.client.get::<Node>(None, &self.node_name).await?;
+        let owner = OwnerReference {
+            controller: None,
+            block_owner_deletion: None,
+            ..client::core::object::controller_reference(pod)
+        };
+        let metadata = ObjectMeta {
+            namespace: pod.metadata.namespace.clone(),
+            generate_name: Some("req-".to_owned()),
+            owner_references: Some(vec![owner]),
+            ..ObjectMeta::default()
+        };
+        let spec = PodCertificateRequestSpec {
+            max_expiration_seconds: source.max_expiration_seconds,
+            node_name: self.node_name.clone(),
+            node_uid: node.metadata.uid.unwrap_or_default(),
+            pod_name: pod::name(pod).to_owned(),
+            pod_uid: pod::uid(pod).to_owned(),
+            service_account_name: account_name.to_owned(),
+            service_account_uid: account.metadata.uid.unwrap_or_default(),
+            signer_name: source.signer_name.clone(),
+            stub_pkc_s10_request: ByteString(proof),
+            unverified_user_annotations: source.user_annotations.clone(),
+        };
+        let created = self.client.create(&PodCertificateRequest { metadata, spec, status: None }).await?;
+        Ok(created.metadata.name.unwrap_or_default())
+    }
+
+    fn update<T>(&self, key: &SourceKey, change: impl FnOnce(&mut PodCertificate) -> T) -> T {
+        change(self.lock().entry(key.clone()).or_default())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SourceKey, PodCertificate>> {
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns a new private key in PEM format, and an empty PKCS #10 request that proves its possession.
+fn generate_key(key_type: &str) -> Result<(String, Vec<u8>), String> {
+    let failed = |error: rcgen::Error| format!("cannot generate a key of type {key_type}: {error}");
+    let key = match key_type {
+        "ED25519" => generate_ed25519_key(),
+        "ECDSAP256" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
+        "ECDSAP384" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
+        _ => {
+            return Err(format!(
+                "this node cannot generate keys of type {key_type}; use ED25519, ECDSAP256 or ECDSAP384"
+            ));
+        }
+    }
+    .map_err(failed)?;
+    let mut request = rcgen::CertificateParams::default();
+    request.distinguished_name = rcgen::DistinguishedName::new();
+    Ok((key.serialize_pem(), request.serialize_request(&key).map_err(failed)?.der().to_vec()))
+}
+
+/// Generates a key in version 1 of PKCS #8 (RFC 8410, section 7). ring writes version 2, which OpenSSL 3.0 cannot read.
+fn generate_ed25519_key() -> Result<rcgen::KeyPair, rcgen::Error> {
+    const HEADER: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+    let mut seed = [0; 32];
+    let random = rustls::crypto::ring::default_provider().secure_random;
+    random.fill(&mut seed).map_err(|_| rcgen::Error::RingUnspecified)?;
+    rcgen::KeyPair::try_from([HEADER.as_slice(), &seed].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_is_signed_with_the_generated_key() {
+        use rcgen::PublicKeyData;
+        for key_type in ["ED25519", "ECDSAP256", "ECDSAP384"] {
+            let (key, proof) = generate_key(key_type).unwrap();
+            let request = rcgen::CertificateSigningRequestParams::from_der(&proof.into()).unwrap();
+            assert_eq!(request.public_key.der_bytes(), rcgen::KeyPair::from_pem(&key).unwrap().der_bytes());
+        }
+    }
+}

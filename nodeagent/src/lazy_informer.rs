@@ -1,0 +1,40 @@
+//! Informer that starts when it is first used, so that a node does not watch kinds that none of its pods needs.
+
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use client::core::object::TypedObject;
+use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
+use tokio_util::sync::CancellationToken;
+
+/// Maximum time to wait for the first list.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Informer for objects of the kind `K`.
+pub(crate) struct LazyInformer<K> {
+    informers: InformerFactory,
+    scope: ListScope,
+    /// Cancelled by the first use.
+    unused: CancellationToken,
+    kind: PhantomData<fn() -> K>,
+}
+
+impl<K: TypedObject> LazyInformer<K> {
+    pub(crate) fn new(informers: &InformerFactory, scope: ListScope) -> Self {
+        Self { informers: informers.clone(), scope, unused: CancellationToken::new(), kind: PhantomData }
+    }
+
+    /// Starts the informer if necessary, and waits until it has all objects.
+    pub(crate) async fn synced(&self) -> Result<SharedInformer<K>, String> {
+        self.unused.cancel();
+        let informer = self.informers.get(self.scope.clone());
+        let synced = tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await;
+        synced.map(|()| informer).map_err(|_| format!("{} informer has not yet synced", K::KIND))
+    }
+
+    /// Waits until the informer is used, and returns its changes.
+    pub(crate) async fn subscribe(&self) -> ChangeStream<K> {
+        self.unused.cancelled().await;
+        self.informers.get(self.scope.clone()).subscribe()
+    }
+}

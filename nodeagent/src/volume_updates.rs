@@ -1,0 +1,40 @@
+//! Updates projected volumes as soon as their ClusterTrustBundles or PodCertificateRequests change.
+
+use std::sync::Arc;
+
+use client::core::reflector::CacheChange;
+use k8s_openapi::api::core::v1::Pod;
+use nodeagent_core::lifecycle::PodEvent;
+use nodeagent_core::pod;
+
+use crate::pod_manager::PodManager;
+
+/// Follows the ClusterTrustBundles, once a pod uses any.
+pub(crate) async fn follow_trust_bundles(pods: Arc<PodManager>) {
+    let mut changes = pods.node.trust_bundles.subscribe().await;
+    while changes.next().await.is_some() {
+        while changes.try_next().is_some() {}
+        for handle in pods.workers().values().filter(|handle| uses_trust_bundles(&handle.pod())) {
+            handle.send(PodEvent::VolumesOutdated);
+        }
+    }
+}
+
+/// Follows the node's PodCertificateRequests, once a pod needs any.
+pub(crate) async fn follow_certificate_requests(pods: Arc<PodManager>) {
+    let mut changes = pods.node.certificates.requests.subscribe().await;
+    while let Some(change) = changes.next().await {
+        if let CacheChange::Applied { new, .. } = change
+            && new.status.as_ref().is_some_and(|status| status.conditions.is_some())
+            && let Some(handle) = pods.workers().get(&new.spec.pod_uid)
+        {
+            handle.send(PodEvent::VolumesOutdated);
+        }
+    }
+}
+
+fn uses_trust_bundles(pod: &Pod) -> bool {
+    let volumes = pod::spec(pod).volumes.iter().flatten();
+    let mut sources = volumes.filter_map(|volume| volume.projected.as_ref()?.sources.as_ref()).flatten();
+    sources.any(|source| source.cluster_trust_bundle.is_some())
+}
