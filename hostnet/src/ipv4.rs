@@ -4,6 +4,9 @@ use std::net::Ipv4Addr;
 
 use crate::Ipv4Net;
 
+/// Loopback addresses.
+pub const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
+
 /// Returns the number of addresses, at most `u32::MAX`.
 pub fn size(network: Ipv4Net) -> u32 {
     u32::try_from(1u64 << (32 - network.prefix_len())).unwrap_or(u32::MAX)

@@ -6,6 +6,7 @@
 use std::net::Ipv4Addr;
 
 use hostnet::Ipv4Net;
+use hostnet::ipv4::LOOPBACK;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
     self, Element, ElementValue, FAMILY_IPV4, Hook, MapType, NftExpr, NftTransaction, REGISTER, VERDICT,
@@ -84,7 +85,13 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     add_dispatch_rules(transaction, cidrs);
     for (name, number) in [("prerouting", 0), ("output", 3)] {
         transaction.add_chain(name, Some(Hook { kind: "nat", number, priority: PRIORITY_DNAT }));
-        transaction.add_rule(name, &[NftExpr::Jump("services")]);
+        // Only the node itself may use ports on its loopback addresses.
+        let mut dispatch = Vec::new();
+        if name == "prerouting" {
+            dispatch.extend(match_network(LOOPBACK, REGISTER, DESTINATION, false));
+        }
+        dispatch.push(NftExpr::Jump("services"));
+        transaction.add_rule(name, &dispatch);
     }
     transaction.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: PRIORITY_SNAT }));
     add_masquerade(transaction, cidrs);
@@ -161,6 +168,11 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
         NftExpr::Masquerade,
     ];
     transaction.add_rule("postrouting", &marked);
+    // A connection to a host port on 127.0.0.1 also comes from there, and the pod could not respond to that address.
+    let mut from_loopback = match_network(LOOPBACK, REGISTER, SOURCE, true).to_vec();
+    from_loopback.extend(match_network(cidrs.pods, REGISTER, DESTINATION, true));
+    from_loopback.push(NftExpr::Masquerade);
+    transaction.add_rule("postrouting", &from_loopback);
     transaction.add_rule("postrouting", &egress_from(cidrs.pods));
 }
 

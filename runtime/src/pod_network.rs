@@ -191,6 +191,7 @@ impl PodNetwork {
         // All devices have the same address: it is the source of the node's own connections to its pods.
         let node_ip = ipv4::nth(cidr, 1).ok_or(NetworkError::Exhausted(cidr))?;
         self.netlink.set_routed(index, GATEWAY_MAC).await?;
+        route_loopback(self.netns.as_deref(), link);
         self.netlink.add_address(index, node_ip, 32).await?;
         self.netlink.set_neighbour(index, ip, mac(ip)).await?;
         Ok(self.netlink.set_host_route(index, ip, ROUTE_PROTOCOL).await?)
@@ -391,6 +392,16 @@ fn enable_forwarding(netns: Option<&Path>) -> Result<(), NetError> {
     })
     .flatten()
     .map_err(NetError::of("enable IP forwarding"))
+}
+
+/// Lets the node's connections to a host port on 127.0.0.1 be routed to a pod. The source filter drops what the pod
+/// itself sends to such an address.
+fn route_loopback(netns: Option<&Path>, link: &str) {
+    let setting = format!("/proc/sys/net/ipv4/conf/{link}/route_localnet");
+    // The file can be read-only, for example in a container. Everything else works without it.
+    if let Err(error) = hostnet::netns::run_in(netns, || std::fs::write(&setting, "1")).flatten() {
+        tracing::debug!(setting, %error, "host ports of this pod will not work on loopback addresses");
+    }
 }
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

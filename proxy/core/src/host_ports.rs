@@ -21,7 +21,9 @@ pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
         let (Some(host_port), Some(container_port)) = ports else { continue };
         let Some(protocol) = Protocol::parse(port.protocol.as_deref()) else { continue };
         // Without `hostIP` the port is open on all addresses of the node.
-        let host_ip = port.host_ip.as_deref().and_then(|ip| ip.parse().ok()).unwrap_or(Ipv4Addr::UNSPECIFIED);
+        let host_ip = port.host_ip.as_deref().filter(|ip| !matches!(*ip, "" | "::"));
+        // A port on an IPv6 address must not be opened on any IPv4 address.
+        let Ok(host_ip) = host_ip.map_or(Ok(Ipv4Addr::UNSPECIFIED), str::parse) else { continue };
         let backends = vec![Backend { address, port: container_port }];
         let pool =
             BackendPool { backends, selection: SessionAffinity::None, masquerade: false, exclusive: false };
@@ -55,6 +57,7 @@ mod tests {
         check(&format!("{{{PORTS}}}"), RUNNING, &["0.0.0.0:8080 -> 10.244.0.2:80"]);
         let one = r#"{"containers":[{"name":"c","ports":[{"containerPort":80,"hostPort":80,"hostIP":"10.89.0.11"}]}]}"#;
         check(one, RUNNING, &["10.89.0.11:80 -> 10.244.0.2:80"]);
+        check(&one.replace("10.89.0.11", "::1"), RUNNING, &[]);
     }
 
     #[test]

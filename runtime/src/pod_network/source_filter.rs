@@ -15,7 +15,7 @@ use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
     self, Element, ElementValue, FAMILY_INET, Hook, MapType, NftExpr, NftTransaction, REGISTER,
 };
-use hostnet::{NetError, netns};
+use hostnet::{NetError, ipv4, netns};
 use nix::errno::Errno;
 
 const TABLE: &str = "orlop-pods";
@@ -28,6 +28,7 @@ const ADDRESS_BYTES: usize = 4;
 const NFPROTO_IPV4: u8 = 2;
 /// Offset of the source address in the IPv4 header.
 const SOURCE: u32 = 12;
+const DESTINATION: u32 = 16;
 
 /// Network device of a pod, and the pod's address.
 pub type PodAddress = (String, Ipv4Addr);
@@ -69,6 +70,9 @@ impl SourceFilter {
             NftExpr::Lookup { set: ADDRESSES, key: REGISTER, into: None },
             NftExpr::Accept,
         ];
+        // With `route_localnet`, a pod could otherwise reach servers on the node's loopback (CVE-2020-8558).
+        let to_loopback = nftables::match_network(ipv4::LOOPBACK, REGISTER, DESTINATION, true);
+        transaction.add_rule(CHAIN, &[from_pod.as_slice(), &to_loopback, &[NftExpr::Drop]].concat());
         transaction.add_rule(CHAIN, &[from_pod.as_slice(), own_address.as_slice()].concat());
         transaction.add_rule(CHAIN, &[from_pod.as_slice(), &[NftExpr::Drop]].concat());
         self.blocking(|socket| transaction.commit(socket)).await
