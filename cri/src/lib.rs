@@ -2,6 +2,7 @@
 
 mod auth;
 pub mod image_name;
+pub mod metrics;
 pub mod sysctls;
 
 use std::collections::BTreeMap;
@@ -529,6 +530,8 @@ pub trait ContainerRuntime: Send + Sync {
     fn stats(&self) -> BoxFuture<'_, Result<Vec<ContainerStats>, RuntimeError>>;
     /// Returns the resource usage of the whole node.
     fn node_stats(&self) -> BoxFuture<'_, Result<NodeStats, RuntimeError>>;
+    /// Returns detailed metrics of the node, and of its ready sandboxes and running containers.
+    fn metrics(&self) -> BoxFuture<'_, Result<Vec<metrics::CgroupMetrics>, RuntimeError>>;
     /// Returns a stream of changes. Events can be lost if the receiver is slow; then it must relist all pods.
     fn events(&self) -> BoxStream<'static, RuntimeEvent>;
     /// Returns the image with this name, if the node has it.

@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::fieldpath::FieldContext;
 use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
 use nodeagent_core::pod;
+use nodeagent_core::probe_metrics::ProbeMetrics;
 use nodeagent_core::stats::StatsCollector;
 
 use crate::certificate_manager::CertificateManager;
@@ -40,6 +41,7 @@ pub(crate) struct KubeletContext {
     /// Pod IPs by pod uid, so that they need not be requested from the runtime.
     pub(crate) pod_ips: Mutex<BTreeMap<String, Vec<IpAddr>>>,
     stats: Mutex<StatsCollector>,
+    probe_metrics: Mutex<ProbeMetrics>,
 }
 
 // === impl KubeletContext ===
@@ -48,6 +50,11 @@ impl KubeletContext {
     /// Returns the resource usage of the node and its containers.
     pub(crate) fn stats(&self) -> MutexGuard<'_, StatsCollector> {
         self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the counters of probes.
+    pub(crate) fn probe_metrics(&self) -> MutexGuard<'_, ProbeMetrics> {
+        self.probe_metrics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn new(
@@ -76,6 +83,7 @@ impl KubeletContext {
             settings,
             pod_ips: Mutex::default(),
             stats: Mutex::default(),
+            probe_metrics: Mutex::default(),
         })
     }
 

@@ -30,6 +30,7 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         round = round.wrapping_add(1);
         rotate_logs(&pods).await;
         refresh_volumes(&pods, round);
+        pods.node.probe_metrics().retain(|uid| pods.workers().contains_key(uid));
         if round.is_multiple_of(VOLUME_UPDATE_ROUNDS) {
             eviction::evict_pods_over_limit(&pods).await;
         }

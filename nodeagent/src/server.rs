@@ -10,8 +10,8 @@ use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use nodeagent_core::pod;
 use nodeagent_core::stats::{ContainerRef, ContainerRefs};
+use nodeagent_core::{cadvisor, pod};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -21,6 +21,9 @@ use crate::pod_worker::PodHandle;
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// Result of `/healthz` as a metric. Its only check is that the agent responds.
+const HEALTH_METRICS: &str = "# HELP kubernetes_healthcheck Result of a health check\n\
+    # TYPE kubernetes_healthcheck gauge\nkubernetes_healthcheck{name=\"ping\",type=\"healthz\"} 1\n";
 
 /// Serves one connection until the client closes it.
 pub(crate) async fn serve(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, pods: Arc<PodManager>) {
@@ -49,9 +52,16 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
             let refs = container_refs(pods).await;
             respond(StatusCode::OK, PROMETHEUS, pods.node.stats().resource_metrics(&refs))
         }
+        "/metrics/cadvisor" => match cadvisor_metrics(pods).await {
+            Ok(text) => respond(StatusCode::OK, PROMETHEUS, text),
+            Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
+        },
+        "/metrics/probes" => respond(StatusCode::OK, PROMETHEUS, pods.node.probe_metrics().render()),
+        "/metrics/slis" => respond(StatusCode::OK, PROMETHEUS, HEALTH_METRICS.into()),
         "/metrics" => respond(StatusCode::OK, PROMETHEUS, metrics(pods).await),
         _ => {
-            let endpoints = "/healthz, /metrics, /metrics/resource, /pods, /stats/summary";
+            let endpoints =
+                "/healthz, /metrics, /metrics/{cadvisor,probes,resource,slis}, /pods, /stats/summary";
             respond(
                 StatusCode::NOT_FOUND,
                 TEXT,
@@ -73,6 +83,16 @@ fn pods_json(pods: &PodManager) -> String {
     let bound: Vec<_> = pods.workers().values().map(PodHandle::pod).collect();
     let items: Vec<_> = bound.iter().map(|pod| &**pod).collect();
     json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}).to_string()
+}
+
+async fn cadvisor_metrics(pods: &PodManager) -> Result<String, cri::RuntimeError> {
+    let runtime = &pods.node.runtime;
+    // List the containers last: one that has exited in the meantime has no cgroup, and its counters would read 0.
+    let metrics = runtime.metrics().await?;
+    let (mut sandboxes, mut containers) = (runtime.list_sandboxes().await?, runtime.list_containers().await?);
+    sandboxes.retain(|it| it.ready);
+    containers.retain(|it| matches!(it.state, ContainerState::Running { .. }));
+    Ok(cadvisor::render(&pods.node.machine, &sandboxes, &containers, &metrics, jiff::Timestamp::now()))
 }
 
 /// Maps the running containers to their pods.

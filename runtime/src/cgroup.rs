@@ -4,6 +4,7 @@
 
 mod devices;
 mod limits;
+mod metrics;
 mod probe;
 mod processes;
 mod tree;
@@ -217,17 +218,16 @@ impl CgroupManager {
         outcome
     }
 
+    /// Returns the content of a file of a cgroup; nothing if it is missing.
+    fn read_file(&self, controller: &str, path: &str, file: &str) -> String {
+        self.dir_of(controller, path)
+            .and_then(|dir| fs::read_to_string(dir.join(file)).ok())
+            .unwrap_or_default()
+    }
+
     /// Returns the resource usage of a cgroup; zero for missing controllers.
     pub fn usage(&self, path: &str) -> CgroupStats {
-        let read = |controller: &str, file: &str| {
-            self.dir_of(controller, path)
-                .and_then(|dir| fs::read_to_string(dir.join(file)).ok())
-                .unwrap_or_default()
-        };
-        let number = |text: &str| text.trim().parse::<u64>().unwrap_or(0);
-        let field = |text: &str, name: &str| {
-            text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).map_or(0, number)
-        };
+        let read = |controller: &str, file: &str| self.read_file(controller, path, file);
         match self.version {
             CgroupVersion::V1(_) => {
                 let stat = read("memory", "memory.stat");
@@ -252,6 +252,15 @@ impl CgroupManager {
             }
         }
     }
+}
+
+fn number(text: &str) -> u64 {
+    text.trim().parse().unwrap_or(0)
+}
+
+/// Returns the number in the line `NAME NUMBER` of a file, or 0.
+fn field(text: &str, name: &str) -> u64 {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).map_or(0, number)
 }
 
 fn below(mount_point: &Path, path: &str) -> PathBuf {

@@ -6,6 +6,7 @@
 mod cleanup;
 mod container;
 mod metadata;
+mod metrics;
 mod oci_spec;
 mod sandbox;
 mod seccomp;
@@ -419,10 +420,12 @@ impl ContainerRuntime for EmbeddedRuntime {
         .boxed()
     }
 
-    /// Nodes of `orlop up` share one host, so only their own cgroup is counted. A dedicated host reports the root
-    /// cgroup.
+    fn metrics(&self) -> BoxFuture<'_, Result<Vec<cri::metrics::CgroupMetrics>, RuntimeError>> {
+        self.read_metrics().boxed()
+    }
+
     fn node_stats(&self) -> BoxFuture<'_, Result<NodeStats, RuntimeError>> {
-        let path = if self.config.netns.is_some() { self.config.cgroup_root.clone() } else { "/".to_owned() };
+        let path = self.node_cgroup();
         let cgroups = self.cgroups.clone();
         blocking(move || {
             let usage = cgroups.usage(&path);

@@ -3,6 +3,7 @@
 
 pub mod admission;
 pub mod backoff;
+pub mod cadvisor;
 pub mod cri_config;
 pub mod disk_pressure;
 pub mod env;
@@ -19,6 +20,7 @@ pub mod pod;
 pub mod pod_certificate;
 pub mod pod_fields;
 pub mod pod_worker;
+pub mod probe_metrics;
 pub mod probe_worker;
 pub mod qos;
 pub mod saturating_time;

@@ -1,0 +1,188 @@
+//! `/metrics/cadvisor`: resource usage with the metric names and labels of cAdvisor, which dashboards and alerts use.
+
+use std::fmt::Write as _;
+
+use cri::metrics::{CgroupMetrics, CpuLimitMetrics, DiskMetrics, TrafficMetrics};
+use cri::{ContainerState, ContainerStatus, SandboxStatus};
+use jiff::Timestamp;
+
+use crate::node_status::MachineInfo;
+
+/// Name without prefix, help text, and value of a metric.
+type Metric<T> = (&'static str, &'static str, fn(&T) -> f64);
+
+const CGROUP: &[Metric<CgroupMetrics>] = &[
+    ("memory_usage_bytes", "Used memory, including the page cache", |it| it.memory_usage as f64),
+    ("memory_working_set_bytes", "Working set", |it| it.memory_working_set as f64),
+    ("memory_rss", "Anonymous memory in bytes", |it| it.memory_rss as f64),
+    ("memory_cache", "Page cache in bytes", |it| it.memory_cache as f64),
+    ("memory_swap", "Used swap space in bytes", |it| it.memory_swap as f64),
+    ("spec_memory_limit_bytes", "Memory limit, or 0", |it| it.memory_limit as f64),
+    ("oom_events_total", "Processes killed for lack of memory", |it| it.oom_kills as f64),
+    ("threads", "Number of threads", |it| it.threads as f64),
+];
+
+const CPU: &[Metric<CgroupMetrics>] =
+    &[("usage_seconds_total", "Used CPU time", |it| it.cpu_usage.as_secs_f64())];
+
+const CPU_LIMIT: &[Metric<CpuLimitMetrics>] = &[
+    ("spec_cpu_quota", "CPU time per period in microseconds", |it| it.quota_us as f64),
+    ("spec_cpu_period", "Length of a period in microseconds", |it| it.period_us as f64),
+    ("cpu_cfs_periods_total", "Elapsed periods", |it| it.periods as f64),
+    ("cpu_cfs_throttled_periods_total", "Throttled periods", |it| it.throttled_periods as f64),
+    ("cpu_cfs_throttled_seconds_total", "Throttled time", |it| it.throttled.as_secs_f64()),
+];
+
+const DISK: &[Metric<DiskMetrics>] = &[
+    ("reads_total", "Completed reads", |it| it.reads as f64),
+    ("reads_bytes_total", "Bytes read", |it| it.read_bytes as f64),
+    ("writes_total", "Completed writes", |it| it.writes as f64),
+    ("writes_bytes_total", "Bytes written", |it| it.written_bytes as f64),
+];
+
+const TRAFFIC: &[Metric<TrafficMetrics>] = &[
+    ("bytes_total", "Bytes", |it| it.bytes as f64),
+    ("packets_total", "Packets", |it| it.packets as f64),
+    ("errors_total", "Errors", |it| it.errors as f64),
+    ("packets_dropped_total", "Dropped packets", |it| it.dropped as f64),
+];
+
+const MACHINE: &[Metric<MachineInfo>] = &[
+    ("cpu_cores", "Number of logical CPU cores", |it| it.cpu_milli as f64 / 1000.0),
+    ("memory_bytes", "Installed memory", |it| it.memory_bytes as f64),
+];
+
+const START: &[Metric<Timestamp>] =
+    &[("start_time_seconds", "Unix time of the start", |it| it.as_second() as f64)];
+const LAST_SEEN: &[Metric<Timestamp>] =
+    &[("last_seen", "Unix time of the sample", |it| it.as_second() as f64)];
+
+/// Returns the metrics in the Prometheus text format.
+///
+/// Series of a whole pod have no `container` and no `image`, and those of the node have `id="/"`: queries rely on this to
+/// count nothing twice. Cgroups of unknown containers are left out.
+pub fn render(
+    machine: &MachineInfo,
+    sandboxes: &[SandboxStatus],
+    containers: &[ContainerStatus],
+    metrics: &[CgroupMetrics],
+    now: Timestamp,
+) -> String {
+    let (mut cgroups, mut cpus, mut limits, mut starts) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut disks, mut received, mut transmitted) = (Vec::new(), Vec::new(), Vec::new());
+    for cgroup in metrics {
+        let container = containers.iter().find(|it| it.id.0 == cgroup.id);
+        let Some(labels) = labels(cgroup, container, sandboxes) else { continue };
+        let with = |name: &str, value: &str| format!("{labels},{name}={}", quoted(value));
+        cpus.push((with("cpu", "total"), cgroup));
+        limits.extend(cgroup.cpu_limit.as_ref().map(|limit| (labels.clone(), limit)));
+        disks.extend(cgroup.disks.iter().map(|(device, disk)| (with("device", device), disk)));
+        for (name, interface) in &cgroup.interfaces {
+            received.push((with("interface", name), &interface.received));
+            transmitted.push((with("interface", name), &interface.transmitted));
+        }
+        if let Some(ContainerState::Running { started_at }) = container.map(|it| &it.state) {
+            starts.push((labels.clone(), started_at));
+        }
+        cgroups.push((labels, cgroup));
+    }
+    let seen: Vec<_> = cgroups.iter().map(|(labels, _)| (labels.clone(), &now)).collect();
+    let mut out = String::new();
+    write_families(&mut out, "container", CGROUP, &cgroups);
+    write_families(&mut out, "container", CPU_LIMIT, &limits);
+    write_families(&mut out, "container", START, &starts);
+    write_families(&mut out, "container", LAST_SEEN, &seen);
+    write_families(&mut out, "container_cpu", CPU, &cpus);
+    write_families(&mut out, "container_fs", DISK, &disks);
+    write_families(&mut out, "container_network_receive", TRAFFIC, &received);
+    write_families(&mut out, "container_network_transmit", TRAFFIC, &transmitted);
+    write_families(
+        &mut out,
+        "machine",
+        MACHINE,
+        &[(format!("boot_id={}", quoted(&machine.info.boot_id)), machine)],
+    );
+    out
+}
+
+fn labels(
+    cgroup: &CgroupMetrics,
+    container: Option<&ContainerStatus>,
+    sandboxes: &[SandboxStatus],
+) -> Option<String> {
+    let sandbox_id = container.map_or(&cgroup.id, |it| &it.sandbox.0);
+    let [id, namespace, pod] = match sandboxes.iter().find(|it| it.id.0 == *sandbox_id) {
+        Some(sandbox) => [&*cgroup.cgroup, &sandbox.pod_namespace, &sandbox.pod_name].map(quoted),
+        None if cgroup.id.is_empty() => ["/", "", ""].map(quoted),
+        None => return None,
+    };
+    let [container, image, name] =
+        container.map_or([""; 3], |it| [&*it.name, &it.image, &it.id.0]).map(quoted);
+    Some(format!("container={container},id={id},image={image},name={name},namespace={namespace},pod={pod}"))
+}
+
+/// Quotes the value of a label. The format has only these three escape sequences.
+fn quoted(value: &str) -> String {
+    format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+}
+
+fn write_families<T>(out: &mut String, prefix: &str, families: &[Metric<T>], series: &[(String, &T)]) {
+    for (name, help, value) in families {
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        // Writing to a string does not fail.
+        let _ = writeln!(out, "# HELP {prefix}_{name} {help}\n# TYPE {prefix}_{name} {kind}");
+        for (labels, source) in series {
+            let _ = writeln!(out, "{prefix}_{name}{{{labels}}} {}", value(source));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cri::{ContainerId, SandboxId};
+
+    use super::*;
+
+    #[test]
+    fn labels_distinguish_node_pod_and_container() {
+        let now = Timestamp::UNIX_EPOCH;
+        let sandbox = SandboxStatus {
+            id: SandboxId("s".into()),
+            pod_uid: "u".into(),
+            pod_name: "p".into(),
+            pod_namespace: "d".into(),
+            attempt: 0,
+            ready: true,
+            created_at: now,
+            ips: vec![],
+            labels: [].into(),
+        };
+        let container = ContainerStatus {
+            id: ContainerId("c".into()),
+            sandbox: sandbox.id.clone(),
+            name: "web".into(),
+            attempt: 0,
+            image: "x:1".into(),
+            image_id: String::new(),
+            state: ContainerState::Running { started_at: now },
+            log_path: "".into(),
+            labels: [].into(),
+        };
+        let metrics = ["", "s", "c", "unknown"].map(|id| CgroupMetrics {
+            id: id.into(),
+            cgroup: format!("/pods/{id}"),
+            memory_rss: 7,
+            ..CgroupMetrics::default()
+        });
+        let text = render(&MachineInfo::default(), &[sandbox], &[container], &metrics, now);
+        let series: Vec<_> =
+            text.lines().filter_map(|line| line.strip_prefix("container_memory_rss")).collect();
+        let expected = [
+            r#"{container="",id="/",image="",name="",namespace="",pod=""} 7"#,
+            r#"{container="",id="/pods/s",image="",name="",namespace="d",pod="p"} 7"#,
+            r#"{container="web",id="/pods/c",image="x:1",name="c",namespace="d",pod="p"} 7"#,
+        ];
+        assert_eq!(series, expected);
+        assert!(text.contains("# TYPE container_cpu_usage_seconds_total counter\n"), "{text}");
+    }
+}

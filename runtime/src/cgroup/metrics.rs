@@ -1,0 +1,139 @@
+//! Reads the detailed metrics of a cgroup.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cri::metrics::{CgroupMetrics, CpuLimitMetrics, DiskMetrics};
+
+use super::{CgroupManager, CgroupVersion, field, number};
+
+/// In cgroup v1, a memory limit above this means that there is none.
+const UNLIMITED: u64 = 1 << 62;
+
+impl CgroupManager {
+    /// Returns the metrics of a cgroup; zero for missing controllers.
+    pub fn metrics(&self, path: &str) -> CgroupMetrics {
+        // The name of each file starts with that of its controller.
+        let read = |file: &str| self.read_file(file.split('.').next().unwrap_or_default(), path, file);
+        let metrics = match self.version {
+            CgroupVersion::V1(_) => read_v1(read),
+            CgroupVersion::V2(_) => read_v2(read),
+        };
+        let usage = self.usage(path);
+        CgroupMetrics {
+            cgroup: path.to_owned(),
+            cpu_usage: usage.cpu,
+            memory_working_set: usage.working_set,
+            threads: number(&read("pids.current")),
+            disks: metrics.disks.into_iter().map(|(numbers, disk)| (device_path(numbers), disk)).collect(),
+            ..metrics
+        }
+    }
+}
+
+fn read_v1(read: impl Fn(&str) -> String) -> CgroupMetrics {
+    let (cpu, memory) = (read("cpu.stat"), read("memory.stat"));
+    let bytes = read("blkio.throttle.io_service_bytes_recursive");
+    let operations = read("blkio.throttle.io_serviced_recursive");
+    let disk = |line: &str| {
+        let (device, read_bytes) = line.split_once(" Read ")?;
+        let disk = DiskMetrics {
+            reads: field(&operations, &format!("{device} Read")),
+            read_bytes: number(read_bytes),
+            writes: field(&operations, &format!("{device} Write")),
+            written_bytes: field(&bytes, &format!("{device} Write")),
+        };
+        Some((device.to_owned(), disk))
+    };
+    let throttled = Duration::from_nanos(field(&cpu, "throttled_time"));
+    CgroupMetrics {
+        cpu_limit: cpu_limit(&read("cpu.cfs_quota_us"), &read("cpu.cfs_period_us"), &cpu, throttled),
+        memory_usage: number(&read("memory.usage_in_bytes")),
+        memory_rss: field(&memory, "total_rss"),
+        memory_cache: field(&memory, "total_cache"),
+        memory_swap: field(&memory, "total_swap"),
+        memory_limit: Some(number(&read("memory.limit_in_bytes"))).filter(|it| *it < UNLIMITED).unwrap_or(0),
+        oom_kills: field(&read("memory.oom_control"), "oom_kill"),
+        disks: bytes.lines().filter_map(disk).collect(),
+        ..CgroupMetrics::default()
+    }
+}
+
+fn read_v2(read: impl Fn(&str) -> String) -> CgroupMetrics {
+    let (cpu, memory, cpu_max) = (read("cpu.stat"), read("memory.stat"), read("cpu.max"));
+    let (quota, period) = cpu_max.split_once(' ').unwrap_or_default();
+    let disk = |line: &str| {
+        let (device, rest) = line.split_once(' ')?;
+        let values: BTreeMap<_, _> = rest.split(' ').filter_map(|pair| pair.split_once('=')).collect();
+        let [reads, read_bytes, writes, written_bytes] =
+            ["rios", "rbytes", "wios", "wbytes"].map(|name| values.get(name).copied().map_or(0, number));
+        Some((device.to_owned(), DiskMetrics { reads, read_bytes, writes, written_bytes }))
+    };
+    let (memory_rss, memory_cache) = (field(&memory, "anon"), field(&memory, "file"));
+    CgroupMetrics {
+        cpu_limit: cpu_limit(quota, period, &cpu, Duration::from_micros(field(&cpu, "throttled_usec"))),
+        // The root cgroup has no `memory.current`.
+        memory_usage: read("memory.current").trim().parse().unwrap_or(memory_rss + memory_cache),
+        memory_rss,
+        memory_cache,
+        memory_swap: number(&read("memory.swap.current")),
+        memory_limit: number(&read("memory.max")),
+        oom_kills: field(&read("memory.events"), "oom_kill"),
+        disks: read("io.stat").lines().filter_map(disk).collect(),
+        ..CgroupMetrics::default()
+    }
+}
+
+/// Returns `None` if the quota is `-1` or `max`.
+fn cpu_limit(quota: &str, period: &str, stat: &str, throttled: Duration) -> Option<CpuLimitMetrics> {
+    Some(CpuLimitMetrics {
+        quota_us: quota.trim().parse().ok()?,
+        period_us: number(period),
+        periods: field(stat, "nr_periods"),
+        throttled_periods: field(stat, "nr_throttled"),
+        throttled,
+    })
+}
+
+/// Converts `MAJOR:MINOR` to the path of the block device, if the kernel has it.
+fn device_path(numbers: String) -> String {
+    let device = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
+    device.file_name().map_or(numbers, |name| format!("/dev/{}", name.to_string_lossy()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_cgroup_versions_give_the_same_metrics() {
+        let v1 = read_v1(|file| {
+            String::from(match file {
+                "cpu.stat" => "nr_periods 9\nnr_throttled 4\nthrottled_time 2000\n",
+                "cpu.cfs_quota_us" => "50\n",
+                "cpu.cfs_period_us" => "100\n",
+                "memory.stat" => "rss 1\ntotal_rss_huge 0\ntotal_rss 5\ntotal_cache 6\n",
+                "memory.usage_in_bytes" => "11\n",
+                "memory.limit_in_bytes" => "9223372036854771712\n",
+                "blkio.throttle.io_service_bytes_recursive" => "8:0 Read 10\n8:0 Write 20\nTotal 30\n",
+                "blkio.throttle.io_serviced_recursive" => "8:0 Read 1\n8:0 Write 2\nTotal 3\n",
+                _ => "",
+            })
+        });
+        let v2 = read_v2(|file| {
+            String::from(match file {
+                "cpu.stat" => "nr_periods 9\nnr_throttled 4\nthrottled_usec 2\n",
+                "cpu.max" => "50 100\n",
+                "memory.stat" => "anon 5\nfile 6\n",
+                "memory.max" => "max\n",
+                "io.stat" => "8:0 rbytes=10 wbytes=20 rios=1 wios=2 dbytes=0 dios=0\n",
+                _ => "",
+            })
+        });
+        assert_eq!(v1, v2);
+        assert_eq!(
+            (v1.memory_rss, v1.disks["8:0"].writes, v1.cpu_limit.unwrap().throttled_periods),
+            (5, 2, 4)
+        );
+    }
+}
