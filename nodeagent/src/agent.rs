@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
-use crate::{housekeeping, node_status, pod_manager, tunnel, volume_updates};
+use crate::{housekeeping, node_status, pod_manager, server, tunnel, volume_updates};
 
 /// Fatal error at the start of the agent.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +60,7 @@ pub async fn run(
     tasks.spawn(housekeeping::collect_stats(node.clone()));
     tasks.spawn(volume_updates::follow_trust_bundles(pods.clone()));
     tasks.spawn(volume_updates::follow_certificate_requests(pods.clone()));
+    tasks.spawn(server::listener::run(pods.clone()));
     tasks.spawn(tunnel::maintain_tunnels(node.config.tunnels.clone(), pods.clone()));
     let mut stop = node.config.stop.clone();
     let stop_pods = async {

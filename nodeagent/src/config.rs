@@ -22,6 +22,8 @@ pub struct KubeletConfig {
     pub data_dir: PathBuf,
     /// IP addresses of the node. The first one is the primary address.
     pub addresses: Vec<IpAddr>,
+    /// Kubelet port on the primary address, for monitoring. `None`: the agent opens no port.
+    pub port: Option<u16>,
     /// Network namespace of the node. `None`: that of the agent.
     pub netns: Option<PathBuf>,
     /// IP addresses of the cluster DNS.
@@ -75,6 +77,7 @@ impl KubeletConfig {
             node_name: node_name.into(),
             data_dir: data_dir.into(),
             addresses,
+            port: None,
             netns: None,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             cluster_domain: "cluster.local".into(),

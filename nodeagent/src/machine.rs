@@ -31,6 +31,7 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
         reserved_cpu_milli: 0,
         reserved_memory_bytes: 100 << 20,
         addresses: config.addresses.clone(),
+        port: config.port,
         info: NodeSystemInfo {
             architecture: node_status::go_arch(std::env::consts::ARCH).to_owned(),
             boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),

@@ -1,4 +1,4 @@
-//! Opens TCP connections from inside a network namespace.
+//! Opens TCP connections and ports inside a network namespace.
 
 use std::fs::File;
 use std::io;
@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream as StdStream};
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 
 /// Connects to `address` from the network namespace at `netns`, or from the agent's.
 pub(crate) async fn connect(
@@ -19,20 +19,31 @@ pub(crate) async fn connect(
             .await
             .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
     };
-    let path = path.to_owned();
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    // Use a new thread, because a thread of the pool must not change its network namespace.
-    std::thread::Builder::new().name("node-dial".into()).stack_size(128 * 1024).spawn(move || {
-        let _ = sender.send(connect_in(&path, address, timeout));
-    })?;
-    let stream = receiver.await.map_err(|_| io::Error::other("the connecting thread panicked"))??;
+    let timeout = timeout.max(Duration::from_millis(1));
+    let stream = run_in(path, move || StdStream::connect_timeout(&address, timeout)).await?;
+    stream.set_nonblocking(true)?;
     TcpStream::from_std(stream)
 }
 
-fn connect_in(path: &Path, address: SocketAddr, timeout: Duration) -> io::Result<StdStream> {
-    let namespace = File::open(path)?;
-    nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET)?;
-    let stream = StdStream::connect_timeout(&address, timeout.max(Duration::from_millis(1)))?;
-    stream.set_nonblocking(true)?;
-    Ok(stream)
+/// Listens on `address` in the network namespace at `netns`, or in the agent's.
+pub(crate) async fn listen(netns: Option<&Path>, address: SocketAddr) -> io::Result<TcpListener> {
+    let Some(path) = netns else { return TcpListener::bind(address).await };
+    let listener = run_in(path, move || std::net::TcpListener::bind(address)).await?;
+    listener.set_nonblocking(true)?;
+    TcpListener::from_std(listener)
+}
+
+async fn run_in<T: Send + 'static>(
+    netns: &Path,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let namespace = File::open(netns)?;
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    // Use a new thread, because a thread of the pool must not change its network namespace.
+    std::thread::Builder::new().name("node-dial".into()).stack_size(128 * 1024).spawn(move || {
+        let entered = nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET);
+        // Fails if the caller has stopped waiting.
+        let _ = sender.send(entered.map_err(io::Error::from).and_then(|()| work()));
+    })?;
+    receiver.await.map_err(|_| io::Error::other("the thread in the network namespace panicked"))?
 }

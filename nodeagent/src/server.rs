@@ -1,4 +1,8 @@
-//! HTTP API of the node agent, reached through the tunnel. It has some of the kubelet's endpoints.
+//! HTTP API of the node agent, reached through the tunnel or the kubelet port. It has the kubelet's endpoints for
+//! monitoring, which only read.
+
+mod auth;
+pub(crate) mod listener;
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -9,6 +9,9 @@ use nodeagent_core::node_shutdown::ShutdownGracePeriods;
 
 use kubectl::duration::parse_duration;
 
+/// Port on which monitoring software expects a kubelet.
+const KUBELET_PORT: u16 = 10250;
+
 /// Flags for how a node uses its host.
 #[derive(Args, Clone, Debug)]
 pub struct HostArgs {
@@ -25,6 +28,9 @@ pub struct HostArgs {
     /// host can have
     #[arg(long, value_name = "NUMBER", value_parser = parse_pids_limit, allow_negative_numbers = true)]
     pod_max_pids: Option<i64>,
+    /// HTTPS port on which a node serves its metrics to Prometheus and metrics-server; 0: none
+    #[arg(long, value_name = "PORT", default_value_t = KUBELET_PORT)]
+    kubelet_port: u16,
 }
 
 /// Parses a process limit: -1 (none), or a number that the kernel accepts.
@@ -46,6 +52,7 @@ impl Default for HostArgs {
             shutdown_grace_period,
             shutdown_grace_period_critical_pods,
             pod_max_pids: None,
+            kubelet_port: KUBELET_PORT,
         }
     }
 }
@@ -66,6 +73,11 @@ impl HostArgs {
         self.pod_max_pids.or(default).filter(|limit| *limit > 0)
     }
 
+    /// Returns the port for metrics, unless it is disabled.
+    pub fn kubelet_port(&self) -> Option<u16> {
+        Some(self.kubelet_port).filter(|port| *port != 0)
+    }
+
     /// Returns the flags as command line arguments, for an agent in a separate process.
     pub fn to_arguments(&self) -> Vec<OsString> {
         let duration = |value: Duration| OsString::from(format!("{}ms", value.as_millis()));
@@ -74,6 +86,7 @@ impl HostArgs {
             duration(self.shutdown_grace_period),
             "--shutdown-grace-period-critical-pods".into(),
             duration(self.shutdown_grace_period_critical_pods),
+            format!("--kubelet-port={}", self.kubelet_port).into(),
         ];
         if let Some(file) = &self.resolv_conf {
             arguments.extend(["--resolv-conf".into(), file.clone()]);

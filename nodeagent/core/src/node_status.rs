@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use cri::Image;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, NodeAddress, NodeCondition, NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures,
-    NodeStatus, NodeSystemInfo,
+    ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+    NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -35,6 +35,8 @@ pub struct MachineInfo {
     pub reserved_memory_bytes: i64,
     /// IP addresses of the node.
     pub addresses: Vec<IpAddr>,
+    /// Kubelet port, if the node has one.
+    pub port: Option<u16>,
     /// Kernel, operating system and other information.
     pub info: NodeSystemInfo,
 }
@@ -124,6 +126,9 @@ pub fn status(
         allocatable: Some(allocatable(machine)),
         capacity: Some(capacity(machine)),
         conditions: Some(conditions),
+        daemon_endpoints: Some(NodeDaemonEndpoints {
+            kubelet_endpoint: Some(DaemonEndpoint { port: machine.port.map_or(0, i32::from) }),
+        }),
         images: Some(image_list(images)),
         features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
         node_info: Some(machine.info.clone()),
