@@ -37,6 +37,8 @@ pub struct Subresource {
     pub prepare_for_update: fn(&mut Value, &Value, &str),
     /// Checks the object after a write, given the previous object.
     pub validate_update: fn(&Value, &Value, &mut ErrorList),
+    /// Whether the checks of a status need the spec. Otherwise a patch of the status does not parse it.
+    pub reads_spec: bool,
 }
 
 /// What handles requests for a subresource, or for a kind whose objects are not stored.
@@ -151,6 +153,7 @@ impl Subresource {
             fixed_fields: &[],
             prepare_for_update: |_, _, _| {},
             validate_update: |_, _, _| {},
+            reads_spec: false,
         }
     }
 

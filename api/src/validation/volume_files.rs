@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::signer::check_signer;
-use super::{ErrorList, Field, environment, labels, metadata};
+use super::signer::{check_signer, check_user_annotations, max_expiration_seconds};
+use super::{ErrorList, Field, environment, labels};
 use crate::field_error::quote;
 use crate::json::fields::{entries, list, text};
 use crate::names;
@@ -16,7 +16,6 @@ const FIELDS: &[&str] =
 /// Fields of a `podCertificate` that name a file, and its content.
 const CERTIFICATE_FILES: [(&str, &str); 3] =
     [("certificateChainPath", "chain"), ("keyPath", "key"), ("credentialBundlePath", "credential bundle")];
-const DAY_SECONDS: i64 = 24 * 60 * 60;
 
 /// Checks the files of a ConfigMap or Secret.
 pub fn check_keys(source: Field<'_, '_>, errors: &mut ErrorList) {
@@ -139,20 +138,12 @@ fn check_trust_bundle(bundle: Field<'_, '_>, errors: &mut ErrorList) {
 fn check_certificate(certificate: Field<'_, '_>, errors: &mut ErrorList) {
     let (signer, annotations) = (certificate.get("signerName"), certificate.get("userAnnotations"));
     check_signer(signer.text(), &signer, errors);
-    metadata::check_annotations(annotations.value, &annotations, errors);
-    for (key, _) in entries(annotations.value).filter(|(key, _)| !key.contains('/')) {
-        errors.invalid(
-            &annotations,
-            key.to_lowercase(),
-            "must be a domain-prefixed key (such as \"acme.io/foo\")",
-        );
-    }
+    check_user_annotations(annotations.value, &annotations, errors);
     check_permissions(certificate, errors);
     let key_types = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
     certificate.get("keyType").or_empty().one_of(&key_types, errors);
     let seconds = certificate.get("maxExpirationSeconds");
-    let max =
-        if names::is_in_domain(signer.text(), "kubernetes.io") { DAY_SECONDS } else { 91 * DAY_SECONDS };
+    let max = max_expiration_seconds(signer.text());
     seconds.in_range(3600..=i64::MAX, "if provided, maxExpirationSeconds must be >= 3600", errors);
     seconds.in_range(i64::MIN..=max, &format!("if provided, maxExpirationSeconds must be <= {max}"), errors);
     CERTIFICATE_FILES.iter().for_each(|(field, _)| certificate.get(field).check(file_path, errors));

@@ -1,5 +1,7 @@
 //! ClusterTrustBundle: trusted root certificates.
 
+use std::collections::BTreeMap;
+
 use crate::kind::prelude::*;
 use crate::validation::signer::check_signer;
 
@@ -13,17 +15,22 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     requires_resource_version: true,
-    no_controller: true,
     check_name: names::path_segment,
     validate,
+    validate_create: check_trust_bundle,
     validate_update: |new, old, errors| {
         check_same(new, old, &["spec", "signerName"], errors);
+        if new["spec"]["trustBundle"] != old["spec"]["trustBundle"] {
+            check_trust_bundle(new, errors);
+        }
     },
     generation: Generation::Absent,
     columns: COLUMNS,
     selectable_fields: &[SelectableField::new("spec.signerName")],
     ..Kind::CLUSTER
 };
+
+const MAX_BUNDLE_BYTES: usize = 1 << 20;
 
 const COLUMNS: Columns = Columns { definitions: &[NAME, Column::text("SignerName")], cells };
 
@@ -49,12 +56,44 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         }
         _ => check_signer(signer, &root.field("signerName"), errors),
     }
-    let field_path = root.field("trustBundle");
-    match text(&object["spec"]["trustBundle"]) {
-        "" => errors.required(&field_path, "ClusterTrustBundle must have non-empty trustBundle"),
-        bundle if !bundle.contains("-----BEGIN CERTIFICATE-----") => {
-            errors.invalid(&field_path, "<value omitted>", "at least one trust anchor must be provided");
+}
+
+/// Checks that the bundle consists of distinct CA certificates.
+fn check_trust_bundle(object: &Value, errors: &mut ErrorList) {
+    const PATH: &str = "spec.trustBundle";
+    let bundle = text(&object["spec"]["trustBundle"]);
+    if bundle.len() > MAX_BUNDLE_BYTES {
+        return errors.add(FieldError::too_long(PATH, MAX_BUNDLE_BYTES));
+    }
+    let mut invalid = |detail: String| errors.add(FieldError::invalid(PATH, "<value omitted>", detail));
+    let blocks = match pem::parse_many(bundle) {
+        Ok(blocks) if blocks.is_empty() => {
+            return invalid("at least one trust anchor must be provided".into());
         }
-        _ => {}
+        Ok(blocks) => blocks,
+        Err(error) => return invalid(format!("is not in PEM format: {error}")),
+    };
+    let mut indices: BTreeMap<&[u8], Vec<String>> = BTreeMap::new();
+    for (index, block) in blocks.iter().enumerate() {
+        match anchor_problem(block) {
+            Some(problem) => invalid(format!("entry {index} {problem}")),
+            None => indices.entry(block.contents()).or_default().push(index.to_string()),
+        }
+    }
+    for same in indices.values().filter(|same| same.len() > 1) {
+        invalid(format!("duplicate trust anchor (indices [{}])", same.join(" ")));
+    }
+}
+
+fn anchor_problem(block: &pem::Pem) -> Option<String> {
+    if block.tag() != "CERTIFICATE" {
+        return Some(format!("has bad block type: {}", block.tag()));
+    }
+    if block.headers().iter().next().is_some() {
+        return Some("has PEM block headers".into());
+    }
+    match x509_parser::parse_x509_certificate(block.contents()) {
+        Ok(([], certificate)) => (!certificate.is_ca()).then(|| "does not have the CA bit set".into()),
+        _ => Some("does not parse as X.509".into()),
     }
 }

@@ -1,7 +1,14 @@
 //! PodCertificateRequest: request of a node for a certificate of one of its pods.
 
+mod status;
+
+use base64::Engine as _;
+use x509_parser::error::X509Error;
+use x509_parser::prelude::{FromDer, X509CertificationRequest};
+use x509_parser::public_key::PublicKey;
+
 use crate::kind::prelude::*;
-use crate::validation::signer::check_signer;
+use crate::validation::signer::{check_signer, check_user_annotations, max_expiration_seconds};
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -13,13 +20,13 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     requires_resource_version: true,
-    subresources: &[STATUS],
-    no_controller: true,
-    validate,
+    subresources: &[status::SUBRESOURCE],
+    validate_create,
     validate_update: |new, old, errors| {
         check_same(new, old, &["spec"], errors);
     },
     generation: Generation::Absent,
+    columns: COLUMNS,
     selectable_fields: &[
         SelectableField::new("spec.signerName"),
         SelectableField::new("spec.podName"),
@@ -28,13 +35,96 @@ pub const KIND: Kind = Kind {
     ..Kind::NAMESPACED
 };
 
-fn validate(object: &Value, errors: &mut ErrorList) {
+const COLUMNS: Columns = Columns {
+    definitions: &[
+        NAME,
+        Column::text("PodName"),
+        Column::text("ServiceAccountName"),
+        Column::text("NodeName"),
+        Column::text("SignerName"),
+        Column::text("State"),
+        Column::wide("UnverifiedUserAnnotations"),
+    ],
+    cells,
+};
+
+const HOUR: i64 = 3600;
+const MAX_UID_BYTES: usize = 128;
+const MAX_REQUEST_BYTES: usize = 10 * 1024;
+const REQUEST_PATH: &str = "spec.stubPKCS10Request";
+
+fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
+    let spec = &object["spec"];
+    let mut cells = vec![cell::name(object)];
+    cells.extend(
+        ["podName", "serviceAccountName", "nodeName", "signerName"].map(|it| Value::from(text(&spec[it]))),
+    );
+    cells.push(status::outcome(object).unwrap_or("Pending").into());
+    cells.push(cell::pairs(&spec["unverifiedUserAnnotations"]));
+    cells
+}
+
+fn validate_create(object: &Value, errors: &mut ErrorList) {
     let root = FieldPath::root("spec");
     let spec = &object["spec"];
-    for field in ["podName", "podUID", "serviceAccountName", "serviceAccountUID", "nodeName", "nodeUID"] {
-        if text(&spec[field]).is_empty() {
-            errors.required(&root.field(field), "");
+    let signer = text(&spec["signerName"]);
+    check_signer(signer, &root.field("signerName"), errors);
+    check_user_annotations(
+        &spec["unverifiedUserAnnotations"],
+        &root.field("unverifiedUserAnnotations"),
+        errors,
+    );
+    for (name, uid) in
+        [("podName", "podUID"), ("serviceAccountName", "serviceAccountUID"), ("nodeName", "nodeUID")]
+    {
+        errors.reasons(&root.field(name), text(&spec[name]), names::dns1123_subdomain(text(&spec[name])));
+        match text(&spec[uid]).len() {
+            0 => errors.invalid(&root.field(uid), "", "must not be empty"),
+            1..=MAX_UID_BYTES => {}
+            _ => errors.add(FieldError::too_long(root.field(uid).to_string(), MAX_UID_BYTES)),
         }
     }
-    check_signer(text(&spec["signerName"]), &root.field("signerName"), errors);
+    let max = max_expiration_seconds(signer);
+    if let Some(seconds) = spec["maxExpirationSeconds"].as_i64().filter(|it| !(HOUR..=max).contains(it)) {
+        errors.invalid(
+            &root.field("maxExpirationSeconds"),
+            seconds,
+            format!("must be in the range [{HOUR}, {max}]"),
+        );
+    }
+    if let Err(error) = requested_key(spec) {
+        errors.add(error);
+    }
+}
+
+/// Verifies the PKCS #10 request, which proves that the node has the private key. Returns the public key.
+fn requested_key(spec: &Value) -> Result<Vec<u8>, FieldError> {
+    let der = base64::prelude::BASE64_STANDARD.decode(text(&spec["stubPKCS10Request"])).unwrap_or_default();
+    if der.len() > MAX_REQUEST_BYTES {
+        return Err(FieldError::too_long(REQUEST_PATH, MAX_REQUEST_BYTES));
+    }
+    let Ok(([], request)) = X509CertificationRequest::from_der(&der) else {
+        return Err(invalid(REQUEST_PATH, "must be a valid PKCS#10 CSR"));
+    };
+    let key = &request.certification_request_info.subject_pki;
+    if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
+        let bits = rsa.modulus.iter().skip_while(|byte| **byte == 0).count() * 8;
+        if !matches!(bits, 3072 | 4096) {
+            let detail = "RSA keys must have modulus size 3072 or 4096";
+            return Err(FieldError::invalid(REQUEST_PATH, format!("{bits}-bit modulus"), detail));
+        }
+    }
+    match request.verify_signature() {
+        Ok(()) => Ok(key.subject_public_key.data.to_vec()),
+        Err(X509Error::SignatureUnsupportedAlgorithm) => {
+            let detail = "unknown public key type; supported types are Ed25519, ECDSA (P256, P384), and RSA";
+            Err(invalid(REQUEST_PATH, detail))
+        }
+        Err(_) => Err(invalid(REQUEST_PATH, "invalid signature")),
+    }
+}
+
+/// Returns an error that does not repeat the value.
+fn invalid(path: &str, detail: &str) -> FieldError {
+    FieldError::new(ErrorKind::InvalidWithoutValue, path, Value::Null, detail)
 }

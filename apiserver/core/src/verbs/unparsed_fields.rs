@@ -32,6 +32,7 @@ impl UnparsedFields {
         entry: &KeyValue,
     ) -> Option<(Value, UnparsedFields)> {
         let is_supported = call.subresource() == "status"
+&& call.resource.subresource("status").is_some_and(|status| !status.behavior.reads_spec)
             && call.resource.stored_as.is_none()
             // Validation of a custom resource may need the other fields.
             && call.resource.crd_version.is_none()
