@@ -235,6 +235,8 @@ pub const CERTIFICATE_SIGNING_REQUEST: &Kind = &certificates::certificate_signin
 pub const CLUSTER_ROLE: &Kind = &rbac::cluster_role::KIND;
 /// ClusterRoleBinding.
 pub const CLUSTER_ROLE_BINDING: &Kind = &rbac::cluster_role_binding::KIND;
+/// PodCertificateRequest.
+pub const POD_CERTIFICATE_REQUEST: &Kind = &certificates::pod_certificate_request::KIND;
 /// ClusterTrustBundle.
 pub const CLUSTER_TRUST_BUNDLE: &Kind = &certificates::cluster_trust_bundle::KIND;
 /// Ingress.

@@ -20,6 +20,7 @@ mod namespace_lifecycle;
 mod node_declared_feature_validator;
 mod node_restriction;
 mod persistent_volume_claim_resize;
+mod pod_certificate_signing;
 mod pod_resize_validator;
 mod pod_security;
 mod pod_topology_labels;
@@ -54,6 +55,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     runtime_class::PLUGIN,
     certificate_approval::PLUGIN,
     certificate_signing::PLUGIN,
+    pod_certificate_signing::PLUGIN,
     cluster_trust_bundle_attest::PLUGIN,
     certificate_subject_restriction::PLUGIN,
     default_ingress_class::PLUGIN,

@@ -134,6 +134,11 @@ fn nodes_access_only_objects_of_their_pods() {
 }
 
 #[test]
+fn pod_certificates_are_requested_by_nodes_and_issued_by_signers() {
+    check(include_str!("fixtures/pod_certificates.txt"));
+}
+
+#[test]
 fn services_allocate_addresses_and_ports() {
     check(include_str!("fixtures/services.txt"));
 }

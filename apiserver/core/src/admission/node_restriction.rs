@@ -51,6 +51,9 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         (Update, _) if is_node => update_node(call, new, old)?,
         (Create, _) if call.is(kinds::LEASE) => create_lease(call, new)?,
         (Create, _) if call.is(kinds::CERTIFICATE_SIGNING_REQUEST) => create_csr(call, new)?,
+        (Create, "") if call.is(kinds::POD_CERTIFICATE_REQUEST) => {
+            check_pod_certificate_request(call, &new["spec"]).map_err(|why| admission.forbidden(new, why))?;
+        }
         _ => {}
     }
     Ok(())
@@ -67,6 +70,58 @@ fn create_csr(call: &RequestContext<'_>, request: &Value) -> Result<(), ApiError
         true => Ok(()),
         false => Err(reject(format!("can only create a node CSR with CN={}", call.user.name))),
     }
+}
+
+/// A node may request certificates only for its own pods, with their true identity, and from the signers that they name.
+fn check_pod_certificate_request(call: &RequestContext<'_>, spec: &Value) -> Result<(), String> {
+    let field = |name: &str| spec[name].as_str().unwrap_or_default();
+    let (own, node) = (call.user.node().unwrap_or_default(), field("nodeName"));
+    if node != own {
+        return Err(format!(
+            "PodCertificateRequest.Spec.NodeName={node:?}, which is not the requesting node {own:?}"
+        ));
+    }
+    let named = |plural: &str, namespace: &str, prefix: &str| {
+        let (name, uid) = (field(&format!("{prefix}Name")), field(&format!("{prefix}UID")));
+        let object = parsed(call, "", plural, namespace, name);
+        let found = (object["metadata"]["uid"] == uid).then_some(object);
+        found.ok_or_else(|| {
+            format!("{prefix} {name:?} with UID {uid:?} named in the PodCertificateRequest not found")
+        })
+    };
+    named("nodes", "", "node")?;
+    let pod = named("pods", call.namespace(), "pod")?;
+    let (pod_name, account) =
+        (format!("{}/{}", call.namespace(), field("podName")), field("serviceAccountName"));
+    if pod["spec"]["nodeName"] != own {
+        return Err(format!(
+            "pod {pod_name:?} is not running on node {own:?} named in the PodCertificateRequest"
+        ));
+    }
+    if is_mirror(&pod) {
+        return Err(format!("pod {pod_name:?} is a mirror pod"));
+    }
+    if pod["spec"]["serviceAccountName"] != account {
+        return Err(format!("serviceAccountName ({account:?}) differs from that of pod {pod_name:?}"));
+    }
+    named("serviceaccounts", call.namespace(), "serviceAccount")?;
+    let signer = field("signerName");
+    let attributes = AuthzAttributes {
+        verb: "request-serviceaccounts-podcertificate-signer",
+        is_resource: true,
+        group: kinds::POD_CERTIFICATE_REQUEST.names.group,
+        resource: &signer.replace('/', ":"),
+        namespace: call.namespace(),
+        name: account,
+        ..AuthzAttributes::default()
+    };
+    let mut sources = items(&pod["spec"]["volumes"]).iter().flat_map(|it| items(&it["projected"]["sources"]));
+    if sources.any(|source| source["podCertificate"]["signerName"] == signer)
+        || authz::check(&call.state, call.user, &attributes).is_ok()
+    {
+        return Ok(());
+    }
+    Err(format!("pod {pod_name:?} does not mount a podCertificate projected volume for signer {signer:?}"))
 }
 
 /// A node may create only its own Node object, without restricted labels and without a subnet. After the object was

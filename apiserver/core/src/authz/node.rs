@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{AuthzAttributes, AuthzDecision};
 use crate::cluster_state::ClusterState;
-use crate::{pod_references, storage_keys};
+use crate::{json_scan, pod_references, storage_keys};
 
 /// Permissions of every node, as (verbs, group, resource).
 const ALWAYS: &[(&[&str], &str, &str)] = &[
@@ -23,6 +23,7 @@ const ALWAYS: &[(&[&str], &str, &str)] = &[
     (&["create"], "", "pods/eviction"),
     (&["create"], "certificates.k8s.io", "certificatesigningrequests"),
     (&["get", "list", "watch"], "certificates.k8s.io", "certificatesigningrequests"),
+    (&["get", "list", "watch"], "certificates.k8s.io", "clustertrustbundles"),
     (&["get", "list", "watch"], "node.k8s.io", "runtimeclasses"),
     (&["get", "list", "watch"], "storage.k8s.io", "csidrivers"),
 ];
@@ -40,6 +41,9 @@ pub fn authorize(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttribu
         ("", "pods") => authorize_pods(state, node, attributes),
         ("", "nodes") => authorize_node(node, attributes),
         ("coordination.k8s.io", "leases") => authorize_lease(node, attributes),
+        ("certificates.k8s.io", "podcertificaterequests") => {
+            authorize_certificate_request(state, node, attributes)
+        }
         _ => always(attributes),
     }
 }
@@ -133,6 +137,35 @@ fn authorize_pods(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttrib
 
 fn exists(state: &ClusterState<'_>, attributes: &AuthzAttributes<'_>) -> bool {
     state.snapshot.get(&storage_keys::object("", "pods", attributes.namespace, attributes.name)).is_some()
+}
+
+/// PodCertificateRequests: a node may read its own. NodeRestriction checks those that it creates.
+fn authorize_certificate_request(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
+    let own = || {
+        let key = storage_keys::object(
+            attributes.group,
+            attributes.resource,
+            attributes.namespace,
+            attributes.name,
+        );
+        let stored = state.snapshot.get(&key);
+        stored.and_then(|entry| json_scan::text(&entry.value, &["spec", "nodeName"])).as_deref() == Some(node)
+    };
+    match (attributes.subresource, attributes.verb) {
+        ("", "create") => allow(),
+        ("", "get") if own() => allow(),
+        ("", "get") => no_opinion(format!("no relationship found between node '{node}' and this object")),
+        ("", "list" | "watch") if selects_node(attributes.field_selector, node) => allow(),
+        ("", "list" | "watch") => {
+            no_opinion("can only list/watch podcertificaterequests with nodeName field selector")
+        }
+        ("", verb) => no_opinion(format!("nodes may not {verb} podcertificaterequests")),
+        _ => no_opinion("nodes may not access the status subresource of PodCertificateRequests"),
+    }
 }
 
 fn selects_node(selector: &str, node: &str) -> bool {

@@ -213,6 +213,11 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
             json!({}),
         ),
         ("system:auth-delegator", rules_of(&[AUTH_DELEGATOR]), json!({})),
+        (
+            "system:cluster-trust-bundle-discovery",
+            rules_of(&[&[(&["certificates.k8s.io"], &["clustertrustbundles"], &["get", "list", "watch"])]]),
+            json!({}),
+        ),
         ("system:basic-user", basic, json!({})),
         ("system:kube-controller-manager", rules_of(&[CONTROLLER_MANAGER]), json!({})),
         ("system:kube-scheduler", rules_of(&[SCHEDULER]), json!({})),
@@ -255,6 +260,11 @@ fn bindings() -> Vec<(&'static str, Value)> {
         ("system:orlop:join-node", "system:orlop:join-node", group(admin_api::NODE_BOOTSTRAPPERS)),
         ("system:orlop:join-server", "system:orlop:join-server", group(admin_api::SERVER_BOOTSTRAPPERS)),
         ("system:orlop:renew-certificate", "system:orlop:renew-certificate", group(user::NODES)),
+        (
+            "system:cluster-trust-bundle-discovery",
+            "system:cluster-trust-bundle-discovery",
+            group("system:serviceaccounts"),
+        ),
         ("system:public-info-viewer", "system:public-info-viewer", everyone),
         (
             "system:service-account-issuer-discovery",
