@@ -17,6 +17,7 @@ mod job;
 mod namespace;
 mod node_ipam;
 mod node_lifecycle;
+mod pod_certificate_cleaner;
 mod pod_gc;
 mod pvc_protection;
 mod replica_set;

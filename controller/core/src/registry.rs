@@ -6,9 +6,9 @@ use crate::controller::Controller;
 use crate::settings::ControllerSettings;
 use crate::{
     crd_finalizer, cron_job, daemon_set, deployment, disruption, endpoint, endpoint_slice, garbage_collector,
-    horizontal_pod_autoscaler, job, namespace, node_ipam, node_lifecycle, pod_gc, pvc_protection,
-    replica_set, replication_controller, resource_quota, root_ca, service_account, stale_disruption,
-    stateful_set, taint_eviction, ttl_after_finished,
+    horizontal_pod_autoscaler, job, namespace, node_ipam, node_lifecycle, pod_certificate_cleaner, pod_gc,
+    pvc_protection, replica_set, replication_controller, resource_quota, root_ca, service_account,
+    stale_disruption, stateful_set, taint_eviction, ttl_after_finished,
 };
 
 /// Receives the controllers.
@@ -39,6 +39,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| disruption::DisruptionController);
     registry.add(|_| stale_disruption::StaleDisruptionController);
     registry.add(pod_gc::PodGarbageCollector::new);
+    registry.add(|_| pod_certificate_cleaner::PodCertificateCleaner);
     registry.add(|_| service_account::ServiceAccountController);
     registry.add(root_ca::RootCaPublisher::new);
     registry.add(node_ipam::NodeIpamController::new);
