@@ -14,6 +14,7 @@ pub const TESTS: &[Test] = &[
     ("downward_api", downward),
     ("init_containers_run_in_order", init_containers),
     ("probes_set_readiness_and_restart_container", liveness),
+    ("host_port_on_loopback_is_probed_and_measured", loopback_host_port),
     ("log_options_and_previous_container", logs),
     ("logs_are_followed", follow_logs),
     ("exec_returns_output_and_exit_status", exec),
@@ -222,6 +223,23 @@ spec:
         ensure!(events.contains("failed liveness probe, will be restarted"), "{events}");
         Ok(())
     })
+}
+
+fn loopback_host_port(ctx: &TestContext) -> Result<()> {
+    let kubectl = &ctx.kubectl;
+    kubectl.apply(&pod(
+        "loopback",
+        "args: [serve], ports: [{containerPort: 8080, hostPort: 18080, hostIP: 127.0.0.1}], \
+         readinessProbe: {httpGet: {host: localhost, path: /healthy, port: 18080}, periodSeconds: 1}",
+    ))?;
+    kubectl.until("pod/loopback", "{.status.containerStatuses[0].ready}", "true")?;
+    let node = kubectl.path("pod/loopback", "{.spec.nodeName}")?;
+    let metrics = kubectl.ok(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/metrics/cadvisor")])?;
+    for name in ["container_cpu_usage_seconds_total", "container_network_receive_bytes_total"] {
+        let mut series = metrics.lines().filter(|line| line.starts_with(name));
+        ensure!(series.any(|line| line.contains("pod=\"loopback\"") && !line.ends_with(" 0")), "{metrics}");
+    }
+    Ok(())
 }
 
 fn logs(ctx: &TestContext) -> Result<()> {
