@@ -1,6 +1,6 @@
 //! StatefulSet: runs pods with stable names and storage.
 
-use super::workload::{check_selector, check_template};
+use super::workload::{check_rolling, check_selector, check_template};
 use crate::kind::prelude::*;
 use crate::kinds::core::persistent_volume_claim;
 
@@ -39,6 +39,7 @@ fn set_defaults(map: &mut JsonObject) {
             && let Some(rolling) = child(strategy, "rollingUpdate")
         {
             set_default(rolling, "partition", 0);
+            set_default(rolling, "maxUnavailable", 1);
         }
     }
     if let Some(policy) = child(spec, "persistentVolumeClaimRetentionPolicy") {
@@ -79,6 +80,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.invalid(&rolling, value, "only allowed for updateStrategy 'RollingUpdate'");
     }
     errors.not_negative(&rolling.field("partition"), &strategy["rollingUpdate"]["partition"]);
+    check_rolling(&strategy["rollingUpdate"], &rolling, false, errors);
+    let max_unavailable = &strategy["rollingUpdate"]["maxUnavailable"];
+    if *max_unavailable == 0 || *max_unavailable == "0%" {
+        errors.invalid(&rolling.field("maxUnavailable"), max_unavailable.clone(), "cannot be 0");
+    }
     let retention = root.field("persistentVolumeClaimRetentionPolicy");
     for field in ["whenDeleted", "whenScaled"] {
         let value = &spec["persistentVolumeClaimRetentionPolicy"][field];

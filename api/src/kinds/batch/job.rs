@@ -1,5 +1,7 @@
 //! Job: runs pods until enough of them have succeeded.
 
+mod policies;
+
 use crate::kind::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -152,20 +154,10 @@ pub fn check_spec(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
     if indexed && spec["completions"].is_null() {
         errors.required(&root.field("completions"), "when completion mode is Indexed");
     }
-    for field in ["backoffLimitPerIndex", "maxFailedIndexes"] {
-        if !indexed && !spec[field].is_null() {
-            errors.invalid(&root.field(field), spec[field].clone(), "requires indexed job");
-        }
-    }
     if !spec["maxFailedIndexes"].is_null() && spec["backoffLimitPerIndex"].is_null() {
         errors.required(&root.field("backoffLimitPerIndex"), "when maxFailedIndexes is specified");
     }
-    errors.optional_one_of(
-        &root.field("podReplacementPolicy"),
-        &spec["podReplacementPolicy"],
-        &["Failed", "TerminatingOrFailed"],
-    );
-    check_failure_policy(spec, root, errors);
+    policies::check(spec, root, errors);
     let template = root.field("template");
     pod_spec::check_template(&spec["template"], &template, errors);
     let pod_spec = template.field("spec");
@@ -182,39 +174,6 @@ pub fn check_spec(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
         "Always" => errors.required(&field_path, "valid values: \"OnFailure\", \"Never\""),
         other => {
             errors.add(FieldError::not_supported(field_path.to_string(), other, &["OnFailure", "Never"]));
-        }
-    }
-}
-
-fn check_failure_policy(spec: &Value, root: &FieldPath<'_>, errors: &mut ErrorList) {
-    let policy = root.field("podFailurePolicy");
-    let rules = policy.field("rules");
-    for (at, rule) in list(&spec["podFailurePolicy"]["rules"]).iter().enumerate() {
-        let field_path = rules.index(at);
-        errors.one_of(
-            &field_path.field("action"),
-            &rule["action"],
-            &["Count", "FailIndex", "FailJob", "Ignore"],
-        );
-        let conditions = is_set(&rule["onPodConditions"]);
-        match (rule["onExitCodes"].is_object(), conditions) {
-            (true, true) => {
-                let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
-                errors.invalid(&field_path, Value::Null, detail);
-            }
-            (false, false) => {
-                let detail = "specifying one of OnExitCodes and OnPodConditions is required";
-                errors.invalid(&field_path, Value::Null, detail);
-            }
-            (true, false) => {
-                let codes = field_path.field("onExitCodes");
-                let operator = &rule["onExitCodes"]["operator"];
-                errors.one_of(&codes.field("operator"), operator, &["In", "NotIn"]);
-                if list(&rule["onExitCodes"]["values"]).is_empty() {
-                    errors.invalid(&codes.field("values"), Value::Null, "at least one value is required");
-                }
-            }
-            (false, true) => {}
         }
     }
 }
