@@ -17,19 +17,25 @@ pub(super) fn definition(resource: &Resource, custom: &CrdVersion, openapi_versi
         Value::Object(schema) => schema,
         _ => Map::new(),
     };
-    if openapi_version == OpenApiVersion::V2 {
-        if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true)) {
-            schema.remove("properties");
+    if hides_properties(&schema, openapi_version) {
+        schema.clear();
+    } else {
+        if openapi_version == OpenApiVersion::V2 {
+            convert_to_v2(&mut schema);
         }
-        schema.remove("x-kubernetes-preserve-unknown-fields");
-        convert_to_v2(&mut schema);
+        add_object_meta(&mut schema, openapi_version);
+        complete_embedded_resources(&mut schema, openapi_version);
     }
-    add_object_meta(&mut schema, openapi_version);
-    complete_embedded_resources(&mut schema, openapi_version);
     let type_meta = kind(&resource.group, &resource.version, &resource.kind);
     schema.insert("type".to_owned(), "object".into());
     schema.insert("x-kubernetes-group-version-kind".to_owned(), json!([type_meta]));
     Value::Object(schema)
+}
+
+/// Whether an object is published without properties. Clients of OpenAPI v2 would reject all other fields.
+fn hides_properties(schema: &Map<String, Value>, openapi_version: OpenApiVersion) -> bool {
+    openapi_version == OpenApiVersion::V2
+        && schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true))
 }
 
 /// Adds the fields that every API object has.
@@ -53,7 +59,9 @@ fn complete_embedded_resources(schema: &mut Map<String, Value>, openapi_version:
     for value in schema.values_mut() {
         match value {
             Value::Object(map) => {
-                if map.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)) {
+                if map.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true))
+                    && !hides_properties(map, openapi_version)
+                {
                     add_object_meta(map, openapi_version);
                 }
                 complete_embedded_resources(map, openapi_version);
@@ -85,6 +93,20 @@ fn convert_to_v2(schema: &mut Map<String, Value>) {
     for keyword in ["items", "additionalProperties"] {
         if let Some(Value::Object(value)) = schema.get_mut(keyword) {
             convert_to_v2(value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn v2_has_no_properties_where_unknown_fields_are_preserved() {
+        for (version, expected) in [(OpenApiVersion::V2, false), (OpenApiVersion::V3, true)] {
+            let mut schema = json!({"items": {"x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}});
+            complete_embedded_resources(schema.as_object_mut().unwrap(), version);
+            assert_eq!(schema["items"]["properties"].is_object(), expected);
         }
     }
 }
