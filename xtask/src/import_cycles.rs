@@ -28,7 +28,6 @@ const KNOWN: &[(&str, &[&str])] = &[
         ],
     ),
     ("client/core", &["compact_meta", "json", "object", "reflector"]),
-    ("controller/core", &["node_ipam", "node_lifecycle", "settings"]),
     ("e2e/sim", &["api_server", "cluster", "server", "watch_hub"]),
     ("kubectl", &["apply", "delete"]),
     ("kubectl", &["describe", "pod_lookup", "rollout"]),
