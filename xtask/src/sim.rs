@@ -63,10 +63,10 @@ fn after<'a>(output: &'a str, prefix: &str) -> Option<&'a str> {
 /// Builds the simulator from a source tree, and returns the path of the binary.
 fn build(tree: &Path, target: &Path) -> Result<PathBuf> {
     let mut command = Command::new("cargo");
-    command.args(["build", "--release", "--quiet", "-p", "sim", "--target-dir"]).arg(target);
+    command.args(["build", "--profile=sim", "--quiet", "-p", "sim", "--target-dir"]).arg(target);
     command.current_dir(tree);
     run_command(command)?;
-    Ok(target.join("release/sim"))
+    Ok(target.join("sim/sim"))
 }
 
 /// Runs `seeds` seeds, starting with `seed`, until one violates an invariant.
