@@ -172,6 +172,12 @@ fn plan_orphans(
 fn delete_unscheduled(pod: &Pod) -> Plan {
     let mut plan = Plan::default();
     if is_terminating(pod) && node_name(pod).is_none() {
+        // No kubelet ends this pod, and a Job may keep its finalizer until it has ended.
+        if !is_terminal(pod) {
+            let body = json!({"status": {"phase": "Failed"}});
+            let write = patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body);
+            plan.push_sequential(write.ignore_missing_or_existing());
+        }
         plan.push_sequential(delete_with::<Pod>(&pod.metadata, Some(0), None));
     }
     plan

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::fake_cluster::{FakeCluster, text};
+use crate::pod_gc::PodGarbageCollector;
 
 fn start(spec: Value) -> FakeCluster {
     let mut cluster = FakeCluster::new(1, &[JobController::NAME]);
@@ -211,6 +212,18 @@ fn replacement_policy_decides_about_terminating_pods() {
         check(&cluster, counters, "");
         assert!(cluster.events.last().unwrap().ends_with("node n has not confirmed that it has stopped"));
     }
+}
+
+#[test]
+fn deleted_pod_that_was_never_scheduled_is_replaced() {
+    let mut cluster = start(json!({"podReplacementPolicy": "Failed"}));
+    let pod = active(&cluster).remove(0);
+    cluster.patch("pods", &pod, json!({"spec": {"nodeName": null}}));
+    cluster.delete("pods", &pod);
+    // Only the first write: the fake cluster would delete the pod in spite of its finalizer.
+    cluster.restart_after::<PodGarbageCollector>(&Key::new("default", pod.as_str()), 1);
+    wait(&mut cluster, 10);
+    check(&cluster, [1, 0, 1], "");
 }
 
 #[test]
