@@ -76,7 +76,8 @@ impl<'a> Rollout<'a> {
     /// Creates and deletes pods without waiting. Only updates are limited.
     fn parallel(&mut self) {
         let state = self.state;
-        for ordinal in state.ordinals() {
+        // Blocked ordinals add no write, and there can be billions of them.
+        for ordinal in state.ordinals().take(state.pods.len() + MAX_CREATES) {
             match state.pods.get(&ordinal) {
                 None if self.create.len() == MAX_CREATES => break,
                 None => self.create_replica(ordinal),
