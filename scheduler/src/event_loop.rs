@@ -186,7 +186,13 @@ impl Scheduler {
                     self.queue.remove(&info.key);
                 }
                 let node = self.cluster.node_of(&info.key).cloned();
-                (self.cluster.set_pod(info), node)
+                // The nominations of other schedulers are only known from the status.
+                let is_outdated = is_pending
+                    && info.scheduler != self.name
+                    && self.cluster.nominated_node(&info.key) != info.nominated_node.as_ref();
+                let released =
+                    if is_outdated { self.cluster.remove_pod(&info.key) } else { ClusterEvents::none() };
+                (self.cluster.set_pod(info).with(released), node)
             }
         };
         self.requeue_pods(changes, node.as_deref(), now);
