@@ -22,7 +22,7 @@ use crate::metadata::{Object, after, controller_ref, is_terminating, name, names
 use crate::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision,
 };
-use crate::pod::is_ready;
+use crate::pod::{count, is_ready};
 use crate::watches::{Change, Watches};
 use crate::write::ObjectRef;
 
@@ -72,7 +72,7 @@ impl Controller for DisruptionController {
         let mut plan = Plan::default();
         let mut event =
             pods.is_empty().then(|| EventInfo::normal(&subject, "NoPods", "No matching pods found"));
-        let counts = expected_and_desired(&spec, pods.len(), || {
+        let counts = expected_and_desired(&spec, count(pods.iter()), || {
             if let Some(pod) = pods.iter().find(|pod| controller_ref(&pod.metadata).is_none()) {
                 let message = format!(
                     "Pod {} has no controller, so the number of expected pods is unknown; set spec.minAvailable to an integer",
@@ -96,7 +96,7 @@ impl Controller for DisruptionController {
                 plan.requeue_at = evicted.values().map(|time| after(time.0, DELETION_TIMEOUT)).min();
                 let is_healthy =
                     |pod: &Pod| is_ready(pod) && !is_terminating(pod) && !evicted.contains_key(name(pod));
-                let healthy = count(pods.iter().filter(|pod| is_healthy(pod)).count());
+                let healthy = count(pods.iter().filter(|pod| is_healthy(pod)));
                 status.current_healthy = Some(healthy);
                 status.desired_healthy = Some(*desired);
                 status.expected_pods = Some(*expected);
@@ -139,19 +139,15 @@ fn budgets_of_workload<K: Object>(change: &Change<K>) -> Vec<Key> {
     budgets.map(|budget| Key::of_meta(&budget.metadata)).collect()
 }
 
-fn count(number: usize) -> i32 {
-    i32::try_from(number).unwrap_or(i32::MAX)
-}
-
 /// Returns the number of pods that should exist, and the number that must be healthy.
 fn expected_and_desired(
     spec: &PodDisruptionBudgetSpec,
-    pods: usize,
+    pods: i32,
     scale: impl FnOnce() -> Result<i32, UnknownScale>,
 ) -> Result<(i32, i32), UnknownScale> {
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(max), _) => scale().map(|scale| (scale, (scale - scaled_value(max, scale, Round::Up)).max(0))),
-        (None, Some(IntOrString::Int(min))) => Ok((count(pods), *min)),
+        (None, Some(IntOrString::Int(min))) => Ok((pods, *min)),
         (None, Some(percent)) => scale().map(|scale| (scale, scaled_value(percent, scale, Round::Up))),
         (None, None) => Ok((0, 0)),
     }
