@@ -139,6 +139,7 @@ pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
     } else {
         strategy::rolling_update(input, &mut sets, &mut next, now);
     }
+    sets.sync_max_surge();
     next.record_new_set(&sets, now);
     next.count(&sets, now);
     if continue_rollout {

@@ -309,7 +309,10 @@ mod tests {
     #[test]
     fn drain_starts_a_replacement_if_the_deployment_may_surge() {
         for (max_surge, expected) in [(1, [2, 1, 2, 1]), (0, [1, 1, 1, 0])] {
-            let mut cluster = cluster(1, max_surge, json!({"minAvailable": 1}));
+            let mut cluster = cluster(1, 1 - max_surge, json!({"minAvailable": 1}));
+            status(&mut cluster);
+            let strategy = json!({"rollingUpdate": {"maxSurge": max_surge}});
+            cluster.patch("deployments", "web", json!({"spec": {"strategy": strategy}}));
             status(&mut cluster);
             let mut pod = cluster.list("pods").remove(0);
             pod["metadata"]["annotations"] = json!({SURGE_UNTIL: after(cluster.now, 60)});

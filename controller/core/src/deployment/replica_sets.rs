@@ -300,6 +300,17 @@ impl<'a> PlannedReplicaSets<'a> {
         })
     }
 
+    /// Records a changed `maxSurge` outside of a rollout. The ReplicaSet controller reads it during a drain.
+    pub fn sync_max_surge(&mut self) {
+        let Some(index) = self.new else { return };
+        let (set, max) = (&self.all[index], self.max_total_replicas());
+        let replicas = set.replicas;
+        let is_outdated = set.recorded_size(annotations::MAX_REPLICAS).is_some_and(|size| size != max);
+        if is_outdated && replicas > 0 && replicas == self.total() {
+            self.scale(index, replicas);
+        }
+    }
+
     /// Scales the ReplicaSet at `index`. Returns whether its size changes.
     pub fn scale(&mut self, index: usize, to: i32) -> bool {
         let (desired, max) = (self.desired_replicas(), self.max_total_replicas());
