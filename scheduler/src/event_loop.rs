@@ -34,6 +34,9 @@ const MAX_BATCH: usize = 64;
 /// Maximum number of concurrent status updates.
 const MAX_CONCURRENT_STATUS_UPDATES: usize = 16;
 
+/// Maximum number of retries of a status update that conflicts with other writes.
+const MAX_CONFLICT_RETRIES: usize = 5;
+
 /// Informers of the scheduler.
 pub(crate) struct WatchSources {
     pub(crate) pods: SharedInformer<Pod>,
@@ -304,16 +307,13 @@ impl Scheduler {
 
     /// Reports why a pod is unschedulable: with an event and the PodScheduled condition.
     fn report_unschedulable(&self, pod: &Arc<PodInfo>, message: String, pods: &SharedInformer<Pod>) {
-        let nominated = self.cluster.nominated_node(&pod.key).map(|node| &**node);
+        let nominated = self.cluster.nominated_node(&pod.key).cloned();
         self.record_event(pod, EventType::Warning, "FailedScheduling", "Scheduling", message.clone());
-        let Some(patch) = pods.find(&pod.key).and_then(|current| condition(&current, &message, nominated))
-        else {
-            return;
-        };
+        let Some(current) = pods.find(&pod.key) else { return };
         let (client, key, permits) = (self.client.clone(), pod.key.clone(), Arc::clone(&self.status_updates));
         tokio::spawn(async move {
             let Ok(_permit) = permits.acquire().await else { return };
-            let result = client.patch::<Pod>(key.namespace_opt(), &key.name, &patch).await;
+            let result = write_condition(&client, current, &message, nominated.as_deref()).await;
             if let Err(error) = result
                 && !error.is_not_found()
             {
@@ -358,6 +358,27 @@ async fn bind(
             },
         }
     }
+}
+
+/// Writes the PodScheduled condition of an unschedulable pod, unless the pod was bound in the meantime.
+async fn write_condition(
+    client: &Client,
+    mut pod: Arc<Pod>,
+    message: &str,
+    nominated: Option<&str>,
+) -> Result<(), client::ClientError> {
+    let key = pod.key();
+    let is_bound = |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
+    let mut retries = 0..MAX_CONFLICT_RETRIES;
+    while let Some(patch) = condition(&pod, message, nominated).filter(|_| !is_bound(&pod)) {
+        match client.patch::<Pod>(key.namespace_opt(), &key.name, &patch).await {
+            Err(error) if error.is_conflict() && retries.next().is_some() => {
+                pod = Arc::new(client.get::<Pod>(key.namespace_opt(), &key.name).await?);
+            }
+            result => return result.map(drop),
+        }
+    }
+    Ok(())
 }
 
 /// Sets the condition DisruptionTarget of a preempted pod, and deletes it.
@@ -410,7 +431,7 @@ pub(crate) fn condition(pod: &Pod, message: &str, nominated: Option<&str>) -> Op
         "lastTransitionTime": since.unwrap_or_else(|| Time(clock::now().wall)),
     });
     let body = json!({
-        "metadata": {"uid": pod.uid()},
+        "metadata": {"uid": pod.uid(), "resourceVersion": pod.metadata.resource_version},
         "status": {"conditions": [condition], "nominatedNodeName": nominated},
     });
     Some(Patch::new(PatchType::Strategic, body).with_subresource("status"))
