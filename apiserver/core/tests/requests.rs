@@ -15,6 +15,7 @@
 //! - `called URL…`: check which webhooks the last request has called. Then `/calls` contains the calls.
 //! - `check [DOCUMENT]`: check the aggregated APIs, whose servers respond with this discovery document or not at all.
 //! - `audited`: replace the response with the audit annotations of the last request, for the following checks.
+//! - `strip KEY TEXT`: remove a text from a stored value.
 //! - `reconcile`: reconcile the bootstrap objects, as the leader does while it runs.
 
 #[cfg(test)]
@@ -41,6 +42,11 @@ fn fields_belong_to_those_who_write_them() {
 #[test]
 fn custom_resources_follow_their_current_schema() {
     check(include_str!("fixtures/crd_schemas.txt"));
+}
+
+#[test]
+fn objects_stored_without_zero_values_can_be_updated() {
+    check(include_str!("fixtures/zero_values.txt"));
 }
 
 #[test]

@@ -43,6 +43,12 @@ impl<'a> StoredObject<'a> {
             stored["apiVersion"] != *api::registry::api_version(group, version)
         });
         let mut document = call.convert_from_storage_version(stored)?;
+        // An object may be stored without zero values. The update gets them, which must not count as a change.
+        if call.resource.crd_version.is_none()
+            && let Some(fields) = document.as_object_mut()
+        {
+            api::schema::builtin().default_object(call.storage_resource().schema, fields);
+        }
         if let Some(custom) =
             call.resource.crd_version.as_ref().filter(|custom| entry.mod_revision <= custom.since)
         {

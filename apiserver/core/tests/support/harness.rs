@@ -167,6 +167,17 @@ impl Cluster {
         outcome
     }
 
+    fn strip_stored(&mut self, rest: &str) -> Result<(), String> {
+        let (key, text) = rest.split_once(' ').ok_or("strip KEY TEXT")?;
+        let stored = self.machine.snapshot().get(key.as_bytes()).ok_or("no such key")?.value.clone();
+        let stored = String::from_utf8_lossy(&stored);
+        let (before, after) = stored.split_once(text).ok_or("no such text")?;
+        let value = store_core::Value { bytes: format!("{before}{after}").into(), revision_offset: None };
+        let put = store_core::Op::Put { key: key.to_owned().into(), value, expires_at_ms: None };
+        self.commit(&store_core::Txn { compares: Vec::new(), ops: vec![put] });
+        Ok(())
+    }
+
     fn substitute(&self, line: &str) -> String {
         self.names
             .iter()
@@ -196,6 +207,7 @@ impl Cluster {
                 }
                 Ok(())
             }
+            "strip" => self.strip_stored(rest),
             "->" => self.expect_status(rest),
             "audited" => {
                 self.response.1 = json!(self.audit.to_map());
