@@ -85,7 +85,8 @@ fn set_defaults(map: &mut JsonObject) {
     if !name.is_empty()
         && let Some(labels) = child(metadata, "labels")
     {
-        set_default(labels, "kubernetes.io/metadata.name", name);
+        // Selectors of webhooks and policies trust this label, so clients cannot choose its value.
+        labels.insert("kubernetes.io/metadata.name".to_owned(), name.into());
     }
 }
 
