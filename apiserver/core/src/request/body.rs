@@ -174,8 +174,11 @@ fn yaml(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Value, ApiError> {
             warnings.extend(document_keys::duplicates(bytes));
         }
     }
+    // The audit log contains the message at every level, so it must not quote the lines of a Secret.
     parsed
-        .map_err(|error| errors::bad_request(&format!("error converting YAML to JSON: {error}")))
+        .map_err(|error| {
+            errors::bad_request(&format!("error converting YAML to JSON: {}", error.without_snippet()))
+        })
         .and_then(check_depth)
 }
 
@@ -260,6 +263,12 @@ mod tests {
         let decoded = read(&request, ExpectedKind::of(resource)).expect("decodes");
         assert_eq!(decoded.object["data"], object["data"]);
         assert_eq!(decoded.object["metadata"]["name"], "a");
+    }
+
+    #[test]
+    fn yaml_errors_do_not_quote_the_body() {
+        let error = yaml(b"password: hunter2\na: b: c\n", &mut Vec::new()).expect_err("invalid YAML");
+        assert!(!String::from_utf8_lossy(&error.body.to_bytes()).contains("hunter2"));
     }
 
     #[test]
