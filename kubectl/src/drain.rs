@@ -309,6 +309,8 @@ impl DrainArgs {
             match result {
                 Ok(()) => return Ok(()),
                 Err(error) if error.is_not_found() => return Ok(()),
+                // The namespace controller deletes the pod, and the caller waits for that.
+                Err(error) if error.has_cause("NamespaceTerminating") => return Ok(()),
                 Err(error) if error.code() == Some(429) => {
                     if deadline.is_some_and(|deadline| Instant::now() + EVICTION_RETRY_INTERVAL > deadline) {
                         return message(format!("global timeout reached: {:?}", self.timeout));

@@ -51,6 +51,12 @@ impl ClientError {
         }
     }
 
+    /// Whether the `Status` has a cause with this reason.
+    pub fn has_cause(&self, reason: &str) -> bool {
+        let causes = self.status().and_then(|status| status.details.as_ref()?.causes.as_deref());
+        causes.unwrap_or_default().iter().any(|cause| cause.reason.as_deref() == Some(reason))
+    }
+
     /// Whether the object does not exist.
     pub fn is_not_found(&self) -> bool {
         self.code() == Some(404)
