@@ -124,6 +124,9 @@ pub struct ImageRecord {
     pub digests: Vec<String>,
     /// Directory names of the unpacked layers, lowest first, relative to [`ImageStore::layers_dir`].
     pub layers: Vec<String>,
+    /// Layer directories that the image had before it was added again. Containers may still have them mounted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_layers: Vec<String>,
     /// Size on disk in bytes.
     pub size: u64,
     /// User, environment, entrypoint and command of the image.
@@ -323,6 +326,10 @@ impl ImageStore {
             };
             keep(&mut record.tags, &old.tags);
             keep(&mut record.digests, &old.digests);
+            keep(&mut record.replaced_layers, &old.replaced_layers);
+            if record.layers != old.layers {
+                keep(&mut record.replaced_layers, &old.layers);
+            }
             record.local |= old.local;
         }
         let retagged: Vec<ImageRecord> = records

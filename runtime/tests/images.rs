@@ -39,6 +39,7 @@ const TESTS: &[(&str, fn())] = &[
     ("images_added_by_other_processes_are_found", images_added_by_other_processes_are_found),
     ("gc_removes_local_images_last", gc_removes_local_images_last),
     ("layer_inherits_from_lower_layers", layer_inherits_from_lower_layers),
+    ("replaced_layers_are_removed_with_their_image", replaced_layers_are_removed_with_their_image),
     ("attestations_in_archives_are_skipped", attestations_in_archives_are_skipped),
     ("pull_is_authorized_resumed_and_shared", pulls::pull_is_authorized_resumed_and_shared),
     ("nodes_with_shared_content_download_layer_once", pulls::nodes_with_shared_content_download_layer_once),
@@ -386,6 +387,25 @@ fn layer_inherits_from_lower_layers() {
         assert_eq!((meta.mode() & 0o7777, meta.uid()), (mode, uid), "{path}");
     }
     assert!(apply(link("out/secret")).is_err());
+}
+
+fn replaced_layers_are_removed_with_their_image() {
+    let dir = tempfile::tempdir().unwrap();
+    let (content, archive) = (dir.path().join("content"), docker_archive(dir.path(), "hello:1", "one"));
+    let loaded = store(&content, "n").load_archive(&archive).unwrap();
+    let mounted = content.join("layers/mounted");
+    std::fs::create_dir(&mounted).unwrap();
+    let record = ImageRecord { layers: vec!["mounted".to_owned()], ..ImageRecord::clone(&loaded[0]) };
+    let shared = ContentStore::open(&content).unwrap();
+    shared.write_record("n", &record, false).unwrap();
+    let images = store(&content, "n");
+    for _ in 0..2 {
+        images.load_archive(&archive).unwrap();
+        shared.collect_garbage().unwrap();
+        assert!(mounted.exists());
+    }
+    images.remove("hello:1").unwrap();
+    assert!(!mounted.exists());
 }
 
 /// Blobs by digest.

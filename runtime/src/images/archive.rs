@@ -246,6 +246,7 @@ pub fn image_record(
         tags: image_names.tags,
         digests: image_names.digests,
         layers,
+        replaced_layers: Vec::new(),
         size,
         run: configuration.config.unwrap_or_default(),
         packed_from: None,

@@ -276,6 +276,7 @@ impl ContentStore {
             let namespace = namespace.map_err(ImageError::io(failed()))?.file_name();
             for record in self.records(&namespace.to_string_lossy())? {
                 layers.extend(record.layers);
+                layers.extend(record.replaced_layers);
                 blobs.extend([Some(record.id), record.manifest].into_iter().flatten());
             }
         }
