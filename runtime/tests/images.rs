@@ -40,6 +40,7 @@ const TESTS: &[(&str, fn())] = &[
     ("gc_removes_local_images_last", gc_removes_local_images_last),
     ("layer_inherits_from_lower_layers", layer_inherits_from_lower_layers),
     ("replaced_layers_are_removed_with_their_image", replaced_layers_are_removed_with_their_image),
+    ("missing_parents_are_limited", missing_parents_are_limited),
     ("attestations_in_archives_are_skipped", attestations_in_archives_are_skipped),
     ("pull_is_authorized_resumed_and_shared", pulls::pull_is_authorized_resumed_and_shared),
     ("nodes_with_shared_content_download_layer_once", pulls::nodes_with_shared_content_download_layer_once),
@@ -406,6 +407,14 @@ fn replaced_layers_are_removed_with_their_image() {
     }
     images.remove("hello:1").unwrap();
     assert!(!mounted.exists());
+}
+
+fn missing_parents_are_limited() {
+    let layer = (0..10).fold(Layer::new(), |layer, index| {
+        layer.symlink(&index.to_string(), &format!("{}{}", index + 1, "/d".repeat(40)))
+    });
+    let (_dir, outcome) = unpack_layer(layer.file("0/file", ""));
+    assert!(outcome.unwrap_err().to_string().contains("too many missing"));
 }
 
 /// Blobs by digest.

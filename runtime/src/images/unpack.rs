@@ -148,8 +148,8 @@ fn resolve_symlink(dir: &Path, target: &Path) -> PathBuf {
     parts.iter().collect()
 }
 
-/// Maximum number of symlinks to follow for one directory.
-const MAX_SYMLINKS: usize = 40;
+/// Maximum number of missing directories and dangling symlinks in the path of one entry. Limits the recursion.
+const MAX_MISSING_PARENTS: usize = 200;
 
 impl LayerWriter {
     fn open(root: &Path, lower: &[PathBuf]) -> io::Result<LayerWriter> {
@@ -172,16 +172,18 @@ impl LayerWriter {
     }
 
     fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
-        self.create_dir(path, MAX_SYMLINKS)
+        let mut left = MAX_MISSING_PARENTS;
+        self.create_dir(path, &mut left)
     }
 
-    fn create_dir(&self, path: &Path, links_left: usize) -> io::Result<OwnedFd> {
+    fn create_dir(&self, path: &Path, left: &mut usize) -> io::Result<OwnedFd> {
         match self.resolve(path, OFlags::RDONLY | OFlags::DIRECTORY) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => return other,
         }
         let (parent_path, name) = split_path(path)?.ok_or_else(|| invalid_entry("no such directory"))?;
-        let parent = self.create_dir(&parent_path, links_left)?;
+        *left = left.checked_sub(1).ok_or_else(|| invalid_entry("too many missing parent directories"))?;
+        let parent = self.create_dir(&parent_path, left)?;
         let lower = lower_layers::find(&self.layers, path)?.map(|(_, stat)| stat);
         match rustix::fs::mkdirat(&parent, &name, Mode::from_raw_mode(0o755)) {
             Ok(()) => {
@@ -192,7 +194,6 @@ impl LayerWriter {
             Err(rustix::io::Errno::EXIST) => {
                 let target = rustix::fs::readlinkat(&parent, &name, Vec::new())?;
                 let target = resolve_symlink(&parent_path, Path::new(OsStr::from_bytes(target.to_bytes())));
-                let left = links_left.checked_sub(1).ok_or_else(|| invalid_entry("too many symlinks"))?;
                 return self.create_dir(&target, left);
             }
             Err(error) => return Err(error.into()),
