@@ -52,7 +52,7 @@ impl TempPath {
 
 impl Drop for TempPath {
     fn drop(&mut self) {
-        let _ = if self.0.is_dir() { fs::remove_dir_all(&self.0) } else { fs::remove_file(&self.0) };
+        let _ = if self.0.is_dir() { hostfs::remove_tree(&self.0) } else { fs::remove_file(&self.0) };
     }
 }
 
@@ -74,7 +74,7 @@ impl ContentStore {
         let lock = content.lock_file()?;
         if lock.try_lock().is_ok() {
             // No process is adding content, so these are leftovers of a crash.
-            let _ = fs::remove_dir_all(dir.join("tmp"));
+            let _ = hostfs::remove_tree(&dir.join("tmp"));
             fs::create_dir_all(dir.join("tmp")).map_err(ImageError::io(failed()))?;
         }
         Ok(content)

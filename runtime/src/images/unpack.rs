@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, BufReader, Read};
 use std::ops::Range;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -258,9 +258,10 @@ impl LayerWriter {
         match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
             Ok(()) => self.last = None,
             Err(rustix::io::Errno::NOENT) => {}
-            Err(rustix::io::Errno::ISDIR | rustix::io::Errno::PERM) => {
+            Err(rustix::io::Errno::ISDIR) => {
                 self.last = None;
-                remove_tree(parent, name)?;
+                let parent = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd()));
+                hostfs::remove_tree(&parent.join(name))?;
             }
             Err(error) => return Err(error.into()),
         }
@@ -367,24 +368,6 @@ fn is_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<bool> {
     }
 }
 
-fn remove_tree(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let dir = rustix::fs::openat(parent, name, flags, Mode::empty())?;
-    for entry in rustix::fs::Dir::read_from(&dir)? {
-        let entry = entry?;
-        let child = OsStr::from_bytes(entry.file_name().to_bytes());
-        if child == "." || child == ".." {
-            continue;
-        }
-        if is_dir(&dir, child)? {
-            remove_tree(&dir, child)?;
-        } else {
-            rustix::fs::unlinkat(&dir, child, AtFlags::empty())?;
-        }
-    }
-    Ok(rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
-}
-
 fn create_whiteout(parent: &OwnedFd, name: &OsStr, hidden: &OsStr) -> io::Result<()> {
     if name == OPAQUE {
         return make_opaque(parent, OsStr::new("."));
@@ -441,7 +424,7 @@ fn set_attribute(parent: &OwnedFd, name: &OsStr, attribute: &OsStr, value: &[u8]
     }
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = rustix::fs::openat(parent, name, flags, Mode::empty())?;
-    let path = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file));
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     match rustix::fs::setxattr(path.as_str(), attribute, value, XattrFlags::empty()) {
         // The file system does not support the attribute, or symlinks cannot have it.
         Ok(()) | Err(rustix::io::Errno::NOTSUP | rustix::io::Errno::PERM) => Ok(()),
