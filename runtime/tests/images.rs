@@ -41,6 +41,7 @@ const TESTS: &[(&str, fn())] = &[
     ("layer_inherits_from_lower_layers", layer_inherits_from_lower_layers),
     ("replaced_layers_are_removed_with_their_image", replaced_layers_are_removed_with_their_image),
     ("missing_parents_are_limited", missing_parents_are_limited),
+    ("size_of_headers_is_limited", size_of_headers_is_limited),
     ("attestations_in_archives_are_skipped", attestations_in_archives_are_skipped),
     ("pull_is_authorized_resumed_and_shared", pulls::pull_is_authorized_resumed_and_shared),
     ("nodes_with_shared_content_download_layer_once", pulls::nodes_with_shared_content_download_layer_once),
@@ -415,6 +416,13 @@ fn missing_parents_are_limited() {
     });
     let (_dir, outcome) = unpack_layer(layer.file("0/file", ""));
     assert!(outcome.unwrap_err().to_string().contains("too many missing"));
+}
+
+fn size_of_headers_is_limited() {
+    let large = vec![b'a'; (1 << 20) + 1];
+    let outcome = |kind| unpack_layer(Layer::new().dir("a").entry(kind, "b", "", &large).file("c", "")).1;
+    outcome(tar::EntryType::Regular).unwrap();
+    assert!(outcome(tar::EntryType::GNULongName).unwrap_err().to_string().contains("too large"));
 }
 
 /// Blobs by digest.

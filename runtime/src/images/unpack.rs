@@ -3,6 +3,7 @@
 //! Archives are not trusted: the kernel resolves all paths with the directory as root, so symlinks and `..` cannot
 //! lead out of it.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, BufRead, BufReader, Read};
@@ -25,6 +26,24 @@ const OPAQUE: &str = ".wh..wh..opq";
 /// Position of the device numbers in a POSIX or GNU tar header.
 const DEVICE_MAJOR: Range<usize> = 329..337;
 const DEVICE_MINOR: Range<usize> = 337..345;
+
+/// Maximum size of the headers of one entry, with long names and PAX records. They are read into memory.
+const MAX_HEADER_BYTES: u64 = 1 << 20;
+
+/// Reader that fails after a number of bytes. The number can be changed while the reader is borrowed.
+struct LimitedReader<'a, R> {
+    inner: R,
+    left: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for LimitedReader<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let n = self.inner.read(buffer)?;
+        let left = self.left.get().checked_sub(n as u64);
+        self.left.set(left.ok_or_else(|| invalid_entry("the headers of an entry are too large"))?);
+        Ok(n)
+    }
+}
 
 /// Reader that hashes all data it reads.
 struct DigestReader<R> {
@@ -60,13 +79,16 @@ pub fn unpack_onto(source: impl Read, root: &Path, lower: &[PathBuf]) -> io::Res
         DigestReader { inner: BufReader::with_capacity(128 * 1024, plain), hash: Sha256::new() };
     let mut writer = LayerWriter::open(root, lower)?;
     {
-        let mut archive = tar::Archive::new(&mut digest_reader);
+        let left = Cell::new(MAX_HEADER_BYTES);
+        let mut archive = tar::Archive::new(LimitedReader { inner: &mut digest_reader, left: &left });
         for entry in archive.entries()? {
             let mut entry = entry?;
+            left.set(u64::MAX);
             let path = entry.path()?.into_owned();
             writer
                 .write_entry(&mut entry, &path)
                 .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
+            left.set(MAX_HEADER_BYTES);
         }
     }
     writer.finish()?;
