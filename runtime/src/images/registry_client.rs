@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -142,6 +143,7 @@ impl RegistryClient {
         let mut realm = parameter("realm").and_then(|realm| Url::parse(&realm).ok()).ok_or_else(|| {
             ImageError::Registry("the registry asks for a token, but names no valid URL for it".to_owned())
         })?;
+        check_realm(&self.endpoint.url, &realm)?;
         let own_scope = format!("repository:{}:pull", self.endpoint.repository);
         let scopes = parameter("scope").unwrap_or_default();
         realm
@@ -203,6 +205,27 @@ impl RegistryClient {
             None => format!("the request to {} failed: {cause}", origin(url)),
         })
     }
+}
+
+/// Refuses a token URL that would get credentials without TLS, or that names the node or a cloud's metadata service.
+fn check_realm(registry: &Url, realm: &Url) -> Result<(), ImageError> {
+    let address = realm.host_str().unwrap_or_default().trim_matches(['[', ']']).parse::<IpAddr>();
+    let is_local = address.is_ok_and(|address| match address.to_canonical() {
+        ip if ip.is_loopback() || ip.is_unspecified() => !reference::is_loopback(registry.authority()),
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    });
+    let reason = if registry.scheme() == "https" && realm.scheme() != "https" {
+        "does not use HTTPS"
+    } else if is_local && realm.host_str() != registry.host_str() {
+        "has a loopback or link-local address"
+    } else {
+        return Ok(());
+    };
+    Err(ImageError::Registry(format!(
+        "the token server {} {reason}; correct the registry's token realm",
+        origin(realm)
+    )))
 }
 
 fn origin(url: &Url) -> String {
@@ -276,5 +299,24 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
     match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
         Some(inner) => root_cause(inner),
         None => error.source().map_or(error, root_cause),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn insecure_and_local_realms_are_refused() {
+        for (registry, realm, expected) in [
+            ("https://a.example", "https://b.example", true),
+            ("https://a.example", "http://a.example", false),
+            ("http://a.example", "http://169.254.169.254", false),
+            ("https://a.example", "https://[::ffff:127.0.0.1]", false),
+            ("http://169.254.0.1:5000", "http://169.254.0.1:5001", true),
+        ] {
+            let outcome = check_realm(&Url::parse(registry).unwrap(), &Url::parse(realm).unwrap());
+            assert_eq!(outcome.is_ok(), expected, "{registry} {realm}");
+        }
     }
 }
