@@ -16,7 +16,7 @@ use super::archive::{self, ImageNames};
 use super::content_store::{ContentStore, LayerLock, digest_of};
 use super::manifest::{self, Descriptor, Manifest};
 use super::registries::{self, Endpoint};
-use super::registry_client::{RegistryClient, next_chunk, read_document};
+use super::registry_client::{Progress, RegistryClient, next_chunk, read_document};
 use super::{ImageError, ImageRecord, ImageStore};
 
 /// Maximum number of times that an interrupted download is resumed.
@@ -210,7 +210,8 @@ impl LayerPull<'_> {
             .open(path)
             .map_err(ImageError::io("write the layer download"))?;
         let mut length = if append { existing } else { 0 };
-        while let Some(chunk) = next_chunk(&mut response).await? {
+        let mut progress = Progress::new(std::time::Instant::now());
+        while let Some(chunk) = next_chunk(&mut response, &mut progress).await? {
             length += chunk.len() as u64;
             if descriptor.size > 0 && length > descriptor.size {
                 return Err(ImageError::Malformed(format!(

@@ -8,7 +8,7 @@ use std::error::Error;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cri::AuthConfig;
 use http_auth::ChallengeRef;
@@ -22,6 +22,8 @@ use super::{ImageError, reference};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Minimum rate of a response body. Slower downloads would keep the download slots from other pulls.
+const MIN_BYTES_PER_MINUTE: usize = 64 * 1024;
 const MAX_REDIRECTS: usize = 10;
 /// Maximum number of characters of a registry's error message.
 const MAX_MESSAGE: usize = 500;
@@ -44,6 +46,30 @@ pub struct RegistryClient {
     registries_file: PathBuf,
     /// Answer to the last challenge of each origin. A redirect to another origin must not carry it along.
     authorizations: Mutex<BTreeMap<String, Authorization>>,
+}
+
+/// Progress of a download since it last completed [`MIN_BYTES_PER_MINUTE`].
+pub struct Progress {
+    since: Instant,
+    bytes: usize,
+}
+
+// === impl Progress ===
+
+impl Progress {
+    /// Starts measuring at `now`.
+    pub fn new(now: Instant) -> Progress {
+        Progress { since: now, bytes: 0 }
+    }
+
+    /// Counts received bytes. Returns whether the download is fast enough.
+    fn advance(&mut self, bytes: usize, now: Instant) -> bool {
+        self.bytes += bytes;
+        if self.bytes >= MIN_BYTES_PER_MINUTE {
+            *self = Progress::new(now);
+        }
+        now.duration_since(self.since) <= Duration::from_secs(60)
+    }
 }
 
 // === impl RegistryClient ===
@@ -273,7 +299,8 @@ fn http_client(endpoint: &Endpoint) -> Result<Client, String> {
 /// Reads a response that must fit into memory.
 pub async fn read_document(mut response: Response) -> Result<Vec<u8>, ImageError> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = next_chunk(&mut response).await? {
+    let mut progress = Progress::new(Instant::now());
+    while let Some(chunk) = next_chunk(&mut response, &mut progress).await? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > MAX_DOCUMENT_BYTES {
             return Err(ImageError::Malformed(format!("{} is too large", response.url().path())));
@@ -282,9 +309,21 @@ pub async fn read_document(mut response: Response) -> Result<Vec<u8>, ImageError
     Ok(bytes)
 }
 
-/// Returns the next part of a response, or `None` at its end.
-pub async fn next_chunk(response: &mut Response) -> Result<Option<bytes::Bytes>, ImageError> {
+/// Returns the next part of a response, or `None` at its end. Fails if the response arrives too slowly.
+pub async fn next_chunk(
+    response: &mut Response,
+    progress: &mut Progress,
+) -> Result<Option<bytes::Bytes>, ImageError> {
     let chunk = response.chunk().await;
+    if let Ok(Some(bytes)) = &chunk
+        && !progress.advance(bytes.len(), Instant::now())
+    {
+        // Unlike after a `Registry` error, the download is not resumed, so its slot is released.
+        return Err(ImageError::Io {
+            what: format!("download from {}", origin(response.url())),
+            detail: format!("less than {} KiB arrived in a minute", MIN_BYTES_PER_MINUTE / 1024),
+        });
+    }
     chunk.map_err(|error| {
         ImageError::Registry(format!(
             "the download from {} failed: {}",
@@ -317,6 +356,17 @@ mod tests {
         ] {
             let outcome = check_realm(&Url::parse(registry).unwrap(), &Url::parse(realm).unwrap());
             assert_eq!(outcome.is_ok(), expected, "{registry} {realm}");
+        }
+    }
+
+    #[test]
+    fn downloads_must_progress_in_every_minute() {
+        let start = Instant::now();
+        let mut progress = Progress::new(start);
+        for (second, bytes, expected) in
+            [(50, 9 * MIN_BYTES_PER_MINUTE, true), (100, 1, true), (111, 1, false)]
+        {
+            assert_eq!(progress.advance(bytes, start + Duration::from_secs(second)), expected);
         }
     }
 }
