@@ -96,13 +96,35 @@ fn refresh_volumes(pods: &PodManager, round: u32) {
     }
 }
 
+/// Returns the image names in the `image` volumes of all pods.
+fn volume_images(pods: &PodManager) -> BTreeSet<String> {
+    let handles: Vec<_> = pods.workers().values().cloned().collect();
+    let mut names = BTreeSet::new();
+    for handle in handles {
+        let machine = handle.state_machine();
+        let volumes = pod::spec(machine.pod()).volumes.iter().flatten();
+        names.extend(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()));
+    }
+    names
+}
+
 async fn collect_images(pods: &PodManager) {
     let Some(disk) = machine::disk(&pods.node.config) else { return };
     let runtime = &pods.node.runtime;
     let (Ok(images), Ok(containers)) = (runtime.list_images().await, runtime.list_containers().await) else {
         return;
     };
-    let used: BTreeSet<String> = containers.into_iter().flat_map(|it| [it.image_id, it.image]).collect();
+    let mut used: BTreeSet<String> = containers.into_iter().flat_map(|it| [it.image_id, it.image]).collect();
+    for name in volume_images(pods) {
+        match runtime.image_status(&name).await {
+            Ok(image) => used.extend(image.map(|image| image.id)),
+            Err(cri::RuntimeError::InvalidImageName { .. }) => {}
+            Err(error) => {
+                tracing::warn!(image = name, %error, "cannot look up the image of a volume");
+                return;
+            }
+        }
+    }
     let in_use = images
         .iter()
         .filter(|image| {
