@@ -13,6 +13,8 @@ pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
     let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return rules };
     let finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     let address = status.pod_ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok());
+    // With `route_localnet`, a forged pod IP would expose servers on the node's loopback interface.
+    let address = address.filter(|ip| !ip.is_loopback());
     let Some(address) = address.filter(|_| !finished && spec.host_network != Some(true)) else {
         return rules;
     };
@@ -65,5 +67,10 @@ mod tests {
         check(&format!("{{{PORTS}}}"), r#"{"phase":"Pending"}"#, &[]);
         check(&format!("{{{PORTS}}}"), r#"{"phase":"Failed","podIP":"10.244.0.2"}"#, &[]);
         check(&format!(r#"{{"hostNetwork":true,{PORTS}}}"#), RUNNING, &[]);
+    }
+
+    #[test]
+    fn loopback_pod_ip_is_ignored() {
+        check(&format!("{{{PORTS}}}"), &RUNNING.replace("10.244.0.2", "127.0.0.1"), &[]);
     }
 }
