@@ -24,6 +24,8 @@ use super::tls;
 
 /// Maximum number of requests, including redirects.
 const MAX_REQUESTS: usize = 10;
+/// Maximum number of headers of an action. `HeaderMap` panics when it is full.
+const MAX_HEADERS: usize = 1000;
 /// Maximum number of bytes of a response body that are read.
 const MAX_BODY_BYTES: usize = 10 * 1024;
 
@@ -51,6 +53,9 @@ impl HttpGet {
         let path = whole.as_ref().map_or(path, |url| &url[Position::BeforePath..]);
         let text = format!("{scheme}://{}/{}", authority(host, port), path.strip_prefix('/').unwrap_or(path));
         let url = Url::parse(&text).map_err(|error| format!("invalid URL {text:?}: {error}"))?;
+        if action.http_headers.as_ref().is_some_and(|headers| headers.len() > MAX_HEADERS) {
+            return Err(format!("too many httpHeaders: at most {MAX_HEADERS} are supported"));
+        }
         let mut headers = HeaderMap::new();
         for header in action.http_headers.iter().flatten() {
             let parsed =
@@ -293,5 +298,16 @@ mod tests {
         assert!(client.read_u8().now_or_never().is_none());
         client.write_u8(1).await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), 7);
+    }
+
+    #[test]
+    fn too_many_headers_are_refused() {
+        let action = HTTPGetAction {
+            http_headers: Some(vec![Default::default(); MAX_HEADERS + 1]),
+            ..HTTPGetAction::default()
+        };
+        assert!(
+            HttpGet::new(&action, "localhost", 80, "agent").is_err_and(|error| error.contains("too many"))
+        );
     }
 }
