@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::Request;
@@ -23,6 +23,8 @@ use crate::pod_manager::PodManager;
 
 /// Maximum number of open connections. Further clients wait.
 const MAX_CONNECTIONS: usize = 128;
+/// Maximum number of open connections from one IP address. Further ones are closed.
+const MAX_CONNECTIONS_PER_SOURCE: usize = 16;
 /// Time limit for the TLS handshake, and for waiting for a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(7);
 /// Maximum size of the headers of a request.
@@ -48,6 +50,7 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         tokio::time::sleep(LISTEN_RETRY_INTERVAL).await;
     };
     let auth = Arc::new(DelegatingAuth::new(pods.node.client.clone(), config.node_name.clone()));
+    let mut sources = Vec::new();
     let mut connections = JoinSet::<Result<(), AnyError>>::new();
     loop {
         tokio::select! {
@@ -55,14 +58,31 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
                 tracing::debug!(%error, "a connection to the kubelet port has ended");
             },
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((stream, _)) => {
-                    connections.spawn(serve(stream, tls.clone(), auth.clone(), pods.clone()));
+                Ok((stream, peer)) => {
+                    let Some(permit) = admit(&mut sources, peer.ip()) else { continue };
+                    let connection = serve(stream, tls.clone(), auth.clone(), pods.clone());
+                    connections.spawn(async move {
+                        let _permit = permit;
+                        connection.await
+                    });
                 }
                 // For example, the process has too many open files.
                 Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
             },
         }
     }
+}
+
+/// Returns a permit that counts in `sources` until it is dropped; `None` if `source` has too many connections.
+fn admit(sources: &mut Vec<Weak<IpAddr>>, source: IpAddr) -> Option<Arc<IpAddr>> {
+    sources.retain(|permit| permit.strong_count() > 0);
+    let open = sources.iter().filter_map(Weak::upgrade).filter(|address| **address == source).count();
+    if open >= MAX_CONNECTIONS_PER_SOURCE {
+        return None;
+    }
+    let permit = Arc::new(source);
+    sources.push(Arc::downgrade(&permit));
+    Some(permit)
 }
 
 /// Opens the port. Its certificate is self-signed, like that of a kubelet with the default configuration.
@@ -104,4 +124,19 @@ async fn serve(
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
     Ok(server.serve_connection(TokioIo::new(stream), service).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_are_limited_per_source() {
+        let (mut sources, source) = (Vec::new(), IpAddr::from([10, 0, 0, 1]));
+        let permits: Vec<_> = (0..MAX_CONNECTIONS).filter_map(|_| admit(&mut sources, source)).collect();
+        assert_eq!(permits.len(), MAX_CONNECTIONS_PER_SOURCE);
+        assert!(admit(&mut sources, IpAddr::from([10, 0, 0, 2])).is_some());
+        drop(permits);
+        assert!(admit(&mut sources, source).is_some());
+    }
 }
