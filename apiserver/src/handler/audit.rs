@@ -15,6 +15,9 @@ use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
 use crate::worker_pool::UserKey;
 
+/// Maximum length of an `Audit-ID` that a client chooses, in bytes.
+const MAX_AUDIT_ID: usize = 128;
+
 /// The audit event of a request, and the user whose turn the decoding of large bodies waits for.
 pub(super) type Audited = (Arc<RequestAudit>, Option<UserKey>);
 
@@ -29,6 +32,7 @@ pub(super) async fn begin(
     let info = parts.uri.query().and_then(parse).or_else(|| parse(""))?;
     let settings = log.policy.evaluate(user, &info)?;
     let chosen = parts.headers.get(AUDIT_ID).and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
+    let chosen = chosen.map(|id| id.get(..MAX_AUDIT_ID).unwrap_or(id));
     let id = chosen.map_or_else(|| IdGenerator::new(&mut rand::rng()).uid(), str::to_owned);
     let request = AuditedRequest {
         id: &id,

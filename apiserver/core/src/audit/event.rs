@@ -15,6 +15,10 @@ use crate::user::User;
 
 /// Maximum length of the logged user agent, in bytes.
 const MAX_USER_AGENT: usize = 1024;
+/// Maximum length of the logged URI, in bytes.
+const MAX_URI: usize = 8192;
+/// Maximum length of a field of `objectRef` that comes from the URI, in bytes.
+const MAX_REFERENCE_FIELD: usize = 1024;
 
 /// What is known about a request after authentication.
 pub struct AuditedRequest<'a> {
@@ -57,16 +61,14 @@ impl AuditEvent {
             "apiVersion": API_VERSION,
             "level": settings.level,
             "auditID": request.id,
-            "requestURI": request.uri,
+            "requestURI": truncate(request.uri.as_bytes(), MAX_URI),
             "verb": AuthzAttributes::of(info, &info.method_verb()).verb,
             "user": request.user.map_or_else(|| json!({}), User::to_json),
             "sourceIPs": source_ips(request.headers, request.peer),
             "requestReceivedTimestamp": api::time::format_micro(request.received),
         });
         if let Some(agent) = request.headers.get(header::USER_AGENT) {
-            let suffix = if agent.len() > MAX_USER_AGENT { "...TRUNCATED" } else { "" };
-            let agent = String::from_utf8_lossy(&agent.as_bytes()[..agent.len().min(MAX_USER_AGENT)]);
-            fields["userAgent"] = format!("{agent}{suffix}").into();
+            fields["userAgent"] = truncate(agent.as_bytes(), MAX_USER_AGENT).into();
         }
         if info.is_resource {
             let reference = [
@@ -78,7 +80,9 @@ impl AuditEvent {
                 ("name", &info.name),
             ];
             let present = reference.into_iter().filter(|(_, value)| !value.is_empty());
-            fields["objectRef"] = present.map(|(field, value)| (field, value.as_str())).collect();
+            fields["objectRef"] = present
+                .map(|(field, value)| (field, truncate(value.as_bytes(), MAX_REFERENCE_FIELD)))
+                .collect();
         }
         AuditEvent {
             settings,
@@ -177,6 +181,12 @@ impl AuditEvent {
     }
 }
 
+/// Returns the first `limit` bytes of a client's text, with a marker if it is longer.
+fn truncate(text: &[u8], limit: usize) -> String {
+    let suffix = if text.len() > limit { "...TRUNCATED" } else { "" };
+    format!("{}{suffix}", String::from_utf8_lossy(&text[..text.len().min(limit)]))
+}
+
 /// Returns the addresses in `X-Forwarded-For` and `X-Real-Ip`, then that of the connection. Clients can forge all but
 /// the last one.
 fn source_ips(headers: &HeaderMap, peer: IpAddr) -> Vec<IpAddr> {
@@ -192,4 +202,15 @@ fn source_ips(headers: &HeaderMap, peer: IpAddr) -> Vec<IpAddr> {
         addresses.push(peer);
     }
     addresses
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_text_is_truncated() {
+        assert_eq!(truncate(b"ab", 2), "ab");
+        assert_eq!(truncate(b"abc", 2), "ab...TRUNCATED");
+    }
 }
