@@ -55,6 +55,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
         {
             registered.status = mismatch.status.clone();
         }
+        sync_extended_resources(&node).await;
         renewals = renewals.wrapping_add(1).max(1);
         if renewals.is_multiple_of(STATUS_CHECK_RENEWALS) {
             health = self::health(&node.config);
@@ -75,6 +76,25 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
             registered.status = Some(now);
             sent_at = Some(tokio::time::Instant::now());
         }
+    }
+}
+
+/// Copies extended resources from `capacity` to `allocatable`, and removes those that `capacity` no longer has.
+async fn sync_extended_resources(node: &KubeletContext) {
+    let name = &node.config.node_name;
+    let nodes = node.informers.get::<core::Node>(ListScope::all());
+    let Some(known) = nodes.find(&client::core::object::ObjectKey::cluster(name.as_str())) else { return };
+    let changes = known.status.as_ref().map(node_status::allocatable_changes).unwrap_or_default();
+    if changes.is_empty() {
+        return;
+    }
+    // With the resource version, a stale cache causes a conflict instead of restoring a removed resource.
+    let metadata = json!({"resourceVersion": known.metadata.resource_version});
+    let body = json!({"metadata": metadata, "status": {"allocatable": changes}});
+    let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
+    let request = node.client.patch::<core::Node>(None, name, &patch);
+    if let Err(error) = with_timeout(LEASE_RENEW_TIMEOUT, request).await {
+        tracing::debug!(node = name, %error, "cannot update the extended resources, will retry");
     }
 }
 

@@ -206,14 +206,55 @@ fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec
     ]
 }
 
-/// Returns whether two statuses differ in more than their heartbeat times.
+/// Returns the changes to `allocatable` that make its extended resources equal to those that others have put into
+/// `capacity`, as the kubelet does. `None` removes a resource.
+pub fn allocatable_changes(status: &NodeStatus) -> BTreeMap<String, Option<Quantity>> {
+    let amount = |list: &Option<BTreeMap<String, Quantity>>, name: &str| {
+        list.as_ref().and_then(|list| list.get(name)).cloned()
+    };
+    let names = status.capacity.iter().chain(&status.allocatable).flat_map(BTreeMap::keys);
+    names
+        .filter(|name| {
+            has_domain(name) && amount(&status.capacity, name) != amount(&status.allocatable, name)
+        })
+        .map(|name| (name.clone(), amount(&status.capacity, name)))
+        .collect()
+}
+
+/// Returns whether a resource name has a domain prefix. The agent's own resources have none.
+fn has_domain(resource: &str) -> bool {
+    resource.contains('/')
+}
+
+/// Returns whether two statuses differ in more than their heartbeat times and extended resources.
 pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
     let without_heartbeats = |status: &NodeStatus| {
         let mut status = status.clone();
         for condition in status.conditions.iter_mut().flatten() {
             condition.last_heartbeat_time = None;
         }
+        for list in status.capacity.iter_mut().chain(&mut status.allocatable) {
+            list.retain(|name, _| !has_domain(name));
+        }
         status
     };
     without_heartbeats(a) != without_heartbeats(b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allocatable_follows_extended_resources() {
+        let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
+        let (mut stored, name, one) = (own.clone(), "example.com/a".to_owned(), Quantity("1".to_owned()));
+        stored.capacity.as_mut().unwrap().insert(name.clone(), one.clone());
+        assert_eq!(allocatable_changes(&stored), BTreeMap::from([(name.clone(), Some(one.clone()))]));
+        stored.allocatable.as_mut().unwrap().insert(name.clone(), one);
+        assert!(allocatable_changes(&stored).is_empty());
+        assert!(!status_changed(&stored, &own));
+        stored.capacity = own.capacity;
+        assert_eq!(allocatable_changes(&stored), BTreeMap::from([(name, None)]));
+    }
 }
