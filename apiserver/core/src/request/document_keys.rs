@@ -11,6 +11,8 @@ use serde_saphyr::granit_parser::{Event, Parser};
 pub(super) const YAML_WORK: usize = 16;
 /// Maximum number of duplicate keys to report.
 const MAX_DUPLICATES: usize = 100;
+/// Size of the largest document that is read again only to sort its messages.
+const MAX_SORTED_BYTES: usize = 64 << 10;
 
 /// Key of a mapping.
 struct Key<'a> {
@@ -43,7 +45,7 @@ pub(super) fn duplicates(bytes: &[u8]) -> Vec<String> {
 
 /// Sorts messages about unknown and duplicate fields by their position in the document. Other messages come first.
 pub(super) fn sort_by_position(bytes: &[u8], messages: &mut Vec<String>) {
-    if messages.len() < 2 {
+    if messages.len() < 2 || bytes.len() > MAX_SORTED_BYTES {
         return;
     }
     let mut sorted = Vec::new();
