@@ -95,6 +95,8 @@ pub struct PodStateMachine {
     delete: RetryState,
     /// Whether the API has the current status.
     reported: bool,
+    /// Time at which a container was last stopped because its image has changed.
+    image_changed_at: Option<Timestamp>,
     actions: VecDeque<PodAction>,
     /// Time of the next [`PodEvent::Tick`].
     wake: Option<Timestamp>,
@@ -135,6 +137,7 @@ impl PodStateMachine {
             patch: RetryState::default(),
             delete: RetryState::default(),
             reported: false,
+            image_changed_at: None,
             actions: VecDeque::new(),
             wake: None,
         }

@@ -1,5 +1,7 @@
 //! Computes the pod's status (phase, conditions, readiness gates, container states) and sends it to the API.
 
+use std::time::Duration;
+
 use cri::ContainerState;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -11,6 +13,10 @@ use super::container::{ContainerType, ImagePull, Instance, ManagedContainer, exi
 use super::{PodAction, PodStateMachine, PodWorkerState, StatusPatchError, restart_all, status_patch};
 use crate::pod::{self, RestartPolicy};
 use crate::{backoff, qos, saturating_time};
+
+/// Delay of the status after a change of an image. The kubelet replaces the container within one sync and reports the
+/// result after its next relist, so clients expect that a quick replacement leaves the pod ready.
+const IMAGE_CHANGE_DELAY: Duration = Duration::from_secs(1);
 
 impl PodStateMachine {
     /// Sends the status if it differs from the one in the API.
@@ -39,7 +45,12 @@ impl PodStateMachine {
             return;
         };
         self.reported = false;
-        if self.patch.try_begin(&mut self.wake, now) {
+        let delayed_until =
+            self.image_changed_at.map(|at| saturating_time::saturating_add(at, IMAGE_CHANGE_DELAY));
+        if delayed_until.is_some_and(|at| saturating_time::is_plausible_deadline(at, now, IMAGE_CHANGE_DELAY))
+        {
+            self.wake = saturating_time::earliest(self.wake, delayed_until);
+        } else if self.patch.try_begin(&mut self.wake, now) {
             self.sent = Some(Box::new(status));
             self.actions.push_back(PodAction::PatchStatus(body));
         }

@@ -153,6 +153,7 @@ impl PodStateMachine {
         let changed = matches!((image, current), (Some(image), Some(current)) if image != current);
         if changed && !managed.restarting {
             let message = format!("Container {} definition changed, will be restarted", managed.name);
+            self.image_changed_at = Some(now);
             self.restart(index, pod::termination_grace_period(&pod), message, now);
         }
         if !self.containers[index].restarting {

@@ -508,6 +508,11 @@ fn container_created_from_an_outdated_image_is_restarted() {
     node.handle(PodEvent::Created { container: "a".into(), outcome: Ok(ContainerId("a-0".into())) });
     node.settle();
     assert_eq!(node.take_log(), "sandbox 0, create a/0, start a, stop a-0 30, create a/1, start a");
+    assert_ne!(node.status["containerStatuses"][0]["restartCount"], 1, "the status is delayed");
+    node.second += 1;
+    node.handle(PodEvent::Tick);
+    node.settle();
+    assert_eq!(node.status["containerStatuses"][0]["restartCount"], 1);
     assert_eq!(node.status["containerStatuses"][0]["image"], "y");
 }
 
