@@ -44,6 +44,7 @@ mod restore;
 mod server;
 mod standalone;
 mod stop_signals;
+mod timeouts;
 mod up;
 
 use std::ffi::OsString;

@@ -27,6 +27,7 @@ use crate::cluster_network::ClusterNetwork;
 use crate::data_dir::{self, DataDir};
 use crate::oidc::OidcArgs;
 use crate::stop_signals::StopSignals;
+use crate::timeouts;
 use crate::{doctor, lock_file};
 use control_plane::LocalControlPlane;
 use nodes::AgentSupervisor;
@@ -273,9 +274,13 @@ impl LocalCluster {
                 }
             }
         };
-        if tokio::time::timeout(READY_TIMEOUT, all).await.is_err() {
+        if tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), all).await.is_err() {
             let ready = nodes.store().iter().filter(|node| is_ready_since(node, since)).count();
-            bail!("only {ready} of {count} nodes are Ready after {} s", READY_TIMEOUT.as_secs());
+            bail!(
+                "only {ready} of {count} nodes are Ready after {} s; on a slow host, set {}=10",
+                timeouts::scaled(READY_TIMEOUT).as_secs(),
+                timeouts::VARIABLE
+            );
         }
         let nodes = if count == 1 { "1 node is".to_owned() } else { format!("{count} nodes are") };
         Ok(format!(

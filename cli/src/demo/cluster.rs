@@ -16,6 +16,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use serde_json::{Value, json};
 
+use crate::timeouts;
 use crate::up::LocalCluster;
 
 use super::load::LoadGenerator;
@@ -112,7 +113,7 @@ impl DemoCluster {
 
     /// Waits until `condition` returns a value. Checks it whenever a pod, workload or node changes.
     pub async fn wait_for<T>(&self, what: &str, condition: impl FnMut() -> Option<T>) -> Result<T> {
-        self.wait_for_within(DEFAULT_TIMEOUT, what, condition).await
+        self.wait_for_within(timeouts::scaled(DEFAULT_TIMEOUT), what, condition).await
     }
 
     /// Like [`DemoCluster::wait_for`], with another timeout.

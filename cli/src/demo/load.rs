@@ -15,6 +15,8 @@ use nix::sched::{CloneFlags, setns};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::timeouts;
+
 /// Number of concurrent clients.
 const CLIENTS: usize = 4;
 /// Delay between two requests of one client.
@@ -97,9 +99,10 @@ impl LoadGenerator {
 
 /// Waits for the first successful response. After a timeout the clients start anyway, and count the failures.
 async fn wait_for_first_response(target: SocketAddr, stop: &AtomicBool) {
-    let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
+    let deadline = Instant::now() + timeouts::scaled(FIRST_REQUEST_TIMEOUT);
     while !stop.load(Ordering::Relaxed) && Instant::now() < deadline {
-        if let Ok(Ok(_)) = tokio::time::timeout(REQUEST_TIMEOUT, send_request(target)).await {
+        if let Ok(Ok(_)) = tokio::time::timeout(timeouts::scaled(REQUEST_TIMEOUT), send_request(target)).await
+        {
             return;
         }
         tokio::time::sleep(REQUEST_INTERVAL).await;
@@ -108,13 +111,15 @@ async fn wait_for_first_response(target: SocketAddr, stop: &AtomicBool) {
 
 async fn client(target: SocketAddr, stop: Arc<AtomicBool>, stats: Arc<Mutex<LoadStats>>) {
     while !stop.load(Ordering::Relaxed) {
-        let outcome = tokio::time::timeout(REQUEST_TIMEOUT, send_request(target)).await;
+        let outcome = tokio::time::timeout(timeouts::scaled(REQUEST_TIMEOUT), send_request(target)).await;
         {
             let mut stats = stats.lock().unwrap_or_else(PoisonError::into_inner);
             let count = match outcome {
                 Ok(Ok(body)) => stats.responses.entry(body),
                 Ok(Err(error)) => stats.failures.entry(error.to_string()),
-                Err(_) => stats.failures.entry(format!("no response within {} s", REQUEST_TIMEOUT.as_secs())),
+                Err(_) => stats
+                    .failures
+                    .entry(format!("no response within {} s", timeouts::scaled(REQUEST_TIMEOUT).as_secs())),
             };
             *count.or_default() += 1;
         }

@@ -12,6 +12,8 @@ use serde_json::json;
 use super::cluster::{DemoCluster, NAMESPACE, is_ready, node_of, restarts};
 use super::report::DemoReport;
 
+use crate::timeouts;
+
 const WEB: &str = include_str!("../../../deploy/examples/web.yaml");
 const NODE_WATCH: &str = include_str!("../../../deploy/examples/node-watch.yaml");
 /// Number of requests after which every pod should have received some.
@@ -208,7 +210,7 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
         pods.iter().filter(|(_, pod)| node_of(pod) == node).map(|(name, _)| name.as_str()).collect();
     demo.cluster.nodes().partition(&node).await?;
     let replaced = demo
-        .wait_for_within(PARTITION_TIMEOUT, "replacement pods on the other nodes", || {
+        .wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "replacement pods on the other nodes", || {
             let pods = demo.pods_of("web");
             let ready = pods.values().filter(|pod| node_of(pod) != node && is_ready(pod)).count();
             (ready == 3).then_some(())
@@ -216,7 +218,7 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
         .await;
     demo.cluster.nodes().reconnect(&node).await?;
     replaced?;
-    demo.wait_for_within(PARTITION_TIMEOUT, "the node to become Ready again", || {
+    demo.wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "the node to become Ready again", || {
         let ready = demo.nodes.store().iter().filter(|node| crate::up::is_ready(node)).count();
         let removed = evicted.iter().all(|name| demo.pods.store().get_by_name(NAMESPACE, name).is_none());
         (ready == 3 && removed).then_some(())

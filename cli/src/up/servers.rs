@@ -24,6 +24,7 @@ use crate::admin::token;
 use crate::control_plane;
 use crate::data_dir::DataDir;
 use crate::join::SERVER_NAME;
+use crate::timeouts;
 
 /// API server port of each server, in its own network namespace.
 const PORT: u16 = 6443;
@@ -157,8 +158,12 @@ impl ServerProcess {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        if tokio::time::timeout(READY_TIMEOUT, created).await.is_err() {
-            bail!("server {} did not start within {} s", self.name, READY_TIMEOUT.as_secs());
+        if tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), created).await.is_err() {
+            bail!(
+                "server {} did not start within {} s",
+                self.name,
+                timeouts::scaled(READY_TIMEOUT).as_secs()
+            );
         }
         Ok(CertificateAuthority::load_or_create(pki)?)
     }
@@ -259,12 +264,12 @@ async fn wait_until_ready(client: &Client) -> Result<()> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    match tokio::time::timeout(READY_TIMEOUT, ready).await {
+    match tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), ready).await {
         Ok(()) => Ok(()),
         Err(_) => bail!(
             "{} did not respond within {} s",
             client.server_url().unwrap_or_default(),
-            READY_TIMEOUT.as_secs()
+            timeouts::scaled(READY_TIMEOUT).as_secs()
         ),
     }
 }
