@@ -96,8 +96,8 @@ pub(super) fn element(prefix: &str, name: &str) -> String {
     element
 }
 
-/// Returns the path element of a list item: its keys with their values, sorted. A missing key has its declared
-/// default.
+/// Returns the path element of a list item: its keys with their values, sorted. A missing or null key has its
+/// declared default.
 pub(super) fn item_key(schemas: &Schemas, field: &FieldDef, inner: &FieldType, item: &Value) -> String {
     if let [key] = field.list_keys.as_slice()
         && let Some(Value::String(text)) = item.get(&**key)
@@ -107,7 +107,9 @@ pub(super) fn item_key(schemas: &Schemas, field: &FieldDef, inner: &FieldType, i
     }
     let mut keys = Map::new();
     for key in &field.list_keys {
-        if let Some(value) = item.get(&**key).or_else(|| key_default(schemas, inner, key)) {
+        let written = item.get(&**key);
+        let non_null = written.filter(|value| !value.is_null());
+        if let Some(value) = non_null.or_else(|| key_default(schemas, inner, key)).or(written) {
             keys.insert(key.clone().into_owned(), value.clone());
         }
     }
