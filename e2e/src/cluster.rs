@@ -101,6 +101,8 @@ impl ClusterDir {
             .args(["up", "--nodes", &self.nodes.to_string(), "--port", &self.port.to_string(), "--data-dir"])
             .arg(self.data_dir())
             .env_remove("ORLOP_LOG")
+            // Users export this variable. It must not affect the processes that `up` starts.
+            .env("ORLOP_DATA_DIR", self.data_dir())
             .stdin(Stdio::null());
         command
     }

@@ -315,6 +315,8 @@ impl AgentCommand {
             .args(["agent", "--file"])
             .arg(&self.file)
             .args(self.host.to_arguments())
+            // The variable stands for `--data-dir`, which conflicts with `--file`.
+            .env_remove(kubectl::client_config::DATA_DIR_VARIABLE)
             .envs(self.malloc_conf.filter(|(variable, _)| std::env::var_os(variable).is_none()))
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
