@@ -48,7 +48,7 @@ impl HttpGet {
     ) -> Result<Self, String> {
         let scheme = if action.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
         let path = action.path.as_deref().unwrap_or_default();
-        // Of a whole URL in `path`, only path and query count.
+        // If `path` is a complete URL, only its path and query are used.
         let whole = Url::parse(path).ok().filter(Url::has_host);
         let path = whole.as_ref().map_or(path, |url| &url[Position::BeforePath..]);
         let text = format!("{scheme}://{}/{}", authority(host, port), path.strip_prefix('/').unwrap_or(path));

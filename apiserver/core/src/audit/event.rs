@@ -20,7 +20,7 @@ const MAX_URI: usize = 8192;
 /// Maximum length of a field of `objectRef` that comes from the URI, in bytes.
 const MAX_REFERENCE_FIELD: usize = 1024;
 
-/// What is known about a request after authentication.
+/// Attributes of a request after authentication.
 pub struct AuditedRequest<'a> {
     /// Value of the header `Audit-ID`.
     pub id: &'a str,

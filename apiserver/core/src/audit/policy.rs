@@ -45,7 +45,7 @@ pub struct AuditPolicy {
     omit_managed_fields: bool,
 }
 
-/// What is logged about one request.
+/// Audit settings for one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditSettings {
     /// Amount of detail.
