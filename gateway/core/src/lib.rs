@@ -1,0 +1,3 @@
+//! Configuration of the gateway, and its decisions about connections and requests.
+
+pub mod model;

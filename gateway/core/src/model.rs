@@ -1,0 +1,160 @@
+//! Configuration of the gateway of one node. Ingress and Gateway API objects are both translated into it.
+//!
+//! A connection arrives at a [`Listener`]. Its server name (SNI) or the host of a request selects a [`VirtualHost`], and
+//! a [`Route`] of that host selects a [`Backend`], which names a [`Service`].
+//!
+//! A *hostname* here is a lower-case DNS name, a wildcard such as `*.example.com` that stands for one or more labels, or
+//! the empty string, which matches everything.
+
+mod route;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+pub use route::{
+    Backend, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier, Redirect, Retry, Rewrite,
+    Route, Timeouts, ValueMatch,
+};
+
+/// Complete configuration of a gateway process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Config {
+    /// Listeners, each with a different address. Without any, no gateway process runs.
+    pub listeners: Vec<Listener>,
+    /// Services by a name such as `NAMESPACE/NAME:PORT`.
+    pub services: BTreeMap<String, Service>,
+    /// Certificates by a name such as `NAMESPACE/SECRET`.
+    pub certificates: BTreeMap<String, Certificate>,
+    /// Responses to pending ACME challenges.
+    pub acme: AcmeChallenges,
+}
+
+/// Listening TCP socket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listener {
+    /// Local address, which the node does not need to have yet. `0.0.0.0` stands for all addresses that have no listener
+    /// of their own on this port.
+    pub address: SocketAddr,
+    /// Virtual hosts. Only the one with the most specific matching hostname handles a request. Either all of them use
+    /// TLS, or none.
+    pub hosts: Vec<VirtualHost>,
+}
+
+/// Handling of one hostname on a listener.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VirtualHost {
+    /// Hostname. Of several virtual hosts with the same one, the first is used.
+    pub hostname: String,
+    /// Protocol, with its routes.
+    pub protocol: Protocol,
+}
+
+/// Protocol of a virtual host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Protocol {
+    /// HTTP/1.1 and HTTP/2 without TLS.
+    Http(Vec<Route>),
+    /// HTTP/1.1 and HTTP/2 with TLS. A request for another virtual host than that of its connection gets status 421.
+    Https(ServerTls, Vec<Route>),
+    /// TLS that the backend terminates.
+    TlsPassthrough(Vec<StreamRoute>),
+    /// TLS that the gateway terminates. The backend gets the decrypted bytes.
+    TlsTerminate(ServerTls, Vec<StreamRoute>),
+    /// Any protocol over TCP. The hostnames of the virtual host and its route must be empty.
+    Tcp(Vec<StreamRoute>),
+}
+
+/// Route of whole connections. The most specific hostname wins, then the first route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamRoute {
+    /// Name in logs and metrics, such as `TLSRoute/NAMESPACE/NAME`.
+    pub name: String,
+    /// Hostnames that the server name must match. Empty: all.
+    pub hostnames: Vec<String>,
+    /// Backends. Their filters are ignored.
+    pub backends: Vec<Backend>,
+}
+
+/// Settings for terminating TLS.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerTls {
+    /// Keys of [`Config::certificates`]. The gateway uses the first that is valid for the server name, or else the first.
+    /// Without a usable certificate, handshakes fail.
+    pub certificates: Vec<String>,
+    /// Validation of client certificates.
+    pub client_validation: Option<ClientValidation>,
+}
+
+/// Validation of client certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientValidation {
+    /// Trusted CA certificates, PEM.
+    pub ca_pem: String,
+    /// Whether clients with an invalid certificate, or without one, are accepted too.
+    pub insecure_fallback: bool,
+}
+
+/// Certificate with its private key.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    /// Certificate, followed by its intermediate certificates, PEM.
+    pub chain_pem: String,
+    /// Private key, PEM.
+    pub key_pem: String,
+}
+
+/// Responses to ACME challenges. They take precedence over all routes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcmeChallenges {
+    /// Key authorizations by DNS name and token, served under `/.well-known/acme-challenge/` (RFC 8555, section 8.3).
+    /// Requests for other tokens are routed as usual.
+    pub http01: BTreeMap<String, BTreeMap<String, String>>,
+    /// Certificates by DNS name, for handshakes with the protocol `acme-tls/1` (RFC 8737).
+    pub tls_alpn01: BTreeMap<String, Certificate>,
+}
+
+/// Endpoints of one port of a Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// Endpoints that get new requests. Without any, requests get status 503.
+    pub endpoints: Vec<SocketAddr>,
+    /// HTTP version of the endpoints.
+    pub protocol: BackendProtocol,
+    /// Settings for TLS to the endpoints. `None`: no TLS.
+    pub tls: Option<BackendTls>,
+}
+
+/// HTTP version of a service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackendProtocol {
+    /// HTTP/1.1, including WebSocket.
+    #[default]
+    Http1,
+    /// HTTP/2, including gRPC.
+    Http2,
+}
+
+/// Settings for TLS to the endpoints of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackendTls {
+    /// Server name to send. The certificate must be valid for it, unless `subject_alt_names` is set.
+    pub server_name: String,
+    /// Trusted CA certificates, PEM.
+    pub ca_pem: String,
+    /// DNS names and URIs, one of which the certificate must have.
+    pub subject_alt_names: Vec<String>,
+    /// Client certificate of the gateway: a key of [`Config::certificates`].
+    pub client_certificate: Option<String>,
+}
+
+// === impl Certificate ===
+
+impl fmt::Debug for Certificate {
+    /// Omits the private key.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certificate").finish_non_exhaustive()
+    }
+}

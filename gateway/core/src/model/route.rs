@@ -1,0 +1,196 @@
+//! Routes of HTTP and gRPC requests: matches, filters and backends, with the semantics of Gateway API.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// One rule of an HTTPRoute or GRPCRoute, or one path of an Ingress.
+///
+/// If several routes match, the precedence is: the most specific hostname, the path (exact, regular expression, longest
+/// prefix), a method, the most headers, the most query parameters, and last the order of the routes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Route {
+    /// Name in logs and metrics, such as `HTTPRoute/NAMESPACE/NAME`. Several routes can have the same one.
+    pub name: String,
+    /// Hostnames that the host of a request must match. Empty: all.
+    pub hostnames: Vec<String>,
+    /// Whether a wildcard in `hostnames` stands for exactly one label, as in an Ingress.
+    pub single_label_wildcard: bool,
+    /// Alternative matches. Empty: all requests.
+    pub matches: Vec<Match>,
+    /// Filters, in the order in which they are applied.
+    pub filters: Vec<Filter>,
+    /// Backends. Without one that has a weight, requests get status 500.
+    pub backends: Vec<Backend>,
+    /// Timeouts.
+    pub timeouts: Timeouts,
+    /// Retry policy. Without one, the gateway retries only if it cannot connect, or if an idempotent request fails on a
+    /// reused connection.
+    pub retry: Option<Retry>,
+    /// Maximum size of a request body, in bytes. Larger requests get status 413.
+    pub max_body_bytes: Option<u64>,
+}
+
+/// Conditions that a request must all meet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Match {
+    /// Condition for the normalized path.
+    pub path: PathMatch,
+    /// HTTP method.
+    pub method: Option<String>,
+    /// Conditions by header name.
+    pub headers: Vec<(String, ValueMatch)>,
+    /// Conditions by name of a query parameter.
+    pub query: Vec<(String, ValueMatch)>,
+}
+
+/// Condition for a path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PathMatch {
+    /// Exactly this path.
+    Exact(String),
+    /// Paths that begin with these whole segments. A trailing slash is ignored.
+    Prefix(String),
+    /// Regular expression for the whole path, in the syntax of the crate `regex`.
+    Regex(String),
+    /// This gRPC method of any service. Has a lower precedence than all prefixes except `/`.
+    GrpcMethod(String),
+}
+
+/// Condition for the value of a header or query parameter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueMatch {
+    /// Exactly this value.
+    Exact(String),
+    /// Regular expression for the whole value.
+    Regex(String),
+}
+
+/// Destination of a share of the requests or connections of a route.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backend {
+    /// Key of [`super::Config::services`]. `None` for an invalid reference: its share of the requests gets status 500.
+    pub service: Option<String>,
+    /// Share, relative to the sum of the weights in the route.
+    pub weight: u32,
+    /// Filters that are applied after those of the route.
+    pub filters: Vec<Filter>,
+}
+
+/// Processing step for a request or its response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Filter {
+    /// Changes headers of the request.
+    RequestHeaders(HeaderModifier),
+    /// Changes headers of the response.
+    ResponseHeaders(HeaderModifier),
+    /// Responds with a redirect.
+    Redirect(Redirect),
+    /// Changes host or path of the request.
+    Rewrite(Rewrite),
+    /// Sends a copy of the request to another service, and ignores its response.
+    Mirror(Mirror),
+    /// Responds to CORS preflight requests, and adds CORS headers to other responses.
+    Cors(Cors),
+}
+
+/// Changes of headers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeaderModifier {
+    /// Names and values that replace existing values.
+    pub set: Vec<(String, String)>,
+    /// Names and values that are added to existing values.
+    pub add: Vec<(String, String)>,
+    /// Names of headers to remove.
+    pub remove: Vec<String>,
+}
+
+/// Redirect. Parts of the location that are not set are those of the request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Redirect {
+    /// `http` or `https`.
+    pub scheme: Option<String>,
+    /// Host.
+    pub hostname: Option<String>,
+    /// Port. `None`: the default port of `scheme` if that is set, or else the port of the listener.
+    pub port: Option<u16>,
+    /// Change of the path.
+    pub path: Option<PathModifier>,
+    /// Status code.
+    pub status: u16,
+}
+
+/// Change of the URL that the backend sees.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rewrite {
+    /// Value of the `Host` header.
+    pub hostname: Option<String>,
+    /// Change of the path.
+    pub path: Option<PathModifier>,
+}
+
+/// Change of a path. The query is kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PathModifier {
+    /// Replaces the whole path.
+    ReplaceFull(String),
+    /// Replaces the part that [`PathMatch::Prefix`] matched, or the whole path after any other match.
+    ReplacePrefix(String),
+}
+
+/// Mirroring of a fraction of the requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mirror {
+    /// Key of [`super::Config::services`].
+    pub service: String,
+    /// Numerator of the fraction.
+    pub numerator: u32,
+    /// Denominator of the fraction.
+    pub denominator: u32,
+}
+
+/// Policy for cross-origin requests (Fetch standard, section 3.3). In all lists, `*` stands for everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cors {
+    /// Origins, as `SCHEME://HOST[:PORT]`. The host can begin with `*`.
+    pub allow_origins: Vec<String>,
+    /// Whether requests may have credentials.
+    pub allow_credentials: bool,
+    /// Methods of requests.
+    pub allow_methods: Vec<String>,
+    /// Headers of requests.
+    pub allow_headers: Vec<String>,
+    /// Headers of responses that scripts may read.
+    pub expose_headers: Vec<String>,
+    /// Time for which clients may cache the response to a preflight request, in seconds.
+    pub max_age_seconds: u32,
+}
+
+/// Timeouts of a route, until the end of the response. `None` and zero mean no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timeouts {
+    /// Limit for a request, including all retries.
+    pub request: Option<Duration>,
+    /// Limit for each attempt.
+    pub backend_request: Option<Duration>,
+}
+
+/// Policy for retries after connection errors, timeouts of an attempt, and some status codes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retry {
+    /// Maximum number of retries after the first attempt.
+    pub attempts: u32,
+    /// Status codes that cause a retry.
+    pub codes: Vec<u16>,
+    /// Delay before the first retry. It doubles with each further one.
+    pub backoff: Duration,
+}
+
+// === impl PathMatch ===
+
+impl Default for PathMatch {
+    /// Matches all paths.
+    fn default() -> PathMatch {
+        PathMatch::Prefix("/".to_owned())
+    }
+}
