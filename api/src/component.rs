@@ -12,4 +12,5 @@ pub mod pod_status;
 pub mod qos;
 pub mod resources;
 pub mod revision;
+pub mod storage;
 pub mod taints;

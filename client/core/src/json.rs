@@ -108,11 +108,13 @@ impl_json! {
     batch::v1: CronJob, Job;
     certificates::v1: ClusterTrustBundle, PodCertificateRequest;
     coordination::v1: Lease;
-    core::v1: ConfigMap, Container, Endpoints, Event, Namespace, Node, NodeStatus, PersistentVolumeClaim,
-        Pod, PodSpec, PodTemplateSpec, ReplicationController, ResourceQuota, Secret, Service, ServiceAccount;
+    core::v1: ConfigMap, Container, Endpoints, Event, Namespace, Node, NodeStatus, PersistentVolume,
+        PersistentVolumeClaim, Pod, PodSpec, PodTemplateSpec, ReplicationController, ResourceQuota, Secret,
+        Service, ServiceAccount;
     discovery::v1: EndpointSlice;
     node::v1: RuntimeClass;
     policy::v1: PodDisruptionBudget;
+    storage::v1: CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass;
 }
 
 #[cfg(test)]

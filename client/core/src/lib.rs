@@ -13,6 +13,7 @@ pub mod leader_election;
 pub mod list_watch_codec;
 pub mod object;
 pub mod reflector;
+pub mod storage;
 pub mod transform;
 pub mod uid;
 pub mod work_queue;

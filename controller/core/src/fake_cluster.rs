@@ -85,7 +85,7 @@ impl FakeCluster {
         meta.entry("uid").or_insert_with(|| json!(format!("uid-{revision}")));
         meta.entry("creationTimestamp").or_insert_with(|| json!(self.now.to_string()));
         meta.insert("resourceVersion".into(), json!(revision));
-        if !matches!(plural, "nodes" | "namespaces") {
+        if self.is_namespaced(plural) {
             meta.entry("namespace").or_insert_with(|| json!("default"));
         }
         let key = key_of(&object);
@@ -100,9 +100,14 @@ impl FakeCluster {
         self.notify(plural, &object, is_created, false);
     }
 
-    /// Returns an object of the namespace `default`.
+    fn is_namespaced(&self, plural: &str) -> bool {
+        self.manager.watched_kind(plural).is_none_or(|(resource, _)| resource.namespaced)
+    }
+
+    /// Returns an object of the namespace `default`, or a cluster-scoped one.
     pub fn get(&self, plural: &str, name: &str) -> &Value {
-        &self.objects[&(plural.to_owned(), Key::new("default", name))]
+        let namespace = if self.is_namespaced(plural) { "default" } else { "" };
+        &self.objects[&(plural.to_owned(), Key::new(namespace, name))]
     }
 
     /// Returns the names of all objects, separated by spaces.
