@@ -15,6 +15,7 @@
 //! - `eventually` repeats the command until its output matches.
 //! - The output is standard output and standard error together. Several spaces count as one.
 //! - `…` matches any text within a line. A line with only `…` matches any number of lines.
+//! - Log lines of client-go are left out: whether a cancelled watch or a throttled request is logged depends on timing.
 //! - An exit status other than 0 follows the output in square brackets.
 
 use std::path::Path;
@@ -148,6 +149,13 @@ fn line_matches(expected: &str, found: &str) -> bool {
     rest.ends_with(last)
 }
 
+/// Whether a line has klog's header, such as `E1225 04:25:27.985583    3400 reflector.go:227]`.
+fn is_klog_line(line: &str) -> bool {
+    line.starts_with(['I', 'W', 'E'])
+        && line.get(1..5).is_some_and(|date| date.bytes().all(|byte| byte.is_ascii_digit()))
+        && line.split_whitespace().nth(3).is_some_and(|source| source.contains(".go:"))
+}
+
 // === impl Step ===
 
 impl Step {
@@ -183,7 +191,8 @@ impl Step {
             let newline = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
             text = format!("{text}{newline}[{code}]\n");
         }
-        let is_ignored = |line: &&str| !env.ignored.is_empty() && line.starts_with(env.ignored);
+        let is_ignored =
+            |line: &&str| is_klog_line(line) || (!env.ignored.is_empty() && line.starts_with(env.ignored));
         // Transcripts cannot contain empty lines of output: an empty line ends the output.
         let found: Vec<&str> =
             text.lines().filter(|line| !line.trim().is_empty() && !is_ignored(line)).collect();
@@ -246,6 +255,13 @@ mod tests {
         check("a\n…", "a", true);
         check("…\nz", "a\nb", false);
         check("", "", true);
+    }
+
+    #[test]
+    fn log_lines_of_client_go_are_left_out() {
+        let text =
+            "$ echo 'E1225 04:25:27.985583    3400 reflector.go:227] Failed to watch'; echo Error\nError\n";
+        assert_eq!(run(text, &test_env()).unwrap(), 1);
     }
 
     #[test]
