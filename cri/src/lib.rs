@@ -159,6 +159,8 @@ pub struct ContainerConfig {
     pub env: Vec<(String, OsString)>,
     /// Volumes and files mounted into the container.
     pub mounts: Vec<Mount>,
+    /// Devices of the node that the container may use, in addition to the default ones.
+    pub devices: Vec<Device>,
     /// Path of the log file, which the shim writes in CRI format.
     pub log_path: PathBuf,
     /// Keep standard input open.
@@ -192,6 +194,17 @@ pub struct Mount {
     pub options: Vec<String>,
     /// `mountPropagation`.
     pub propagation: MountPropagation,
+}
+
+/// Block or character device of the node in a container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Device {
+    /// Absolute path on the node.
+    pub host_path: PathBuf,
+    /// Absolute path in the container. It need not be in `/dev`.
+    pub container_path: PathBuf,
+    /// Allowed access: any of the letters `r` (read), `w` (write) and `m` (mknod).
+    pub permissions: String,
 }
 
 /// Files of an image as the source of a [`Mount`].

@@ -1,13 +1,31 @@
-//! Bind mounts and unmounting.
+//! Bind mounts, mount propagation and unmounting.
 
 use std::io;
 use std::path::Path;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 /// Bind-mounts a file.
 pub fn bind_mount(source: &Path, target: &Path) -> io::Result<()> {
     Ok(mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
+}
+
+/// Returns whether something is mounted at `path`, which need not exist. Does not follow a symlink there.
+pub fn is_mount_point(path: &Path) -> io::Result<bool> {
+    match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC, StatxFlags::empty()) {
+        Ok(found) => Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)),
+        Err(rustix::io::Errno::NOENT) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns whether the mount that contains `path` is shared, so that mounts in it propagate to its copies and back.
+pub fn is_shared(path: &Path) -> io::Result<bool> {
+    let id = format!("{} ", statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id);
+    let table = std::fs::read_to_string("/proc/self/mountinfo")?;
+    let line = table.lines().find(|line| line.starts_with(&id)).unwrap_or_default();
+    Ok(line.split(' ').skip(6).take_while(|field| *field != "-").any(|field| field.starts_with("shared:")))
 }
 
 /// Unmounts `target`. Succeeds if nothing is mounted there.

@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cri::{CgroupResources, RuntimeError};
+use cri::{CgroupResources, Device, RuntimeError};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 
 pub use probe::CgroupProbe;
@@ -186,7 +186,7 @@ impl CgroupManager {
         self.set_limits(path, resources)
     }
 
-    /// Creates the cgroup of a container. Without `all_devices`, it may only use the default devices.
+    /// Creates the cgroup of a container. It may use the default devices and `devices`; all if that is `None`.
     ///
     /// # Errors
     /// If a limit or the device filter cannot be put in force.
@@ -194,11 +194,11 @@ impl CgroupManager {
         &self,
         path: &str,
         resources: &CgroupResources,
-        all_devices: bool,
+        devices: Option<&[Device]>,
     ) -> Result<(), CgroupError> {
         self.create(path, resources)?;
         self.kill_together(path);
-        if all_devices { Ok(()) } else { self.restrict_devices(path) }
+        devices.map_or(Ok(()), |devices| self.restrict_devices(path, devices))
     }
 
     /// Kills every process in a cgroup.

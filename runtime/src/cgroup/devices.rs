@@ -6,7 +6,10 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
+
+use cri::Device;
 
 use super::{CgroupError, CgroupManager, CgroupVersion, tree};
 
@@ -17,6 +20,7 @@ enum DeviceType {
 }
 
 /// Allows access to devices. `None` stands for all numbers.
+#[derive(Clone, Copy)]
 struct DeviceRule {
     kind: DeviceType,
     major: Option<i32>,
@@ -29,6 +33,7 @@ const MKNOD: i32 = 1;
 const READ: i32 = 2;
 const WRITE: i32 = 4;
 const ALL: i32 = MKNOD | READ | WRITE;
+const LETTERS: [(i32, &str); 3] = [(READ, "r"), (WRITE, "w"), (MKNOD, "m")];
 
 const fn char_device(major: i32, minor: i32) -> DeviceRule {
     DeviceRule { kind: DeviceType::Char, major: Some(major), minor: Some(minor), access: ALL }
@@ -50,15 +55,38 @@ const RULES: [DeviceRule; 11] = [
     DeviceRule { kind: DeviceType::Char, major: Some(136), minor: None, access: ALL }, // pts/*
 ];
 
+impl DeviceRule {
+    fn of(device: &Device) -> io::Result<Self> {
+        let path = device.host_path.display();
+        let file =
+            device.host_path.metadata().map_err(|error| io::Error::other(format!("{path}: {error}")))?;
+        let kind = match file.file_type() {
+            kind if kind.is_block_device() => DeviceType::Block,
+            kind if kind.is_char_device() => DeviceType::Char,
+            _ => return Err(io::Error::other(format!("{path} is not a device"))),
+        };
+        let allowed = LETTERS.into_iter().filter(|(_, letter)| device.permissions.contains(letter));
+        Ok(Self {
+            kind,
+            major: Some(libc::major(file.rdev()).cast_signed()),
+            minor: Some(libc::minor(file.rdev()).cast_signed()),
+            // Creating a node is allowed anyway, and cgroup v1 rejects a rule without any access.
+            access: allowed.fold(MKNOD, |access, (bit, _)| access | bit),
+        })
+    }
+}
+
 impl CgroupManager {
-    /// Restricts the processes of a cgroup to the default devices.
-    pub(super) fn restrict_devices(&self, path: &str) -> Result<(), CgroupError> {
+    /// Restricts the processes of a cgroup to the default devices and `devices`.
+    pub(super) fn restrict_devices(&self, path: &str, devices: &[Device]) -> Result<(), CgroupError> {
         let dir = self
             .dir_of("devices", path)
             .ok_or(CgroupError::MissingController { limit: "device filter", controller: "devices" })?;
+        let rules = RULES.into_iter().map(Ok).chain(devices.iter().map(DeviceRule::of));
+        let rules: Vec<_> = rules.collect::<io::Result<_>>().map_err(CgroupError::Devices)?;
         let outcome = match self.version {
-            CgroupVersion::V1(_) => write_rules(&dir),
-            CgroupVersion::V2(_) => attach(&dir, &compile(&RULES)),
+            CgroupVersion::V1(_) => write_rules(&dir, &rules),
+            CgroupVersion::V2(_) => attach(&dir, &compile(&rules)),
         };
         outcome.map_err(CgroupError::Devices)
     }
@@ -66,9 +94,9 @@ impl CgroupManager {
 
 // === cgroup v1 ===
 
-fn write_rules(dir: &Path) -> io::Result<()> {
+fn write_rules(dir: &Path, rules: &[DeviceRule]) -> io::Result<()> {
     tree::write(&dir.join("devices.deny"), "a")?;
-    RULES.iter().try_for_each(|rule| tree::write(&dir.join("devices.allow"), &rule.to_string()))
+    rules.iter().try_for_each(|rule| tree::write(&dir.join("devices.allow"), &rule.to_string()))
 }
 
 impl std::fmt::Display for DeviceRule {
@@ -77,7 +105,7 @@ impl std::fmt::Display for DeviceRule {
         let kind = if self.kind == DeviceType::Char { 'c' } else { 'b' };
         let number = |number: Option<i32>| number.map_or("*".to_owned(), |number| number.to_string());
         write!(f, "{kind} {}:{} ", number(self.major), number(self.minor))?;
-        for (bit, letter) in [(READ, "r"), (WRITE, "w"), (MKNOD, "m")] {
+        for (bit, letter) in LETTERS {
             f.write_str(if self.access & bit == 0 { "" } else { letter })?;
         }
         Ok(())
@@ -281,6 +309,16 @@ mod tests {
             let context = [kind | (access as u32) << 16, major, minor];
             assert_eq!(run(&program, context), allowed, "{context:?}");
         }
+    }
+
+    #[test]
+    fn rule_of_a_device_has_its_numbers_and_permissions() {
+        let rule = |path: &str| {
+            let device =
+                Device { host_path: path.into(), container_path: "/d".into(), permissions: "r".into() };
+            DeviceRule::of(&device).map_or_else(|error| error.to_string(), |rule| rule.to_string())
+        };
+        assert_eq!([rule("/dev/zero"), rule("/dev")], ["c 1:5 rm", "/dev is not a device"]);
     }
 
     #[test]

@@ -28,7 +28,7 @@ impl CgroupManager {
                 CgroupResources { pids_limit: Some(100), ..none() },
             ];
             let missing = limits.iter().filter_map(|limit| self.set_limits(&path, limit).err()).collect();
-            self.restrict_devices(&path).map(|()| CgroupProbe { version: self.version(), missing })
+            self.restrict_devices(&path, &[]).map(|()| CgroupProbe { version: self.version(), missing })
         });
         if let Err(error) = self.remove(&path) {
             tracing::debug!(path, %error, "cannot remove the temporary cgroup");

@@ -11,6 +11,8 @@ use crate::shim::{bundle, sys_start_time};
 
 /// Directory of the pods' volumes, below the state directory. Some volumes are mounts.
 const PODS_DIR: &str = "pods";
+/// `/var/lib/kubelet` of a node that shares its host, below the state directory. Persistent volumes are mounted there.
+const KUBELET_DIR: &str = "kubelet";
 
 /// Error of a cleanup.
 #[derive(Debug, thiserror::Error)]
@@ -32,13 +34,20 @@ pub enum PurgeError {
 /// but not images. Works after a crash. Blocks, so it must not be called in an async task.
 pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     let failed = |source| PurgeError::Io { path: state_dir.to_owned(), source };
-    let Some(state_file) = read::<RuntimeStateFile>(&state_dir.join(STATE_FILE)) else { return Ok(()) };
+    let unmount_volumes = || match state_dir.join(KUBELET_DIR).canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        dir => hostfs::mounts::unmount_below(&dir.map_err(failed)?).map_err(failed),
+    };
+    let Some(state_file) = read::<RuntimeStateFile>(&state_dir.join(STATE_FILE)) else {
+        return unmount_volumes();
+    };
     let paths = RuntimePaths::new(state_dir);
     kill_shims(&paths).map_err(failed)?;
     remove_cgroups(&CgroupManager::detect().map_err(failed)?, &state_file.cgroup_root).map_err(failed)?;
     hostfs::mounts::unmount_below(&paths.sandboxes()).map_err(failed)?;
     hostfs::mounts::unmount_below(&paths.containers()).map_err(failed)?;
     hostfs::mounts::unmount_below(&state_dir.join(PODS_DIR)).map_err(failed)?;
+    unmount_volumes()?;
     if state_file.netns.as_ref().is_none_or(|netns| is_namespace(netns)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         runtime.block_on(crate::pod_network::remove_leftovers(state_file.netns.as_deref()))?;

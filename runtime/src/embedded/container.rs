@@ -203,7 +203,8 @@ impl EmbeddedRuntime {
         }
         // Root in a user namespace owns the device nodes of its image, so it must not be able to use them.
         let all_devices = config.security.privileged && sandbox.user_namespace.is_none();
-        self.cgroups.create_container(&record.cgroup_path, &config.resources, all_devices)?;
+        let devices = (!all_devices).then_some(config.devices.as_slice());
+        self.cgroups.create_container(&record.cgroup_path, &config.resources, devices)?;
         if let Some(parent) = config.log_path.parent() {
             fs::create_dir_all(parent).map_err(internal("cannot create the log directory"))?;
         }
@@ -240,6 +241,7 @@ impl EmbeddedRuntime {
                 .mounts
                 .iter()
                 .any(|mount| mount.propagation == MountPropagation::Bidirectional),
+            host_dev: oci_spec::host_dev(config),
             pid_namespace,
             read_only_root: config.security.read_only_root,
             read_only_cgroups: oci_spec::protects_cgroups(config),

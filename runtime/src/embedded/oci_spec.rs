@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::metadata::SandboxRecord;
 use crate::images::ImageConfig;
-use crate::shim::bundle::{self, ProcessSpec};
+use crate::shim::bundle::{self, HostDev, ProcessSpec};
 
 /// Linux capabilities. The index is the kernel's number.
 const CAPABILITIES: [&str; 41] = [
@@ -252,6 +252,14 @@ pub fn protects_cgroups(config: &ContainerConfig) -> bool {
     !config.security.privileged && !config.mounts.iter().any(|mount| replaced(&mount.container_path))
 }
 
+/// Returns whether a volume replaces the container's `/dev` with that of the host, as storage drivers do.
+pub fn host_dev(config: &ContainerConfig) -> Option<HostDev> {
+    let is_dev = |path: &Path| normalize(path) == Path::new("/dev");
+    let mut volumes = config.mounts.iter().filter(|mount| mount.image.is_none());
+    let volume = volumes.find(|mount| is_dev(&mount.container_path) && is_dev(&mount.host_path))?;
+    Some(if volume.read_only { HostDev::ReadOnly } else { HostDev::Writable })
+}
+
 /// Whether a volume needs working device nodes: if it is one, or if it is a directory with the host's `/dev`. The
 /// container's device rules still apply to them.
 fn needs_devices(source: &Path) -> bool {
@@ -287,7 +295,9 @@ pub fn runtime_spec(
     }
     // In a user namespace, the owners of devices have no counterpart: no process could open them.
     if privileged && sandbox.user_namespace.is_none() {
-        linux["devices"] = json!(host_devices());
+        let mut devices = host_devices();
+        devices.retain(|device| config.devices.iter().all(|own| device["path"] != json!(own.container_path)));
+        linux["devices"] = json!(devices);
     }
     json!({
         "ociVersion": "1.0.2",
@@ -361,13 +371,19 @@ fn mounts(
     // Mount parent directories before volumes inside them.
     volumes.sort_by_key(|mount| mount.container_path.components().count());
     for volume in volumes {
-        list.retain(|earlier| earlier["destination"] != json!(volume.container_path));
+        let destination = match normalize(&volume.container_path).strip_prefix("/dev") {
+            Ok(rest) if host_dev(config).is_some() => Path::new(bundle::HOST_DEV).join(rest),
+            _ => volume.container_path.clone(),
+        };
+        // The mount points of other volumes are created in it first.
+        let read_only = volume.read_only && destination != Path::new(bundle::HOST_DEV);
+        list.retain(|earlier| earlier["destination"] != json!(destination));
         let propagation = match volume.propagation {
             MountPropagation::None => "rprivate",
             MountPropagation::HostToContainer => "rslave",
             MountPropagation::Bidirectional => "rshared",
         };
-        let mut options = vec!["rbind", propagation, if volume.read_only { "ro" } else { "rw" }];
+        let mut options = vec!["rbind", propagation, if read_only { "ro" } else { "rw" }];
         options.extend(volume.options.iter().map(String::as_str));
         if !privileged && !needs_devices(&volume.host_path) {
             options.push("rnodev");
@@ -377,12 +393,18 @@ fn mounts(
             options.push(bundle::MAP_OWNERS);
         }
         list.push(json!({
-            "destination": volume.container_path,
+            "destination": destination,
             "type": "bind",
             "source": volume.host_path,
             "options": options,
         }));
     }
+    // libcontainer creates device nodes only in `/dev`. A read-only mount protects the owner and mode of the host's
+    // node, and does not restrict access to the device.
+    list.extend(config.devices.iter().map(|device| {
+        let (from, to) = (device.host_path.to_string_lossy(), device.container_path.to_string_lossy());
+        entry(&to, "bind", &from, &["bind", "rprivate", "ro", "nosuid", "noexec"])
+    }));
     list
 }
 

@@ -20,6 +20,19 @@ pub const SOCKET_FILE: &str = "shim.sock";
 /// this itself, because libcontainer does not support the option.
 pub const MAP_OWNERS: &str = "ridmap";
 
+/// Mount point of a volume with the host's `/dev`, until the init process moves it to `/dev`. libcontainer would try to
+/// create its devices and links in it.
+pub const HOST_DEV: &str = "/dev/.host";
+
+/// Access to the host's `/dev` as the container's own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HostDev {
+    /// Files can be created and removed.
+    Writable,
+    /// The mount is read-only.
+    ReadOnly,
+}
+
 /// Configuration with which the shim starts the container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ShimConfig {
@@ -49,6 +62,9 @@ pub struct ShimConfig {
     pub stdin_once: bool,
     /// Whether a mount has `Bidirectional` propagation.
     pub shared_mounts: bool,
+    /// Volume at [`HOST_DEV`].
+    #[serde(default)]
+    pub host_dev: Option<HostDev>,
     /// PID namespace of the container.
     pub pid_namespace: PidNamespace,
     /// Whether the root file system is read-only.

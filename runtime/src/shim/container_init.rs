@@ -19,7 +19,7 @@ use std::path::{Component, Path};
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 
-use super::bundle::ProcessSpec;
+use super::bundle::{HostDev, ProcessSpec};
 use super::fork::{self, Fork};
 use super::seccomp::{self, Call};
 use super::syscalls::{self, check};
@@ -52,6 +52,8 @@ pub struct RootSettings {
     pub read_only: bool,
     /// Whether the cgroup file systems become read-only.
     pub read_only_cgroups: bool,
+    /// Volume that replaces `/dev`.
+    pub host_dev: Option<HostDev>,
 }
 
 /// Resolved user, groups and home directory of a process.
@@ -374,6 +376,9 @@ fn describe_chdir_error(cwd: &str, error: &io::Error) -> String {
 
 impl RootSettings {
     fn apply(self) -> Result<(), String> {
+        if let Some(access) = self.host_dev {
+            mounts::use_host_dev(access).map_err(|error| format!("cannot mount the host's /dev: {error}"))?;
+        }
         if self.read_only_cgroups {
             mounts::make_cgroups_read_only()
                 .map_err(|error| format!("cannot make the cgroups read-only: {error}"))?;

@@ -8,8 +8,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
+use serde_json::{Value, json};
 
-use super::bundle::{ImageVolume, ShimConfig};
+use super::bundle::{HOST_DEV, HostDev, ImageVolume, ShimConfig};
+use super::idmap::DetachedMount;
 use super::mount_points;
 use super::syscalls::check;
 
@@ -66,8 +68,9 @@ pub fn is_file_system(path: &Path, magic: libc::c_long) -> io::Result<bool> {
 /// Mounts the root file system in a new mount namespace, so that the kernel unmounts it when the container exits.
 pub fn mount_root(dir: &Path, config: &ShimConfig) -> io::Result<()> {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
-    if !config.shared_mounts {
-        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
+    match config.shared_mounts {
+        true => share_only_volumes(dir)?,
+        false => stop_propagation_to_host()?,
     }
     if let Some(namespace) = &config.user_namespace {
         namespace.map_layers(&config.layers_dir, dir)?;
@@ -77,6 +80,41 @@ pub fn mount_root(dir: &Path, config: &ShimConfig) -> io::Result<()> {
     let layers = config.layers.iter().map(|layer| config.layers_dir.join(layer));
     mount_overlay(layers, Some(dir), &root, flags)?;
     check_mount_points(&root)
+}
+
+fn stop_propagation_to_host() -> io::Result<()> {
+    Ok(mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?)
+}
+
+/// Lets only the `Bidirectional` volumes propagate mounts to the host, and points the OCI spec to their copies.
+///
+/// libcontainer ignores the propagation of single mounts. Otherwise every mount inside any volume would stay on the host.
+fn share_only_volumes(dir: &Path) -> io::Result<()> {
+    let file = dir.join("config.json");
+    let mut spec: Value = serde_json::from_slice(&fs::read(&file)?)?;
+    let mut copies = Vec::new();
+    for (index, mount) in spec["mounts"].as_array_mut().into_iter().flatten().enumerate() {
+        let is_shared = mount["options"].as_array().is_some_and(|all| all.iter().any(|it| it == "rshared"));
+        let source = Path::new(mount["source"].as_str().unwrap_or_default());
+        // Image volumes do not exist yet, and nothing can be mounted in a file.
+        if is_shared && source.is_dir() {
+            let target = dir.join(format!("shared-{index}"));
+            copies.push((DetachedMount::copy_of(source, true)?, target.clone()));
+            mount["source"] = json!(target.to_string_lossy());
+        }
+    }
+    stop_propagation_to_host()?;
+    for (copy, target) in copies {
+        fs::create_dir(&target)?;
+        copy.attach(&target)?;
+    }
+    fs::write(file, spec.to_string())
+}
+
+/// Moves the volume with the host's `/dev` over the `/dev` that libcontainer has prepared.
+pub fn use_host_dev(access: HostDev) -> io::Result<()> {
+    mount(Some(HOST_DEV), "/dev", None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
+    if access == HostDev::ReadOnly { make_read_only(libc::AT_FDCWD, c"/dev") } else { Ok(()) }
 }
 
 /// Mounts the image of a volume read-only. Must follow [`mount_root`].

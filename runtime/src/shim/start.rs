@@ -154,6 +154,7 @@ pub fn start(dir: &Path, config: &ShimConfig) -> Result<(i32, ContainerIo), Stri
                 root: Some(RootSettings {
                     read_only: config.read_only_root,
                     read_only_cgroups: config.read_only_cgroups,
+                    host_dev: config.host_dev,
                 }),
             };
             match create(dir, config, container_init, &process_io, &pid_write) {

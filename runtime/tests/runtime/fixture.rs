@@ -236,6 +236,7 @@ impl RuntimeFixture {
             working_dir: None,
             env: vec![("COLOUR".to_owned(), "blue".into())],
             mounts: Vec::new(),
+            devices: Vec::new(),
             log_path: self.dir.path().join(format!("logs/{next_id}.log")),
             stdin: false,
             stdin_once: false,

@@ -15,6 +15,7 @@ fn config() -> ContainerConfig {
         working_dir: None,
         env: Vec::new(),
         mounts: Vec::new(),
+        devices: Vec::new(),
         log_path: PathBuf::new(),
         stdin: false,
         stdin_once: false,

@@ -174,6 +174,7 @@ mod tests {
                 stdin: false,
                 stdin_once: false,
                 shared_mounts: false,
+                host_dev: None,
                 pid_namespace: bundle::PidNamespace::New,
                 read_only_root: false,
                 read_only_cgroups: false,
