@@ -255,6 +255,7 @@ impl Drop for TestHosts {
             for node in std::fs::read_dir(dir.path().join("nodes")).into_iter().flatten().flatten() {
                 let _ = nodeagent::remove_pod_logs(&node.path());
                 let _ = runtime::purge(&node.path());
+                let _ = nodeagent::unmount_volumes(&node.path());
             }
         }
         let _ = self.runtime.block_on(local_network::down(&self.network));

@@ -52,6 +52,10 @@ pub async fn run(
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&path);
         created.map_err(|source| KubeletError::State { path, source })?;
     }
+    if let Err(error) = node.kubelet_dir.restore() {
+        // Only pods that use the directory are affected, and they try again.
+        tracing::warn!(%error, "cannot look for plugins");
+    }
     let pods = pod_manager::PodManager::new(node.clone());
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
@@ -60,6 +64,7 @@ pub async fn run(
     tasks.spawn(housekeeping::collect_stats(node.clone()));
     tasks.spawn(volume_updates::follow_trust_bundles(pods.clone()));
     tasks.spawn(volume_updates::follow_certificate_requests(pods.clone()));
+    tasks.spawn(volume_updates::follow_drivers(pods.clone()));
     tasks.spawn(server::listener::run(pods.clone()));
     tasks.spawn(tunnel::maintain_tunnels(node.config.tunnels.clone(), pods.clone()));
     let mut stop = node.config.stop.clone();

@@ -12,6 +12,10 @@ use tokio::sync::watch;
 
 /// Directory of a node with the logs of its pods.
 pub(crate) const VAR_LOG: &str = "/var/log";
+/// Directory of a node with the sockets of its plugins and the mounts of its drivers.
+pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
+/// [`KUBELET_DIR`] of a node that shares its host, in its state directory.
+pub(crate) const OWN_KUBELET_DIR: &str = "kubelet";
 
 /// Configuration of a node agent.
 #[derive(Clone, Debug)]
@@ -95,14 +99,16 @@ impl KubeletConfig {
         }
     }
 
-    /// Returns where a path of the node is on the host. Nodes that share a host each have their own `/var/log`, so that
-    /// the log collector of a node finds only the pods of that node.
+    /// Returns where a path of the node is on the host. Nodes that share a host each have their own `/var/log` and
+    /// `/var/lib/kubelet`, so that the log collector and the plugins of a node find only that node.
     pub(crate) fn host_path(&self, path: &Path) -> PathBuf {
-        match path.strip_prefix(VAR_LOG) {
-            Ok(rest) if self.netns.is_some() && !path.starts_with(&self.data_dir) => {
-                self.data_dir.join("logs").join(rest)
-            }
-            _ => path.to_owned(),
+        if self.netns.is_none() || path.starts_with(&self.data_dir) {
+            return path.to_owned();
         }
+        let own = |(dir, own): (&str, &str)| Some(self.data_dir.join(own).join(path.strip_prefix(dir).ok()?));
+        [(VAR_LOG, "logs"), (KUBELET_DIR, OWN_KUBELET_DIR)]
+            .into_iter()
+            .find_map(own)
+            .unwrap_or_else(|| path.to_owned())
     }
 }

@@ -18,11 +18,13 @@ use nodeagent_core::stats::StatsCollector;
 
 use crate::certificate_manager::CertificateManager;
 use crate::config::KubeletConfig;
+use crate::kubelet_dir::KubeletDir;
 use crate::lazy_informer::LazyInformer;
 use crate::machine;
 use crate::object_cache::ReferencedObjects;
 use crate::pod_logs::PodLogs;
 use crate::token_manager::TokenManager;
+use crate::volume_manager::VolumeManager;
 
 /// Configuration, clients and caches that all parts of the agent share.
 pub(crate) struct KubeletContext {
@@ -36,6 +38,8 @@ pub(crate) struct KubeletContext {
     pub(crate) certificates: CertificateManager,
     pub(crate) trust_bundles: LazyInformer<ClusterTrustBundle>,
     pub(crate) logs: PodLogs,
+    pub(crate) kubelet_dir: Arc<KubeletDir>,
+    pub(crate) volumes: VolumeManager,
     pub(crate) settings: Arc<NodeSettings>,
     pub(crate) machine: nodeagent_core::node_status::MachineInfo,
     /// Pod IPs by pod uid, so that they need not be requested from the runtime.
@@ -68,6 +72,7 @@ impl KubeletContext {
             host_ips: config.addresses.clone(),
             endpoint_drain_timeout: config.endpoint_drain_timeout,
         });
+        let kubelet_dir = Arc::new(KubeletDir::new(&config));
         Arc::new(Self {
             machine: machine::machine_info(&config, &runtime.version()),
             objects: ReferencedObjects::new(&client),
@@ -75,6 +80,8 @@ impl KubeletContext {
             certificates: CertificateManager::new(&informers, recorder.clone(), &config.node_name),
             trust_bundles: LazyInformer::new(&informers, ListScope::all()),
             logs: PodLogs::new(&config),
+            volumes: VolumeManager::new(&config, &informers, recorder.clone(), kubelet_dir.clone()),
+            kubelet_dir,
             config,
             client,
             informers,

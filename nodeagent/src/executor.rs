@@ -78,6 +78,7 @@ impl KubeletContext {
         .map_err(|error| config_error(error.to_string()))?;
         let env = self.environment(pod, spec, &sandbox.ips, first_seen).await?;
         let mut mounts = volumes::container_mounts(self, pod, spec, &env).map_err(config_error)?;
+        let devices = volumes::container_devices(self, pod, spec).map_err(config_error)?;
         self.managed_files(pod, spec, attempt, &sandbox.ips, &mut mounts).map_err(|error| {
             CreateContainerError::Runtime(format!(
                 "cannot write the pod's hosts, hostname, resolv.conf or termination message file: {error}"
@@ -93,7 +94,8 @@ impl KubeletContext {
             })?;
         }
         let node_memory = self.machine.memory_bytes;
-        let options = RunContainerOptions { attempt, image, env, mounts, log_path, security, node_memory };
+        let options =
+            RunContainerOptions { attempt, image, env, mounts, devices, log_path, security, node_memory };
         let config = cri_config::container_config(pod, spec, options);
         let id = self.runtime.create_container(&sandbox.id, config).await.map_err(|error| match error {
             RuntimeError::InvalidConfig(message) => CreateContainerError::Config(message),
@@ -262,6 +264,7 @@ async fn execute(
         PodAction::MountVolumes => {
             PodEvent::VolumesMounted(error_to_string(volumes::set_up(node, pod, Some(first_seen)).await))
         }
+        PodAction::ReleaseVolumes => PodEvent::VolumesReleased(volumes::release(node, pod::uid(pod)).await),
         PodAction::UnmountVolumes => PodEvent::Unmounted(clean_up_pod(node, pod::uid(pod)).await),
         PodAction::PullImage { container } => {
             let on_pull = || events.send(PodEvent::Pulling { container: container.clone() });

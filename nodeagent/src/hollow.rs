@@ -312,6 +312,7 @@ impl ActionExecutor for HollowExecutor {
         let hollow = &self.0;
         let event = match action {
             PodAction::MountVolumes => PodEvent::VolumesMounted(Ok(())),
+            PodAction::ReleaseVolumes => PodEvent::VolumesReleased(Ok(())),
             PodAction::UnmountVolumes => PodEvent::Unmounted(Ok(())),
             PodAction::PullImage { container } => {
                 let image = self.image(pod, &container);

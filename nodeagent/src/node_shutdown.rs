@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cri::ContainerState;
-use nodeagent_core::lifecycle::{NodeStopReason, PodEvent};
+use nodeagent_core::lifecycle::{NodeStopReason, PodEvent, PodStateMachine};
 use nodeagent_core::node_shutdown::{priority, shutdown_groups};
 use nodeagent_core::pod;
 
@@ -29,7 +29,7 @@ impl PodManager {
         let pods = async {
             for (grace, group) in shutdown_groups(workers.clone(), |it| priority(&it.pod()), periods) {
                 group.iter().for_each(|it| it.send(PodEvent::NodeStopping { reason, grace }));
-                let stopped = || group.iter().all(|it| it.state_machine().is_stopped());
+                let stopped = || group.iter().all(|it| is_done(&it.state_machine()));
                 if !wait_until(stopped, grace + KILL_TIMEOUT).await {
                     tracing::warn!("some pods did not stop within their grace period");
                 }
@@ -62,6 +62,11 @@ impl PodManager {
             tracing::warn!(%error, "cannot stop a container");
         }
     }
+}
+
+/// Returns whether a pod needs no other pod any more. The drivers of its volumes are pods too.
+fn is_done(pod: &PodStateMachine) -> bool {
+    pod.is_stopped() && !pod.awaits_volume_release()
 }
 
 /// Waits until a condition is true. Returns `false` after the timeout.

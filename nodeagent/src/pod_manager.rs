@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use crate::context::KubeletContext;
 use crate::executor::{NodePods, PodActionExecutor, clean_up_pod, empty_runtime_status};
 use crate::pod_worker::PodHandle;
+use crate::volumes;
 
 /// Maximum length of a termination message. The rest is cut off.
 const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4096;
@@ -238,6 +239,9 @@ impl PodManager {
             for entry in std::fs::read_dir(self.node.pods_dir()).into_iter().flatten().flatten() {
                 by_pod.entry(entry.file_name().to_string_lossy().into_owned()).or_default();
             }
+            for uid in self.node.volumes.pod_uids() {
+                by_pod.entry(uid).or_default();
+            }
             for (uid, (sandboxes, _)) in by_pod.into_iter().filter(|(uid, _)| !workers.contains_key(uid)) {
                 self.remove_orphan(&uid, sandboxes);
             }
@@ -286,7 +290,11 @@ impl PodManager {
                     return;
                 }
             }
-            if let Err(error) = clean_up_pod(&node, &uid).await {
+            let clean_up = async {
+                volumes::release(&node, &uid).await?;
+                clean_up_pod(&node, &uid).await
+            };
+            if let Err(error) = clean_up.await {
                 // The sandboxes stay, so that the next relist finds the pod again.
                 tracing::warn!(%error, "cannot remove the volumes of an orphaned pod");
                 return;

@@ -129,7 +129,8 @@ async fn metrics(pods: &PodManager) -> String {
          kubelet_running_pods {active}\n\
          # HELP kubelet_running_containers Number of containers currently running\n\
          # TYPE kubelet_running_containers gauge\n\
-         kubelet_running_containers{{container_state=\"running\"}} {}\n",
-        running.len()
+         kubelet_running_containers{{container_state=\"running\"}} {}\n{}",
+        running.len(),
+        pods.node.volumes.metrics()
     )
 }

@@ -13,10 +13,17 @@ use serde_json::json;
 /// Pod uid, audience and requested lifetime in seconds.
 type TokenKey = (String, String, i64);
 
+/// Bound service account token.
+#[derive(Clone)]
+pub(crate) struct Token {
+    pub(crate) value: Arc<str>,
+    pub(crate) expires_at: Timestamp,
+}
+
 /// Requests, caches and renews the service account tokens of the node's pods.
 pub(crate) struct TokenManager {
     client: Client,
-    tokens: Mutex<BTreeMap<TokenKey, (Arc<str>, Timestamp)>>,
+    tokens: Mutex<BTreeMap<TokenKey, (Token, Timestamp)>>,
 }
 
 #[derive(Deserialize)]
@@ -45,7 +52,7 @@ impl TokenManager {
         pod: &Pod,
         audience: &str,
         seconds: i64,
-    ) -> Result<Arc<str>, client::ClientError> {
+    ) -> Result<Token, client::ClientError> {
         let key = (pod::uid(pod).to_owned(), audience.to_owned(), seconds);
         let now = Timestamp::now();
         if let Some((token, renew_at)) = self.lock().get(&key)
@@ -74,7 +81,7 @@ impl TokenManager {
             .unwrap_or_else(|| saturating_time::saturating_add(now, pod::seconds(seconds)));
         let renew_at =
             saturating_time::saturating_add(now, saturating_time::saturating_since(now, expires_at) * 4 / 5);
-        let token: Arc<str> = response.status.token.into();
+        let token = Token { value: response.status.token.into(), expires_at };
         self.lock().insert(key, (token.clone(), renew_at));
         Ok(token)
     }
@@ -84,7 +91,7 @@ impl TokenManager {
         self.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<TokenKey, (Arc<str>, Timestamp)>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<TokenKey, (Token, Timestamp)>> {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

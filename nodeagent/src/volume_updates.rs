@@ -1,11 +1,11 @@
-//! Updates projected volumes as soon as their ClusterTrustBundles or PodCertificateRequests change.
+//! Updates volumes as soon as their ClusterTrustBundles, PodCertificateRequests, drivers or attachments change.
 
 use std::sync::Arc;
 
 use client::core::reflector::CacheChange;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::lifecycle::PodEvent;
-use nodeagent_core::pod;
+use nodeagent_core::{pod, volume};
 
 use crate::pod_manager::PodManager;
 
@@ -30,6 +30,23 @@ pub(crate) async fn follow_certificate_requests(pods: Arc<PodManager>) {
         {
             handle.send(PodEvent::VolumesOutdated);
         }
+    }
+}
+
+/// Runs the volume manager, and ends the backoff of pods when a driver or an attachment appears.
+pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
+    let volumes = &pods.node.volumes;
+    let wake_pods = async {
+        loop {
+            volumes.became_available.notified().await;
+            for handle in pods.workers().values().filter(|handle| volume::uses_drivers(&handle.pod())) {
+                handle.send(PodEvent::VolumesOutdated);
+            }
+        }
+    };
+    tokio::select! {
+        () = volumes.run() => {}
+        () = wake_pods => {}
     }
 }
 

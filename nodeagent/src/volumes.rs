@@ -3,13 +3,16 @@
 //! Each volume type has a file in this folder that implements [`VolumeSource`], and a line in [`TYPES`].
 
 mod atomic_writer;
+mod claim;
 mod config_map;
 mod container_mounts;
+mod csi;
 mod disk_usage;
 mod downward_api;
 mod empty_dir;
 mod host_path;
 mod image;
+mod nfs;
 mod projected;
 mod secret;
 mod subpath;
@@ -28,11 +31,15 @@ use nodeagent_core::volume_payload::{self, VolumePayload, VolumePayloadError};
 
 use crate::context::KubeletContext;
 use crate::userns_manager;
+use crate::volume_manager::{Credentials, MountError, PodVolume};
 
-pub(crate) use container_mounts::container_mounts;
+pub(crate) use container_mounts::{container_devices, container_mounts};
 
 /// File in a pod's directory with the `volumes` of its spec, so that they can be torn down without the pod.
 const RECORD_FILE: &str = "volumes.json";
+
+/// Directory in a pod's directory with the bind mounts of `subPath`s.
+const SUBPATHS_DIR: &str = "subpaths";
 
 /// Returns the source of a volume if it has a certain type.
 type SourceOfType = fn(&Volume) -> Option<&dyn VolumeSource>;
@@ -40,10 +47,14 @@ type SourceOfType = fn(&Volume) -> Option<&dyn VolumeSource>;
 /// All volume types that this node supports.
 const TYPES: &[SourceOfType] = &[
     |volume| source_of(&volume.config_map),
+    |volume| source_of(&volume.csi),
     |volume| source_of(&volume.downward_api),
     |volume| source_of(&volume.empty_dir),
+    |volume| source_of(&volume.ephemeral),
     |volume| source_of(&volume.host_path),
     |volume| source_of(&volume.image),
+    |volume| source_of(&volume.nfs),
+    |volume| source_of(&volume.persistent_volume_claim),
     |volume| source_of(&volume.projected),
     |volume| source_of(&volume.secret),
 ];
@@ -55,7 +66,7 @@ pub(crate) trait VolumeSource: Sync {
     /// Creates the volume, or updates it if it exists.
     fn set_up<'a>(&'a self, volume: &'a VolumeContext<'a>) -> BoxFuture<'a, Result<(), VolumeError>>;
 
-    /// Returns the path on the node that containers mount.
+    /// Returns the path on the node that containers mount, unless a driver provides the volume.
     fn host_path(&self, dir: &Path) -> PathBuf {
         dir.to_owned()
     }
@@ -134,8 +145,8 @@ pub(crate) enum VolumeError {
     Disk(#[from] io::Error),
     #[error("{0}")]
     Certificates(String),
-    #[error("hostPath type check failed: {0}")]
-    HostPath(String),
+    #[error(transparent)]
+    Mount(#[from] MountError),
     #[error("{0} is not supported by this node")]
     Unsupported(String),
 }
@@ -153,8 +164,13 @@ pub(crate) struct SetUpError {
 impl VolumeContext<'_> {
     /// Returns the group that owns the files of the pod's volumes.
     fn fs_group(&self) -> Option<u32> {
-        let context = pod::spec(self.pod).security_context.as_ref();
-        context.and_then(|it| it.fs_group).and_then(|group| u32::try_from(group).ok())
+        pod::fs_group(self.pod)
+    }
+
+    /// Returns the volume for the volume manager.
+    fn pod_volume(&self) -> PodVolume<'_> {
+        let credentials = Credentials { objects: &self.node.objects, tokens: &self.node.tokens };
+        PodVolume { pod: self.pod, name: self.name, credentials }
     }
 
     /// Replaces the files of a volume whose content comes from the API.
@@ -237,6 +253,19 @@ fn recorded_volumes(pod_dir: &Path) -> io::Result<Vec<Volume>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
     }
+}
+
+/// Gives the volumes that drivers provide back to them, after the containers of their pod have stopped.
+pub(crate) async fn release(node: &KubeletContext, pod_uid: &str) -> Result<(), String> {
+    // The mount of a `subPath` keeps its volume busy.
+    let dir = node.pod_dir(pod_uid).join(SUBPATHS_DIR);
+    let unmounted = tokio::task::spawn_blocking(move || match dir.canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        dir => hostfs::mounts::unmount_below(&dir?),
+    });
+    let unmounted = unmounted.await.unwrap_or_else(|error| Err(error.into()));
+    unmounted.map_err(|error| format!("cannot unmount the subPaths of the pod: {error}"))?;
+    node.volumes.release(pod_uid).await
 }
 
 /// Tears down the volumes of a pod and deletes its directory. Blocks.

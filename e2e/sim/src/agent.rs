@@ -333,6 +333,7 @@ impl SimKubelet {
         let now = self.clock.wall();
         Some(match action {
             PodAction::MountVolumes => PodEvent::VolumesMounted(Ok(())),
+            PodAction::ReleaseVolumes => PodEvent::VolumesReleased(Ok(())),
             PodAction::UnmountVolumes => PodEvent::Unmounted(Ok(())),
             PodAction::PullImage { container } => {
                 let image = image(target, &container);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
-use cri::{CgroupParent, ContainerConfig, Image, Mount, SandboxConfig, SecurityContext};
+use cri::{CgroupParent, ContainerConfig, Device, Image, Mount, SandboxConfig, SecurityContext};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::{env, network_files, pod, qos};
@@ -73,6 +73,8 @@ pub struct RunContainerOptions {
     pub env: Vec<(String, OsString)>,
     /// Mounts.
     pub mounts: Vec<Mount>,
+    /// Devices.
+    pub devices: Vec<Device>,
     /// Path of the log file.
     pub log_path: PathBuf,
     /// Security settings.
@@ -105,6 +107,7 @@ pub fn container_config(pod: &Pod, spec: &Container, options: RunContainerOption
         working_dir: spec.working_dir.clone().filter(|dir| !dir.is_empty()),
         env: options.env,
         mounts: options.mounts,
+        devices: options.devices,
         log_path: options.log_path,
         stdin: spec.stdin.unwrap_or(false),
         stdin_once: spec.stdin_once.unwrap_or(false),

@@ -27,6 +27,7 @@ pub mod saturating_time;
 pub mod security_context;
 pub mod stats;
 pub mod trust_bundle;
+pub mod volume;
 pub mod volume_payload;
 
 pub use lifecycle::PodStateMachine;

@@ -66,6 +66,7 @@ pub struct PodStateMachine {
     volumes_outdated: bool,
     /// Last error of setting up the volumes or the sandbox.
     set_up_error: Option<Box<str>>,
+    release: RetryState,
     unmount: RetryState,
     run_sandbox: RetryState,
     /// Sandboxes, oldest first. The last one is the current one if it is ready.
@@ -119,6 +120,7 @@ impl PodStateMachine {
             has_volumes: false,
             volumes_outdated: false,
             set_up_error: None,
+            release: RetryState::default(),
             unmount: RetryState::default(),
             run_sandbox: RetryState::default(),
             sandboxes: Vec::new(),
@@ -151,6 +153,11 @@ impl PodStateMachine {
     /// Returns whether all containers have stopped and will not be started again.
     pub fn is_stopped(&self) -> bool {
         self.is_terminal()
+    }
+
+    /// Returns whether the first attempt to release the pod's volumes has not ended yet.
+    pub fn awaits_volume_release(&self) -> bool {
+        crate::volume::uses_drivers(&self.pod) && !self.release.has_completed()
     }
 
     /// Returns whether the API knows the pod's status, or need not know it.
@@ -242,6 +249,7 @@ impl PodStateMachine {
             PodEvent::Relisted(relist) => self.relisted(relist, now),
             PodEvent::VolumesMounted(outcome) => self.volumes_mounted(outcome, now),
             PodEvent::VolumesOutdated => self.volumes_outdated = true,
+            PodEvent::VolumesReleased(outcome) => self.volumes_released(outcome, now),
             PodEvent::Unmounted(outcome) => self.unmount.complete(outcome.is_ok(), now),
             PodEvent::SandboxStarted(outcome) => self.sandbox_started(outcome, now),
             PodEvent::SandboxStopped(id, outcome) => {

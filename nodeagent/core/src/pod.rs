@@ -57,6 +57,11 @@ pub fn namespace(pod: &Pod) -> &str {
     pod.metadata.namespace.as_deref().unwrap_or("default")
 }
 
+/// Returns the group that owns the files of the pod's volumes.
+pub fn fs_group(pod: &Pod) -> Option<u32> {
+    u32::try_from(spec(pod).security_context.as_ref()?.fs_group?).ok()
+}
+
 /// Returns `name_namespace(uid)`, as the kubelet writes pods in messages.
 pub fn full_name(pod: &Pod) -> String {
     format!("{}_{}({})", name(pod), namespace(pod), uid(pod))

@@ -1,14 +1,15 @@
-//! Mounts of a container, from the `volumeMounts` in its spec.
+//! Mounts and devices of a container, from the `volumeMounts` and `volumeDevices` in its spec.
 
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cri::{ImageMount, Mount, MountPropagation};
+use cri::{Device, ImageMount, Mount, MountPropagation};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
+use nodeagent_core::volume::has_driver;
 use nodeagent_core::{env, pod};
 
-use super::{VolumeSource, source, subpath, volume_dir};
+use super::{SUBPATHS_DIR, VolumeSource, source, subpath, volume_dir};
 use crate::context::KubeletContext;
 use crate::userns_manager;
 
@@ -26,7 +27,10 @@ pub(crate) fn container_mounts(
         let (volume, source) = volume
             .and_then(|volume| Some((volume, source(volume)?)))
             .ok_or_else(|| format!("volume \"{}\" not found", volume_mount.name))?;
-        let mut host_path = node.config.host_path(&source.host_path(&volume_dir(pod_dir, &volume.name)));
+        let (mut host_path, read_only) = match has_driver(volume) {
+            true => published(node, pod, &volume.name, false)?,
+            false => (node.config.host_path(&source.host_path(&volume_dir(pod_dir, &volume.name))), false),
+        };
         source.prepare_mount(&host_path).map_err(|error| format!("volume \"{}\": {error}", volume.name))?;
         let mut path = sub_path(volume_mount, environment)?;
         let image = source.image().map(|name| ImageMount {
@@ -34,7 +38,7 @@ pub(crate) fn container_mounts(
             sub_path: path.take().unwrap_or_default().into(),
         });
         if let Some(path) = path {
-            let target = pod_dir.join("subpaths").join(&container.name).join(index.to_string());
+            let target = pod_dir.join(SUBPATHS_DIR).join(&container.name).join(index.to_string());
             bind_sub_path(pod_dir, pod, source, &host_path, &path, &target).map_err(|error| {
                 format!("failed to prepare subPath for volumeMount \"{}\": {error}", volume_mount.name)
             })?;
@@ -44,7 +48,7 @@ pub(crate) fn container_mounts(
             host_path,
             image,
             container_path: PathBuf::from(&volume_mount.mount_path),
-            read_only: volume_mount.read_only.unwrap_or(false) || source.is_read_only(),
+            read_only: read_only || volume_mount.read_only.unwrap_or(false) || source.is_read_only(),
             options: mount_options(volume_mount),
             propagation: match volume_mount.mount_propagation.as_deref() {
                 Some("HostToContainer") => MountPropagation::HostToContainer,
@@ -54,6 +58,40 @@ pub(crate) fn container_mounts(
         });
     }
     Ok(mounts)
+}
+
+/// Returns the devices for a container's `volumeDevices`.
+pub(crate) fn container_devices(
+    node: &KubeletContext,
+    pod: &Pod,
+    container: &Container,
+) -> Result<Vec<Device>, String> {
+    let devices = container.volume_devices.iter().flatten().map(|device| {
+        let (host_path, read_only) = published(node, pod, &device.name, true)?;
+        let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == device.name);
+        let read_only = read_only || volume.and_then(source).is_some_and(VolumeSource::is_read_only);
+        let permissions = if read_only { "r" } else { "mrw" }.to_owned();
+        Ok(Device { host_path, container_path: PathBuf::from(&device.device_path), permissions })
+    });
+    devices.collect()
+}
+
+/// Returns where a driver has published a volume, and whether it is read-only.
+fn published(
+    node: &KubeletContext,
+    pod: &Pod,
+    name: &str,
+    as_device: bool,
+) -> Result<(PathBuf, bool), String> {
+    let published = node.volumes.published(pod::uid(pod), name);
+    let request = &published.ok_or_else(|| format!("volume {name:?} is not mounted"))?.request;
+    match (request.volume.is_block, as_device) {
+        (true, false) => Err(format!("volume {name} has volumeMode Block, but is specified in volumeMounts")),
+        (false, true) => {
+            Err(format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"))
+        }
+        _ => Ok((request.target.clone(), request.volume.read_only)),
+    }
 }
 
 /// Returns the `subPath` of a mount, or its `subPathExpr` with the values of the variables.

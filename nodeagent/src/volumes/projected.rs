@@ -81,7 +81,7 @@ async fn credential_files(
     if let Some(it) = &part.service_account_token {
         let audience = it.audience.as_deref().unwrap_or_default();
         let token = node.tokens.get(pod, audience, it.expiration_seconds.unwrap_or(3600)).await?;
-        add(&it.path, &token, it.user)?;
+        add(&it.path, &token.value, it.user)?;
     }
     if let Some(it) = &part.cluster_trust_bundle {
         let bundles = node.trust_bundles.synced().await.map_err(VolumeError::Certificates)?.store();

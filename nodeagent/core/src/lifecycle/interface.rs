@@ -66,6 +66,8 @@ pub enum PodEvent {
     VolumesOutdated,
     /// Result of [`PodAction::MountVolumes`].
     VolumesMounted(Result<(), String>),
+    /// Result of [`PodAction::ReleaseVolumes`].
+    VolumesReleased(Result<(), String>),
     /// Result of [`PodAction::UnmountVolumes`].
     Unmounted(Result<(), String>),
     /// The image is not on the node and is being pulled. Can precede [`PodEvent::ImagePulled`].
@@ -250,6 +252,8 @@ pub enum LifecycleHook {
 pub enum PodAction {
     /// Create the pod's directories and mount its volumes, or update their content.
     MountVolumes,
+    /// Give the volumes that drivers provide back to them, so that other pods and nodes can use them.
+    ReleaseVolumes,
     /// Unmount the pod's volumes and remove its directories.
     UnmountVolumes,
     /// Provide the images of a container and of its volumes, according to their pull policies.

@@ -43,6 +43,11 @@ impl RetryState {
         self.phase == Phase::Done
     }
 
+    /// Returns whether the action has succeeded, or has failed at least once.
+    pub(super) fn has_completed(&self) -> bool {
+        self.is_done() || self.failures > 0
+    }
+
     /// Marks the action as in flight if it may start now. Otherwise returns `false`, and moves `wake` to the time of
     /// the retry.
     pub(super) fn try_begin(&mut self, wake: &mut Option<Timestamp>, now: Timestamp) -> bool {

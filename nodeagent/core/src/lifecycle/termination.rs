@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::PodCondition;
 use super::container::{ContainerType, StopPhase};
 use super::{LifecycleHook, NodeStopReason, PodAction, PodFailure, PodStateMachine, PodWorkerState};
 use crate::pod::{self, RestartPolicy};
-use crate::saturating_time;
+use crate::{saturating_time, volume};
 
 /// Minimum time between SIGTERM and SIGKILL, even if the grace period is over. Containers of a pod that no longer
 /// exists in the API get only this time.
@@ -283,22 +283,33 @@ impl PodStateMachine {
         }
     }
 
-    /// Stops the sandboxes. If the pod is deleted, also removes sandboxes and volumes.
+    /// Stops the sandboxes and releases the volumes of drivers. If the pod is deleted, also removes sandboxes and
+    /// volumes.
     pub(super) fn clean_up(&mut self, now: Timestamp) {
         self.stop_sandboxes(now);
+        let all_stopped =
+            self.sandboxes.iter().chain(&self.replaced_sandboxes).all(|it| it.stopped.is_done());
+        let is_released = self.release.is_done() || !volume::uses_drivers(&self.pod);
+        if all_stopped && !is_released && self.release.try_begin(&mut self.wake, now) {
+            self.actions.push_back(PodAction::ReleaseVolumes);
+        }
         if self.state != PodWorkerState::CleaningUp {
             return;
         }
-        let mut all_stopped = true;
         for sandbox in self.sandboxes.iter_mut().chain(&mut self.replaced_sandboxes) {
-            if !sandbox.stopped.is_done() {
-                all_stopped = false;
-            } else if sandbox.removed.try_begin(&mut self.wake, now) {
+            if sandbox.stopped.is_done() && sandbox.removed.try_begin(&mut self.wake, now) {
                 self.actions.push_back(PodAction::RemoveSandbox(sandbox.status.id.clone()));
             }
         }
-        if all_stopped && self.unmount.try_begin(&mut self.wake, now) {
+        if all_stopped && is_released && self.unmount.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::UnmountVolumes);
+        }
+    }
+
+    pub(super) fn volumes_released(&mut self, outcome: Result<(), String>, now: Timestamp) {
+        self.release.complete(outcome.is_ok(), now);
+        if let Err(message) = outcome {
+            self.record_event(true, "FailedUnMount", message, String::new());
         }
     }
 

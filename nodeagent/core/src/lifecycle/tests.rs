@@ -69,6 +69,7 @@ impl TestNode {
                 PodAction::RunHook { container, hook, .. } => format!("{hook:?} {container}"),
                 PodAction::DeletePod { .. } => "delete".into(),
                 PodAction::RunSandbox { attempt } => format!("sandbox {attempt}"),
+                PodAction::ReleaseVolumes => "release".into(),
                 PodAction::UnmountVolumes => "unmount".into(),
                 PodAction::Resize { container, .. } => format!("resize {container}"),
                 _ => String::new(),
@@ -83,6 +84,7 @@ impl TestNode {
     fn complete(&mut self, action: PodAction) {
         let event = match action {
             PodAction::MountVolumes => PodEvent::VolumesMounted(Ok(())),
+            PodAction::ReleaseVolumes => PodEvent::VolumesReleased(Ok(())),
             PodAction::UnmountVolumes => PodEvent::Unmounted(Ok(())),
             PodAction::PullImage { container } => {
                 PodEvent::ImagePulled { container, outcome: Ok((image(), None)) }

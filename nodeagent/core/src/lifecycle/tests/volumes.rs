@@ -42,3 +42,39 @@ fn failed_update_does_not_prevent_restarts() {
     node.exit("a", 1);
     assert_eq!(node.take_log(), "create a/1, start a");
 }
+
+fn running_job_with_claim() -> TestNode {
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let spec =
+        json!({"containers": [{"name": "a", "image": "x"}], "volumes": volumes, "restartPolicy": "Never"});
+    let mut node = TestNode::new(pod(spec));
+    node.settle();
+    node.take_log();
+    node
+}
+
+#[test]
+fn completed_pod_releases_its_claims() {
+    let mut node = running_job_with_claim();
+    node.exit("a", 0);
+    node.settle();
+    assert_eq!(node.take_log(), "release");
+}
+
+#[test]
+fn pod_directory_stays_until_the_claims_are_released() {
+    let mut node = running_job_with_claim();
+    node.handle(PodEvent::PodRemoved);
+    while node.pending[0] != PodAction::ReleaseVolumes {
+        let action = node.pending.remove(0);
+        node.complete(action);
+    }
+    node.pending.remove(0);
+    node.handle(PodEvent::VolumesReleased(Err("no driver".into())));
+    node.settle();
+    assert!(node.take_log().ends_with("release") && !node.machine.awaits_volume_release());
+    node.second += 1;
+    node.handle(PodEvent::Tick);
+    node.settle();
+    assert_eq!(node.take_log(), "release, unmount");
+}

@@ -1,0 +1,159 @@
+//! The node's part of expanding a volume, and its progress in the status of the claim (KEP-1790).
+
+use api::component::storage::PRE_RESIZE_CAPACITY;
+use client_core::object::Object;
+use client_core::storage;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition};
+use serde_json::{Value, json};
+
+use crate::saturating_time;
+
+/// Annotation of a claim whose driver needs no call on the node.
+const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
+/// Condition of a claim whose volume has grown, but not its file system.
+const FILE_SYSTEM_PENDING: &str = "FileSystemResizePending";
+const NODE_ERROR: &str = "NodeResizeError";
+/// Conditions that end with an expansion.
+const CONDITIONS: [&str; 4] = [FILE_SYSTEM_PENDING, NODE_ERROR, "Resizing", "ControllerResizeError"];
+const IN_PROGRESS: &str = "NodeResizeInProgress";
+
+/// Reason to expand a volume on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expansion {
+    /// The claim waits for it.
+    Pending,
+    /// Another node has completed the claim's expansion, but each node that shares the volume must follow.
+    Shared,
+}
+
+/// Step of an expansion.
+#[derive(Clone, Copy, Debug)]
+pub enum Progress<'a> {
+    /// The driver is about to be called.
+    Started,
+    /// The volume has the capacity of this PersistentVolume.
+    Finished(&'a PersistentVolume),
+    /// The driver has failed with this message, and is called again.
+    Failed(&'a str),
+    /// The driver has refused the size with this message.
+    Infeasible(&'a str),
+}
+
+/// Returns the size of a claim according to its status.
+pub fn claim_bytes(claim: &PersistentVolumeClaim) -> i64 {
+    storage::storage_bytes(claim.status.as_ref().and_then(|status| status.capacity.as_ref()))
+}
+
+fn conditions(claim: &PersistentVolumeClaim) -> &[PersistentVolumeClaimCondition] {
+    claim.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
+}
+
+fn resize_status(claim: &PersistentVolumeClaim) -> Option<&str> {
+    claim.status.as_ref()?.allocated_resource_statuses.as_ref()?.get("storage").map(String::as_str)
+}
+
+/// Returns why the node must expand a volume that it knows with a size of `node_bytes`.
+pub fn due(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node_bytes: i64) -> Option<Expansion> {
+    if let Some(status) = resize_status(claim) {
+        return matches!(status, "NodeResizePending" | IN_PROGRESS).then_some(Expansion::Pending);
+    }
+    if claim_bytes(claim) < storage::capacity_bytes(volume) {
+        // Older resizers only set the condition, and a claim that was created again only has the annotation.
+        let is_pending = conditions(claim).iter().any(|condition| condition.type_ == FILE_SYSTEM_PENDING)
+            || volume.annotation(PRE_RESIZE_CAPACITY).is_some();
+        return is_pending.then_some(Expansion::Pending);
+    }
+    let is_shared = storage::claim_access_modes(claim).iter().any(|mode| mode == "ReadWriteMany");
+    (is_shared && node_bytes < claim_bytes(claim) && claim.annotation(NOT_REQUIRED).is_none())
+        .then_some(Expansion::Shared)
+}
+
+/// Returns the merge patch for the status of a claim. It fails if the claim has changed.
+pub fn status_patch(claim: &PersistentVolumeClaim, progress: Progress<'_>, now: Timestamp) -> Value {
+    let without = |types: &[&str]| -> Vec<_> {
+        conditions(claim).iter().filter(|it| !types.contains(&it.type_.as_str())).cloned().collect()
+    };
+    let with_error = |message: &str| {
+        let since = conditions(claim).iter().find(|it| it.type_ == NODE_ERROR);
+        let since = since.and_then(|condition| condition.last_transition_time.clone());
+        let mut all = without(&[NODE_ERROR]);
+        all.push(PersistentVolumeClaimCondition {
+            type_: NODE_ERROR.to_owned(),
+            status: "True".to_owned(),
+            last_transition_time: since.or_else(|| Some(saturating_time::to_api_time(now))),
+            message: Some(format!("failed to expand pvc with {message}")),
+            ..PersistentVolumeClaimCondition::default()
+        });
+        all
+    };
+    let status = match progress {
+        Progress::Started => json!({"allocatedResourceStatuses": {"storage": IN_PROGRESS}}),
+        Progress::Finished(volume) => json!({
+            "allocatedResourceStatuses": null,
+            "capacity": volume.spec.as_ref().map(|spec| &spec.capacity),
+            "conditions": Some(without(&CONDITIONS)).filter(|rest| !rest.is_empty()),
+        }),
+        Progress::Failed(message) => json!({"conditions": with_error(message)}),
+        Progress::Infeasible(message) => json!({
+            "allocatedResourceStatuses": {"storage": "NodeResizeInfeasible"},
+            "conditions": with_error(message),
+        }),
+    };
+    json!({"metadata": {"resourceVersion": claim.resource_version()}, "status": status})
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+
+    const GIB: i64 = 1 << 30;
+
+    fn volume() -> PersistentVolume {
+        from_value(json!({"spec": {"capacity": {"storage": "2Gi"}}})).unwrap()
+    }
+
+    fn claim(mode: &str, size: &str, mut status: Value) -> PersistentVolumeClaim {
+        status["capacity"] = json!({"storage": size});
+        from_value(
+            json!({"metadata": {"resourceVersion": "7"}, "spec": {"accessModes": [mode]}, "status": status}),
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn node_expands_only_when_it_is_its_turn() {
+        let resize = |status: &str| json!({"allocatedResourceStatuses": {"storage": status}});
+        let condition = json!({"conditions": [{"type": FILE_SYSTEM_PENDING, "status": "True"}]});
+        for (mode, size, status, node_bytes, expected) in [
+            ("ReadWriteOnce", "1Gi", resize("ControllerResizeInProgress"), GIB, None),
+            ("ReadWriteOnce", "1Gi", resize("NodeResizePending"), GIB, Some(Expansion::Pending)),
+            ("ReadWriteOnce", "1Gi", resize(IN_PROGRESS), GIB, Some(Expansion::Pending)),
+            ("ReadWriteOnce", "1Gi", resize("NodeResizeInfeasible"), GIB, None),
+            ("ReadWriteOnce", "1Gi", condition, GIB, Some(Expansion::Pending)),
+            ("ReadWriteOnce", "1Gi", json!({}), GIB, None),
+            ("ReadWriteOnce", "2Gi", json!({}), GIB, None),
+            ("ReadWriteMany", "2Gi", json!({}), GIB, Some(Expansion::Shared)),
+            ("ReadWriteMany", "2Gi", json!({}), 2 * GIB, None),
+        ] {
+            let claim = claim(mode, size, status);
+            assert_eq!(due(&claim, &volume(), node_bytes), expected, "{claim:?}");
+        }
+    }
+
+    #[test]
+    fn finished_expansion_keeps_unrelated_conditions() {
+        let conditions =
+            ["Resizing", "ModifyingVolume"].map(|type_| json!({"type": type_, "status": "True"}));
+        let claim = claim("ReadWriteOnce", "1Gi", json!({"conditions": conditions}));
+        let status = json!({
+            "allocatedResourceStatuses": null, "capacity": {"storage": "2Gi"}, "conditions": [conditions[1]],
+        });
+        assert_eq!(
+            status_patch(&claim, Progress::Finished(&volume()), Timestamp::UNIX_EPOCH),
+            json!({"metadata": {"resourceVersion": "7"}, "status": status})
+        );
+    }
+}

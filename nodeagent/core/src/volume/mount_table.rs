@@ -1,0 +1,152 @@
+//! What a node may have asked its drivers to do, so that it can revert that without the API, also after a crash.
+//!
+//! A phase is recorded before its call to the driver, and taken back after the call that reverts it. So the table never
+//! knows less than what exists.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use api::component::storage::unique_volume_name;
+use serde::{Deserialize, Serialize};
+
+use super::spec::VolumePaths;
+
+/// Progress of a volume for one pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Phase {
+    /// The driver has done nothing for this pod, but the volume must stay attached.
+    InUse,
+    /// The volume may be staged.
+    Staged,
+    /// The volume may also be published.
+    Published,
+    /// The volume was published, and its files were given to the pod's `fsGroup`.
+    Ready,
+}
+
+/// Use of one volume by one pod.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    /// `metadata.uid` of the pod.
+    pub pod_uid: String,
+    /// Name of the driver.
+    pub driver: String,
+    /// Id of the volume within its driver.
+    pub handle: String,
+    /// Where it is staged and published.
+    pub paths: VolumePaths,
+    /// Whether the volume is attached to the node, so that it belongs in `volumesInUse`.
+    pub attach: bool,
+    /// Progress.
+    pub phase: Phase,
+}
+
+/// Records of a node, by their target path.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MountTable(BTreeMap<PathBuf, Record>);
+
+impl Record {
+    /// Returns the name that identifies the volume among those of all drivers.
+    pub fn unique_name(&self) -> String {
+        unique_volume_name(&self.driver, &self.handle)
+    }
+}
+
+// === impl MountTable ===
+
+impl MountTable {
+    /// Returns all records.
+    pub fn records(&self) -> impl Iterator<Item = &Record> {
+        self.0.values()
+    }
+
+    /// Returns the record of a target path.
+    pub fn get(&self, target: &Path) -> Option<&Record> {
+        self.0.get(target)
+    }
+
+    /// Adds a record. If its target has one already, the later phase stays, and so does a staging path.
+    pub fn add(&mut self, mut record: Record) {
+        if let Some(known) = self.0.remove(&record.paths.target) {
+            record.phase = record.phase.max(known.phase);
+            record.paths.staging = record.paths.staging.or(known.paths.staging);
+        }
+        self.0.insert(record.paths.target.clone(), record);
+    }
+
+    /// Changes the phase of a record.
+    pub fn set_phase(&mut self, target: &Path, phase: Phase) {
+        if let Some(record) = self.0.get_mut(target) {
+            record.phase = phase;
+        }
+    }
+
+    /// Removes a record.
+    pub fn remove(&mut self, target: &Path) {
+        self.0.remove(target);
+    }
+
+    /// Returns the staging path of a record, unless another record needs it.
+    pub fn unshared_staging<'a>(&self, record: &'a Record) -> Option<&'a Path> {
+        let mut others = self.records().filter(|other| other.paths.target != record.paths.target);
+        let is_shared =
+            others.any(|other| other.phase >= Phase::Staged && other.paths.staging == record.paths.staging);
+        record.paths.staging.as_deref().filter(|_| !is_shared)
+    }
+
+    /// Returns whether the volume of a record may be published for another pod.
+    pub fn is_published_for_another_pod(&self, record: &Record) -> bool {
+        let mut others =
+            self.records().filter(|it| it.pod_uid != record.pod_uid && it.phase >= Phase::Published);
+        others.any(|other| other.driver == record.driver && other.handle == record.handle)
+    }
+
+    /// Returns `status.volumesInUse` of the node: the volumes that must not be detached.
+    pub fn volumes_in_use(&self) -> BTreeSet<String> {
+        self.records().filter(|record| record.attach).map(Record::unique_name).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(pod: &str, phase: Phase) -> Record {
+        let paths = VolumePaths { staging: Some("staging".into()), target: pod.into() };
+        Record { pod_uid: pod.into(), driver: "d".into(), handle: "h".into(), paths, attach: true, phase }
+    }
+
+    #[test]
+    fn last_pod_that_has_staged_a_volume_unstages_it() {
+        let (mut table, first) = (MountTable::default(), record("a", Phase::Ready));
+        table.add(first.clone());
+        table.add(record("b", Phase::InUse));
+        assert_eq!(table.unshared_staging(&first), Some(Path::new("staging")));
+        table.set_phase(Path::new("b"), Phase::Staged);
+        assert_eq!(table.unshared_staging(&first), None);
+        assert!(!table.is_published_for_another_pod(&first));
+        assert!(table.is_published_for_another_pod(&record("b", Phase::Staged)));
+    }
+
+    #[test]
+    fn volume_is_in_use_until_its_last_record_is_removed() {
+        let mut table = MountTable::default();
+        table.add(record("a", Phase::InUse));
+        table.add(Record { attach: false, handle: "other".into(), ..record("b", Phase::Ready) });
+        assert_eq!(Vec::from_iter(table.volumes_in_use()), ["kubernetes.io/csi/d^h"]);
+        table.remove(Path::new("a"));
+        assert!(table.volumes_in_use().is_empty());
+    }
+
+    #[test]
+    fn restarted_agent_forgets_no_progress() {
+        let mut table = MountTable::default();
+        table.add(record("a", Phase::Published));
+        let mut table: MountTable = serde_json::from_str(&serde_json::to_string(&table).unwrap()).unwrap();
+        let mut again = record("a", Phase::InUse);
+        again.paths.staging = None;
+        table.add(again);
+        assert_eq!(table.get(Path::new("a")), Some(&record("a", Phase::Published)));
+    }
+}

@@ -1,0 +1,172 @@
+//! How a node treats the volumes of a driver. <https://kubernetes-csi.github.io/docs/csi-driver-object.html>
+
+use std::collections::BTreeMap;
+
+use client_core::storage;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::storage::v1::{CSIDriver, TokenRequest};
+
+use super::spec::VolumeSpec;
+use crate::pod;
+
+/// Attribute or secret with the pod's service account tokens.
+pub const TOKENS_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
+
+/// Settings of a driver, as in its CSIDriver object.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DriverPolicy {
+    /// Whether a PersistentVolume must be attached to the node before it is used.
+    pub attach: bool,
+    /// Whether it serves PersistentVolumes.
+    pub persistent: bool,
+    /// Whether pods can declare its volumes.
+    pub inline: bool,
+    /// Volumes whose files are given to a pod's `fsGroup`.
+    pub fs_group: FsGroupPolicy,
+    /// Whether it gets the identity of the pod as attributes.
+    pub pod_info: bool,
+    /// Whether its volumes are published again periodically.
+    pub republish: bool,
+    /// Service account tokens of the pod that it gets.
+    pub tokens: Vec<TokenRequest>,
+    /// Whether it gets the tokens as a secret, and not as an attribute.
+    pub tokens_in_secrets: bool,
+}
+
+/// `fsGroupPolicy` of a driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FsGroupPolicy {
+    /// No volume.
+    None,
+    /// All volumes.
+    File,
+    /// Volumes for one node that name the type of their file system.
+    ReadWriteOnceWithFsType,
+}
+
+impl DriverPolicy {
+    /// Policy of a driver in the agent.
+    pub const BUILT_IN: Self = Self {
+        attach: false,
+        persistent: true,
+        inline: false,
+        fs_group: FsGroupPolicy::File,
+        pod_info: false,
+        republish: false,
+        tokens: Vec::new(),
+        tokens_in_secrets: false,
+    };
+
+    /// Returns the policy of a CSI driver, which need not have an object.
+    pub fn of(driver: Option<&CSIDriver>) -> Self {
+        let spec = driver.map(|driver| driver.spec.clone()).unwrap_or_default();
+        let modes = spec.volume_lifecycle_modes.unwrap_or_default();
+        Self {
+            attach: spec.attach_required.unwrap_or(true),
+            persistent: modes.is_empty() || modes.iter().any(|mode| mode == "Persistent"),
+            inline: modes.iter().any(|mode| mode == "Ephemeral"),
+            fs_group: match spec.fs_group_policy.as_deref() {
+                Some("None") => FsGroupPolicy::None,
+                Some("File") => FsGroupPolicy::File,
+                _ => FsGroupPolicy::ReadWriteOnceWithFsType,
+            },
+            pod_info: spec.pod_info_on_mount.unwrap_or(false),
+            republish: spec.requires_republish.unwrap_or(false),
+            tokens: spec.token_requests.unwrap_or_default(),
+            tokens_in_secrets: spec.service_account_token_in_secrets.unwrap_or(false),
+        }
+    }
+
+    /// Checks that the driver serves this kind of volume.
+    ///
+    /// # Errors
+    /// Returns a message for the user.
+    pub fn check(&self, volume: &VolumeSpec) -> Result<(), String> {
+        let (allowed, mode) =
+            if volume.is_inline { (self.inline, "Ephemeral") } else { (self.persistent, "Persistent") };
+        if allowed {
+            return Ok(());
+        }
+        Err(format!(
+            "volume mode {mode:?} not supported by driver {}: volumeLifecycleModes of its CSIDriver must list it",
+            volume.driver
+        ))
+    }
+
+    /// Returns whether the files of a volume are given to the `fsGroup` of its pod.
+    pub fn changes_ownership(&self, volume: &VolumeSpec) -> bool {
+        let is_for_one_node =
+            volume.is_inline || volume.access_modes.iter().any(|mode| mode.starts_with("ReadWriteOnce"));
+        let selected = match self.fs_group {
+            FsGroupPolicy::None => false,
+            FsGroupPolicy::File => true,
+            FsGroupPolicy::ReadWriteOnceWithFsType => is_for_one_node && !volume.fs_type.is_empty(),
+        };
+        selected && !volume.read_only && !volume.is_block
+    }
+
+    /// Returns the attributes that describe the pod to the driver.
+    pub fn pod_attributes(&self, pod: &Pod, volume: &VolumeSpec) -> BTreeMap<String, String> {
+        let attributes = [
+            ("pod.name", pod::name(pod)),
+            ("pod.namespace", pod::namespace(pod)),
+            ("pod.uid", pod::uid(pod)),
+            ("serviceAccount.name", pod::spec(pod).service_account_name.as_deref().unwrap_or_default()),
+            ("ephemeral", if volume.is_inline { "true" } else { "false" }),
+        ];
+        let attributes = attributes.into_iter().filter(|_| self.pod_info);
+        attributes.map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value.to_owned())).collect()
+    }
+}
+
+/// Returns whether a pod only reads a claim. Several volumes of the pod can name it, and share one mount.
+pub fn only_reads(pod: &Pod, claim: &str) -> bool {
+    let mut uses = storage::pod_claims(pod).filter(|it| it.name == claim);
+    uses.all(|it| it.volume.persistent_volume_claim.as_ref().is_some_and(|it| it.read_only == Some(true)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn policy(spec: Value) -> DriverPolicy {
+        DriverPolicy::of(Some(&from_value(json!({"metadata": {}, "spec": spec})).unwrap()))
+    }
+
+    #[test]
+    fn inline_volumes_need_the_consent_of_the_driver() {
+        let inline = VolumeSpec { is_inline: true, ..VolumeSpec::default() };
+        let ephemeral = policy(json!({"volumeLifecycleModes": ["Ephemeral"]}));
+        assert!(DriverPolicy::of(None).check(&inline).is_err() && DriverPolicy::of(None).attach);
+        assert!(DriverPolicy::BUILT_IN.check(&inline).is_err());
+        assert!(ephemeral.check(&inline).is_ok() && ephemeral.check(&VolumeSpec::default()).is_err());
+    }
+
+    #[test]
+    fn ownership_follows_the_policy() {
+        for (name, mode, fs_type, read_only, expected) in [
+            ("ReadWriteOnceWithFSType", "ReadWriteOnce", "ext4", false, true),
+            ("ReadWriteOnceWithFSType", "ReadWriteOncePod", "ext4", false, true),
+            ("ReadWriteOnceWithFSType", "ReadWriteOnce", "", false, false),
+            ("ReadWriteOnceWithFSType", "ReadWriteMany", "ext4", false, false),
+            ("File", "ReadWriteMany", "", false, true),
+            ("File", "ReadWriteOnce", "ext4", true, false),
+            ("None", "ReadWriteOnce", "ext4", false, false),
+        ] {
+            let (access_modes, fs_type) = (vec![mode.to_owned()], fs_type.to_owned());
+            let volume = VolumeSpec { access_modes, fs_type, read_only, ..VolumeSpec::default() };
+            let found = policy(json!({"fsGroupPolicy": name})).changes_ownership(&volume);
+            assert_eq!(found, expected, "{name} {volume:?}");
+        }
+    }
+
+    #[test]
+    fn claim_is_writable_if_one_volume_writes_it() {
+        let volume = |claim: &str, read_only: bool| json!({"name": "v", "persistentVolumeClaim": {"claimName": claim, "readOnly": read_only}});
+        let volumes = [volume("a", true), volume("a", false), volume("b", true)];
+        let pod: Pod = from_value(json!({"spec": {"containers": [], "volumes": volumes}})).unwrap();
+        assert!(!only_reads(&pod, "a") && only_reads(&pod, "b"));
+    }
+}

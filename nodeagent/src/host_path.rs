@@ -1,0 +1,92 @@
+//! Checks and creates the path of a `hostPath` volume or PersistentVolume.
+//!
+//! `name` is the path as the user has written it, and `path` is where that is on the host.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::Path;
+
+/// Makes sure that the path exists, with the requested type.
+pub(crate) fn prepare(name: &str, type_: &str, path: &Path) -> io::Result<()> {
+    check_type(name, type_, path)?;
+    // A path without a type may still be missing. containerd and Docker then create a directory.
+    create_dirs(path).map_err(|error| creation_error(path, &error))
+}
+
+/// Checks that the path has the requested type, and creates it if the type says so.
+pub(crate) fn check_type(name: &str, type_: &str, path: &Path) -> io::Result<()> {
+    let (expected, created) = match type_ {
+        "" => return Ok(()),
+        "DirectoryOrCreate" => ("Directory", create_dirs(path)),
+        "FileOrCreate" => ("File", create_file(path)),
+        other => (other, Ok(())),
+    };
+    created.map_err(|error| creation_error(path, &error))?;
+    let problem = match fs::metadata(path).map(|found| type_name(found.file_type())) {
+        Ok(found) if found == expected => return Ok(()),
+        Ok(found) => format!("it's a {found}"),
+        Err(error) => format!("unable to determine its type: {error}"),
+    };
+    Err(io::Error::other(format!("hostPath type check failed: {name} is not a {expected}, {problem}")))
+}
+
+fn type_name(found: fs::FileType) -> &'static str {
+    let types = [
+        (found.is_dir(), "Directory"),
+        (found.is_file(), "File"),
+        (found.is_socket(), "Socket"),
+        (found.is_char_device(), "CharDevice"),
+        (found.is_block_device(), "BlockDevice"),
+    ];
+    types.into_iter().find_map(|(matches, name)| matches.then_some(name)).unwrap_or("FIFO")
+}
+
+/// Creates a missing directory and its parents with mode 0755, whatever the umask is.
+fn create_dirs(path: &Path) -> io::Result<()> {
+    let missing: Vec<_> =
+        path.ancestors().take_while(|dir| !dir.exists() && dir.parent().is_some()).collect();
+    for dir in missing.into_iter().rev() {
+        fs::create_dir_all(dir)?;
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
+}
+
+/// Creates a missing file with mode 0644. Like the kubelet, it does not create its directory.
+fn create_file(path: &Path) -> io::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    let file = fs::OpenOptions::new().create(true).append(true).open(path)?;
+    file.set_permissions(fs::Permissions::from_mode(0o644))
+}
+
+fn creation_error(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("cannot create the hostPath {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_paths_are_created_or_refused_by_type() {
+        let root = tempfile::tempdir().unwrap();
+        let check = |type_: &str, name: &str, expected: &str| {
+            let path = root.path().join(name);
+            let found = match prepare(name, type_, &path) {
+                Ok(()) => format!("mode {:o}", fs::metadata(path).unwrap().permissions().mode()),
+                Err(error) => error.to_string(),
+            };
+            assert!(found.contains(expected), "{type_} {name}: {found}");
+        };
+        check("", "a/b", "mode 40755");
+        check("DirectoryOrCreate", "c/d", "mode 40755");
+        check("FileOrCreate", "file", "mode 100644");
+        check("", "file", "mode 100644");
+        check("FileOrCreate", "e/file", "cannot create the hostPath");
+        check("Directory", "file", "file is not a Directory, it's a File");
+        check("Socket", "f", "f is not a Socket, unable to determine its type");
+    }
+}

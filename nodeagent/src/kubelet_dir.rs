@@ -1,0 +1,128 @@
+//! The node's `/var/lib/kubelet`, where plugins have their sockets and drivers mount volumes. It is created when the
+//! first pod needs it.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use nix::mount::{MsFlags, mount, umount};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::{KUBELET_DIR, KubeletConfig};
+
+/// Directory in which plugins announce themselves with a socket.
+pub(crate) const PLUGINS_REGISTRY: &str = "plugins_registry";
+/// Directories that the manifests of plugins expect to exist.
+const SUBDIRECTORIES: [&str; 4] = ["device-plugins", "plugins", PLUGINS_REGISTRY, "pods"];
+
+/// File in the node's state directory: the node has used the directory.
+const USED_FILE: &str = "kubelet-dir.used";
+/// File in the node's state directory: the agent has bind-mounted the directory on itself.
+const BOUND_FILE: &str = "kubelet-dir.bound";
+
+/// The node's `/var/lib/kubelet`.
+pub(crate) struct KubeletDir {
+    path: PathBuf,
+    state_dir: PathBuf,
+    /// Cancelled when the directory is prepared.
+    unprepared: CancellationToken,
+    preparing: Mutex<()>,
+}
+
+impl KubeletDir {
+    pub(crate) fn new(config: &KubeletConfig) -> Self {
+        Self {
+            path: config.host_path(Path::new(KUBELET_DIR)).components().collect(),
+            state_dir: config.data_dir.clone(),
+            unprepared: CancellationToken::new(),
+            preparing: Mutex::default(),
+        }
+    }
+
+    /// Returns the path of the directory on the host.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the name that containers use for a path of the host in this directory.
+    pub(crate) fn node_path(&self, host_path: &Path) -> PathBuf {
+        let rest = host_path.strip_prefix(&self.path);
+        rest.map_or_else(|_| host_path.to_owned(), |rest| Path::new(KUBELET_DIR).join(rest))
+    }
+
+    /// Creates the directory, and lets mounts in it propagate between the host and containers. Does that only once.
+    pub(crate) fn prepare(&self) -> io::Result<()> {
+        let _preparing = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.unprepared.is_cancelled() {
+            return Ok(());
+        }
+        self.create().map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot prepare {}: {error}", self.path.display()))
+        })?;
+        self.unprepared.cancel();
+        Ok(())
+    }
+
+    fn create(&self) -> io::Result<()> {
+        fs::write(self.state_dir.join(USED_FILE), "")?;
+        for name in SUBDIRECTORIES {
+            create_dirs(&self.path.join(name))?;
+        }
+        if hostfs::mounts::is_shared(&self.path)? {
+            return Ok(());
+        }
+        if !hostfs::mounts::is_mount_point(&self.path.canonicalize()?)? {
+            fs::write(self.state_dir.join(BOUND_FILE), "")?;
+            mount(
+                Some(&self.path),
+                &self.path,
+                None::<&str>,
+                MsFlags::MS_BIND | MsFlags::MS_REC,
+                None::<&str>,
+            )?;
+        }
+        Ok(mount(None::<&str>, &self.path, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>)?)
+    }
+
+    /// Prepares the directory if an earlier agent has used it, because its plugins may still run.
+    pub(crate) fn restore(&self) -> io::Result<()> {
+        if self.state_dir.join(USED_FILE).exists() { self.prepare() } else { Ok(()) }
+    }
+
+    /// Prepares the directory without the mounts that need root.
+    #[cfg(test)]
+    pub(crate) fn prepare_unshared(&self) {
+        SUBDIRECTORIES.iter().for_each(|name| create_dirs(&self.path.join(name)).unwrap());
+        self.unprepared.cancel();
+    }
+
+    /// Waits until the directory is prepared.
+    pub(crate) async fn prepared(&self) {
+        self.unprepared.cancelled().await;
+    }
+
+    /// Reverts [`prepare`](Self::prepare), but keeps what plugins have left in the directory.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        if !self.state_dir.join(USED_FILE).exists() {
+            return Ok(());
+        }
+        let bound = self.state_dir.join(BOUND_FILE);
+        if bound.exists() {
+            // Fails while plugins have mounts of their own in the directory. They must keep working.
+            let _ = umount(&self.path);
+            fs::remove_file(bound)?;
+        }
+        for dir in SUBDIRECTORIES.iter().map(|name| self.path.join(name)).chain([self.path.clone()]) {
+            // Fails unless the directory is empty.
+            let _ = fs::remove_dir(dir);
+        }
+        fs::remove_file(self.state_dir.join(USED_FILE))
+    }
+}
+
+/// Creates a directory and its parents with the kubelet's mode: volumes are not for all users of the host.
+pub(crate) fn create_dirs(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(path)
+}

@@ -1,0 +1,235 @@
+//! Volumes that a driver provides: attachment, staging, publishing, expansion and usage (docs/adr/023).
+//!
+//! Their mounts are in the node's `/var/lib/kubelet`, never in the directory of a pod, and nothing there is deleted
+//! recursively. So removing a pod cannot delete the data of a volume.
+
+mod attachment;
+mod csi;
+pub(crate) mod driver;
+mod host_path;
+mod local_path;
+pub(crate) mod mount;
+mod nfs;
+mod ownership;
+mod publish;
+mod refresh;
+mod unpublish;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use client::core::object::ObjectKey;
+use nodeagent_core::volume::mount_table::MountTable;
+use nodeagent_core::volume::policy::DriverPolicy;
+use nodeagent_core::volume::spec::{ClaimError, HOST_PATH_DRIVER, LOCAL_DRIVER, NFS_DRIVER};
+use nodeagent_core::volume::usage::{self, VolumeUsage};
+use tokio::sync::{Notify, OwnedMutexGuard};
+
+use self::driver::{DriverError, NodeDriver, Request};
+use crate::config::KubeletConfig;
+use crate::kubelet_dir::KubeletDir;
+use crate::object_cache::ReferencedObjects;
+use crate::token_manager::TokenManager;
+
+pub(crate) use self::publish::PodVolume;
+pub use self::unpublish::unmount_volumes;
+
+/// File in the node's state directory with the [`MountTable`].
+const TABLE_FILE: &str = "volume-mounts.json";
+/// Maximum duration of a call to a driver, as in the kubelet.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Drivers and volumes of one node.
+pub(crate) struct VolumeManager {
+    config: KubeletConfig,
+    client: client::Client,
+    informers: client::InformerFactory,
+    recorder: client::event_recorder::EventRecorder,
+    dir: Arc<KubeletDir>,
+    state: Mutex<State>,
+    /// Serializes the updates of the Node and the CSINode.
+    node_update: tokio::sync::Mutex<()>,
+    /// Notified when a driver has registered or a volume was attached.
+    pub(crate) became_available: Notify,
+    /// Notified when `volumesInUse` of the node may be outdated.
+    released: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    table: MountTable,
+    built_in: BTreeMap<&'static str, Arc<dyn NodeDriver>>,
+    /// CSI drivers in the order of their registration. During an upgrade, a driver can have two sockets.
+    plugins: Vec<csi::Plugin>,
+    /// Staging paths that this process has staged.
+    staged: BTreeSet<PathBuf>,
+    /// Volumes that this process has published, by pod uid and volume name. It trusts no earlier one: the host may have
+    /// restarted.
+    published: BTreeMap<(String, String), Arc<Published>>,
+    /// Locks by unique volume name.
+    locks: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
+}
+
+/// Volume that containers can mount.
+pub(crate) struct Published {
+    /// Arguments with which it was published, without secrets and without the attributes of the pod.
+    pub(crate) request: Request,
+    policy: DriverPolicy,
+    /// State of its claim. `None` for an inline volume.
+    claim: Option<Mutex<ClaimState>>,
+}
+
+struct ClaimState {
+    key: ObjectKey,
+    /// Size to which this node has expanded the volume.
+    bytes: i64,
+    usage: Option<VolumeUsage>,
+}
+
+/// Credentials that a volume can need.
+#[derive(Clone, Copy)]
+pub(crate) struct Credentials<'a> {
+    pub(crate) objects: &'a ReferencedObjects,
+    pub(crate) tokens: &'a TokenManager,
+}
+
+/// Cause why a volume cannot be published or unpublished.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MountError {
+    #[error(transparent)]
+    Api(#[from] client::ClientError),
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+    #[error("driver name {0} not found in the list of registered CSI drivers; check its pod on this node")]
+    NoDriver(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Returns the drivers that are part of the agent.
+fn built_in_drivers(config: &KubeletConfig) -> BTreeMap<&'static str, Arc<dyn NodeDriver>> {
+    let mut drivers = BTreeMap::<_, Arc<dyn NodeDriver>>::new();
+    drivers.insert(HOST_PATH_DRIVER, Arc::new(host_path::HostPathDriver(config.clone())));
+    drivers.insert(LOCAL_DRIVER, Arc::new(local_path::LocalPathDriver));
+    drivers.insert(NFS_DRIVER, Arc::new(nfs::NfsDriver { netns: config.netns.clone() }));
+    drivers
+}
+
+// === impl VolumeManager ===
+
+impl VolumeManager {
+    pub(crate) fn new(
+        config: &KubeletConfig,
+        informers: &client::InformerFactory,
+        recorder: client::event_recorder::EventRecorder,
+        dir: Arc<KubeletDir>,
+    ) -> Self {
+        let table = load_table(&config.data_dir);
+        Self {
+            config: config.clone(),
+            client: informers.client().clone(),
+            informers: informers.clone(),
+            recorder,
+            dir,
+            state: Mutex::new(State { table, built_in: built_in_drivers(config), ..State::default() }),
+            node_update: tokio::sync::Mutex::default(),
+            became_available: Notify::new(),
+            released: Notify::new(),
+        }
+    }
+
+    /// Registers CSI drivers and follows the attachments of the node, once a pod has needed either.
+    pub(crate) async fn run(&self) {
+        self.dir.prepared().await;
+        tokio::join!(self.follow_plugins(), self.follow_attachments());
+    }
+
+    /// Returns a volume of a pod, if it is published.
+    pub(crate) fn published(&self, pod_uid: &str, volume: &str) -> Option<Arc<Published>> {
+        self.state().published.get(&(pod_uid.to_owned(), volume.to_owned())).cloned()
+    }
+
+    /// Returns the uids of the pods that have volumes to unpublish.
+    pub(crate) fn pod_uids(&self) -> BTreeSet<String> {
+        self.state().table.records().map(|record| record.pod_uid.clone()).collect()
+    }
+
+    /// Returns the usage of the claims in the Prometheus text format.
+    pub(crate) fn metrics(&self) -> String {
+        let state = self.state();
+        let claims = state.published.values().filter_map(|volume| {
+            let claim = lock(volume.claim.as_ref()?);
+            Some((claim.key.clone(), claim.usage?))
+        });
+        usage::render(&claims.collect())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    fn driver(&self, name: &str) -> Result<Arc<dyn NodeDriver>, MountError> {
+        let state = self.state();
+        let plugin = || state.plugins.iter().rfind(|it| it.name == name).map(|it| it.driver.clone());
+        state.built_in.get(name).cloned().or_else(plugin).ok_or_else(|| MountError::NoDriver(name.to_owned()))
+    }
+
+    /// Changes the table and saves it. The change stays in memory even if it cannot be saved.
+    fn update_table(&self, change: impl FnOnce(&mut MountTable)) -> io::Result<()> {
+        let mut state = self.state();
+        change(&mut state.table);
+        // No sync is needed: no mount outlasts a power failure.
+        let path = self.config.data_dir.join(TABLE_FILE);
+        let temporary = path.with_extension("new");
+        fs::write(&temporary, serde_json::to_vec(&state.table)?)?;
+        fs::rename(temporary, path)
+    }
+
+    /// Waits until no other operation works on a volume.
+    async fn lock_volume(&self, unique_name: String) -> Result<OwnedMutexGuard<()>, DriverError> {
+        let volume = {
+            let locks = &mut self.state().locks;
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let volume = locks.get(&unique_name).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(unique_name, Arc::downgrade(&volume));
+            volume
+        };
+        let busy = |_| DriverError::Uncertain("another operation on the volume is in progress".to_owned());
+        tokio::time::timeout(DRIVER_TIMEOUT, volume.lock_owned()).await.map_err(busy)
+    }
+}
+
+/// Limits the duration of a call to a driver.
+async fn with_timeout<T>(call: driver::DriverFuture<'_, T>) -> Result<T, DriverError> {
+    let timed_out =
+        |_| DriverError::Uncertain(format!("the driver did not respond within {DRIVER_TIMEOUT:?}"));
+    tokio::time::timeout(DRIVER_TIMEOUT, call).await.map_err(timed_out)?
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn load_table(state_dir: &Path) -> MountTable {
+    let path = state_dir.join(TABLE_FILE);
+    match fs::read(&path).and_then(|content| Ok(serde_json::from_slice(&content)?)) {
+        Ok(table) => table,
+        Err(error) => {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(?path, %error, "cannot read the list of mounted volumes; it is rebuilt from the pods");
+            }
+            MountTable::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

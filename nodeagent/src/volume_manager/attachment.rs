@@ -1,0 +1,114 @@
+//! The node's side of attaching: it reports the volumes that it uses, and uses only those that are attached.
+//!
+//! The attach/detach controller removes a volume from `volumesAttached` only while it is not in `volumesInUse`. So a
+//! volume that is in both lists of one version of the Node stays attached.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api::component::storage::attachment_name;
+use client::core::object::{Object, ObjectKey};
+use client::core::writes::PatchType;
+use client::params::Patch;
+use client::{ClientError, ListScope};
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::storage::v1::VolumeAttachment;
+use nodeagent_core::volume::spec::VolumeSpec;
+use serde_json::json;
+
+use super::{MountError, VolumeManager};
+
+/// Time after which a pod's events tell that it waits for an attachment. It goes on as soon as there is one.
+const ATTACH_WAIT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+impl VolumeManager {
+    /// Waits until a volume of the table is attached, and returns its publish context.
+    pub(super) async fn wait_for_attachment(
+        &self,
+        volume: &VolumeSpec,
+    ) -> Result<BTreeMap<String, String>, MountError> {
+        let name = volume.unique_name();
+        let mut node = self.report_volumes_in_use().await?;
+        if !attached(&node).contains(&name) {
+            let mut changes = self.informers.get::<Node>(ListScope::all()).subscribe();
+            let wait =
+                async { while !self.cached(attached).contains(&name) && changes.next().await.is_some() {} };
+            // The Node itself tells whether the wait has succeeded.
+            let _ = tokio::time::timeout(ATTACH_WAIT, wait).await;
+            node = self.report_volumes_in_use().await?;
+        }
+        let attachment = attachment_name(&volume.handle, &volume.driver, &self.config.node_name);
+        let not_attached =
+            || MountError::Refused(format!("volume is not attached yet; see VolumeAttachment {attachment}"));
+        if !attached(&node).contains(&name) {
+            return Err(not_attached());
+        }
+        let object: VolumeAttachment = self.client.get(None, &attachment).await?;
+        let is_detaching = object.is_terminating();
+        let status =
+            object.status.filter(|status| status.attached && !is_detaching).ok_or_else(not_attached)?;
+        Ok(status.attachment_metadata.unwrap_or_default())
+    }
+
+    /// Keeps `volumesInUse` up to date, and announces new attachments.
+    pub(super) async fn follow_attachments(&self) {
+        let mut changes = self.informers.get::<Node>(ListScope::all()).subscribe();
+        let (mut known, mut released) = (self.cached(attached), false);
+        loop {
+            let before = std::mem::replace(&mut known, self.cached(attached));
+            if !known.is_subset(&before) {
+                self.became_available.notify_one();
+            }
+            let wanted = self.state().table.volumes_in_use();
+            if (released || self.cached(in_use) != wanted)
+                && let Err(error) = self.report_volumes_in_use().await
+            {
+                tracing::debug!(%error, "cannot report the volumes in use, will retry");
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                while changes.try_next().is_some() {}
+                continue;
+            }
+            released = tokio::select! {
+                () = self.released.notified() => true,
+                Some(_) = changes.next() => false,
+            };
+        }
+    }
+
+    /// Returns a list of volumes of the cached Node.
+    fn cached(&self, list: fn(&Node) -> BTreeSet<String>) -> BTreeSet<String> {
+        let key = ObjectKey::cluster(self.config.node_name.as_str());
+        self.informers.get::<Node>(ListScope::all()).find(&key).map(|node| list(&node)).unwrap_or_default()
+    }
+
+    /// Returns a version of the Node whose `volumesInUse` is that of the table.
+    async fn report_volumes_in_use(&self) -> Result<Node, ClientError> {
+        let _update = self.node_update.lock().await;
+        let name = &self.config.node_name;
+        loop {
+            let node: Node = self.client.get(None, name).await?;
+            let wanted = self.state().table.volumes_in_use();
+            if in_use(&node) == wanted {
+                return Ok(node);
+            }
+            // With the resource version, a delayed request cannot overwrite a later one.
+            let status = json!({"volumesInUse": Some(wanted).filter(|all| !all.is_empty())});
+            let body = json!({"metadata": {"resourceVersion": node.resource_version()}, "status": status});
+            let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
+            match self.client.patch(None, name, &patch).await {
+                Err(error) if error.is_conflict() => {}
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+fn attached(node: &Node) -> BTreeSet<String> {
+    let volumes = node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
+    volumes.map(|volume| volume.name.clone()).collect()
+}
+
+fn in_use(node: &Node) -> BTreeSet<String> {
+    node.status.iter().flat_map(|status| status.volumes_in_use.iter().flatten()).cloned().collect()
+}

@@ -1,0 +1,103 @@
+//! Publishes the node's CSI drivers: their ids and limits in the CSINode, and their topology as labels of the Node.
+
+use std::collections::BTreeMap;
+
+use client::ClientError;
+use client::core::object::Object;
+use client::core::writes::PatchType;
+use client::params::Patch;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use serde_json::json;
+
+use super::Plugin;
+use crate::volume_manager::VolumeManager;
+
+/// Annotation of a Node: a JSON map from the name of each driver to its id for the node.
+const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
+
+impl VolumeManager {
+    /// Adds the topology and the node id of a driver to the Node.
+    pub(super) async fn label_node(&self, plugin: &Plugin) -> Result<(), String> {
+        let _update = self.node_update.lock().await;
+        let name = &self.config.node_name;
+        let failed =
+            |error: ClientError| format!("cannot label the node for driver {}: {error}", plugin.name);
+        let node: Node = self.client.get(None, name).await.map_err(failed)?;
+        let labels = plugin.topology();
+        for (key, value) in &labels {
+            if let Some(other) = node.label(key).filter(|other| other != value) {
+                return Err(format!(
+                    "the driver needs the label {key}={value}, but the node has {key}={other}"
+                ));
+            }
+        }
+        let ids = node.annotation(NODE_IDS).and_then(|text| serde_json::from_str(text).ok());
+        let mut ids: BTreeMap<String, String> = ids.unwrap_or_default();
+        ids.insert(plugin.name.clone(), plugin.info.node_id.clone());
+        let body = json!({"metadata": {"labels": labels, "annotations": {NODE_IDS: json!(ids).to_string()}}});
+        self.client
+            .patch::<Node>(None, name, &Patch::new(PatchType::Merge, body))
+            .await
+            .map(drop)
+            .map_err(failed)
+    }
+
+    /// Makes the CSINode list the registered drivers. It is created with the first one.
+    pub(super) async fn update_csi_node(&self) -> Result<(), ClientError> {
+        let _update = self.node_update.lock().await;
+        let name = &self.config.node_name;
+        let by_name: BTreeMap<_, _> =
+            self.state().plugins.iter().map(|it| (it.name.clone(), it.entry())).collect();
+        let drivers: Vec<_> = by_name.into_values().collect();
+        let Some(existing) = self.client.get_opt::<CSINode>(None, name).await? else {
+            return if drivers.is_empty() { Ok(()) } else { self.create_csi_node(drivers).await };
+        };
+        // An entry is immutable: a changed one must be removed before it is added again.
+        let unchanged: Vec<_> = existing.spec.drivers.iter().filter(|it| drivers.contains(it)).collect();
+        let mut current = existing.spec.drivers.len();
+        for step in [unchanged, drivers.iter().collect()] {
+            if std::mem::replace(&mut current, step.len()) != step.len() {
+                let patch = Patch::new(PatchType::Merge, json!({"spec": {"drivers": step}}));
+                self.client.patch::<CSINode>(None, name, &patch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn create_csi_node(&self, drivers: Vec<CSINodeDriver>) -> Result<(), ClientError> {
+        let name = &self.config.node_name;
+        let node: Node = self.client.get(None, name).await?;
+        let owner = OwnerReference {
+            api_version: "v1".to_owned(),
+            kind: "Node".to_owned(),
+            name: name.clone(),
+            uid: node.uid().to_owned(),
+            ..OwnerReference::default()
+        };
+        let metadata = ObjectMeta {
+            name: Some(name.clone()),
+            owner_references: Some(vec![owner]),
+            ..ObjectMeta::default()
+        };
+        self.client.create(&CSINode { metadata, spec: CSINodeSpec { drivers }, status: None }).await.map(drop)
+    }
+}
+
+impl Plugin {
+    fn topology(&self) -> BTreeMap<String, String> {
+        self.info.topology.clone().unwrap_or_default().segments
+    }
+
+    fn entry(&self) -> CSINodeDriver {
+        let count = i32::try_from(self.info.max_volumes).unwrap_or(i32::MAX);
+        CSINodeDriver {
+            name: self.name.clone(),
+            node_id: self.info.node_id.clone(),
+            topology_keys: Some(self.topology().into_keys().collect::<Vec<_>>())
+                .filter(|keys| !keys.is_empty()),
+            allocatable: (count > 0).then_some(VolumeNodeResources { count: Some(count) }),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Driver of `local` PersistentVolumes: a directory or block device that an administrator has prepared.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+use std::process::Command;
+
+use hostfs::mounts::is_mount_point;
+use nodeagent_core::volume::spec::VolumeSpec;
+
+use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking};
+use super::mount;
+
+/// Exit code of blkid(8) if it recognizes nothing on the device.
+const NOTHING_FOUND: i32 = 2;
+
+pub(super) struct LocalPathDriver;
+
+impl NodeDriver for LocalPathDriver {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { stage: true, ..Capabilities::default() }
+    }
+
+    fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
+        let (volume, staging) = (request.volume.clone(), request.staging.clone().unwrap_or_default());
+        blocking(&staging.clone(), move || {
+            if is_device(&volume)? && !volume.is_block && !is_mount_point(&staging)? {
+                let fs_type = format_if_empty(&volume)?;
+                let (device, options) = (volume.attribute("path"), &volume.mount_options);
+                mount::run(&mut mount::command(&fs_type, device, &staging, options, false), 0)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn unstage<'a>(&'a self, _: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
+        let path = staging.to_owned();
+        blocking(staging, move || Ok(hostfs::mounts::unmount(&path)?))
+    }
+
+    fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
+        let Request { volume, staging, target, .. } = request.clone();
+        blocking(&request.target, move || {
+            let is_staged = is_device(&volume)? && !volume.is_block;
+            let source = staging.filter(|_| is_staged).unwrap_or_else(|| volume.attribute("path").into());
+            Ok(mount::bind(&source, &target, &volume.mount_options, volume.read_only)?)
+        })
+    }
+}
+
+/// Returns whether the path is a block device, and fails if it does not suit the mode of the volume.
+fn is_device(volume: &VolumeSpec) -> io::Result<bool> {
+    let path = volume.attribute("path");
+    let problem = match fs::metadata(path).map(|found| found.file_type()) {
+        Ok(found) if found.is_block_device() => return Ok(true),
+        Ok(_) if volume.is_block => "is not a block device".to_owned(),
+        Ok(found) if found.is_dir() => return Ok(false),
+        Ok(_) => "is neither a directory nor a block device".to_owned(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "does not exist".to_owned(),
+        Err(error) => format!("cannot be read: {error}"),
+    };
+    Err(io::Error::other(format!("path {path:?} {problem}")))
+}
+
+/// Creates a file system on a device that has no known content, and returns the type to mount.
+fn format_if_empty(volume: &VolumeSpec) -> io::Result<String> {
+    let (device, wanted) = (volume.attribute("path"), volume.fs_type.as_str());
+    // blkid also finds nothing on a device that it cannot read.
+    io::Read::read_exact(&mut fs::File::open(device)?, &mut [0; 4096])?;
+    let content =
+        mount::run(Command::new("blkid").args(["-p", "-o", "export", "--", device]), NOTHING_FOUND)?;
+    if content.lines().any(|line| line.starts_with("TYPE=") || line.starts_with("PTTYPE=")) {
+        return Ok(if wanted.is_empty() { "auto" } else { wanted }.to_owned());
+    }
+    let fs_type = if wanted.is_empty() { "ext4" } else { wanted };
+    if !fs_type.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Err(io::Error::other(format!("fsType {fs_type:?} is not the name of a file system")));
+    }
+    mount::run(Command::new(format!("mkfs.{fs_type}")).arg("--").arg(device), 0)?;
+    Ok(fs_type.to_owned())
+}

@@ -1,0 +1,76 @@
+//! Driver of `nfs` volumes. As with the kubelet, the node needs `mount.nfs`.
+
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use nix::sched::{CloneFlags, setns};
+use nodeagent_core::volume::policy::{DriverPolicy, FsGroupPolicy};
+
+use super::driver::{Capabilities, DriverError, DriverFuture, NodeDriver, Request, blocking};
+use super::mount;
+
+pub(super) struct NfsDriver {
+    /// Network namespace of the node, from which the server is reached. `None`: that of the agent.
+    pub(super) netns: Option<PathBuf>,
+}
+
+impl NodeDriver for NfsDriver {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::default()
+    }
+
+    fn policy(&self) -> Option<DriverPolicy> {
+        Some(DriverPolicy { inline: true, fs_group: FsGroupPolicy::None, ..DriverPolicy::BUILT_IN })
+    }
+
+    fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
+        let (mut command, target, netns) = (command(request), request.target.clone(), self.netns.clone());
+        let is_block = request.volume.is_block;
+        blocking(&request.target, move || {
+            if is_block {
+                return Err(DriverError::Failed("nfs does not support volumeMode Block".to_owned()));
+            }
+            if hostfs::mounts::is_mount_point(&target)? {
+                return Ok(());
+            }
+            fs::create_dir_all(&target)?;
+            if let Some(netns) = netns.map(File::open).transpose()? {
+                // SAFETY: one system call, with a descriptor that the closure owns.
+                unsafe { command.pre_exec(move || Ok(setns(&netns, CloneFlags::CLONE_NEWNET)?)) };
+            }
+            Ok(mount::run(&mut command, 0).map(drop)?)
+        })
+    }
+}
+
+fn command(Request { volume, target, .. }: &Request) -> Command {
+    let (server, path) = (volume.attribute("server"), volume.attribute("path"));
+    let is_ipv6 = server.parse::<std::net::Ipv6Addr>().is_ok();
+    let source = if is_ipv6 { format!("[{server}]:{path}") } else { format!("{server}:{path}") };
+    mount::command("nfs", &source, target, &volume.mount_options, volume.read_only)
+}
+
+#[cfg(test)]
+mod tests {
+    use nodeagent_core::volume::spec::VolumeSpec;
+
+    use super::*;
+
+    #[test]
+    fn server_cannot_become_an_option() {
+        let arguments = |server: &str| {
+            let volume = VolumeSpec {
+                attributes: [("server".into(), server.into()), ("path".into(), "/x".into())].into(),
+                mount_options: vec!["vers=4.1".into()],
+                read_only: true,
+                ..VolumeSpec::default()
+            };
+            let command = command(&Request { volume, target: "/t".into(), ..Request::default() });
+            command.get_args().map(|it| it.to_string_lossy()).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(arguments("fd00::1"), "-t nfs -o vers=4.1 -o ro -- [fd00::1]:/x /t");
+        assert!(arguments("--bind").ends_with(" -- --bind:/x /t"));
+    }
+}

@@ -1,0 +1,115 @@
+//! Takes volumes from a pod, and from the node when its last pod has released them.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use nodeagent_core::volume::mount_table::{MountTable, Phase, Record};
+use nodeagent_core::volume::spec;
+
+use super::driver::blocking;
+use super::{MountError, TABLE_FILE, VolumeManager, load_table, with_timeout};
+use crate::config::KubeletConfig;
+use crate::kubelet_dir::KubeletDir;
+use crate::pod_logs::ignore_not_found;
+
+impl VolumeManager {
+    /// Unpublishes all volumes of a pod whose containers have stopped. Needs only the drivers, not the API.
+    pub(crate) async fn release(&self, pod_uid: &str) -> Result<(), String> {
+        let targets: Vec<_> = {
+            let mut state = self.state();
+            state.published.retain(|(uid, _), _| uid != pod_uid);
+            state.table.records().filter(|record| record.pod_uid == pod_uid).cloned().collect()
+        };
+        let releases = targets.iter().map(|record| async move {
+            let outcome = self.release_volume(record).await;
+            outcome.map_err(|error| format!("cannot unmount the volume {}: {error}", record.unique_name()))
+        });
+        let outcome = futures::future::join_all(releases).await.into_iter().collect();
+        if targets.iter().any(|record| record.attach) {
+            self.released.notify_one();
+        }
+        outcome
+    }
+
+    async fn release_volume(&self, record: &Record) -> Result<(), MountError> {
+        let _lock = self.lock_volume(record.unique_name()).await?;
+        let Some(record) = self.state().table.get(&record.paths.target).cloned() else { return Ok(()) };
+        let (root, target) = (self.dir.path(), &record.paths.target);
+        if record.phase >= Phase::Published {
+            let driver = self.driver(&record.driver)?;
+            with_timeout(driver.unpublish(&record.handle, &root.join(target))).await?;
+            self.revert(|table| table.set_phase(target, Phase::Staged));
+        }
+        self.remove_path(target).await?;
+        let staging = self.state().table.unshared_staging(&record);
+        if let Some(staging) = staging {
+            if record.phase >= Phase::Staged {
+                let (driver, path) = (self.driver(&record.driver)?, root.join(staging));
+                self.state().staged.remove(&path);
+                with_timeout(driver.unstage(&record.handle, &path)).await?;
+                self.revert(|table| table.set_phase(target, Phase::InUse));
+            }
+            self.remove_path(staging).await?;
+        }
+        self.revert(|table| table.remove(target));
+        Ok(())
+    }
+
+    async fn remove_path(&self, path: &Path) -> Result<(), MountError> {
+        let (root, path) = (self.dir.path().to_owned(), path.to_owned());
+        Ok(with_timeout(blocking(&root.join(&path), move || Ok(remove_mount_point(&root, &path)?))).await?)
+    }
+
+    /// Records a step back. A full disk must not prevent it, and a stale file only repeats idempotent calls.
+    fn revert(&self, change: impl FnOnce(&mut MountTable)) {
+        if let Err(error) = self.update_table(change) {
+            tracing::warn!(%error, "cannot save the list of mounted volumes");
+        }
+    }
+}
+
+/// Unmounts the volumes that the node with this state directory has on a host of its own, without their drivers.
+/// Deletes none of their data. Blocks.
+///
+/// # Errors
+/// If a volume cannot be unmounted.
+pub fn unmount_volumes(state_dir: &Path) -> io::Result<()> {
+    // The runtime unmounts the directory of a node that shares its host.
+    if state_dir.join(crate::config::OWN_KUBELET_DIR).exists() {
+        return Ok(());
+    }
+    let (dir, table) =
+        (KubeletDir::new(&KubeletConfig::new("", state_dir, Vec::new())), load_table(state_dir));
+    let targets = table.records().map(|record| &record.paths.target);
+    for path in targets.chain(table.records().filter_map(|record| record.paths.staging.as_ref())) {
+        match remove_mount_point(dir.path(), path) {
+            Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => return Err(error),
+            _ => {}
+        }
+    }
+    ignore_not_found(fs::remove_file(state_dir.join(TABLE_FILE)))?;
+    dir.remove()
+}
+
+/// Unmounts and removes a path below `root`, and the directories that were made for it. Never deletes content.
+fn remove_mount_point(root: &Path, path: &Path) -> io::Result<()> {
+    let full = root.join(path);
+    // Drivers should have done this, but a mount that stays would keep the disk busy.
+    if hostfs::mounts::is_mount_point(&full)? {
+        hostfs::mounts::unmount(&full)?;
+    }
+    let removed = match fs::symlink_metadata(&full) {
+        Ok(found) if found.is_dir() => fs::remove_dir(&full),
+        found => found.and_then(|_| fs::remove_file(&full)),
+    };
+    ignore_not_found(removed).map_err(|error| {
+        let message = format!("cannot remove {}: {error}; move what it contains elsewhere", full.display());
+        io::Error::new(error.kind(), message)
+    })?;
+    for parent in spec::own_parents(path) {
+        // Fails while it has other volumes.
+        let _ = fs::remove_dir(root.join(parent));
+    }
+    Ok(())
+}
