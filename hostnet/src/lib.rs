@@ -9,6 +9,7 @@ pub mod links;
 pub mod netns;
 pub mod nfnetlink;
 pub mod nftables;
+pub mod port_owner;
 pub mod ruleset_monitor;
 
 pub use ipnet::Ipv4Net;
