@@ -1,3 +1,18 @@
 //! Configuration of the gateway, and its decisions about connections and requests.
+//!
+//! A [`model::Config`] is compiled into a [`router::Router`]. With it, [`plan::plan_request`] turns the head of a request
+//! into a response, or into the request for a service. [`retry::Retries`] decides what follows a failed attempt.
 
+mod cors;
+pub mod filter;
+pub mod forwarded;
+mod hostname;
+mod matcher;
+pub mod message;
 pub mod model;
+mod path;
+pub mod plan;
+pub mod proxy_protocol;
+pub mod retry;
+pub mod router;
+pub mod watchdog;

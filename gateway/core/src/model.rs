@@ -79,7 +79,7 @@ pub struct StreamRoute {
 }
 
 /// Settings for terminating TLS.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServerTls {
     /// Keys of [`Config::certificates`]. The gateway uses the first that is valid for the server name, or else the first.
     /// Without a usable certificate, handshakes fail.
@@ -89,7 +89,7 @@ pub struct ServerTls {
 }
 
 /// Validation of client certificates.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientValidation {
     /// Trusted CA certificates, PEM.
     pub ca_pem: String,

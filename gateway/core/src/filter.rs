@@ -1,0 +1,209 @@
+//! Filters of routes and backends, compiled, and their effect on requests and responses.
+
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Response, StatusCode, Uri};
+
+use crate::cors::CorsPolicy;
+use crate::message::{Failure, empty_response, is_hop_by_hop, with_path};
+use crate::model::{self, HeaderModifier, Mirror, PathModifier, Redirect};
+
+/// Compiled [`model::Filter`].
+#[derive(Debug)]
+pub(crate) enum Filter {
+    RequestHeaders(HeaderChanges),
+    ResponseHeaders(HeaderChanges),
+    Redirect(Redirect),
+    Rewrite { host: Option<HeaderValue>, path: Option<PathModifier> },
+    Mirror(Mirror),
+    Cors(Box<CorsPolicy>),
+}
+
+/// Compiled [`HeaderModifier`].
+#[derive(Debug)]
+pub(crate) struct HeaderChanges {
+    set: Vec<(HeaderName, HeaderValue)>,
+    add: Vec<(HeaderName, HeaderValue)>,
+    remove: Vec<HeaderName>,
+}
+
+/// Request as it was matched, before any filter has changed it.
+pub(crate) struct Matched<'a> {
+    pub(crate) scheme: &'static str,
+    pub(crate) host_name: &'a str,
+    /// Port of the listener.
+    pub(crate) port: u16,
+    pub(crate) uri: Uri,
+    /// Number of bytes of the path that a prefix has matched. `None` after other kinds of matches.
+    pub(crate) prefix_length: Option<usize>,
+}
+
+/// What the filters of a request leave to do.
+#[derive(Debug, Default)]
+pub struct Effects<'a> {
+    /// Services that get a copy of the request, each with the head as it was at its filter.
+    pub mirrors: Vec<(&'a str, Parts)>,
+    response_changes: Vec<ResponseChange<'a>>,
+}
+
+#[derive(Debug)]
+enum ResponseChange<'a> {
+    Headers(&'a HeaderChanges),
+    /// Policy, and the origin of the request if it is allowed.
+    Cors(&'a CorsPolicy, Option<HeaderValue>),
+}
+
+// === impl Filter ===
+
+impl Filter {
+    /// Compiles a filter. The error says what is invalid.
+    pub(crate) fn new(filter: &model::Filter) -> Result<Filter, String> {
+        Ok(match filter {
+            model::Filter::RequestHeaders(changes) => Filter::RequestHeaders(HeaderChanges::new(changes)?),
+            model::Filter::ResponseHeaders(changes) => Filter::ResponseHeaders(HeaderChanges::new(changes)?),
+            model::Filter::Redirect(redirect) => Filter::Redirect(redirect.clone()),
+            model::Filter::Rewrite(rewrite) => Filter::Rewrite {
+                host: rewrite.hostname.as_deref().map(header_value).transpose()?,
+                path: rewrite.path.clone(),
+            },
+            model::Filter::Mirror(mirror) => Filter::Mirror(mirror.clone()),
+            model::Filter::Cors(cors) => Filter::Cors(Box::new(CorsPolicy::new(cors)?)),
+        })
+    }
+}
+
+fn header_value(text: &str) -> Result<HeaderValue, String> {
+    text.parse().map_err(|_| format!("invalid header value {text:?}"))
+}
+
+// === impl HeaderChanges ===
+
+impl HeaderChanges {
+    /// Omits changes of the headers that delimit messages: with them, a route could make one message look like two.
+    fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, String> {
+        let name = |text: &String| {
+            let name: HeaderName = text.parse().map_err(|_| format!("invalid header name {text:?}"))?;
+            Ok::<_, String>(
+                Some(name).filter(|name| name != header::CONTENT_LENGTH && !is_hop_by_hop(name.as_str())),
+            )
+        };
+        let headers = |pairs: &[(String, String)]| {
+            let mut headers = Vec::new();
+            for (key, value) in pairs {
+                headers.extend(name(key)?.zip(Some(header_value(value)?)));
+            }
+            Ok::<_, String>(headers)
+        };
+        let remove =
+            modifier.remove.iter().filter_map(|key| name(key).transpose()).collect::<Result<_, _>>()?;
+        Ok(HeaderChanges { set: headers(&modifier.set)?, add: headers(&modifier.add)?, remove })
+    }
+
+    fn apply(&self, headers: &mut HeaderMap) {
+        for (name, value) in &self.set {
+            headers.insert(name, value.clone());
+        }
+        for (name, value) in &self.add {
+            headers.append(name, value.clone());
+        }
+        for name in &self.remove {
+            headers.remove(name);
+        }
+    }
+}
+
+// === impl Effects ===
+
+impl<'a> Effects<'a> {
+    /// Applies filters to a request, until one of them responds.
+    pub(crate) fn run(
+        &mut self,
+        filters: &'a [Filter],
+        matched: &Matched<'_>,
+        request: &mut Parts,
+        random: &mut impl FnMut() -> u64,
+    ) -> Result<Option<Response<Bytes>>, Failure> {
+        // Independent of the position of their filters, so that they also apply to redirects.
+        self.response_changes.extend(filters.iter().filter_map(|filter| match filter {
+            Filter::ResponseHeaders(changes) => Some(ResponseChange::Headers(changes)),
+            Filter::Cors(policy) => Some(ResponseChange::Cors(policy, policy.allowed_origin(request))),
+            _ => None,
+        }));
+        for filter in filters {
+            match filter {
+                Filter::RequestHeaders(changes) => changes.apply(&mut request.headers),
+                Filter::ResponseHeaders(_) => {}
+                Filter::Redirect(redirect) => return matched.redirect(redirect).map(Some),
+                Filter::Rewrite { host, path } => {
+                    if let Some(host) = host {
+                        request.headers.insert(header::HOST, host.clone());
+                    }
+                    if let Some(path) = path {
+                        request.uri = matched.modified_uri(path)?;
+                    }
+                }
+                Filter::Mirror(Mirror { service, numerator, denominator }) => {
+                    if random().checked_rem((*denominator).into()).is_some_and(|n| n < u64::from(*numerator))
+                    {
+                        self.mirrors.push((service, request.clone()));
+                    }
+                }
+                Filter::Cors(policy) => {
+                    if let Some(headers) = policy.preflight_headers(request) {
+                        let mut response = empty_response(StatusCode::NO_CONTENT);
+                        *response.headers_mut() = headers;
+                        return Ok(Some(response));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Changes the headers of the response, whether it is from a backend or from the gateway.
+    pub fn apply_to_response(&self, headers: &mut HeaderMap) {
+        for change in &self.response_changes {
+            match change {
+                ResponseChange::Headers(changes) => changes.apply(headers),
+                ResponseChange::Cors(policy, origin) => policy.apply(origin.as_ref(), headers),
+            }
+        }
+    }
+}
+
+// === impl Matched ===
+
+impl Matched<'_> {
+    fn modified_uri(&self, modifier: &PathModifier) -> Result<Uri, Failure> {
+        let mut path = match (modifier, self.prefix_length) {
+            (PathModifier::ReplacePrefix(prefix), Some(length)) => match &self.uri.path()[length..] {
+                "" => prefix.trim_end_matches('/').to_owned(),
+                rest => [prefix.trim_end_matches('/'), rest].concat(),
+            },
+            (PathModifier::ReplaceFull(path) | PathModifier::ReplacePrefix(path), _) => path.clone(),
+        };
+        if !path.starts_with('/') {
+            path.insert(0, '/');
+        }
+        with_path(&self.uri, path).ok_or(Failure::InvalidRoute)
+    }
+
+    fn redirect(&self, redirect: &Redirect) -> Result<Response<Bytes>, Failure> {
+        let scheme = redirect.scheme.as_deref().unwrap_or(self.scheme);
+        let default_port = if scheme == "https" { 443 } else { 80 };
+        let port = redirect.port.unwrap_or(if redirect.scheme.is_some() { default_port } else { self.port });
+        let port = if port == default_port { String::new() } else { format!(":{port}") };
+        let host = redirect.hostname.as_deref().unwrap_or(self.host_name);
+        if host.is_empty() {
+            return Err(Failure::BadRequest("it must name exactly one host"));
+        }
+        let uri =
+            redirect.path.as_ref().map_or_else(|| Ok(self.uri.clone()), |path| self.modified_uri(path))?;
+        let location =
+            format!("{scheme}://{host}{port}{uri}").try_into().map_err(|_| Failure::InvalidRoute)?;
+        let mut response = empty_response(redirect.status.try_into().map_err(|_| Failure::InvalidRoute)?);
+        response.headers_mut().insert(header::LOCATION, location);
+        Ok(response)
+    }
+}

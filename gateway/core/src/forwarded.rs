@@ -1,0 +1,103 @@
+//! Address of the client: who may name it, and the headers that pass it on to backends.
+
+use std::net::IpAddr;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::message::{list_items, remove_matching};
+
+const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// Proxies in front of the gateway that may name the address of a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrustedProxies {
+    /// Networks whose connections must begin with a header of the PROXY protocol.
+    pub proxy_protocol: Vec<IpNet>,
+    /// Networks whose `X-Forwarded-*` and `Forwarded` headers are kept.
+    pub forwarded_headers: Vec<IpNet>,
+}
+
+/// Other end of a connection, or the address that it named with the PROXY protocol.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    /// IP address.
+    pub address: IpAddr,
+    /// `address`, formatted once per connection.
+    header_value: HeaderValue,
+}
+
+// === impl Peer ===
+
+impl From<IpAddr> for Peer {
+    fn from(address: IpAddr) -> Peer {
+        let address = address.to_canonical();
+        Peer { address, header_value: header_value(address) }
+    }
+}
+
+fn header_value(address: IpAddr) -> HeaderValue {
+    HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"))
+}
+
+// === impl TrustedProxies ===
+
+impl TrustedProxies {
+    /// Whether a connection from `address` begins with a header of the PROXY protocol.
+    pub fn sends_proxy_protocol(&self, address: IpAddr) -> bool {
+        self.proxy_protocol.iter().any(|network| network.contains(&address))
+    }
+
+    fn sends_headers(&self, address: IpAddr) -> bool {
+        self.forwarded_headers.iter().any(|network| network.contains(&address))
+    }
+
+    /// Sets the headers that describe the original request, and returns the address of the client: the last one in the
+    /// chain that is not a trusted proxy.
+    pub(crate) fn set_headers(
+        &self,
+        headers: &mut HeaderMap,
+        peer: &Peer,
+        scheme: &'static str,
+        host: &HeaderValue,
+    ) -> IpAddr {
+        let (mut client, mut chain) = (peer.address, Vec::new());
+        if self.sends_headers(peer.address) {
+            chain.extend(list_items(headers, &X_FORWARDED_FOR).map(str::to_owned));
+            for address in chain.iter().rev().map_while(|item| item.parse().ok()) {
+                client = address;
+                if !self.sends_headers(address) {
+                    break;
+                }
+            }
+        } else {
+            remove_matching(headers, describes_original_request);
+        }
+        if chain.is_empty() {
+            headers.insert(X_FORWARDED_FOR, peer.header_value.clone());
+            headers.insert(X_REAL_IP, peer.header_value.clone());
+        } else {
+            let chain = HeaderValue::try_from(format!("{}, {}", chain.join(", "), peer.address));
+            headers.insert(X_FORWARDED_FOR, chain.unwrap_or_else(|_| peer.header_value.clone()));
+            headers.insert(X_REAL_IP, header_value(client));
+        }
+        headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
+        headers.entry(X_FORWARDED_HOST).or_insert_with(|| host.clone());
+        client
+    }
+}
+
+/// Whether backends expect this header from a proxy. CGI and WSGI do not distinguish `_` from `-`.
+fn describes_original_request(name: &str) -> bool {
+    let mut words = name.split(['-', '_']);
+    matches!(
+        (words.next(), words.next(), words.next()),
+        (Some("forwarded"), None, _)
+            | (Some("x"), Some("forwarded"), _)
+            | (Some("x"), Some("real"), Some("ip"))
+    )
+}

@@ -1,0 +1,132 @@
+//! Conditions of routes, compiled, and their precedence.
+
+use http::request::Parts;
+use http::{HeaderName, Method};
+use regex::bytes::{Regex, RegexBuilder};
+
+use crate::message::join_values;
+use crate::model::{Match, PathMatch, ValueMatch};
+use crate::path;
+
+/// Maximum size of a compiled regular expression, and of its cache in each thread, in bytes.
+const REGEX_SIZE_LIMIT: usize = 256 << 10;
+
+/// Compiled [`Match`].
+#[derive(Debug)]
+pub(crate) struct Matcher {
+    path: PathMatcher,
+    method: Option<Method>,
+    headers: Vec<(HeaderName, ValueMatcher)>,
+    query: Vec<(String, ValueMatcher)>,
+}
+
+#[derive(Debug)]
+enum PathMatcher {
+    Whole(ValueMatcher),
+    /// Without a trailing slash, so `/` is empty.
+    Prefix(String),
+    GrpcMethod(String),
+}
+
+#[derive(Debug)]
+enum ValueMatcher {
+    Exact(String),
+    Regex(Regex),
+}
+
+// === impl Matcher ===
+
+impl Matcher {
+    /// Compiles a match. The error says what is invalid.
+    pub(crate) fn new(conditions: &Match) -> Result<Matcher, String> {
+        let normal = |text: &String| path::normalize(text).map_or_else(|| text.clone(), String::from);
+        let path = match &conditions.path {
+            PathMatch::Exact(path) => PathMatcher::Whole(ValueMatcher::Exact(normal(path))),
+            PathMatch::Regex(pattern) => PathMatcher::Whole(ValueMatcher::regex(pattern)?),
+            PathMatch::Prefix(path) => PathMatcher::Prefix(normal(path).trim_end_matches('/').to_owned()),
+            PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),
+        };
+        let method = |name: &String| name.parse().map_err(|_| format!("invalid method {name:?}"));
+        let method = conditions.method.as_ref().map(method).transpose()?;
+        let mut matcher = Matcher { path, method, headers: Vec::new(), query: Vec::new() };
+        for (name, value) in &conditions.headers {
+            let name = name.parse().map_err(|_| format!("invalid header name {name:?}"))?;
+            matcher.headers.push((name, ValueMatcher::new(value)?));
+        }
+        for (name, value) in &conditions.query {
+            matcher.query.push((name.clone(), ValueMatcher::new(value)?));
+        }
+        Ok(matcher)
+    }
+
+    /// Returns the precedence: of two matchers, the greater wins.
+    pub(crate) fn precedence(&self) -> impl Ord + use<> {
+        let path = match &self.path {
+            PathMatcher::Whole(ValueMatcher::Exact(_)) => (4, 0),
+            PathMatcher::Whole(ValueMatcher::Regex(_)) => (3, 0),
+            PathMatcher::Prefix(prefix) if !prefix.is_empty() => (2, prefix.len()),
+            PathMatcher::GrpcMethod(_) => (1, 0),
+            PathMatcher::Prefix(_) => (0, 0),
+        };
+        (path, self.method.is_some(), self.headers.len(), self.query.len())
+    }
+
+    /// Returns the number of bytes at the start of a path that a prefix matches. `None` for other kinds of matches.
+    pub(crate) fn prefix_length(&self) -> Option<usize> {
+        match &self.path {
+            PathMatcher::Prefix(prefix) => Some(prefix.len()),
+            PathMatcher::Whole(_) | PathMatcher::GrpcMethod(_) => None,
+        }
+    }
+
+    /// Whether a normalized request meets all conditions. The values of a repeated header are joined with commas; of a
+    /// repeated query parameter, the first counts.
+    pub(crate) fn matches(&self, request: &Parts) -> bool {
+        let path = request.uri.path();
+        let matches_path = match &self.path {
+            PathMatcher::Whole(value) => value.matches(path.as_bytes()),
+            PathMatcher::Prefix(prefix) => path
+                .strip_prefix(prefix.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            PathMatcher::GrpcMethod(method) => path.split('/').skip(2).eq([method.as_str()]),
+        };
+        let matches_header = |(name, value): &(HeaderName, ValueMatcher)| {
+            request.headers.contains_key(name) && value.matches(&join_values(&request.headers, name, b","))
+        };
+        let matches_parameter = |(name, value): &(String, ValueMatcher)| {
+            let mut parameters = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
+            parameters.find(|(key, _)| key == name).is_some_and(|(_, found)| value.matches(found.as_bytes()))
+        };
+        matches_path
+            && self.method.as_ref().is_none_or(|method| method == request.method)
+            && self.headers.iter().all(matches_header)
+            && self.query.iter().all(matches_parameter)
+    }
+}
+
+// === impl ValueMatcher ===
+
+impl ValueMatcher {
+    fn new(value: &ValueMatch) -> Result<ValueMatcher, String> {
+        match value {
+            ValueMatch::Exact(text) => Ok(ValueMatcher::Exact(text.clone())),
+            ValueMatch::Regex(pattern) => ValueMatcher::regex(pattern),
+        }
+    }
+
+    fn regex(pattern: &str) -> Result<ValueMatcher, String> {
+        // Paths are ASCII. With Unicode, a few `\w` would exceed the size limit.
+        let mut builder = RegexBuilder::new(&format!("^(?:{pattern})$"));
+        builder.unicode(false).size_limit(REGEX_SIZE_LIMIT).dfa_size_limit(REGEX_SIZE_LIMIT);
+        let regex =
+            builder.build().map_err(|_| format!("invalid or too large regular expression {pattern:?}"))?;
+        Ok(ValueMatcher::Regex(regex))
+    }
+
+    fn matches(&self, value: &[u8]) -> bool {
+        match self {
+            ValueMatcher::Exact(text) => text.as_bytes() == value,
+            ValueMatcher::Regex(regex) => regex.is_match(value),
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Heads of HTTP messages: validation, hop-by-hop headers, and the responses of the gateway itself.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{Method, Response, StatusCode, Uri, Version};
+
+use crate::path;
+
+/// Maximum length of a DNS name with its final dot. Each label costs a lookup of a wildcard.
+const MAX_NAME_LENGTH: usize = 254;
+
+/// Reason for an error response of the gateway itself. The message is its body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// The request is malformed or ambiguous.
+    #[error("bad request: {0}")]
+    BadRequest(&'static str),
+    /// No route matches.
+    #[error("no route matches the host and path of this request")]
+    NoRoute,
+    /// The method is CONNECT.
+    #[error("the gateway does not support the method CONNECT")]
+    Connect,
+    /// The client has stopped sending the body.
+    #[error("the request body did not arrive in time")]
+    BodyTimeout,
+    /// The body exceeds the limit of the route.
+    #[error("the request body is larger than the route allows")]
+    BodyTooLarge,
+    /// The TLS connection was established for another virtual host.
+    #[error("this connection is for another host; open a new one with the host as server name")]
+    Misdirected,
+    /// The route has no valid backend, or an invalid filter.
+    #[error("the route has an invalid backend or filter; see its status")]
+    InvalidRoute,
+    /// The response of the backend is not valid HTTP.
+    #[error("the backend sent an invalid response")]
+    InvalidResponse,
+    /// The service has no endpoints.
+    #[error("the service has no ready endpoints")]
+    NoEndpoints,
+    /// The connection to the backend could not be established, or broke.
+    #[error("the connection to the backend failed")]
+    BackendUnavailable,
+    /// A timeout of the route has expired.
+    #[error("the backend did not respond in time")]
+    Timeout,
+}
+
+// === impl Failure ===
+
+impl Failure {
+    /// Returns the response. For gRPC it has status 200, and the failure as `grpc-status`.
+    pub fn response(self, is_grpc: bool) -> Response<Bytes> {
+        // https://grpc.io/docs/guides/status-codes/
+        let (status, grpc_status) = match self {
+            Failure::BadRequest(_) => (StatusCode::BAD_REQUEST, 13),
+            Failure::NoRoute => (StatusCode::NOT_FOUND, 12),
+            Failure::Connect => (StatusCode::NOT_IMPLEMENTED, 12),
+            Failure::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, 4),
+            Failure::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, 8),
+            Failure::Misdirected => (StatusCode::MISDIRECTED_REQUEST, 14),
+            Failure::InvalidRoute => (StatusCode::INTERNAL_SERVER_ERROR, 14),
+            Failure::InvalidResponse => (StatusCode::BAD_GATEWAY, 14),
+            Failure::NoEndpoints | Failure::BackendUnavailable => (StatusCode::SERVICE_UNAVAILABLE, 14),
+            Failure::Timeout => (StatusCode::GATEWAY_TIMEOUT, 4),
+        };
+        if !is_grpc {
+            return text_response(status, format!("{self}\n"));
+        }
+        let mut response = empty_response(StatusCode::OK);
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert("grpc-status", HeaderValue::from(grpc_status));
+        if let Ok(message) = HeaderValue::try_from(self.to_string()) {
+            headers.insert("grpc-message", message);
+        }
+        response
+    }
+}
+
+pub(crate) fn empty_response(status: StatusCode) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::new());
+    *response.status_mut() = status;
+    response
+}
+
+pub(crate) fn text_response(status: StatusCode, text: String) -> Response<Bytes> {
+    let mut response = empty_response(status).map(|_| Bytes::from(text));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}
+
+/// Whether a request is a call of gRPC.
+pub fn is_grpc(request: &Parts) -> bool {
+    let content_type =
+        || request.headers.get(header::CONTENT_TYPE)?.as_bytes().strip_prefix(b"application/grpc");
+    request.version == Version::HTTP_2 && matches!(content_type(), Some([] | [b'+' | b';', ..]))
+}
+
+/// Validates a request, and gives it the same form for all versions of HTTP: a URI with only the normalized path and the
+/// query, and one `Host` header, which is also returned. It is empty if a client of HTTP/1.0 has sent none.
+///
+/// Hop-by-hop headers are removed, except those that ask for WebSocket or for trailers. An upgrade to any other protocol,
+/// such as `h2c`, would let the client send requests that the gateway does not see.
+pub(crate) fn normalize_request(request: &mut Parts) -> Result<HeaderValue, Failure> {
+    if request.method == Method::CONNECT {
+        return Err(Failure::Connect);
+    }
+    let host = host(request).ok_or(Failure::BadRequest("it must name exactly one host"))?;
+    let headers = &mut request.headers;
+    let is_chunked = |coding: &HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"chunked");
+    let mut framing =
+        headers.get_all(header::TRANSFER_ENCODING).iter().chain(headers.get_all(header::CONTENT_LENGTH));
+    if framing.nth(1).is_some() || !headers.get(header::TRANSFER_ENCODING).is_none_or(is_chunked) {
+        return Err(Failure::BadRequest("the length of the body is ambiguous"));
+    }
+    let is_websocket = has_token(headers, &header::UPGRADE, "websocket")
+        && has_token(headers, &header::CONNECTION, "upgrade")
+        && request.version == Version::HTTP_11
+        && request.method == Method::GET;
+    let accepts_trailers = has_token(headers, &header::TE, "trailers");
+    remove_hop_by_hop(headers);
+    if is_websocket {
+        set_websocket_upgrade(headers);
+    }
+    if accepts_trailers {
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+    }
+    // The gateway itself sends "100 Continue" when it begins to read the body.
+    headers.remove(header::EXPECT);
+    headers.insert(header::HOST, host.clone());
+    join_cookies(headers);
+    let invalid_path = Failure::BadRequest("the path is malformed or ambiguous");
+    request.uri = match path::normalize(request.uri.path()).ok_or(invalid_path)? {
+        // In an absolute URI, `/` can stand for an empty path.
+        Cow::Borrowed(path) if path != "/" || request.uri.scheme().is_none() => {
+            request.uri.path_and_query().cloned().ok_or(invalid_path)?.into()
+        }
+        path => with_path(&request.uri, path.into_owned()).ok_or(invalid_path)?,
+    };
+    Ok(host)
+}
+
+fn host(request: &Parts) -> Option<HeaderValue> {
+    let mut values = request.headers.get_all(header::HOST).iter();
+    match (request.uri.authority(), values.next(), values.next()) {
+        (None, Some(host), None) => Some(host.clone()),
+        (None, None, _) if request.version == Version::HTTP_10 => Some(HeaderValue::from_static("")),
+        (Some(authority), host, None)
+            if host
+                .is_none_or(|host| host.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes())) =>
+        {
+            HeaderValue::from_str(authority.as_str()).ok()
+        }
+        _ => None,
+    }
+}
+
+/// Returns the name in a `Host` header: in lower case, without the port and a final dot. `None` if it is malformed.
+pub(crate) fn host_name(host: &HeaderValue) -> Option<Cow<'_, str>> {
+    let host = host.to_str().ok()?;
+    let (name, port) = host.rsplit_once(':').filter(|_| !host.ends_with(']')).unwrap_or((host, ""));
+    let is_valid = match name.strip_prefix('[') {
+        Some(address) => address.strip_suffix(']')?.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
+    };
+    if !is_valid
+        || name.len() > MAX_NAME_LENGTH
+        || name.starts_with('.')
+        || !port.bytes().all(|byte| byte.is_ascii_digit())
+    {
+        return None;
+    }
+    let name = name.strip_suffix('.').unwrap_or(name);
+    Some(match name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        true => Cow::Owned(name.to_ascii_lowercase()),
+        false => Cow::Borrowed(name),
+    })
+}
+
+/// Returns a URI with `path` and the query of `uri`.
+pub(crate) fn with_path(uri: &Uri, mut path: String) -> Option<Uri> {
+    if let Some(query) = uri.query() {
+        path.extend(["?", query]);
+    }
+    PathAndQuery::try_from(path).ok().map(Uri::from)
+}
+
+/// HTTP/2 can split the `Cookie` header, but HTTP/1.1 allows only one (RFC 9113, section 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
+    if headers.get_all(header::COOKIE).iter().nth(1).is_some()
+        && let Ok(cookies) = HeaderValue::from_bytes(&join_values(headers, &header::COOKIE, b"; "))
+    {
+        headers.insert(header::COOKIE, cookies);
+    }
+}
+
+/// Returns all values of a header as one.
+pub(crate) fn join_values(headers: &HeaderMap, name: &HeaderName, separator: &[u8]) -> Vec<u8> {
+    headers.get_all(name).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>().join(separator)
+}
+
+/// Whether a header applies to one connection only (RFC 9110, section 7.6.1).
+pub(crate) fn is_hop_by_hop(name: &str) -> bool {
+    matches!(name, "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
+}
+
+/// Removes the headers that apply to one connection only, including those that `Connection` names.
+pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let named = list_items(headers, &header::CONNECTION).filter(|name| headers.contains_key(*name));
+    let named: Vec<HeaderName> = named.filter_map(|name| name.parse().ok()).collect();
+    for name in named {
+        headers.remove(name);
+    }
+    // With both headers, the length is not that of the body (RFC 9112, section 6.3).
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        headers.remove(header::CONTENT_LENGTH);
+    }
+    remove_matching(headers, is_hop_by_hop);
+}
+
+/// Sets the headers that request or confirm an upgrade to WebSocket.
+pub fn set_websocket_upgrade(headers: &mut HeaderMap) {
+    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+}
+
+pub(crate) fn remove_matching(headers: &mut HeaderMap, matches: impl Fn(&str) -> bool) {
+    let names: Vec<HeaderName> = headers.keys().filter(|name| matches(name.as_str())).cloned().collect();
+    for name in names {
+        headers.remove(name);
+    }
+}
+
+/// Returns the items of a header whose values are comma-separated lists.
+pub(crate) fn list_items<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    // Split before decoding, so that bytes from the client cannot hide an item that a proxy has appended.
+    let items =
+        headers.get_all(name).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    items.map(|item| str::from_utf8(item).map_or("unknown", str::trim)).filter(|item| !item.is_empty())
+}
+
+fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+    list_items(headers, name).any(|item| item.eq_ignore_ascii_case(token))
+}

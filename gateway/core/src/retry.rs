@@ -1,0 +1,103 @@
+//! Decides whether a request is sent again, and when.
+
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+
+use crate::model::Retry;
+
+/// Delays before the retries that need no policy. The first goes to another endpoint at once; the others leave time for
+/// the configuration to follow a rollout.
+const DEFAULT_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(50), Duration::from_millis(250)];
+/// Maximum number of retries that a policy can ask for.
+const MAX_RETRIES: u32 = 10;
+
+/// Outcome of one attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The backend has not processed the request: there was no connection, or it refused the stream.
+    NotProcessed,
+    /// A connection from the pool broke. The backend may have closed it before the request arrived.
+    ReusedConnectionLost,
+    /// A new connection broke, the response was invalid, or the attempt timed out.
+    Failed,
+    /// The backend has responded.
+    Response(StatusCode),
+}
+
+/// Retries of one request or connection.
+#[derive(Debug, Default)]
+pub struct Retries<'a> {
+    policy: Option<&'a Retry>,
+    is_idempotent: bool,
+    /// Number of retries so far because of the policy.
+    by_policy: u32,
+    /// Number of other retries so far.
+    by_default: usize,
+}
+
+impl<'a> Retries<'a> {
+    /// Creates the state for a request with this method.
+    pub fn new(policy: Option<&'a Retry>, method: &Method) -> Retries<'a> {
+        Retries { policy, is_idempotent: method.is_idempotent(), by_policy: 0, by_default: 0 }
+    }
+
+    /// Returns the delay before the next attempt. `None`: the outcome is final.
+    pub fn after(&mut self, outcome: Outcome) -> Option<Duration> {
+        let is_harmless = match outcome {
+            Outcome::NotProcessed => true,
+            // With a policy, the backend sees no more attempts than it allows.
+            Outcome::ReusedConnectionLost => self.is_idempotent && self.policy.is_none(),
+            Outcome::Failed | Outcome::Response(_) => false,
+        };
+        if is_harmless && let Some(delay) = DEFAULT_DELAYS.get(self.by_default) {
+            self.by_default += 1;
+            return Some(*delay);
+        }
+        let policy = self.policy.filter(|policy| self.by_policy < policy.attempts.min(MAX_RETRIES))?;
+        if matches!(outcome, Outcome::Response(status) if !policy.codes.contains(&status.as_u16())) {
+            return None;
+        }
+        self.by_policy += 1;
+        Some(policy.backoff.saturating_mul(1 << (self.by_policy - 1)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks the delays, in milliseconds, if all attempts have the same outcome.
+    #[track_caller]
+    fn check(policy: Option<&Retry>, method: Method, outcome: Outcome, expected: &[u128]) {
+        let mut retries = Retries::new(policy, &method);
+        let delays: Vec<u128> =
+            std::iter::from_fn(|| retries.after(outcome)).map(|it| it.as_millis()).collect();
+        assert_eq!(delays, expected);
+    }
+
+    #[test]
+    fn without_policy_no_request_has_its_effect_twice() {
+        check(None, Method::POST, Outcome::NotProcessed, &[0, 50, 250]);
+        check(None, Method::GET, Outcome::ReusedConnectionLost, &[0, 50, 250]);
+        check(None, Method::POST, Outcome::ReusedConnectionLost, &[]);
+        check(None, Method::GET, Outcome::Failed, &[]);
+        check(None, Method::GET, Outcome::Response(StatusCode::SERVICE_UNAVAILABLE), &[]);
+    }
+
+    #[test]
+    fn policy_limits_attempts_and_doubles_the_delay() {
+        let policy = Retry { attempts: 3, codes: vec![500], backoff: Duration::from_millis(10) };
+        let check = |outcome, expected| check(Some(&policy), Method::GET, outcome, expected);
+        check(Outcome::Response(StatusCode::INTERNAL_SERVER_ERROR), &[10, 20, 40]);
+        check(Outcome::Response(StatusCode::SERVICE_UNAVAILABLE), &[]);
+        check(Outcome::ReusedConnectionLost, &[10, 20, 40]);
+        check(Outcome::Failed, &[10, 20, 40]);
+    }
+
+    #[test]
+    fn attempts_of_a_policy_are_bounded() {
+        let policy = Retry { attempts: u32::MAX, ..Retry::default() };
+        check(Some(&policy), Method::GET, Outcome::Failed, &[0; 10]);
+    }
+}

@@ -1,0 +1,211 @@
+//! Listeners, virtual hosts and routes, compiled for lookup.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::request::Parts;
+
+use crate::filter::Filter;
+use crate::hostname::HostnameMap;
+use crate::matcher::Matcher;
+use crate::model::{self, Match, Protocol, Retry, ServerTls, Timeouts};
+
+/// All listeners of a configuration.
+#[derive(Debug, Default)]
+pub struct Router {
+    listeners: BTreeMap<SocketAddr, Listener>,
+    /// Names of the routes, by [`Route::index`]. A name can occur several times.
+    pub route_names: Vec<String>,
+    /// TLS settings of the virtual hosts, by [`VirtualHost::tls`].
+    pub server_tls: Vec<ServerTls>,
+    /// Messages about invalid parts of routes. An invalid match never matches; an invalid filter causes status 500.
+    pub problems: BTreeSet<String>,
+}
+
+/// Compiled [`model::Listener`].
+#[derive(Debug, Default)]
+pub struct Listener {
+    /// Whether connections begin with a TLS handshake.
+    pub uses_tls: bool,
+    hosts: HostnameMap<VirtualHost>,
+}
+
+/// Compiled [`model::VirtualHost`].
+#[derive(Debug)]
+pub struct VirtualHost {
+    /// Hostname, which identifies it within its listener.
+    pub hostname: Arc<str>,
+    /// Index in [`Router::server_tls`], if the gateway terminates TLS.
+    pub tls: Option<usize>,
+    /// Whether routes are selected for requests, and not for whole connections.
+    pub is_http: bool,
+    /// Sorted by precedence.
+    candidates: HostnameMap<Vec<Candidate>>,
+}
+
+/// One match of a route.
+#[derive(Clone, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) matcher: Arc<Matcher>,
+    pub(crate) route: Arc<Route>,
+    single_label_wildcard: bool,
+}
+
+/// Compiled [`model::Route`] or [`model::StreamRoute`].
+#[derive(Debug)]
+pub struct Route {
+    /// Index in [`Router::route_names`].
+    pub index: usize,
+    /// Timeouts, none of which is zero.
+    pub timeouts: Timeouts,
+    /// Retry policy.
+    pub retry: Option<Retry>,
+    /// Maximum size of a request body, in bytes.
+    pub max_body_bytes: Option<u64>,
+    pub(crate) filters: Vec<Filter>,
+    backends: Vec<Backend>,
+}
+
+/// Compiled [`model::Backend`].
+#[derive(Debug)]
+pub struct Backend {
+    /// Key of [`model::Config::services`]. `None` if the backend is invalid.
+    pub service: Option<String>,
+    /// Sum of the weights of this backend and those before it.
+    cumulative_weight: u64,
+    pub(crate) filters: Vec<Filter>,
+}
+
+// === impl Router ===
+
+impl Router {
+    /// Compiles listeners. Invalid parts affect only their own route.
+    pub fn new(listeners: &[model::Listener]) -> Router {
+        let mut router = Router::default();
+        for listener in listeners {
+            let mut compiled = Listener::default();
+            for host in &listener.hosts {
+                compiled.uses_tls |= !matches!(host.protocol, Protocol::Http(_) | Protocol::Tcp(_));
+                compiled.hosts.entry(&host.hostname, || router.compile_host(host));
+            }
+            router.listeners.insert(listener.address, compiled);
+        }
+        router
+    }
+
+    /// Returns the listener with this address.
+    pub fn listener(&self, address: SocketAddr) -> Option<&Listener> {
+        self.listeners.get(&address)
+    }
+
+    fn compile_host(&mut self, host: &model::VirtualHost) -> VirtualHost {
+        let mut candidates = HostnameMap::default();
+        let is_http = match &host.protocol {
+            Protocol::Http(routes) | Protocol::Https(_, routes) => {
+                routes.iter().for_each(|route| self.add_route(route, &mut candidates));
+                true
+            }
+            Protocol::TlsPassthrough(routes) | Protocol::TlsTerminate(_, routes) | Protocol::Tcp(routes) => {
+                for model::StreamRoute { name, hostnames, backends } in routes.iter().cloned() {
+                    let route = model::Route { name, hostnames, backends, ..model::Route::default() };
+                    self.add_route(&route, &mut candidates);
+                }
+                false
+            }
+        };
+        for candidates in candidates.values_mut() {
+            // Stable, so the order of the routes decides last.
+            candidates.sort_by_key(|candidate| Reverse(candidate.matcher.precedence()));
+        }
+        let mut tls = None;
+        if let Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) = &host.protocol {
+            tls = Some(self.server_tls.len());
+            self.server_tls.push(settings.clone());
+        }
+        VirtualHost { hostname: host.hostname.as_str().into(), tls, is_http, candidates }
+    }
+
+    fn add_route(&mut self, route: &model::Route, candidates: &mut HostnameMap<Vec<Candidate>>) {
+        let compiled = Arc::new(self.compile_route(route));
+        let (all_requests, all_hosts) = ([Match::default()], [String::new()]);
+        for conditions in if route.matches.is_empty() { &all_requests[..] } else { &route.matches } {
+            let Some(matcher) = self.check(route, Matcher::new(conditions)) else { continue };
+            let single_label_wildcard = route.single_label_wildcard;
+            let candidate =
+                Candidate { matcher: Arc::new(matcher), route: compiled.clone(), single_label_wildcard };
+            for hostname in if route.hostnames.is_empty() { &all_hosts[..] } else { &route.hostnames } {
+                candidates.entry(hostname, Vec::new).push(candidate.clone());
+            }
+        }
+    }
+
+    fn compile_route(&mut self, route: &model::Route) -> Route {
+        let compile =
+            |filters: &[model::Filter]| filters.iter().map(Filter::new).collect::<Result<Vec<_>, _>>();
+        let filters = self.check(route, compile(&route.filters));
+        let (mut backends, mut cumulative_weight) = (Vec::new(), 0);
+        // A filter may protect a backend, so no request is forwarded without it.
+        for backend in route.backends.iter().filter(|_| filters.is_some()) {
+            cumulative_weight += u64::from(backend.weight);
+            let filters = self.check(route, compile(&backend.filters));
+            let service = filters.as_ref().and(backend.service.clone());
+            backends.push(Backend { service, cumulative_weight, filters: filters.unwrap_or_default() });
+        }
+        self.route_names.push(route.name.clone());
+        Route {
+            index: self.route_names.len() - 1,
+            timeouts: Timeouts {
+                request: route.timeouts.request.filter(|timeout| !timeout.is_zero()),
+                backend_request: route.timeouts.backend_request.filter(|timeout| !timeout.is_zero()),
+            },
+            retry: route.retry.clone(),
+            max_body_bytes: route.max_body_bytes,
+            filters: filters.unwrap_or_default(),
+            backends,
+        }
+    }
+
+    /// Records the error of a result as a problem of `route`.
+    fn check<T>(&mut self, route: &model::Route, result: Result<T, String>) -> Option<T> {
+        result.map_err(|error| self.problems.insert(format!("{}: {error}", route.name))).ok()
+    }
+}
+
+// === impl Listener ===
+
+impl Listener {
+    /// Returns the virtual host for a lower-case server name or host, which can be empty.
+    pub fn host(&self, name: &str) -> Option<&VirtualHost> {
+        self.hosts.get(name)
+    }
+}
+
+// === impl VirtualHost ===
+
+impl VirtualHost {
+    /// Returns the route of a whole connection with this server name, which can be empty.
+    pub fn stream_route(&self, server_name: &str) -> Option<&Route> {
+        self.candidates.get(server_name)?.first().map(|candidate| &*candidate.route)
+    }
+
+    /// Returns the match with the highest precedence for a normalized request.
+    pub(crate) fn find(&self, host_name: &str, request: &Parts) -> Option<&Candidate> {
+        self.candidates.matches(host_name).find_map(|(candidates, has_several_labels)| {
+            let mut candidates =
+                candidates.iter().filter(|it| !(has_several_labels && it.single_label_wildcard));
+            candidates.find(|candidate| candidate.matcher.matches(request))
+        })
+    }
+}
+
+// === impl Route ===
+
+impl Route {
+    /// Selects a backend by weight. `None` if none has a weight.
+    pub fn backend(&self, random: u64) -> Option<&Backend> {
+        let point = random.checked_rem(self.backends.last()?.cumulative_weight)?;
+        self.backends.iter().find(|backend| point < backend.cumulative_weight)
+    }
+}
