@@ -1,0 +1,273 @@
+//! Connection of a client: the PROXY protocol, the TLS handshake, and then HTTP or a relay to a backend.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use gateway_core::plan::{Connection, Handshake};
+use gateway_core::proxy_protocol::{self, Parsed};
+use gateway_core::retry::{Outcome, Retries};
+use gateway_core::router::VirtualHost;
+use gateway_core::watchdog::{CHECK_INTERVAL, Verdict, Watchdog};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use rustls::server::{Accepted, Acceptor};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+use tokio_rustls::server::StartHandshake;
+use tracing::debug;
+
+use crate::access_log::Entry;
+use crate::metrics::RouteMetrics;
+use crate::snapshot::Snapshot;
+use crate::state::{Client, ConnectionGuard, State};
+use crate::tcp::{self, Stream};
+use crate::tls::frontend::{ACME_PROTOCOL, acme_config};
+use crate::{BoxError, request};
+
+/// Maximum time for the header of the PROXY protocol and the TLS handshake together.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of the records with the ClientHello, in bytes.
+const MAX_HELLO_BYTES: usize = 32 << 10;
+/// Time for which a draining process keeps idle connections open. Busy clients are told with their next response to close
+/// the connection, so that none of their requests crosses the closing.
+const DRAIN_DELAY: Duration = Duration::from_secs(5);
+
+static HTTP: LazyLock<auto::Builder<TokioExecutor>> = LazyLock::new(|| {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().max_buf_size(tcp::MAX_BUFFER).header_read_timeout(None);
+    builder
+        .http2()
+        .max_concurrent_streams(100)
+        .max_header_list_size(tcp::MAX_BUFFER as u32)
+        .max_send_buf_size(tcp::MAX_BUFFER)
+        .initial_stream_window_size(512 << 10)
+        .initial_connection_window_size(1 << 20);
+    builder
+});
+
+/// Connection after its handshakes.
+struct Established {
+    stream: Box<dyn Stream>,
+    connection: Connection,
+    /// `None` for HTTP.
+    relay: Option<Relay>,
+}
+
+/// Destination of a connection that is relayed as a whole.
+struct Relay {
+    service: String,
+    metrics: Arc<RouteMetrics>,
+    /// Bytes that were read to find the server name, and that the backend must get first.
+    consumed: Vec<u8>,
+    /// Whether the gateway has terminated TLS. Only then does it use TLS towards the backend.
+    is_decrypted: bool,
+}
+
+/// Serves a connection that was accepted on `listener`, until it ends.
+pub(crate) async fn serve(
+    guard: ConnectionGuard,
+    stream: std::net::TcpStream,
+    listener: SocketAddr,
+    peer: IpAddr,
+) {
+    // On the heap, so that an idle connection does not keep the memory of its handshake.
+    let establish = Box::pin(establish(&guard.state, stream, listener, peer));
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, establish).await.unwrap_or_else(|it| Err(it.into())) {
+        Ok(Some(Established { stream, connection, relay: None })) => {
+            serve_http(Arc::new(Client::new(guard, connection)), stream).await;
+        }
+        Ok(Some(Established { stream, connection, relay: Some(relay) })) => {
+            Box::pin(relay.run(&guard.state, &connection, stream)).await;
+        }
+        Ok(None) => {}
+        Err(error) => {
+            guard.state.metrics.failed_handshakes.add(1);
+            debug!(%error, %peer, %listener, "cannot establish a connection");
+        }
+    }
+}
+
+/// Makes the handshakes that the listener requires. Returns `None` if the connection was for an ACME challenge.
+async fn establish(
+    state: &State,
+    stream: std::net::TcpStream,
+    address: SocketAddr,
+    mut peer: IpAddr,
+) -> Result<Option<Established>, BoxError> {
+    stream.set_nonblocking(true)?;
+    let mut stream = TcpStream::from_std(stream)?;
+    if state.trusted_proxies.sends_proxy_protocol(peer) {
+        peer = read_proxy_header(&mut stream).await?.unwrap_or(peer);
+    }
+    let mut connection = Connection { listener: address, peer: peer.into(), tls: None };
+    let snapshot = state.snapshot.load_full();
+    let listener = snapshot.router.listener(address).ok_or("the listener was removed")?;
+    if !listener.uses_tls {
+        let host = listener.host("").filter(|host| !host.is_http);
+        let relay = host.map(|host| Relay::new(&snapshot, host, "", Vec::new())).transpose()?;
+        return Ok(Some(Established { stream: Box::new(stream), connection, relay }));
+    }
+
+    let (accepted, consumed) = read_client_hello(&mut stream).await?;
+    let hello = accepted.client_hello();
+    let name = hello.server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
+    let is_challenge = hello.alpn().is_some_and(|mut offered| offered.any(|it| it == ACME_PROTOCOL));
+    if is_challenge && let Some(certificate) = snapshot.config.acme.tls_alpn01.get(&name) {
+        let config = acme_config(certificate)?;
+        StartHandshake::from_parts(accepted, stream).into_stream(config).await?.shutdown().await?;
+        return Ok(None);
+    }
+    let host = listener.host(&name).ok_or_else(|| format!("no listener has the server name {name:?}"))?;
+    let Some(index) = host.tls else {
+        let relay = Some(Relay::new(&snapshot, host, &name, consumed)?);
+        return Ok(Some(Established { stream: Box::new(stream), connection, relay }));
+    };
+    let terminator = snapshot.terminator(index).ok_or("the TLS settings of the listener are invalid")?;
+    let (config, relay) = match host.is_http {
+        true => (terminator.http.clone(), None),
+        false => (terminator.stream.clone(), Some(Relay::new(&snapshot, host, &name, Vec::new())?)),
+    };
+    let client_validation = terminator.client_validation.clone();
+    connection.tls = Some(Handshake { hostname: host.hostname.clone(), client_validation });
+    let stream = StartHandshake::from_parts(accepted, stream).into_stream(config).await?;
+    Ok(Some(Established { stream: Box::new(stream), connection, relay }))
+}
+
+/// Reads the header of the PROXY protocol, and returns the address of the client if it has one.
+async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<IpAddr>, BoxError> {
+    let mut header = Vec::new();
+    loop {
+        match proxy_protocol::parse(&header) {
+            Parsed::Incomplete(missing) => {
+                let length = header.len();
+                header.resize(length + missing, 0);
+                stream.read_exact(&mut header[length..]).await?;
+            }
+            Parsed::Complete(client) => return Ok(client),
+            Parsed::Invalid => return Err("the connection does not begin with the PROXY protocol".into()),
+        }
+    }
+}
+
+/// Reads the first message of a TLS handshake. Also returns all bytes that were read.
+async fn read_client_hello(stream: &mut TcpStream) -> Result<(Accepted, Vec<u8>), BoxError> {
+    let (mut acceptor, mut consumed) = (Acceptor::default(), Vec::with_capacity(2048));
+    while consumed.len() < MAX_HELLO_BYTES {
+        let length = consumed.len();
+        if stream.read_buf(&mut consumed).await? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+        let mut unread = &consumed[length..];
+        while !unread.is_empty() && acceptor.read_tls(&mut unread)? > 0 {}
+        if let Some(accepted) = acceptor.accept().map_err(|(error, _)| error)? {
+            return Ok((accepted, consumed));
+        }
+    }
+    Err("the ClientHello is too large".into())
+}
+
+/// Serves HTTP/1.1 or HTTP/2, whichever the client speaks.
+async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
+    let service = service_fn(|request| {
+        let client = client.clone();
+        async move { Ok::<_, Infallible>(request::respond(client, request).await) }
+    });
+    let mut connection = pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
+    let mut draining = pin!(client.draining.cancelled());
+    let (mut watchdog, mut is_draining) = (Watchdog::default(), false);
+    loop {
+        tokio::select! {
+            biased;
+            result = connection.as_mut() => {
+                return result.unwrap_or_else(|error| debug!(%error, "a connection has failed"));
+            }
+            () = draining.as_mut(), if !is_draining => {
+                is_draining = true;
+                check.as_mut().reset(Instant::now() + DRAIN_DELAY);
+                continue;
+            }
+            () = check.as_mut() => check.as_mut().reset(Instant::now() + CHECK_INTERVAL),
+        }
+        let has_listener =
+            client.guard.state.snapshot.load().router.listener(client.connection.listener).is_some();
+        match watchdog.check(
+            client.requests.progress(),
+            client.writes.progress(),
+            is_draining || !has_listener,
+        ) {
+            Verdict::Keep => {}
+            Verdict::ShutDown => connection.as_mut().graceful_shutdown(),
+            Verdict::Close => return,
+        }
+    }
+}
+
+// === impl Relay ===
+
+impl Relay {
+    fn new(
+        snapshot: &Snapshot,
+        host: &VirtualHost,
+        server_name: &str,
+        consumed: Vec<u8>,
+    ) -> Result<Relay, BoxError> {
+        let route = host.stream_route(server_name).ok_or("no route matches the connection")?;
+        let service = route.backend(rand::random()).and_then(|backend| backend.service.clone());
+        let service = service.ok_or("the route has no valid backend")?;
+        Ok(Relay {
+            service,
+            metrics: snapshot.metrics_of(route).clone(),
+            consumed,
+            is_decrypted: host.tls.is_some(),
+        })
+    }
+
+    async fn run(mut self, state: &State, connection: &Connection, mut stream: Box<dyn Stream>) {
+        let (started, mut endpoint) = (Instant::now(), None);
+        self.metrics.connections.add(1);
+        let relay = async {
+            let mut backend = self.connect(state, &mut endpoint).await?;
+            backend.write_all(&std::mem::take(&mut self.consumed)).await?;
+            tokio::io::copy_bidirectional(&mut stream, &mut backend).await
+        };
+        let result = relay.await;
+        let Some(log) = &state.access_log else { return };
+        let error = result.as_ref().err().map(ToString::to_string);
+        let entry = Entry {
+            time: jiff::Timestamp::now(),
+            client: connection.peer.address,
+            listener: connection.listener,
+            request: None,
+            status: None,
+            bytes: result.map_or(0, |(_, to_client)| to_client),
+            seconds: started.elapsed().as_secs_f64(),
+            route: &self.metrics.name,
+            endpoint,
+            error: error.as_deref(),
+        };
+        log.write(&entry, &state.metrics.dropped_log_lines);
+    }
+
+    /// Connects to an endpoint of the service. `last` is set to the endpoint of each attempt.
+    async fn connect(&self, state: &State, last: &mut Option<SocketAddr>) -> io::Result<Box<dyn Stream>> {
+        let mut retries = Retries::default();
+        loop {
+            let endpoint = state.snapshot.load().upstream(&self.service).and_then(|it| it.pick(*last));
+            let endpoint = endpoint.ok_or_else(|| io::Error::other("the service has no ready endpoints"))?;
+            *last = Some(endpoint.address);
+            let error = match endpoint.connect(self.is_decrypted, None).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => error,
+            };
+            tokio::time::sleep(retries.after(Outcome::NotProcessed).ok_or(error)?).await;
+            self.metrics.retries.add(1);
+        }
+    }
+}

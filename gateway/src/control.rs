@@ -1,0 +1,193 @@
+//! Protocol between the agent and a gateway process: commands and replies on a Unix socket, with listening sockets
+//! attached.
+//!
+//! A message is its length and its number of sockets (32 bits each, big-endian), JSON, and one byte for each socket, which
+//! carries the descriptor. This format, [`Command::Adopt`] and [`Command::Drain`] must stay compatible between versions:
+//! with them, an upgraded agent replaces the running process.
+
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::TcpListener;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use gateway_core::model::Config;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags, recvmsg, sendmsg,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::net::UnixStream;
+
+use crate::settings::Options;
+
+/// Maximum time for a command and its reply.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum length of the JSON in a message, in bytes.
+const MAX_LENGTH: u32 = 256 << 20;
+
+/// Argument of `orlop internal gateway`, as JSON. A process with another one is obsolete.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Launch {
+    pub(crate) state_dir: PathBuf,
+    pub(crate) netns: Option<PathBuf>,
+    pub(crate) options: Options,
+    /// Text that changes when the executable is replaced.
+    pub(crate) executable_id: String,
+}
+
+/// Message from the agent. Each has one reply, which is a string.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// Replies with the argument of the process, and with its listening sockets.
+    Adopt,
+    /// Replaces the configuration, and the listening sockets with the attached ones.
+    Configure(Arc<Config>),
+    /// Replies with the metrics.
+    Metrics,
+    /// Closes the listening sockets. The process exits after its last connection, or after this many seconds.
+    Drain(u64),
+}
+
+/// Connection between the agent and a gateway process.
+pub(crate) struct Channel(pub(crate) UnixStream);
+
+/// Directory with the socket of each gateway process of a node, named by its process ID. Only root can enter it.
+pub(crate) struct SocketDir {
+    /// Socket addresses begin with this descriptor, because the path can be too long for them.
+    dir: File,
+}
+
+// === impl Channel ===
+
+impl Channel {
+    /// Sends a command, and returns its reply.
+    pub(crate) async fn call(
+        &mut self,
+        command: &Command,
+        sockets: &[BorrowedFd<'_>],
+    ) -> io::Result<(String, Vec<TcpListener>)> {
+        let call = async {
+            self.send(command, sockets).await?;
+            self.receive().await
+        };
+        tokio::time::timeout(CALL_TIMEOUT, call).await?
+    }
+
+    pub(crate) async fn send(
+        &mut self,
+        message: &impl Serialize,
+        sockets: &[BorrowedFd<'_>],
+    ) -> io::Result<()> {
+        let json = serde_json::to_vec(message)?;
+        for count in [json.len(), sockets.len()] {
+            self.0.write_u32(count.try_into().map_err(io::Error::other)?).await?;
+        }
+        self.0.write_all(&json).await?;
+        for socket in sockets {
+            self.0.async_io(Interest::WRITABLE, || send_descriptor(self.0.as_fd(), *socket)).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<(T, Vec<TcpListener>)> {
+        let (length, count) = (self.0.read_u32().await?, self.0.read_u32().await?);
+        if length > MAX_LENGTH {
+            return Err(io::Error::other(format!("a message of {length} bytes is too long")));
+        }
+        let mut json = vec![0; length as usize];
+        self.0.read_exact(&mut json).await?;
+        let mut sockets = Vec::new();
+        for _ in 0..count {
+            sockets.push(
+                self.0.async_io(Interest::READABLE, || receive_descriptor(self.0.as_fd())).await?.into(),
+            );
+        }
+        Ok((serde_json::from_slice(&json)?, sockets))
+    }
+
+    /// Waits until the other process has closed the connection, or has sent something that is not a reply.
+    pub(crate) async fn closed(&mut self) {
+        // Data, the end of the stream and errors all mean that the connection is unusable.
+        let _ = self.0.read_u8().await;
+    }
+}
+
+fn send_descriptor(channel: BorrowedFd<'_>, descriptor: BorrowedFd<'_>) -> io::Result<()> {
+    let descriptors = [descriptor];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
+    sendmsg(channel, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::NOSIGNAL)?;
+    Ok(())
+}
+
+fn receive_descriptor(channel: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(channel, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+    let descriptor = ancillary.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    descriptor.ok_or_else(|| io::Error::other("a socket is missing from the message"))
+}
+
+// === impl SocketDir ===
+
+impl SocketDir {
+    /// Returns the path of the directory.
+    pub(crate) fn path(state_dir: &Path) -> PathBuf {
+        state_dir.join("gateway")
+    }
+
+    pub(crate) fn open(state_dir: &Path) -> io::Result<SocketDir> {
+        Ok(SocketDir { dir: File::open(SocketDir::path(state_dir))? })
+    }
+
+    fn entry(&self, name: impl std::fmt::Display) -> String {
+        format!("/proc/self/fd/{}/{name}", self.dir.as_raw_fd())
+    }
+
+    /// Creates the socket of this process.
+    pub(crate) fn listen(&self) -> io::Result<UnixListener> {
+        let pid = std::process::id();
+        self.remove(pid);
+        UnixListener::bind(self.entry(pid))
+    }
+
+    pub(crate) fn remove(&self, pid: u32) {
+        // A socket that remains does no harm: connections to it are refused.
+        let _ = std::fs::remove_file(self.entry(pid));
+    }
+
+    /// Returns the process IDs of all sockets, each with a connection if the process still listens.
+    pub(crate) async fn connect_all(&self) -> Vec<(u32, Option<Channel>)> {
+        let entries = std::fs::read_dir(self.entry(".")).into_iter().flatten().flatten();
+        let pids: Vec<u32> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+        let mut channels = Vec::new();
+        for pid in pids {
+            channels.push((pid, UnixStream::connect(self.entry(pid)).await.ok().map(Channel)));
+        }
+        channels
+    }
+}
+
+/// Returns the metrics of a node's gateway in the text format of Prometheus. Empty if no gateway process runs.
+pub async fn metrics(state_dir: PathBuf) -> String {
+    let Ok(dir) = SocketDir::open(&state_dir) else { return String::new() };
+    for (_, channel) in dir.connect_all().await {
+        if let Some(mut channel) = channel
+            && let Ok((text, _)) = channel.call(&Command::Metrics, &[]).await
+        {
+            return text;
+        }
+    }
+    String::new()
+}

@@ -1,0 +1,163 @@
+//! One request from its arrival to the end of its response, and the body of that response.
+
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use gateway_core::message::Failure;
+use http::Response;
+use http::request::Parts;
+use http_body_util::Full;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::time::{Instant, Sleep};
+
+use crate::access_log::{Entry, RequestLine};
+use crate::metrics::RouteMetrics;
+use crate::state::Client;
+use crate::upstream::Lease;
+use crate::{BoxError, error_chain};
+
+/// Status in logs and metrics if the client leaves before there is a response, as in nginx.
+const CLIENT_CLOSED_REQUEST: u16 = 499;
+
+/// What is known about a request. Dropping it records the request in the metrics and the access log.
+pub(crate) struct Exchange {
+    client: Arc<Client>,
+    pub(crate) started: Instant,
+    /// Only with an access log.
+    request: Option<Box<RequestLine>>,
+    pub(crate) client_address: IpAddr,
+    pub(crate) route: Option<Arc<RouteMetrics>>,
+    /// Endpoint of the last attempt.
+    pub(crate) endpoint: Option<SocketAddr>,
+    /// Why the last attempt, or the request, has failed.
+    pub(crate) error: Option<String>,
+    status: u16,
+    response_bytes: u64,
+    /// Whether a part of the response waits for the client.
+    is_writing: bool,
+}
+
+/// Body of a response to a client.
+pub(crate) struct ResponseBody {
+    source: Source,
+    exchange: Exchange,
+}
+
+/// Origin of the body of a response.
+pub(crate) enum Source {
+    Gateway(Full<Bytes>),
+    Backend {
+        body: Incoming,
+        _lease: Lease,
+        /// Timeout of the route.
+        timeout: Option<Pin<Box<Sleep>>>,
+    },
+}
+
+// === impl Exchange ===
+
+impl Exchange {
+    pub(crate) fn begin(client: Arc<Client>, request: &Parts) -> Exchange {
+        client.requests.started.add(1);
+        Exchange {
+            started: Instant::now(),
+            request: client.guard.state.access_log.as_ref().map(|_| Box::new(RequestLine::new(request))),
+            client_address: client.connection.peer.address,
+            route: None,
+            endpoint: None,
+            error: None,
+            status: CLIENT_CLOSED_REQUEST,
+            response_bytes: 0,
+            is_writing: false,
+            client,
+        }
+    }
+
+    /// Returns the response for the client, whose body owns this exchange.
+    pub(crate) fn respond(mut self, response: Response<Source>) -> Response<ResponseBody> {
+        self.status = response.status().as_u16();
+        self.set_writing(true);
+        response.map(|source| ResponseBody { source, exchange: self })
+    }
+
+    fn set_writing(&mut self, is_writing: bool) {
+        match (std::mem::replace(&mut self.is_writing, is_writing), is_writing) {
+            (false, true) => self.client.writes.started.add(1),
+            (true, false) => self.client.writes.finished.add(1),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn route_metrics(&self) -> &RouteMetrics {
+        self.route.as_deref().unwrap_or(&self.client.guard.state.metrics.unrouted)
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.set_writing(false);
+        let (state, route, duration) =
+            (&self.client.guard.state, self.route_metrics(), self.started.elapsed());
+        self.client.requests.finished.add(1);
+        route.record(self.status, self.response_bytes, duration);
+        let Some(log) = &state.access_log else { return };
+        let entry = Entry {
+            time: jiff::Timestamp::now(),
+            client: self.client_address,
+            listener: self.client.connection.listener,
+            request: self.request.as_deref(),
+            status: Some(self.status),
+            bytes: self.response_bytes,
+            seconds: duration.as_secs_f64(),
+            route: &route.name,
+            endpoint: self.endpoint,
+            error: self.error.as_deref(),
+        };
+        log.write(&entry, &state.metrics.dropped_log_lines);
+    }
+}
+
+// === impl ResponseBody ===
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        self.exchange.set_writing(false);
+        let frame = ready!(match &mut self.source {
+            Source::Gateway(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
+            Source::Backend { body, timeout, .. } => match timeout.as_mut().map(|it| it.as_mut().poll(cx)) {
+                Some(Poll::Ready(())) => Poll::Ready(Some(Err(Failure::Timeout.into()))),
+                _ => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
+            },
+        });
+        match &frame {
+            Some(Ok(frame)) => self.exchange.response_bytes += frame.data_ref().map_or(0, Bytes::len) as u64,
+            Some(Err(error)) => self.exchange.error = Some(error_chain(&**error)),
+            None => {}
+        }
+        self.exchange.set_writing(true);
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.source {
+            Source::Gateway(body) => body.is_end_stream(),
+            Source::Backend { body, .. } => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.source {
+            Source::Gateway(body) => body.size_hint(),
+            Source::Backend { body, .. } => body.size_hint(),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Gateway of one node: the reverse proxy that serves Ingress and Gateway API (docs/adr/017-gateway-process.md).
+//!
+//! This crate runs in two processes. The agent calls [`supervise`], which holds the listening sockets and starts the
+//! gateway process. That process calls [`serve`]. They talk over a Unix socket (`control`).
+//!
+//! In the gateway process, a connection passes through these modules:
+//!
+//! 1. `server` accepts it, and gives it to a worker thread, on which it stays.
+//! 2. `connection` reads the PROXY protocol and the TLS handshake, and relays the connection or serves HTTP on it.
+//! 3. `request` asks [`gateway_core`] what to do with each request, and does it.
+//! 4. `upstream` selects an endpoint, and sends the request on a connection from its pool.
+
+mod access_log;
+mod connection;
+mod control;
+mod exchange;
+mod metrics;
+mod request;
+mod request_body;
+mod server;
+mod settings;
+mod snapshot;
+mod state;
+mod supervisor;
+mod tcp;
+mod tls;
+mod upstream;
+
+pub use control::metrics;
+pub use gateway_core::forwarded::TrustedProxies;
+pub use server::{ServeError, serve};
+pub use settings::{Options, Settings};
+pub use supervisor::{ListenError, supervise};
+
+/// Error that is only logged, or passed to hyper.
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Returns the message of an error, followed by those of its causes.
+fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+/// Locks a mutex. After a panic in the task of one connection, the others go on.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

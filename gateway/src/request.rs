@@ -1,0 +1,209 @@
+//! Executes the plan for one HTTP request: responds, or forwards it with retries, timeouts and mirrors.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gateway_core::message::{self, Failure};
+use gateway_core::model::BackendProtocol;
+use gateway_core::plan::{Action, Context, Plan, plan_request};
+use gateway_core::retry::{Outcome, Retries};
+use gateway_core::router::Route;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, StatusCode, Version, header};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::time::{Instant, Sleep};
+use tracing::debug;
+
+use crate::exchange::{Exchange, ResponseBody, Source};
+use crate::request_body::RequestBody;
+use crate::snapshot::Snapshot;
+use crate::state::Client;
+use crate::upstream::{Lease, SendError, Upstream};
+use crate::{BoxError, error_chain};
+
+/// Maximum duration of a mirrored request.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the response to a request.
+pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> Response<ResponseBody> {
+    let (mut head, incoming) = request.into_parts();
+    let upgrade = head.extensions.remove::<OnUpgrade>();
+    let (is_grpc, is_http1) = (message::is_grpc(&head), head.version < Version::HTTP_2);
+    let mut exchange = Exchange::begin(client.clone(), &head);
+    let state = &client.guard.state;
+    let snapshot = state.snapshot.load_full();
+    let context = Context {
+        router: &snapshot.router,
+        acme: &snapshot.config.acme,
+        trusted_proxies: &state.trusted_proxies,
+    };
+    let Plan { client: address, route, mut effects, action } =
+        plan_request(context, &client.connection, &mut head, &mut rand::random::<u64>);
+    exchange.client_address = address;
+    exchange.route = route.map(|route| snapshot.metrics_of(route).clone());
+
+    let upstream = match &action {
+        Ok(Action::Forward(service, _)) => snapshot.upstream(service),
+        _ => None,
+    };
+    let may_pause = upstream.is_some_and(|upstream| upstream.protocol() == BackendProtocol::Http2);
+    let body = RequestBody::new(incoming, route.and_then(|route| route.max_body_bytes), may_pause);
+    let result = match (action, upstream) {
+        (Ok(Action::Forward(service, route)), Some(upstream)) => {
+            for (service, head) in effects.mirrors.drain(..) {
+                start_mirror(&client, &snapshot, service, head, &body);
+            }
+            let forward = Forward { client: &client, service, upstream, route, head: &head, body: &body };
+            forward.run(upgrade, &mut exchange).await
+        }
+        (Ok(Action::Forward(..)), None) => Err(Failure::NoEndpoints),
+        (Ok(Action::Respond(response)), _) => Ok(response.map(|body| Source::Gateway(Full::new(body)))),
+        (Err(failure), _) => Err(failure),
+    };
+    let must_close = matches!(result, Err(Failure::BadRequest(_) | Failure::Misdirected | Failure::Connect));
+    let mut response = result.unwrap_or_else(|failure| {
+        exchange.error.get_or_insert_with(|| failure.to_string());
+        failure.response(is_grpc).map(|body| Source::Gateway(Full::new(body)))
+    });
+    effects.apply_to_response(response.headers_mut());
+    if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        if must_close || client.draining.is_cancelled() {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if matches!(response.body(), Source::Gateway(_)) {
+            body.discard();
+        }
+    }
+    exchange.respond(response)
+}
+
+/// Sends a copy of a request in the background. Does nothing if the service has no endpoint, or the budget is used up.
+fn start_mirror(client: &Client, snapshot: &Snapshot, service: &str, mut head: Parts, body: &RequestBody) {
+    let (budget, worker) = (&client.guard.state.mirror_budget, client.guard.worker);
+    let endpoint = snapshot.upstream(service).and_then(|upstream| upstream.pick(None));
+    let (Some(endpoint), Some(permit)) = (endpoint, budget.take(0)) else { return };
+    head.headers.remove(header::UPGRADE);
+    head.headers.remove(header::CONNECTION);
+    let body = body.mirror(budget);
+    tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
+        let _permit = permit;
+        match endpoint.send(worker, head, body, true).await {
+            // Reading the response to its end keeps the connection usable.
+            Ok((mut response, _lease)) => while let Some(Ok(_)) = response.frame().await {},
+            Err(error) => debug!(error = error_chain(&*error.cause), "a mirrored request has failed"),
+        }
+    }));
+}
+
+/// Request that goes to a service.
+struct Forward<'a> {
+    client: &'a Arc<Client>,
+    service: &'a str,
+    /// The service, in the configuration with which the request was planned.
+    upstream: &'a Upstream,
+    route: &'a Route,
+    head: &'a Parts,
+    body: &'a RequestBody,
+}
+
+/// Head of the response of a backend.
+struct Received {
+    response: Response<Incoming>,
+    lease: Lease,
+    /// End of the time for this attempt.
+    deadline: Option<Instant>,
+}
+
+// === impl Forward ===
+
+impl Forward<'_> {
+    async fn run(
+        &self,
+        upgrade: Option<OnUpgrade>,
+        exchange: &mut Exchange,
+    ) -> Result<Response<Source>, Failure> {
+        let deadline = self.route.timeouts.request.and_then(|timeout| exchange.started.checked_add(timeout));
+        let received = tokio::select! {
+            biased;
+            received = self.send_with_retries(exchange) => received?,
+            () = expired(deadline) => return Err(Failure::Timeout),
+        };
+        let Received { mut response, lease, deadline: attempt_deadline } = received;
+        message::remove_hop_by_hop(response.headers_mut());
+        // The version of the backend must not decide whether the connection of the client stays open.
+        *response.version_mut() = Version::HTTP_11;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let requested = upgrade.filter(|_| self.head.headers.contains_key(header::UPGRADE));
+            let upgrades = (requested.ok_or(Failure::InvalidResponse)?, hyper::upgrade::on(&mut response));
+            message::set_websocket_upgrade(response.headers_mut());
+            tokio::spawn(relay_websocket(self.client.clone(), upgrades));
+        }
+        let timeout = deadline.into_iter().chain(attempt_deadline).min().map(timer);
+        Ok(response.map(|body| Source::Backend { body, _lease: lease, timeout }))
+    }
+
+    async fn send_with_retries(&self, exchange: &mut Exchange) -> Result<Received, Failure> {
+        let mut retries = Retries::new(self.route.retry.as_ref(), &self.head.method);
+        let mut endpoint = self.upstream.pick(None).ok_or(Failure::NoEndpoints)?;
+        let mut body = self.body.next_attempt().ok_or(Failure::BackendUnavailable)?;
+        let mut may_reuse = true;
+        loop {
+            exchange.endpoint = Some(endpoint.address);
+            let deadline = self.route.timeouts.backend_request.and_then(|it| Instant::now().checked_add(it));
+            let result = tokio::select! {
+                biased;
+                result = endpoint.send(self.client.guard.worker, self.head.clone(), body, may_reuse) => result,
+                () = expired(deadline) => Err(SendError::timeout()),
+            };
+            exchange.error = result.as_ref().err().map(|error| error_chain(&*error.cause));
+            let outcome = match &result {
+                Ok((response, _)) => Outcome::Response(response.status()),
+                Err(error) => error.outcome,
+            };
+            let Some((delay, next)) =
+                retries.after(outcome).and_then(|it| Some((it, self.body.next_attempt()?)))
+            else {
+                let (response, lease) =
+                    result.map_err(|error| self.body.failure().unwrap_or(error.failure))?;
+                return Ok(Received { response, lease, deadline });
+            };
+            // After one connection from the pool has failed, the others are likely to fail too.
+            (body, may_reuse) = (next, result.is_ok());
+            drop(result);
+            exchange.route_metrics().retries.add(1);
+            tokio::time::sleep(delay).await;
+            // The endpoints may have changed since the request arrived.
+            let current = self.client.guard.state.snapshot.load();
+            let upstream = current.upstream(self.service).unwrap_or(self.upstream);
+            endpoint = upstream.pick(Some(endpoint.address)).ok_or(Failure::NoEndpoints)?;
+        }
+    }
+}
+
+/// Returns at `deadline`, or never.
+async fn expired(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => timer(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns a timer on the heap: most requests have none, and it would make the future of each larger.
+fn timer(deadline: Instant) -> Pin<Box<Sleep>> {
+    Box::pin(tokio::time::sleep_until(deadline))
+}
+
+/// Copies bytes between the upgraded connections of a client and a backend. `_client` keeps a draining process running.
+async fn relay_websocket(_client: Arc<Client>, (downstream, upstream): (OnUpgrade, OnUpgrade)) {
+    let relay = async {
+        let (mut downstream, mut upstream) = (TokioIo::new(downstream.await?), TokioIo::new(upstream.await?));
+        Ok::<_, BoxError>(tokio::io::copy_bidirectional(&mut downstream, &mut upstream).await?)
+    };
+    if let Err(error) = relay.await {
+        debug!(%error, "a WebSocket connection has failed");
+    }
+}

@@ -1,0 +1,257 @@
+//! Body of a request on its way to backends. It is streamed; only its beginning is recorded, for retries.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use gateway_core::message::Failure;
+use hyper::body::{Body, Frame, Incoming};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::Sleep;
+
+use crate::{BoxError, lock};
+
+/// Maximum number of bytes that are recorded. A request of which more was sent is not retried.
+const MAX_RECORDED_BYTES: usize = 64 << 10;
+/// Maximum time that a backend waits for the next part of a body.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time for which a body that is not needed is read.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Memory for all mirrored requests together, in bytes.
+const MIRROR_BUDGET: usize = 32 << 20;
+/// Minimum that a mirrored request, or a part of its body, takes from the budget: a part keeps its whole buffer alive.
+const MIRROR_MIN_COST: usize = 16 << 10;
+
+/// Body as it arrives from the client. `None` if it is empty.
+pub(crate) struct RequestBody(Option<Arc<Mutex<Reader>>>);
+
+/// Reads the body for the current attempt, and copies it to the mirrors.
+pub(crate) struct Reader {
+    incoming: Incoming,
+    has_ended: bool,
+    /// Number of the only attempt that may read.
+    attempt: u32,
+    /// Wakes that attempt, so that it notices when it is replaced.
+    waker: Option<Waker>,
+    /// All data so far. `None` if the body cannot be sent again.
+    recorded: Option<Vec<u8>>,
+    /// Number of bytes that the route still allows.
+    remaining: u64,
+    /// Whether the client may pause for any time, as in a streaming call of gRPC.
+    may_pause: bool,
+    idle_timeout: Option<Pin<Box<Sleep>>>,
+    failure: Option<Failure>,
+    mirrors: Vec<Mirror>,
+}
+
+/// Body of one request to a backend.
+pub(crate) enum BackendBody {
+    Empty,
+    Attempt {
+        reader: Arc<Mutex<Reader>>,
+        number: u32,
+        /// Data that earlier attempts have read.
+        replay: Bytes,
+    },
+    Mirror(mpsc::UnboundedReceiver<MirrorItem>),
+}
+
+/// Frame with its share of the budget, or `None` at the end. A channel that closes before has lost frames.
+type MirrorItem = Option<(Frame<Bytes>, OwnedSemaphorePermit)>;
+
+struct Mirror {
+    frames: mpsc::UnboundedSender<MirrorItem>,
+    budget: MirrorBudget,
+}
+
+/// Limits the memory of mirrored requests. A slow mirror loses requests, and never delays the original.
+#[derive(Clone)]
+pub(crate) struct MirrorBudget(Arc<Semaphore>);
+
+// === impl RequestBody ===
+
+impl RequestBody {
+    pub(crate) fn new(incoming: Incoming, limit: Option<u64>, may_pause: bool) -> RequestBody {
+        if incoming.is_end_stream() {
+            return RequestBody(None);
+        }
+        RequestBody(Some(Arc::new(Mutex::new(Reader {
+            incoming,
+            has_ended: false,
+            attempt: 0,
+            waker: None,
+            recorded: Some(Vec::new()),
+            remaining: limit.unwrap_or(u64::MAX),
+            may_pause,
+            idle_timeout: None,
+            failure: None,
+            mirrors: Vec::new(),
+        }))))
+    }
+
+    /// Returns the body for the next attempt, and makes that of the previous one fail. `None` if it cannot be sent again.
+    pub(crate) fn next_attempt(&self) -> Option<BackendBody> {
+        let Some(shared) = &self.0 else { return Some(BackendBody::Empty) };
+        let mut reader = lock(shared);
+        let replay = Bytes::copy_from_slice(reader.recorded.as_ref()?);
+        reader.end_attempt();
+        Some(BackendBody::Attempt { reader: shared.clone(), number: reader.attempt, replay })
+    }
+
+    /// Returns a copy of the body. Must be called before the first attempt.
+    pub(crate) fn mirror(&self, budget: &MirrorBudget) -> BackendBody {
+        let Some(reader) = &self.0 else { return BackendBody::Empty };
+        let (frames, receiver) = mpsc::unbounded_channel();
+        lock(reader).mirrors.push(Mirror { frames, budget: budget.clone() });
+        BackendBody::Mirror(receiver)
+    }
+
+    /// Returns the mistake of the client, if the body could not be read.
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        lock(self.0.as_ref()?).failure
+    }
+
+    /// Reads the rest of the body in the background. Closing a connection with unread data resets it, and a client that is
+    /// still sending would then not get the response.
+    pub(crate) fn discard(self) {
+        let Some(reader) = self.0 else { return };
+        lock(&reader).end_attempt();
+        let read = std::future::poll_fn(move |cx| {
+            let mut reader = lock(&reader);
+            while !reader.has_ended
+                && matches!(ready!(Pin::new(&mut reader.incoming).poll_frame(cx)), Some(Ok(_)))
+            {}
+            Poll::Ready(())
+        });
+        tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, read));
+    }
+}
+
+// === impl Reader ===
+
+impl Reader {
+    fn end_attempt(&mut self) {
+        self.attempt += 1;
+        self.idle_timeout = None;
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, Failure>> {
+        if self.has_ended {
+            return Poll::Ready(Ok(None));
+        }
+        let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(cx) else {
+            self.waker = Some(cx.waker().clone());
+            if self.may_pause {
+                return Poll::Pending;
+            }
+            let timeout = self.idle_timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(IDLE_TIMEOUT)));
+            return timeout.as_mut().poll(cx).map(|()| Err(Failure::BodyTimeout));
+        };
+        self.idle_timeout = None;
+        let frame =
+            frame.transpose().map_err(|_| Failure::BadRequest("the body is malformed or incomplete"))?;
+        if let Some(frame) = &frame {
+            self.record(frame)?;
+            self.mirrors.retain(|mirror| mirror.send(frame).is_some());
+        }
+        self.has_ended = frame.as_ref().is_none_or(Frame::is_trailers) || self.incoming.is_end_stream();
+        if self.has_ended {
+            for mirror in self.mirrors.drain(..) {
+                // Fails if the mirrored request has already ended.
+                let _ = mirror.frames.send(None);
+            }
+        }
+        Poll::Ready(Ok(frame))
+    }
+
+    fn record(&mut self, frame: &Frame<Bytes>) -> Result<(), Failure> {
+        let length = frame.data_ref().map_or(0, Bytes::len);
+        self.remaining = self.remaining.checked_sub(length as u64).ok_or(Failure::BodyTooLarge)?;
+        match (&mut self.recorded, frame.data_ref()) {
+            (Some(recorded), Some(data)) if recorded.len() + length <= MAX_RECORDED_BYTES => {
+                recorded.extend_from_slice(data);
+            }
+            _ => self.recorded = None,
+        }
+        Ok(())
+    }
+}
+
+// === impl BackendBody ===
+
+impl Body for BackendBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        Poll::Ready(match self.get_mut() {
+            BackendBody::Empty => None,
+            BackendBody::Attempt { replay, .. } if !replay.is_empty() => {
+                Some(Ok(Frame::data(std::mem::take(replay))))
+            }
+            BackendBody::Attempt { reader, number, .. } => {
+                let mut reader = lock(reader);
+                if reader.attempt != *number {
+                    return Poll::Ready(Some(Err("this attempt was given up".into())));
+                }
+                let frame = ready!(reader.poll_frame(cx));
+                if let Err(failure) = frame {
+                    (reader.failure, reader.recorded) = (Some(failure), None);
+                    reader.mirrors.clear();
+                }
+                frame.map_err(BoxError::from).transpose()
+            }
+            BackendBody::Mirror(frames) => match ready!(frames.poll_recv(cx)) {
+                Some(item) => item.map(|(frame, _)| Ok(frame)),
+                None => Some(Err("the copy of the body is incomplete".into())),
+            },
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            BackendBody::Empty => true,
+            BackendBody::Attempt { reader, number, replay } => {
+                let reader = lock(reader);
+                replay.is_empty() && reader.has_ended && reader.attempt == *number
+            }
+            BackendBody::Mirror(_) => false,
+        }
+    }
+}
+
+// === impl Mirror ===
+
+impl Mirror {
+    /// Queues a copy of a frame. `None` if the budget is used up, or the mirrored request has ended.
+    fn send(&self, frame: &Frame<Bytes>) -> Option<()> {
+        let (copy, length) = match frame.data_ref() {
+            Some(data) => (Frame::data(data.clone()), data.len()),
+            None => (Frame::trailers(frame.trailers_ref()?.clone()), 0),
+        };
+        self.frames.send(Some((copy, self.budget.take(length)?))).ok()
+    }
+}
+
+// === impl MirrorBudget ===
+
+impl Default for MirrorBudget {
+    fn default() -> MirrorBudget {
+        MirrorBudget(Arc::new(Semaphore::new(MIRROR_BUDGET)))
+    }
+}
+
+impl MirrorBudget {
+    /// Takes at least `bytes` from the budget, until the result is dropped.
+    pub(crate) fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.0.clone().try_acquire_many_owned(bytes.max(MIRROR_MIN_COST).try_into().ok()?).ok()
+    }
+}

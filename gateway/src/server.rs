@@ -1,0 +1,215 @@
+//! Main thread of the gateway process: executes the commands of the agent, and accepts connections for the workers.
+//!
+//! Each worker is a thread with its own runtime and its own connections to backends, so a request never changes threads.
+
+mod memory;
+mod sandbox;
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::AsFd;
+use std::os::unix::net;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::Mutex;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::debug;
+
+use crate::access_log::AccessLog;
+use crate::connection;
+use crate::control::{Channel, Command, Launch, SocketDir};
+use crate::snapshot::Snapshot;
+use crate::state::{ConnectionGuard, State};
+use crate::upstream::SWEEP_INTERVAL;
+use memory::MemoryLimit;
+
+/// Maximum number of worker threads. With more, connections to backends are reused less often.
+const MAX_WORKERS: usize = 16;
+/// Time to wait after `accept` has failed, for example for lack of file descriptors.
+const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
+/// Time between checks whether a draining process has connections left.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Failure to start the gateway process.
+#[derive(Debug, thiserror::Error)]
+#[error("the gateway cannot {what}")]
+pub struct ServeError {
+    what: &'static str,
+    #[source]
+    source: io::Error,
+}
+
+/// Returns a function that wraps an error. `what` is the operation that failed, beginning with a verb.
+fn failed<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> ServeError {
+    move |error| ServeError { what, source: error.into() }
+}
+
+/// Runs the gateway process until it has drained. Must be called while the process has only one thread.
+///
+/// `argument` is what [`supervise`](crate::supervise) has passed after `internal gateway`. `release_memory` makes the
+/// allocator return unused memory to the kernel.
+///
+/// # Errors
+/// If the process cannot give up its privileges, or cannot start its threads.
+pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
+    let launch: Launch = serde_json::from_str(&argument).map_err(failed("parse its argument"))?;
+    let parent = io::stdin().as_fd().try_clone_to_owned().map_err(failed("open stdin"))?;
+    let control = SocketDir::open(&launch.state_dir).and_then(|dir| dir.listen());
+    let control = control.map_err(failed("create its control socket"))?;
+    let memory = MemoryLimit::new(launch.options.memory_limit, release_memory);
+    let memory = memory.map_err(failed("read its memory usage"))?;
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_WORKERS);
+    sandbox::enter(&launch)?;
+
+    let access_log = launch.options.access_log.map(|_| AccessLog::start()).transpose();
+    let access_log = access_log.map_err(failed("start its access log"))?;
+    let workers = (0..threads).map(|_| start_worker()).collect::<Result<_, _>>();
+    let server = Arc::new(Server {
+        argument,
+        state: Arc::new(State::new(launch.options.trusted_proxies, access_log)),
+        workers: workers.map_err(failed("start its threads"))?,
+        next_worker: AtomicUsize::new(0),
+        memory,
+        listeners: Mutex::default(),
+        drain_timeout: OnceLock::new(),
+    });
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(failed("start its runtime"))?;
+    runtime.block_on(server.run(parent.into(), control)).map_err(failed("use its control socket"))
+}
+
+fn start_worker() -> io::Result<Handle> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("worker".to_owned());
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    Ok(handle)
+}
+
+struct Server {
+    /// Argument of this process.
+    argument: String,
+    state: Arc<State>,
+    workers: Vec<Handle>,
+    next_worker: AtomicUsize,
+    memory: MemoryLimit,
+    listeners: Mutex<Vec<Listener>>,
+    drain_timeout: OnceLock<Duration>,
+}
+
+/// Listening socket, with the task that accepts its connections.
+struct Listener {
+    socket: Arc<AsyncFd<TcpListener>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+// === impl Server ===
+
+impl Server {
+    async fn run(self: Arc<Self>, parent: net::UnixStream, control: net::UnixListener) -> io::Result<()> {
+        control.set_nonblocking(true)?;
+        let (parent, control) = (UnixStream::from_std(parent)?, UnixListener::from_std(control)?);
+        let server = self.clone();
+        tokio::spawn(async move {
+            server.clone().execute_commands(Channel(parent)).await;
+            // The agent has exited before it could move this process to its cgroup and configure it.
+            if server.listeners.lock().await.is_empty() {
+                server.state.draining.cancel();
+            }
+        });
+        let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
+        loop {
+            tokio::select! {
+                accepted = control.accept() => match accepted {
+                    Ok((stream, _)) => drop(tokio::spawn(self.clone().execute_commands(Channel(stream)))),
+                    Err(_) => tokio::time::sleep(ACCEPT_ERROR_DELAY).await,
+                },
+                _ = sweeps.tick() => self.state.snapshot.load().sweep(),
+                () = self.state.draining.cancelled() => break,
+            }
+        }
+        drop(control);
+        let drained = async {
+            while self.state.metrics.open_connections.get() > 0 {
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+            }
+        };
+        // After the timeout, the remaining connections end with the process.
+        let _ = tokio::time::timeout(self.drain_timeout.get().copied().unwrap_or_default(), drained).await;
+        // Leaves time to write the reply to the agent, and the last lines of the access log.
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        Ok(())
+    }
+
+    async fn execute_commands(self: Arc<Self>, mut channel: Channel) {
+        let error = loop {
+            if let Err(error) = self.execute_command(&mut channel).await {
+                break error;
+            }
+        };
+        debug!(%error, "a control connection has ended");
+    }
+
+    async fn execute_command(self: &Arc<Self>, channel: &mut Channel) -> io::Result<()> {
+        let (command, sockets) = channel.receive().await?;
+        let reply = match command {
+            Command::Adopt => {
+                let listeners = self.listeners.lock().await;
+                let sockets: Vec<_> = listeners.iter().map(|listener| listener.socket.as_fd()).collect();
+                return channel.send(&self.argument, &sockets).await;
+            }
+            Command::Configure(config) => {
+                let mut listeners = self.listeners.lock().await;
+                let snapshot = Snapshot::new(config, &self.state.snapshot.load(), self.workers.len());
+                self.state.snapshot.store(Arc::new(snapshot));
+                *listeners =
+                    sockets.into_iter().map(|socket| self.listen(socket)).collect::<Result<_, _>>()?;
+                String::new()
+            }
+            Command::Metrics => {
+                let memory = (self.memory.used(), self.memory.limit);
+                self.state.metrics.render(self.state.snapshot.load().route_metrics(), memory)
+            }
+            Command::Drain(seconds) => {
+                self.listeners.lock().await.clear();
+                self.drain_timeout.get_or_init(|| Duration::from_secs(seconds));
+                self.state.draining.cancel();
+                String::new()
+            }
+        };
+        channel.send(&reply, &[]).await
+    }
+
+    fn listen(self: &Arc<Self>, socket: TcpListener) -> io::Result<Listener> {
+        let address = socket.local_addr()?;
+        // SAFETY: a `TcpListener` keeps its descriptor open, and always names the same one.
+        let socket = Arc::new(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?);
+        let task = tokio::spawn(self.clone().accept(socket.clone(), address));
+        Ok(Listener { socket, _task: AbortOnDropHandle::new(task) })
+    }
+
+    /// Accepts connections. Aborting this task loses none: it never waits while it holds one.
+    async fn accept(self: Arc<Self>, socket: Arc<AsyncFd<TcpListener>>, address: SocketAddr) {
+        loop {
+            match socket.async_io(Interest::READABLE, TcpListener::accept).await {
+                Ok(_) if self.memory.is_nearly_reached() => self.state.metrics.refused_connections.add(1),
+                Ok((stream, peer)) => {
+                    let worker = self.next_worker.fetch_add(1, Ordering::Relaxed) % self.workers.len();
+                    let guard = ConnectionGuard::new(self.state.clone(), worker);
+                    self.workers[worker].spawn(connection::serve(guard, stream, address, peer.ip()));
+                }
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    debug!(%error, %address, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
+                }
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+}

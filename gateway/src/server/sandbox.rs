@@ -1,0 +1,35 @@
+//! Gives up the privileges that the gateway process has inherited from the agent, before it reads from any client.
+
+use std::fs::{self, File};
+
+use nix::sched::{CloneFlags, setns};
+use nix::sys::prctl;
+use nix::unistd::{Gid, Uid, chdir, chroot, setgid, setgroups, setsid, setuid};
+
+use super::{ServeError, failed};
+use crate::control::{Launch, SocketDir};
+
+/// User and group of the process. Distributions and systemd do not assign this ID. That of `nobody` would let other
+/// daemons send signals to the process.
+const ID: u32 = 65520;
+
+/// Enters the network namespace of the node and an empty root directory, and becomes a user without capabilities. Must
+/// be called while the process has only one thread.
+pub(super) fn enter(launch: &Launch) -> Result<(), ServeError> {
+    prctl::set_name(c"orlop-gateway").map_err(failed("set its name"))?;
+    setsid().map_err(failed("leave the session of the agent"))?;
+    if let Some(path) = &launch.netns {
+        let netns = File::open(path).map_err(failed("open the network namespace of the node"))?;
+        setns(netns, CloneFlags::CLONE_NEWNET).map_err(failed("enter the network namespace of the node"))?;
+    }
+    let root = SocketDir::path(&launch.state_dir).join("empty");
+    fs::create_dir_all(&root).map_err(failed("create its root directory"))?;
+    chroot(&root).and_then(|()| chdir("/")).map_err(failed("change its root directory"))?;
+    // Changing the user clears all capabilities, and forbids processes of the same user to read this one's memory.
+    let (user, group) = (Uid::from_raw(ID), Gid::from_raw(ID));
+    setgroups(&[])
+        .and_then(|()| setgid(group))
+        .and_then(|()| setuid(user))
+        .map_err(failed("change its user"))?;
+    prctl::set_no_new_privs().map_err(failed("forbid new privileges"))
+}

@@ -1,0 +1,131 @@
+//! Configuration in the form that connections use. Each change makes a new snapshot, which shares with the previous one
+//! whatever has not changed: routes, keys, TLS sessions, connections to backends and metrics.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use gateway_core::model::{Certificate, Config, ServerTls, Service};
+use gateway_core::router::{Route, Router};
+use rustls::sign::CertifiedKey;
+use tracing::warn;
+
+use crate::metrics::RouteMetrics;
+use crate::tls::backend::Connector;
+use crate::tls::frontend::Terminator;
+use crate::tls::load_certificate;
+use crate::upstream::Upstream;
+
+#[derive(Default)]
+pub(crate) struct Snapshot {
+    pub(crate) config: Arc<Config>,
+    pub(crate) router: Arc<Router>,
+    /// By name. `None` for a certificate that is invalid.
+    keys: HashMap<String, Option<Arc<CertifiedKey>>>,
+    /// By the index in [`Router::server_tls`]. `None` if handshakes must fail.
+    terminators: Vec<Option<Arc<Terminator>>>,
+    upstreams: HashMap<String, Upstream>,
+    metrics_by_name: BTreeMap<String, Arc<RouteMetrics>>,
+    /// By [`Route::index`].
+    metrics_by_route: Vec<Arc<RouteMetrics>>,
+}
+
+impl Snapshot {
+    /// Compiles a configuration. Each invalid part is logged when it first appears, and affects no other.
+    pub(crate) fn new(config: Arc<Config>, previous: &Snapshot, workers: usize) -> Snapshot {
+        let router = match config.listeners == previous.config.listeners {
+            true => previous.router.clone(),
+            false => Arc::new(Router::new(&config.listeners)),
+        };
+        for problem in router.problems.difference(&previous.router.problems) {
+            warn!("{problem}");
+        }
+        let mut snapshot = Snapshot { config: config.clone(), router: router.clone(), ..Snapshot::default() };
+        for (name, certificate) in &config.certificates {
+            snapshot.keys.insert(name.clone(), previous.reuse_key(name, certificate));
+        }
+        let known: BTreeMap<_, _> = previous.router.server_tls.iter().zip(&previous.terminators).collect();
+        for settings in &router.server_tls {
+            let is_unchanged = settings.certificates.iter().all(|name| snapshot.has_same_key(previous, name));
+            let terminator = match known.get(settings).filter(|_| is_unchanged) {
+                Some(known) => Option::clone(known),
+                None => snapshot.compile_terminator(settings),
+            };
+            snapshot.terminators.push(terminator);
+        }
+        for (name, service) in &config.services {
+            let tls = snapshot.compile_connector(name, service, previous);
+            let upstream = Upstream::new(service, tls, previous.upstream(name), workers);
+            snapshot.upstreams.insert(name.clone(), upstream);
+        }
+        for name in &router.route_names {
+            let metrics = snapshot.metrics_by_name.entry(name.clone()).or_insert_with(|| {
+                let known = previous.metrics_by_name.get(name).cloned();
+                known.unwrap_or_else(|| Arc::new(RouteMetrics::new(name.clone())))
+            });
+            snapshot.metrics_by_route.push(metrics.clone());
+        }
+        snapshot
+    }
+
+    /// Returns the key that this snapshot has for a certificate, or else loads it.
+    fn reuse_key(&self, name: &str, certificate: &Certificate) -> Option<Arc<CertifiedKey>> {
+        if self.config.certificates.get(name) == Some(certificate) {
+            return self.key(name);
+        }
+        load_certificate(certificate).inspect_err(|error| warn!(%error, "invalid certificate {name}")).ok()
+    }
+
+    fn key(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        self.keys.get(name)?.clone()
+    }
+
+    fn has_same_key(&self, other: &Snapshot, name: &str) -> bool {
+        self.config.certificates.get(name) == other.config.certificates.get(name)
+    }
+
+    fn compile_terminator(&self, settings: &ServerTls) -> Option<Arc<Terminator>> {
+        let keys = settings.certificates.iter().filter_map(|name| self.key(name)).collect();
+        let terminator = Terminator::new(keys, settings.client_validation.as_ref());
+        let log = |error: &_| warn!(%error, certificates = ?settings.certificates, "invalid TLS settings of a listener");
+        terminator.inspect_err(log).ok().map(Arc::new)
+    }
+
+    fn compile_connector(
+        &self,
+        name: &str,
+        service: &Service,
+        previous: &Snapshot,
+    ) -> Option<Arc<Connector>> {
+        let settings = service.tls.as_ref()?;
+        let is_unchanged = previous.config.services.get(name).is_some_and(|other| other.tls == service.tls)
+            && settings.client_certificate.iter().all(|name| self.has_same_key(previous, name));
+        if is_unchanged {
+            return previous.upstream(name)?.tls.clone();
+        }
+        let key = settings.client_certificate.as_ref().and_then(|name| self.key(name));
+        Some(Arc::new(Connector::new(settings, key)))
+    }
+
+    /// Returns the settings for [`VirtualHost::tls`](gateway_core::router::VirtualHost::tls).
+    pub(crate) fn terminator(&self, index: usize) -> Option<&Terminator> {
+        self.terminators.get(index)?.as_deref()
+    }
+
+    pub(crate) fn upstream(&self, service: &str) -> Option<&Upstream> {
+        self.upstreams.get(service)
+    }
+
+    /// Returns the metrics of a route of this snapshot.
+    pub(crate) fn metrics_of(&self, route: &Route) -> &Arc<RouteMetrics> {
+        &self.metrics_by_route[route.index]
+    }
+
+    pub(crate) fn route_metrics(&self) -> impl Iterator<Item = &RouteMetrics> {
+        self.metrics_by_name.values().map(Arc::as_ref)
+    }
+
+    /// Calls [`Upstream::sweep`] for all services.
+    pub(crate) fn sweep(&self) {
+        self.upstreams.values().for_each(Upstream::sweep);
+    }
+}

@@ -1,0 +1,99 @@
+//! State that all connections of the gateway process share, and that of one client.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use gateway_core::forwarded::TrustedProxies;
+use gateway_core::plan::Connection;
+use gateway_core::watchdog::Progress;
+use tokio_util::sync::CancellationToken;
+
+use crate::access_log::AccessLog;
+use crate::metrics::{Counter, Metrics};
+use crate::request_body::MirrorBudget;
+use crate::snapshot::Snapshot;
+
+/// State of the process.
+pub(crate) struct State {
+    pub(crate) snapshot: ArcSwap<Snapshot>,
+    pub(crate) trusted_proxies: TrustedProxies,
+    pub(crate) metrics: Metrics,
+    pub(crate) access_log: Option<AccessLog>,
+    pub(crate) mirror_budget: MirrorBudget,
+    /// Cancelled when the process accepts no more connections.
+    pub(crate) draining: CancellationToken,
+}
+
+/// Counts a connection as open while it exists. A draining process waits for all of them.
+pub(crate) struct ConnectionGuard {
+    pub(crate) state: Arc<State>,
+    /// Index of the thread that serves the connection.
+    pub(crate) worker: usize,
+}
+
+/// Connection on which a client sends HTTP requests.
+pub(crate) struct Client {
+    pub(crate) guard: ConnectionGuard,
+    pub(crate) connection: Connection,
+    /// Child of [`State::draining`]. Checking it takes no lock that other threads use.
+    pub(crate) draining: CancellationToken,
+    pub(crate) requests: Operations,
+    /// Parts of responses. Each is finished when hyper asks for the next.
+    pub(crate) writes: Operations,
+}
+
+/// Counters of a [`Progress`].
+#[derive(Default)]
+pub(crate) struct Operations {
+    pub(crate) started: Counter,
+    pub(crate) finished: Counter,
+}
+
+// === impl State ===
+
+impl State {
+    /// Creates the state of a process that has no configuration yet.
+    pub(crate) fn new(trusted_proxies: TrustedProxies, access_log: Option<AccessLog>) -> State {
+        State {
+            snapshot: ArcSwap::default(),
+            trusted_proxies,
+            metrics: Metrics::default(),
+            access_log,
+            mirror_budget: MirrorBudget::default(),
+            draining: CancellationToken::new(),
+        }
+    }
+}
+
+// === impl ConnectionGuard ===
+
+impl ConnectionGuard {
+    pub(crate) fn new(state: Arc<State>, worker: usize) -> ConnectionGuard {
+        state.metrics.connections.add(1);
+        state.metrics.open_connections.add(1);
+        ConnectionGuard { state, worker }
+    }
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.state.metrics.open_connections.subtract(1);
+    }
+}
+
+// === impl Client ===
+
+impl Client {
+    pub(crate) fn new(guard: ConnectionGuard, connection: Connection) -> Client {
+        let draining = guard.state.draining.child_token();
+        Client { guard, connection, draining, requests: Operations::default(), writes: Operations::default() }
+    }
+}
+
+// === impl Operations ===
+
+impl Operations {
+    pub(crate) fn progress(&self) -> Progress {
+        Progress { started: self.started.get(), finished: self.finished.get() }
+    }
+}

@@ -1,0 +1,165 @@
+//! Part of the gateway that runs in the agent: keeps the sockets and the gateway process in line with the configuration.
+
+mod process;
+mod sockets;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gateway_core::model::Config;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::settings::Settings;
+use process::Process;
+use sockets::Sockets;
+
+/// Time between attempts to serve a listener that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Minimum time between two starts of a process.
+const START_INTERVAL: Duration = Duration::from_millis(500);
+/// Time that the connections of a replaced process have to end.
+const REPLACED_DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Time that connections have to end after the last listener was removed.
+const UNUSED_DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Listener that is not served.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot listen on {address}: {reason}")]
+pub struct ListenError {
+    /// Address of the listener.
+    pub address: SocketAddr,
+    /// Cause, and what to do. If the port is in use, it names the program.
+    pub reason: String,
+}
+
+/// Serves `config` until `shutdown` is cancelled, or the sender is dropped.
+///
+/// The gateway process then goes on with its last configuration, and the next call takes it over. So the first value of
+/// `config` must already be complete: an empty one stops that process.
+///
+/// `report` is called when a listener fails, and again if the reason changes. The listener is retried until it works.
+pub async fn supervise(
+    settings: Settings,
+    mut config: watch::Receiver<Arc<Config>>,
+    report: impl Fn(ListenError),
+    shutdown: CancellationToken,
+) {
+    let run = async move {
+        let mut supervisor = Supervisor::adopt(settings).await;
+        let mut failures = BTreeMap::new();
+        loop {
+            let desired = config.borrow_and_update().clone();
+            let previous = std::mem::replace(&mut failures, supervisor.reconcile(desired).await);
+            for (address, reason) in failures.iter().filter(|(key, reason)| previous.get(key) != Some(reason))
+            {
+                let error = ListenError { address: *address, reason: reason.clone() };
+                warn!("{error}");
+                report(error);
+            }
+            tokio::select! {
+                changed = config.changed() => if changed.is_err() { return },
+                () = supervisor.process_lost() => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if !failures.is_empty() => {}
+            }
+        }
+    };
+    shutdown.run_until_cancelled(run).await;
+}
+
+struct Supervisor {
+    settings: Settings,
+    sockets: Sockets,
+    /// Process that gets the configuration.
+    process: Option<Process>,
+    /// Configuration and sockets that `process` has.
+    applied: Option<(Arc<Config>, Vec<SocketAddr>)>,
+    /// Processes with another executable or other options. They serve until `process` does.
+    obsolete: Vec<Process>,
+    earliest_start: Instant,
+}
+
+// === impl Supervisor ===
+
+impl Supervisor {
+    /// Takes over the processes of previous agents, with their sockets.
+    async fn adopt(settings: Settings) -> Supervisor {
+        let mut sockets = Sockets::new(settings.netns.clone());
+        let (mut process, mut obsolete) = (None, Vec::new());
+        for adopted in Process::adopt_all(&settings).await {
+            sockets.adopt(adopted.sockets);
+            match adopted.is_current && process.is_none() {
+                true => process = Some(adopted.process),
+                false => obsolete.push(adopted.process),
+            }
+        }
+        Supervisor { settings, sockets, process, applied: None, obsolete, earliest_start: Instant::now() }
+    }
+
+    /// Applies a configuration. Returns the listeners that are not served, each with the reason.
+    async fn reconcile(&mut self, config: Arc<Config>) -> BTreeMap<SocketAddr, String> {
+        let mut failures = self.sockets.update(config.listeners.iter().map(|it| it.address).collect()).await;
+        let addresses = self.sockets.addresses();
+        if addresses.is_empty() {
+            self.obsolete.extend(self.process.take());
+            self.drain_obsolete(UNUSED_DRAIN_TIMEOUT).await;
+            return failures;
+        }
+        let desired = Some((config.clone(), addresses.clone()));
+        if self.process.is_some() && self.applied == desired {
+            return failures;
+        }
+        match self.configure(config).await {
+            Ok(()) => {
+                self.applied = desired;
+                self.drain_obsolete(REPLACED_DRAIN_TIMEOUT).await;
+            }
+            Err(error) => {
+                let reason = format!("the gateway process does not start: {error}; see the log of the agent");
+                failures.extend(addresses.into_iter().map(|address| (address, reason.clone())));
+            }
+        }
+        failures
+    }
+
+    /// Sends the configuration and the sockets to the process. Starts one if there is none, or if it fails.
+    async fn configure(&mut self, config: Arc<Config>) -> io::Result<()> {
+        let sockets = self.sockets.descriptors();
+        if let Some(process) = self.process.take() {
+            match process.configure(config.clone(), &sockets).await {
+                Ok(process) => {
+                    self.process = Some(process);
+                    return Ok(());
+                }
+                Err(error) => warn!(%error, "cannot configure the gateway process, restarting it"),
+            }
+        }
+        tokio::time::sleep_until(self.earliest_start).await;
+        self.earliest_start = Instant::now() + START_INTERVAL;
+        self.process = Some(Process::start(&self.settings).await?.configure(config, &sockets).await?);
+        Ok(())
+    }
+
+    async fn drain_obsolete(&mut self, timeout: Duration) {
+        for process in std::mem::take(&mut self.obsolete) {
+            process.drain(timeout).await;
+        }
+    }
+
+    /// Waits until the process has exited. New connections then wait in the sockets' queues for the next one.
+    async fn process_lost(&mut self) {
+        match &mut self.process {
+            Some(process) => process.closed().await,
+            None => std::future::pending().await,
+        }
+        warn!("the gateway process has exited, restarting it");
+        if let Some(process) = self.process.take() {
+            process.kill();
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Gateway process, as the agent sees it. Dropping this handle leaves the process running.
+
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::net::TcpListener;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use gateway_core::model::Config;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use tokio::net::UnixStream;
+use tracing::warn;
+
+use crate::control::{Channel, Command, Launch, SocketDir};
+use crate::settings::Settings;
+
+const EXECUTABLE: &str = "/proc/self/exe";
+/// The only environment variable that the process inherits. Others can have credentials, such as the join token.
+const LOG_VARIABLE: &str = "ORLOP_LOG";
+
+pub(super) struct Process {
+    pid: u32,
+    /// Unlike the ID, it never refers to another process.
+    pidfd: OwnedFd,
+    channel: Channel,
+    dir: Arc<SocketDir>,
+}
+
+/// Process that a previous agent has started.
+pub(super) struct Adopted {
+    pub(super) process: Process,
+    pub(super) sockets: Vec<TcpListener>,
+    /// Whether it has the executable and the options of this agent.
+    pub(super) is_current: bool,
+}
+
+impl Process {
+    fn new(pid: u32, channel: Channel, dir: Arc<SocketDir>) -> io::Result<Process> {
+        let id = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(Process { pid, pidfd: pidfd_open(id, PidfdFlags::empty())?, channel, dir })
+    }
+
+    /// Starts a process. It exits if this handle is dropped before the first configuration.
+    pub(super) async fn start(settings: &Settings) -> io::Result<Process> {
+        DirBuilder::new().recursive(true).mode(0o700).create(SocketDir::path(&settings.state_dir))?;
+        let dir = Arc::new(SocketDir::open(&settings.state_dir)?);
+        let (ours, theirs) = UnixStream::pair()?;
+        let mut child = tokio::process::Command::new(EXECUTABLE)
+            .arg0("orlop")
+            .args(["internal", "gateway", &argument(settings)?])
+            .env_clear()
+            .envs(std::env::var_os(LOG_VARIABLE).map(|level| (LOG_VARIABLE, level)))
+            .stdin(OwnedFd::from(theirs.into_std()?))
+            .stdout(access_log(settings)?)
+            .spawn()?;
+        let process = Process::new(child.id().ok_or(io::ErrorKind::NotFound)?, Channel(ours), dir)?;
+        tokio::spawn(async move {
+            if let Ok(status) = child.wait().await
+                && !status.success()
+            {
+                warn!("the gateway process has failed with {status}");
+            }
+        });
+        let (enter_cgroup, pid) = (settings.enter_cgroup.clone(), process.pid);
+        match tokio::task::spawn_blocking(move || enter_cgroup(pid)).await? {
+            Ok(()) => Ok(process),
+            Err(error) => {
+                process.kill();
+                Err(io::Error::other(format!("cannot move it to its cgroup: {error}")))
+            }
+        }
+    }
+
+    /// Connects to the running processes of this node. Kills those that do not reply, which frees their ports.
+    pub(super) async fn adopt_all(settings: &Settings) -> Vec<Adopted> {
+        // The directory is created with the first process.
+        let Ok(dir) = SocketDir::open(&settings.state_dir).map(Arc::new) else { return Vec::new() };
+        let mut adopted = Vec::new();
+        for (pid, channel) in dir.connect_all().await {
+            let Some(Ok(mut process)) = channel.map(|channel| Process::new(pid, channel, dir.clone())) else {
+                dir.remove(pid);
+                continue;
+            };
+            match process.channel.call(&Command::Adopt, &[]).await {
+                Ok((theirs, sockets)) => {
+                    // A process without sockets was never configured, and is about to exit.
+                    let is_current =
+                        !sockets.is_empty() && argument(settings).is_ok_and(|ours| ours == theirs);
+                    adopted.push(Adopted { process, sockets, is_current });
+                }
+                Err(error) => {
+                    warn!(%error, pid, "cannot take over the gateway process, killing it");
+                    process.kill();
+                }
+            }
+        }
+        adopted
+    }
+
+    /// Returns when the process serves this configuration on these sockets. After an error, it is killed.
+    pub(super) async fn configure(
+        mut self,
+        config: Arc<Config>,
+        sockets: &[BorrowedFd<'_>],
+    ) -> io::Result<Process> {
+        match self.channel.call(&Command::Configure(config), sockets).await {
+            Ok(_) => Ok(self),
+            Err(error) => {
+                self.kill();
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns when the process accepts no more connections. It exits after the last one, or after `timeout`.
+    pub(super) async fn drain(mut self, timeout: Duration) {
+        match self.channel.call(&Command::Drain(timeout.as_secs()), &[]).await {
+            Ok(_) => self.dir.remove(self.pid),
+            Err(_) => self.kill(),
+        }
+    }
+
+    /// Waits until the process has exited, or has broken the protocol.
+    pub(super) async fn closed(&mut self) {
+        self.channel.closed().await;
+    }
+
+    pub(super) fn kill(self) {
+        // Fails if the process has already exited.
+        let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
+        self.dir.remove(self.pid);
+    }
+}
+
+/// Returns the argument of a process that this agent starts.
+fn argument(settings: &Settings) -> io::Result<String> {
+    let executable = std::fs::metadata(EXECUTABLE)?;
+    Ok(serde_json::to_string(&Launch {
+        state_dir: settings.state_dir.clone(),
+        netns: settings.netns.clone(),
+        options: settings.options.clone(),
+        executable_id: format!("{}-{}-{}", executable.dev(), executable.ino(), executable.mtime()),
+    })?)
+}
+
+/// Opens the access log, which is the stdout of the process.
+fn access_log(settings: &Settings) -> io::Result<Stdio> {
+    let Some(path) = &settings.options.access_log else { return Ok(Stdio::null()) };
+    let file = File::options().append(true).create(true).mode(0o600).open(path);
+    file.map(Stdio::from)
+        .map_err(|error| io::Error::other(format!("cannot open {}: {error}", path.display())))
+}

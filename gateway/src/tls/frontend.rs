@@ -1,0 +1,90 @@
+//! Termination of the TLS connections of clients.
+
+use std::sync::Arc;
+
+use gateway_core::model::{Certificate, ClientValidation};
+use rustls::ServerConfig;
+use rustls::client::verify_server_name;
+use rustls::crypto::ring::Ticketer;
+use rustls::pki_types::ServerName;
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+};
+use rustls::sign::CertifiedKey;
+
+use super::{PROVIDER, load_certificate, load_roots};
+use crate::BoxError;
+
+/// Application protocol of the TLS-ALPN-01 challenge (RFC 8737).
+pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
+
+/// Compiled [`ServerTls`](gateway_core::model::ServerTls).
+pub(crate) struct Terminator {
+    /// Settings that offer HTTP/2 and HTTP/1.1.
+    pub(crate) http: Arc<ServerConfig>,
+    /// Settings without an application protocol.
+    pub(crate) stream: Arc<ServerConfig>,
+    pub(crate) client_validation: Option<Arc<ClientValidation>>,
+}
+
+/// Certificates of a virtual host, in the order of preference.
+#[derive(Debug)]
+struct Certificates(Vec<Arc<CertifiedKey>>);
+
+// === impl Terminator ===
+
+impl Terminator {
+    pub(crate) fn new(
+        keys: Vec<Arc<CertifiedKey>>,
+        validation: Option<&ClientValidation>,
+    ) -> Result<Terminator, BoxError> {
+        // With the fallback, no certificate changes the result, so none is requested.
+        let mut stream = server_config(keys, validation.filter(|validation| !validation.insecure_fallback))?;
+        // With a key of its own, a session cannot be resumed on a host that validates clients differently.
+        stream.ticketer = Ticketer::new()?;
+        let mut http = stream.clone();
+        http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
+        let client_validation = validation.cloned().map(Arc::new);
+        Ok(Terminator { http: Arc::new(http), stream: Arc::new(stream), client_validation })
+    }
+}
+
+/// Returns the settings for a handshake that answers a TLS-ALPN-01 challenge.
+pub(crate) fn acme_config(certificate: &Certificate) -> Result<Arc<ServerConfig>, BoxError> {
+    let mut config = server_config(vec![load_certificate(certificate)?], None)?;
+    config.alpn_protocols = vec![ACME_PROTOCOL.to_vec()];
+    Ok(Arc::new(config))
+}
+
+fn server_config(
+    keys: Vec<Arc<CertifiedKey>>,
+    validation: Option<&ClientValidation>,
+) -> Result<ServerConfig, BoxError> {
+    let verifier = match validation {
+        Some(validation) => {
+            WebPkiClientVerifier::builder_with_provider(load_roots(&validation.ca_pem)?, PROVIDER.clone())
+                .build()?
+        }
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+    let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(Certificates(keys)));
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    Ok(config)
+}
+
+// === impl Certificates ===
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name =
+            hello.server_name().filter(|_| self.0.len() > 1).and_then(|it| ServerName::try_from(it).ok());
+        let is_valid = |key: &CertifiedKey, name: &ServerName<'_>| {
+            verify_server_name(&ParsedCertificate::try_from(key.end_entity_cert()?)?, name)
+        };
+        let valid = name.and_then(|name| self.0.iter().find(|key| is_valid(key, &name).is_ok()));
+        valid.or(self.0.first()).cloned()
+    }
+}

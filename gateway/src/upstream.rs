@@ -1,0 +1,322 @@
+//! Services as the gateway sees them: selection of an endpoint, and the pools of connections to it.
+
+use std::collections::HashMap;
+use std::error::Error as _;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use gateway_core::message::Failure;
+use gateway_core::model::{BackendProtocol, Service};
+use gateway_core::retry::Outcome;
+use http::request::Parts;
+use http::uri::{Authority, Scheme};
+use http::{HeaderValue, Request, Response, Uri, Version, header};
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::TcpStream;
+use tracing::warn;
+
+use crate::request_body::BackendBody;
+use crate::tcp::{self, Stream};
+use crate::tls::backend::Connector;
+use crate::{BoxError, lock};
+
+/// Time between calls of [`Upstream::sweep`]. An idle connection is closed by the second one, so within 4 seconds. That
+/// is before Node.js and Apache do so, and a request could be lost if it crossed their closing.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of sweeps for which an endpoint is avoided after a connection to it could not be established.
+const AVOIDED_SWEEPS: u8 = 3;
+/// Maximum time for establishing a connection, including TLS. Allows for one lost packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Maximum number of concurrent requests on a connection of HTTP/2. Servers should allow that many (RFC 9113, 6.5.2).
+const MAX_STREAMS: usize = 100;
+/// Bytes of a response that a backend of HTTP/2 may send ahead of the client.
+const STREAM_WINDOW: u32 = 256 << 10;
+
+/// Compiled [`Service`].
+pub(crate) struct Upstream {
+    protocol: BackendProtocol,
+    pub(crate) tls: Option<Arc<Connector>>,
+    endpoints: Vec<Arc<Endpoint>>,
+    next: AtomicUsize,
+}
+
+/// Endpoint of a service, with the connections to it.
+pub(crate) struct Endpoint {
+    pub(crate) address: SocketAddr,
+    protocol: BackendProtocol,
+    tls: Option<Arc<Connector>>,
+    /// Number of sweeps for which other endpoints are preferred.
+    avoided: AtomicU8,
+    /// One for each worker.
+    pools: Box<[Mutex<Vec<Pooled>>]>,
+}
+
+struct Pooled {
+    sender: Sender,
+    /// Whether the connection was not used since the last sweep.
+    is_idle: bool,
+}
+
+enum Sender {
+    /// In the pool only between requests.
+    Http1(http1::SendRequest<BackendBody>),
+    /// Always in the pool. Each request has a clone, so the reference count tells their number.
+    Http2(http2::SendRequest<BackendBody>, Arc<()>),
+}
+
+/// Use of a connection by one request, until the end of its response.
+pub(crate) struct Lease {
+    endpoint: Arc<Endpoint>,
+    worker: usize,
+    /// Taken when the lease is dropped.
+    sender: Option<Sender>,
+}
+
+/// Attempt that has got no response.
+pub(crate) struct SendError {
+    pub(crate) outcome: Outcome,
+    /// What the client is told if this was the last attempt.
+    pub(crate) failure: Failure,
+    pub(crate) cause: BoxError,
+}
+
+// === impl Upstream ===
+
+impl Upstream {
+    /// Compiles a service. Endpoints that `previous` reaches in the same way keep their connections.
+    pub(crate) fn new(
+        service: &Service,
+        tls: Option<Arc<Connector>>,
+        previous: Option<&Upstream>,
+        workers: usize,
+    ) -> Upstream {
+        let protocol = service.protocol;
+        let same_tls =
+            |other: &Upstream| other.tls.as_ref().map(Arc::as_ptr) == tls.as_ref().map(Arc::as_ptr);
+        let previous = previous.filter(|previous| previous.protocol == protocol && same_tls(previous));
+        let known: HashMap<_, _> =
+            previous.iter().flat_map(|it| &it.endpoints).map(|it| (it.address, it)).collect();
+        let endpoint = |&address: &SocketAddr| match known.get(&address) {
+            Some(known) => Arc::clone(known),
+            None => {
+                let pools = (0..workers).map(|_| Mutex::default()).collect();
+                Arc::new(Endpoint { address, protocol, tls: tls.clone(), avoided: AtomicU8::new(0), pools })
+            }
+        };
+        let endpoints = service.endpoints.iter().map(endpoint).collect();
+        let next = AtomicUsize::new(previous.map_or(0, |previous| previous.next.load(Ordering::Relaxed)));
+        Upstream { protocol, tls, endpoints, next }
+    }
+
+    pub(crate) fn protocol(&self) -> BackendProtocol {
+        self.protocol
+    }
+
+    /// Selects the endpoints in turn. `failed` and those that were recently unreachable are used only if there is no other.
+    pub(crate) fn pick(&self, failed: Option<SocketAddr>) -> Option<Arc<Endpoint>> {
+        let start = self.next.fetch_add(1, Ordering::Relaxed).checked_rem(self.endpoints.len())?;
+        let (before, after) = self.endpoints.split_at(start);
+        let mut others = after.iter().chain(before).filter(|endpoint| Some(endpoint.address) != failed);
+        let reachable = others.clone().find(|endpoint| endpoint.avoided.load(Ordering::Relaxed) == 0);
+        reachable.or_else(|| others.next()).or(after.first()).cloned()
+    }
+
+    /// Closes idle connections, and counts down the time for which endpoints are avoided.
+    pub(crate) fn sweep(&self) {
+        for endpoint in &self.endpoints {
+            endpoint
+                .avoided
+                .store(endpoint.avoided.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
+            for pool in &endpoint.pools {
+                lock(pool).retain_mut(|pooled| match &pooled.sender {
+                    Sender::Http2(_, streams) if Arc::strong_count(streams) > 1 => true,
+                    _ => !std::mem::replace(&mut pooled.is_idle, true),
+                });
+            }
+        }
+    }
+}
+
+// === impl Endpoint ===
+
+impl Endpoint {
+    /// Sends a request whose head is normalized, and returns the head of the response.
+    pub(crate) async fn send(
+        self: &Arc<Self>,
+        worker: usize,
+        head: Parts,
+        body: BackendBody,
+        may_reuse: bool,
+    ) -> Result<(Response<Incoming>, Lease), SendError> {
+        let request = self.request(head, body).map_err(SendError::invalid_request)?;
+        let pooled = if may_reuse { self.take_from_pool(worker) } else { None };
+        let is_reused = pooled.is_some();
+        let mut sender = match pooled {
+            Some(sender) => sender,
+            // On the heap, because a handshake needs much more state than a request.
+            None => Box::pin(self.handshake(worker)).await.map_err(SendError::not_connected)?,
+        };
+        let result = match &mut sender {
+            Sender::Http1(sender) => sender.try_send_request(request).await,
+            Sender::Http2(sender, _) => sender.try_send_request(request).await,
+        };
+        let response = result.map_err(|error| SendError::from_hyper(error, is_reused))?;
+        Ok((response, Lease { endpoint: self.clone(), worker, sender: Some(sender) }))
+    }
+
+    /// Gives a request the form of this endpoint's version of HTTP.
+    fn request(&self, mut head: Parts, body: BackendBody) -> Result<Request<BackendBody>, http::Error> {
+        let headers = &mut head.headers;
+        let host = match headers.get(header::HOST).filter(|host| !host.is_empty()) {
+            Some(host) => host.clone(),
+            None => HeaderValue::try_from(self.address.to_string())?,
+        };
+        let is_empty = matches!(body, BackendBody::Empty);
+        match headers.get_mut(header::CONTENT_LENGTH) {
+            // hyper would send any length with an empty body, and the backend would take the next request for that body.
+            Some(length) if is_empty => *length = HeaderValue::from_static("0"),
+            // Without this header, hyper would leave out the body of a GET request.
+            None if !is_empty && self.protocol == BackendProtocol::Http1 => {
+                headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            }
+            _ => {}
+        }
+        match self.protocol {
+            BackendProtocol::Http1 => {
+                head.version = Version::HTTP_11;
+                headers.insert(header::HOST, host);
+                if headers.contains_key(header::TE) {
+                    // RFC 9110, section 10.1.4.
+                    headers.append(header::CONNECTION, HeaderValue::from_static("te"));
+                }
+            }
+            BackendProtocol::Http2 => {
+                head.version = Version::HTTP_2;
+                headers.remove(header::HOST);
+                let mut uri = std::mem::take(&mut head.uri).into_parts();
+                uri.scheme = Some(if self.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP });
+                uri.authority = Some(Authority::try_from(host.as_bytes())?);
+                head.uri = Uri::from_parts(uri)?;
+            }
+        }
+        Ok(Request::from_parts(head, body))
+    }
+
+    fn take_from_pool(&self, worker: usize) -> Option<Sender> {
+        let mut pool = lock(&self.pools[worker]);
+        // The most recently used connection comes first, so that surplus ones become idle.
+        for index in (0..pool.len()).rev() {
+            let pooled = &mut pool[index];
+            match &pooled.sender {
+                Sender::Http1(sender) if sender.is_ready() => return Some(pool.remove(index).sender),
+                Sender::Http1(sender) if sender.is_closed() => drop(pool.remove(index)),
+                Sender::Http2(sender, _) if sender.is_closed() => drop(pool.remove(index)),
+                Sender::Http2(sender, streams) if Arc::strong_count(streams) <= MAX_STREAMS => {
+                    pooled.is_idle = false;
+                    return Some(Sender::Http2(sender.clone(), streams.clone()));
+                }
+                _ => {}
+            }
+        }
+        None
+    }
+
+    async fn handshake(&self, worker: usize) -> Result<Sender, BoxError> {
+        let alpn: &[u8] = if self.protocol == BackendProtocol::Http2 { b"h2" } else { b"http/1.1" };
+        let stream = TokioIo::new(self.connect(true, Some(alpn)).await?);
+        // An error of a connection also fails its requests, and is reported there.
+        if self.protocol == BackendProtocol::Http1 {
+            let (sender, connection) =
+                http1::Builder::new().max_buf_size(tcp::MAX_BUFFER).handshake(stream).await?;
+            tokio::spawn(connection.with_upgrades());
+            return Ok(Sender::Http1(sender));
+        }
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        // Large enough for all streams, so that clients that do not read cannot block the others.
+        builder.initial_connection_window_size(STREAM_WINDOW * (MAX_STREAMS as u32 + 1));
+        builder.initial_stream_window_size(STREAM_WINDOW).max_send_buf_size(tcp::MAX_BUFFER);
+        let (sender, connection) = builder.handshake(stream).await?;
+        tokio::spawn(connection);
+        let streams = Arc::new(());
+        let pooled = Pooled { sender: Sender::Http2(sender.clone(), streams.clone()), is_idle: false };
+        lock(&self.pools[worker]).push(pooled);
+        Ok(Sender::Http2(sender, streams))
+    }
+
+    /// Establishes a connection. With `may_encrypt`, it uses the TLS settings of the service, and offers `alpn`.
+    pub(crate) async fn connect(
+        &self,
+        may_encrypt: bool,
+        alpn: Option<&[u8]>,
+    ) -> io::Result<Box<dyn Stream>> {
+        let connect = async {
+            let stream = TcpStream::connect(self.address).await?;
+            tcp::set_options(&stream)?;
+            Ok::<Box<dyn Stream>, _>(match self.tls.as_ref().filter(|_| may_encrypt) {
+                Some(tls) => Box::new(tls.connect(stream, alpn).await?),
+                None => Box::new(stream),
+            })
+        };
+        let result = tokio::time::timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|it| Err(it.into()));
+        let was_avoided =
+            self.avoided.swap(if result.is_ok() { 0 } else { AVOIDED_SWEEPS }, Ordering::Relaxed) > 0;
+        if let Err(error) = &result
+            && !was_avoided
+        {
+            warn!(%error, "the gateway cannot connect to the endpoint {}", self.address);
+        }
+        result
+    }
+}
+
+// === impl Lease ===
+
+impl Drop for Lease {
+    /// Returns a connection of HTTP/1.1 to the pool. If its response was not read to the end, it never becomes ready.
+    fn drop(&mut self) {
+        if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
+            lock(&self.endpoint.pools[self.worker]).push(Pooled { sender, is_idle: false });
+        }
+    }
+}
+
+// === impl SendError ===
+
+impl SendError {
+    pub(crate) fn timeout() -> SendError {
+        SendError { outcome: Outcome::Failed, failure: Failure::Timeout, cause: Failure::Timeout.into() }
+    }
+
+    fn invalid_request(error: http::Error) -> SendError {
+        SendError { outcome: Outcome::Failed, failure: Failure::InvalidRoute, cause: error.into() }
+    }
+
+    fn not_connected(cause: BoxError) -> SendError {
+        SendError { outcome: Outcome::NotProcessed, failure: Failure::BackendUnavailable, cause }
+    }
+
+    fn from_hyper(error: TrySendError<Request<BackendBody>>, is_reused: bool) -> SendError {
+        let (is_unsent, error) = (error.message().is_some(), error.into_error());
+        // Streams that a GOAWAY frame excludes were not processed either (RFC 9113, section 8.7).
+        let is_refused = error.source().and_then(|it| it.downcast_ref::<h2::Error>()).is_some_and(|error| {
+            error.is_remote()
+                && (error.reason() == Some(h2::Reason::REFUSED_STREAM)
+                    || error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR))
+        });
+        let (outcome, failure) = if is_unsent || is_refused {
+            (Outcome::NotProcessed, Failure::BackendUnavailable)
+        } else if error.is_parse() {
+            (Outcome::Failed, Failure::InvalidResponse)
+        } else if is_reused {
+            (Outcome::ReusedConnectionLost, Failure::BackendUnavailable)
+        } else {
+            (Outcome::Failed, Failure::BackendUnavailable)
+        };
+        SendError { outcome, failure, cause: error.into() }
+    }
+}

@@ -1,0 +1,83 @@
+//! Tests of the supervisor with real gateway processes, each in a network namespace of its own. They need root.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+#[path = "gateway/backend.rs"]
+mod backend;
+#[path = "gateway/fixture.rs"]
+mod fixture;
+#[path = "gateway/lifecycle.rs"]
+mod lifecycle;
+#[path = "gateway/requests.rs"]
+mod requests;
+#[path = "gateway/tls.rs"]
+mod tls;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use hostnet::links::Netlink;
+use libtest_mimic::{Arguments, Trial};
+use nix::sched::{CloneFlags, unshare};
+
+macro_rules! trials {
+    ($($test:path),* $(,)?) => { vec![$(trial(stringify!($test), $test)),*] };
+}
+
+fn main() -> ExitCode {
+    // The supervisor starts this executable as the gateway process.
+    if let [_, internal, _, argument] = &std::env::args().collect::<Vec<_>>()[..]
+        && internal == "internal"
+    {
+        gateway::serve(argument.clone(), release_memory).unwrap();
+        return ExitCode::SUCCESS;
+    }
+    // Its threads must be created outside of the namespaces of the tests.
+    std::sync::LazyLock::force(&fixture::AGENT);
+    let trials = trials![
+        requests::keep_alive_reuses_the_connection_to_the_backend,
+        requests::grpc_streams_with_trailers,
+        requests::retry_sends_the_body_again,
+        requests::timeouts_cover_head_and_body,
+        requests::streamed_body_is_limited,
+        requests::mirror_gets_the_body,
+        requests::smuggled_request_does_not_reach_the_backend,
+        requests::slow_clients_are_disconnected,
+        requests::proxy_protocol_only_from_configured_addresses,
+        requests::requests_are_logged_and_counted,
+        tls::server_name_selects_certificate_and_protocol,
+        tls::client_certificates_are_validated,
+        tls::backend_certificates_are_validated,
+        tls::acme_challenge_has_its_own_certificate,
+        lifecycle::process_has_no_privileges_and_runs_only_with_listeners,
+        lifecycle::port_in_use_is_reported_and_retried,
+        lifecycle::wildcard_and_specific_address_share_a_port,
+        lifecycle::rollouts_drop_no_request_and_no_websocket,
+        lifecycle::crash_refuses_no_connection,
+        lifecycle::next_agent_adopts_or_replaces_the_process,
+        lifecycle::connections_are_refused_near_the_memory_limit,
+    ];
+    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+}
+
+fn trial<F: Future<Output = ()> + 'static>(name: &str, test: fn() -> F) -> Trial {
+    let run = move || {
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            Netlink::open(None).unwrap().up(1).await.unwrap();
+            tokio::time::timeout(Duration::from_secs(180), test()).await.expect("the test hangs");
+        });
+    };
+    let is_root = nix::unistd::geteuid().is_root();
+    Trial::test(name, move || std::thread::spawn(run).join().map_err(|_| "the test has panicked".into()))
+        .with_kind(if is_root { "" } else { "needs root" })
+        .with_ignored_flag(!is_root)
+}
+
+fn release_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the function has no preconditions.
+    unsafe {
+        nix::libc::malloc_trim(0);
+    }
+}
