@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use crate::kind::Kind;
 
 pub use core::persistent_volume_claim::storage_class_name;
+pub use core::volumes::modes as short_access_modes;
 
 mod admissionregistration {
     pub mod match_rules;
@@ -239,6 +240,8 @@ pub const CLUSTER_ROLE_BINDING: &Kind = &rbac::cluster_role_binding::KIND;
 pub const POD_CERTIFICATE_REQUEST: &Kind = &certificates::pod_certificate_request::KIND;
 /// ClusterTrustBundle.
 pub const CLUSTER_TRUST_BUNDLE: &Kind = &certificates::cluster_trust_bundle::KIND;
+/// CSINode.
+pub const CSI_NODE: &Kind = &storage::csi_node::KIND;
 /// Ingress.
 pub const INGRESS: &Kind = &networking::ingress::KIND;
 /// IngressClass.
@@ -249,6 +252,8 @@ pub const LEASE: &Kind = &coordination::lease::KIND;
 pub const NAMESPACE: &Kind = &core::namespace::KIND;
 /// Node.
 pub const NODE: &Kind = &core::node::KIND;
+/// PersistentVolume.
+pub const PERSISTENT_VOLUME: &Kind = &core::persistent_volume::KIND;
 /// PersistentVolumeClaim.
 pub const PERSISTENT_VOLUME_CLAIM: &Kind = &core::persistent_volume_claim::KIND;
 /// Pod.
@@ -271,6 +276,8 @@ pub const SERVICE: &Kind = &core::service::KIND;
 pub const STORAGE_CLASS: &Kind = &storage::storage_class::KIND;
 /// ValidatingAdmissionPolicy.
 pub const VALIDATING_ADMISSION_POLICY: &Kind = &admissionregistration::validating_admission_policy::KIND;
+/// VolumeAttributesClass.
+pub const VOLUME_ATTRIBUTES_CLASS: &Kind = &storage::volume_attributes_class::KIND;
 
 /// Returns the kind with a group and plural name, in any version.
 pub fn find(group: &str, plural: &str) -> Option<&'static Kind> {

@@ -23,10 +23,10 @@ pub(crate) mod scheduling;
 pub(crate) mod signer;
 pub(crate) mod structural_schema;
 pub(crate) mod volume_claims;
-mod volume_drivers;
+pub(crate) mod volume_drivers;
 mod volume_files;
 mod volume_mounts;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::collections::BTreeSet;
 use std::fmt;

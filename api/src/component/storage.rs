@@ -33,6 +33,12 @@ pub const PV_PROTECTION: &str = "kubernetes.io/pv-protection";
 /// Finalizer that keeps a VolumeAttributesClass while a claim or volume names it.
 pub const VAC_PROTECTION: &str = "kubernetes.io/vac-protection";
 
+/// Deprecated topology labels of nodes and volumes, each with the label that replaces it.
+pub const BETA_TOPOLOGY_LABELS: [(&str, &str); 2] = [
+    ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+    ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+];
+
 /// Returns the name of the claim of a generic ephemeral volume.
 pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
     format!("{pod}-{volume}")
@@ -41,6 +47,11 @@ pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
 /// Returns the name of a CSI volume in `volumesInUse` and `volumesAttached` of a node's status.
 pub fn unique_volume_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")
+}
+
+/// Returns the driver and the handle in a [`unique_volume_name`].
+pub fn split_unique_volume_name(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix("kubernetes.io/csi/")?.split_once('^')
 }
 
 /// Returns the name of the VolumeAttachment of a CSI volume on a node.

@@ -51,16 +51,21 @@ pub fn each_pod_term(affinity: Field<'_, '_>, mut visit: impl FnMut(Field<'_, '_
 
 fn check_node_affinity(affinity: Field<'_, '_>, errors: &mut ErrorList) {
     if let Some(required) = affinity.find(REQUIRED) {
-        let terms = required.get("nodeSelectorTerms");
-        if list(terms.value).is_empty() {
-            errors.required(&terms, "must have at least one node selector term");
-        }
-        terms.items().for_each(|term| check_node_term(term, names::label_value, errors));
+        check_node_selector(required, errors);
     }
     for weighted in affinity.get(PREFERRED).items() {
         // An invalid value only causes a warning.
         check_node_term(weighted.get("preference"), |_| Vec::new(), errors);
     }
+}
+
+/// Checks the required node affinity of a pod or volume.
+pub fn check_node_selector(selector: Field<'_, '_>, errors: &mut ErrorList) {
+    let terms = selector.get("nodeSelectorTerms");
+    if list(terms.value).is_empty() {
+        errors.required(&terms, "must have at least one node selector term");
+    }
+    terms.items().for_each(|term| check_node_term(term, names::label_value, errors));
 }
 
 fn check_node_term(term: Field<'_, '_>, check_value: fn(&str) -> Vec<String>, errors: &mut ErrorList) {

@@ -11,9 +11,13 @@ use crate::names;
 const MAX_DRIVER_BYTES: usize = 63;
 const INVALID_LUN: &str = "must be between 0 and 255, inclusive";
 
+pub fn check_csi_driver_name(name: Field<'_, '_>, errors: &mut ErrorList) {
+    name.max_bytes(MAX_DRIVER_BYTES, errors);
+    name.check_required(|name| names::dns1123_subdomain(&name.to_lowercase()), errors);
+}
+
 pub fn check_csi(source: Field<'_, '_>, errors: &mut ErrorList) {
-    source.get("driver").max_bytes(MAX_DRIVER_BYTES, errors);
-    source.get("driver").check_required(|name| names::dns1123_subdomain(&name.to_lowercase()), errors);
+    check_csi_driver_name(source.get("driver"), errors);
     if let Some(secret) = source.find("nodePublishSecretRef") {
         secret.get("name").require(errors);
         secret.at(&source).get("name").check(names::dns1123_subdomain, errors);

@@ -75,14 +75,11 @@ pub fn check<'v>(volumes: Field<'v, '_>, pod_name: &str, errors: &mut ErrorList)
 
 fn check_source(volume: Field<'_, '_>, errors: &mut ErrorList) {
     let mut types = TYPES.iter().filter(|(name, ..)| volume.has(name));
-    let Some((name, required, check)) = types.next() else {
+    let Some((name, ..)) = types.next() else {
         return errors.required(&volume, "must specify a volume type");
     };
     let source = volume.get(name);
-    for field in *required {
-        source.get(field).require(errors);
-    }
-    check(source, errors);
+    check_type(name, source, errors);
     types.for_each(|(other, ..)| {
         errors.forbidden(&volume.field(other), "may not specify more than 1 volume type")
     });
@@ -92,6 +89,15 @@ fn check_source(volume: Field<'_, '_>, errors: &mut ErrorList) {
         let detail = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.";
         volume.get("name").invalid(detail, errors);
     }
+}
+
+/// Checks the source of a volume of the type `name`.
+pub fn check_type(name: &str, source: Field<'_, '_>, errors: &mut ErrorList) {
+    let Some((_, required, check)) = TYPES.iter().find(|(known, ..)| *known == name) else { return };
+    for field in *required {
+        source.get(field).require(errors);
+    }
+    check(source, errors);
 }
 
 /// Checks `POD-VOLUME`, the name of the claim of an ephemeral volume: it must be valid, and no other volume can use it.

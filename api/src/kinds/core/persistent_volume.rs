@@ -1,8 +1,10 @@
 //! PersistentVolume: storage that a claim can use.
 
 use super::volumes::{class, modes, phase};
+use crate::component::storage::BETA_TOPOLOGY_LABELS;
 use crate::kind::prelude::*;
 use crate::validation::volume_claims::{check_modes, check_positive};
+use crate::validation::{Field, volume_drivers, volumes};
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -13,8 +15,7 @@ pub const KIND: Kind = Kind {
         short: &["pv"],
         categories: &[],
     },
-    subresources: &[STATUS],
-    no_controller: true,
+    subresources: &[Subresource { prepare_for_update: set_phase_transition_time, ..STATUS }],
     set_defaults,
     prepare_for_create,
     validate,
@@ -28,6 +29,21 @@ pub const KIND: Kind = Kind {
 fn prepare_for_create(volume: &mut JsonObject, context: &CreateContext<'_>) {
     let status = json!({"phase": "Pending", "lastPhaseTransitionTime": context.time});
     volume.insert("status".to_owned(), status);
+}
+
+/// Sets `lastPhaseTransitionTime`, unless the client has set it.
+fn set_phase_transition_time(new: &mut Value, old: &Value, time: &str) {
+    const FIELD: &str = "lastPhaseTransitionTime";
+    let Some(status) = new.get_mut("status").filter(|status| status.is_object()) else { return };
+    let before = &old["status"];
+    if !status[FIELD].is_null() && status[FIELD] != before[FIELD] {
+        return;
+    }
+    if status["phase"] != before["phase"] {
+        status[FIELD] = time.into();
+    } else if !before[FIELD].is_null() {
+        status[FIELD] = before[FIELD].clone();
+    }
 }
 
 const COLUMNS: Columns = Columns {
@@ -145,60 +161,76 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         &spec["persistentVolumeReclaimPolicy"],
         &["Delete", "Recycle", "Retain"],
     );
-    let mut sources = VOLUME_SOURCES.iter().filter(|source| !spec[**source].is_null());
-    if sources.next().is_none() {
-        errors.required(&root, "must specify a volume type");
+    let spec = Field::new(spec, &root);
+    check_source(spec, errors);
+    if let Some(affinity) = spec.find("nodeAffinity") {
+        match affinity.find("required") {
+            Some(required) => scheduling::check_node_selector(required, errors),
+            None => errors.required(&affinity.field("required"), "must specify required node constraints"),
+        }
+    } else if spec.has("local") {
+        errors.required(&root.field("nodeAffinity"), "Local volume requires node affinity");
     }
-    for source in sources {
-        errors.forbidden(&root.field(source), "may not specify more than 1 volume type");
+    if spec.value["hostPath"]["path"] == "/" && spec.text_of("persistentVolumeReclaimPolicy") == "Recycle" {
+        let detail = "may not be 'recycle' for a hostPath mount of '/'";
+        errors.forbidden(&root.field("persistentVolumeReclaimPolicy"), detail);
     }
-    if spec["local"].is_object() {
-        if text(&spec["local"]["path"]).is_empty() {
-            errors.required(&root.field("local").field("path"), "");
-        }
-        if !is_set(&spec["nodeAffinity"]) {
-            errors.required(&root.field("nodeAffinity"), "Local volume requires node affinity");
-        }
+}
+
+fn check_source(spec: Field<'_, '_>, errors: &mut ErrorList) {
+    let mut types = VOLUME_SOURCES.iter().filter(|name| spec.has(name));
+    match types.next().copied() {
+        None => errors.required(&spec, "must specify a volume type"),
+        Some("csi") => check_csi(spec.get("csi"), errors),
+        Some("local") => spec.get("local").get("path").check_required(names::path_without_backsteps, errors),
+        Some(name) => volumes::check_type(name, spec.get(name), errors),
     }
-    let host = text(&spec["hostPath"]["path"]);
-    if spec["hostPath"].is_object() {
-        let field_path = root.field("hostPath");
-        if host.is_empty() {
-            errors.required(&field_path.field("path"), "");
-        }
-        if host.split('/').any(|part| part == "..") {
-            errors.invalid(&field_path.field("path"), host, "must not contain '..'");
-        }
-        if host == "/" && spec["persistentVolumeReclaimPolicy"] == "Recycle" {
-            let detail = "may not be 'recycle' for a hostPath mount of '/'";
-            errors.forbidden(&root.field("persistentVolumeReclaimPolicy"), detail);
-        }
-    }
-    if spec["nfs"].is_object() {
-        for field in ["server", "path"] {
-            if text(&spec["nfs"][field]).is_empty() {
-                errors.required(&root.field("nfs").field(field), "");
-            }
-        }
-    }
-    if spec["csi"].is_object() {
-        for field in ["driver", "volumeHandle"] {
-            if text(&spec["csi"][field]).is_empty() {
-                errors.required(&root.field("csi").field(field), "");
-            }
-        }
+    types.for_each(|other| errors.forbidden(&spec.field(other), "may not specify more than 1 volume type"));
+}
+
+fn check_csi(source: Field<'_, '_>, errors: &mut ErrorList) {
+    const SECRETS: [&str; 4] = [
+        "controllerPublishSecretRef",
+        "controllerExpandSecretRef",
+        "nodePublishSecretRef",
+        "nodeExpandSecretRef",
+    ];
+    volume_drivers::check_csi_driver_name(source.get("driver"), errors);
+    source.get("volumeHandle").require(errors);
+    for secret in SECRETS.iter().filter_map(|name| source.find(name)) {
+        secret.get("name").check_required(names::dns1123_subdomain, errors);
+        secret.get("namespace").check_required(names::dns1123_label, errors);
     }
 }
 
 /// Checks the immutable fields of a PersistentVolume.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let (now, before) = (&new["spec"], &old["spec"]);
+    let (mut now, before) = (new["spec"].clone(), &old["spec"]);
+    // A volume can get a Secret for expansion later.
+    if let Some(Value::Object(csi)) = now.get_mut("csi")
+        && before["csi"]["controllerExpandSecretRef"].is_null()
+    {
+        csi.remove("controllerExpandSecretRef");
+    }
     if VOLUME_SOURCES.iter().any(|source| now[*source] != before[*source]) {
         let field_path = FieldPath::root("spec.persistentvolumesource");
         errors.forbidden(&field_path, "spec.persistentvolumesource is immutable after creation");
     }
-    if now["volumeMode"] != before["volumeMode"] {
-        let field_path = FieldPath::root("spec.volumeMode");
-        errors.invalid(&field_path, now["volumeMode"].clone(), "field is immutable");
+    check_same(new, old, &["spec", "volumeMode"], errors);
+    let affinity = &now["nodeAffinity"];
+    if !before["nodeAffinity"].is_null()
+        && with_stable_labels(affinity) != with_stable_labels(&before["nodeAffinity"])
+    {
+        let detail = "field is immutable, except for updating from beta label to GA";
+        errors.invalid(&FieldPath::root("nodeAffinity"), affinity.clone(), detail);
     }
+    if !before["volumeAttributesClassName"].is_null() && now["volumeAttributesClassName"].is_null() {
+        let field_path = FieldPath::root("spec.volumeAttributesClassName");
+        errors.forbidden(&field_path, "update from non-nil value to nil is forbidden");
+    }
+}
+
+/// Returns the JSON of a node affinity in which deprecated topology labels are replaced.
+fn with_stable_labels(affinity: &Value) -> String {
+    BETA_TOPOLOGY_LABELS.iter().fold(affinity.to_string(), |json, (beta, stable)| json.replace(beta, stable))
 }

@@ -1,6 +1,7 @@
 //! PersistentVolumeClaim: request for storage.
 
 use super::volumes::{class, modes, phase};
+use crate::component::storage::BETA_STORAGE_CLASS;
 use crate::kind::prelude::*;
 use crate::validation::{Field, volume_claims};
 
@@ -13,12 +14,13 @@ pub const KIND: Kind = Kind {
         short: &["pvc"],
         categories: &[],
     },
-    subresources: &[STATUS],
-    no_controller: true,
+    subresources: &[Subresource { validate_update: validate_status, ..STATUS }],
     set_defaults,
     prepare_for_create: |claim, _| {
         claim.insert("status".to_owned(), json!({"phase": "Pending"}));
+        normalize_data_sources(object_in(claim, "spec"));
     },
+    prepare_for_update: |claim, _| normalize_data_sources(object_in(claim, "spec")),
     validate,
     validate_update,
     generation: Generation::Absent,
@@ -53,6 +55,24 @@ pub fn set_defaults(map: &mut JsonObject) {
     }
 }
 
+/// Copies `dataSource` to `dataSourceRef`, or the reverse. A `dataSource` alone is dropped unless it is a claim or a
+/// snapshot. <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#data-source-references>
+fn normalize_data_sources(spec: &mut JsonObject) {
+    match (spec.get("dataSource").cloned(), spec.get("dataSourceRef").cloned()) {
+        (Some(source), None) => match (text(&source["apiGroup"]), text(&source["kind"])) {
+            ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot") => {
+                spec.insert("dataSourceRef".to_owned(), source);
+            }
+            _ => drop(spec.remove("dataSource")),
+        },
+        (None, Some(Value::Object(mut reference))) if !reference.get("namespace").is_some_and(is_set) => {
+            reference.remove("namespace");
+            spec.insert("dataSource".to_owned(), reference.into());
+        }
+        _ => {}
+    }
+}
+
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
     let bound = !cell::str(&spec["volumeName"]).is_empty();
@@ -73,46 +93,80 @@ pub fn validate(object: &Value, errors: &mut ErrorList) {
     volume_claims::check_spec(Field::root(object).get("spec"), errors);
 }
 
-/// Checks the immutable fields of a PersistentVolumeClaim: only the requested size and the VolumeAttributesClass of a
-/// bound claim can change. The size cannot shrink below the capacity.
+/// Checks the immutable fields of a PersistentVolumeClaim. Volume and class can be set once. The requested size and
+/// the VolumeAttributesClass can change while the claim is bound.
 fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec");
-    let (now, before) = (&new["spec"], &old["spec"]);
-    let mut comparable = now.clone();
-    let is_bound = text(&old["status"]["phase"]) == "Bound";
-    let mut restore = |field: &str| match before.get(field) {
-        Some(value) => comparable[field] = value.clone(),
-        None => drop(comparable.as_object_mut().map(|spec| spec.remove(field))),
+    let spec_of = |claim: &Value| {
+        let mut spec = claim["spec"].as_object().cloned().unwrap_or_default();
+        normalize_data_sources(&mut spec);
+        spec
     };
-    if is_bound {
-        restore("resources");
-        restore("volumeAttributesClassName");
+    let (mut now, before) = (spec_of(new), spec_of(old));
+    if old["status"]["phase"] == "Bound" {
+        restore_field(&mut now, &before, "volumeAttributesClassName");
+        if let Some(size) = now.get_mut("resources").and_then(|it| it.pointer_mut("/requests/storage")) {
+            *size = old["spec"]["resources"]["requests"]["storage"].clone();
+        }
     }
-    // `volumeName` can be set once, to bind the claim.
-    if text(&before["volumeName"]).is_empty() {
-        restore("volumeName");
+    if text(&old["spec"]["volumeName"]).is_empty() {
+        restore_field(&mut now, &before, "volumeName");
     }
-    if comparable != *before {
+    let (class, old_class) = (storage_class_name(new), storage_class_name(old));
+    if old["spec"]["storageClassName"].is_null() && new["spec"]["storageClassName"].as_str() == class {
+        restore_field(&mut now, &before, "storageClassName");
+    }
+    if now != before {
         let detail = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-        errors.forbidden(&root, detail);
+        errors.forbidden(&FieldPath::root("spec"), detail);
+    } else if class != old_class && (old_class.is_some() || new["spec"]["storageClassName"].is_null()) {
+        let annotations = FieldPath::root("metadata.annotations");
+        errors.invalid(
+            &annotations.field(BETA_STORAGE_CLASS),
+            class.unwrap_or_default(),
+            "field is immutable",
+        );
     }
-    let size = |spec: &Value| -> Option<Quantity> {
-        spec["resources"]["requests"]["storage"].as_str()?.parse().ok()
-    };
-    let capacity =
-        old["status"]["capacity"]["storage"].as_str().and_then(|text| text.parse::<Quantity>().ok());
-    if let (Some(new_size), Some(old_size), Some(capacity)) = (size(now), size(before), capacity)
-        && new_size.milli_value() < old_size.milli_value()
-        && new_size.milli_value() < capacity.milli_value()
+    check_size_update(new, old, errors);
+    if !old["status"]["currentVolumeAttributesClassName"].is_null()
+        && is_set(&old["spec"]["volumeAttributesClassName"])
+        && !is_set(&new["spec"]["volumeAttributesClassName"])
     {
+        let value = if new["spec"]["volumeAttributesClassName"].is_null() { "nil" } else { "empty string" };
+        let detail =
+            format!("update to {value} is forbidden when status.currentVolumeAttributesClassName is not nil");
+        errors.forbidden(&FieldPath::root("spec.volumeAttributesClassName"), detail);
+    }
+}
+
+/// The request can only shrink to retry a failed expansion with a smaller size, which is still above the capacity.
+fn check_size_update(new: &Value, old: &Value, errors: &mut ErrorList) {
+    let size = |resources: &Value| resources["storage"].as_str()?.parse::<Quantity>().ok();
+    let requested = |claim: &Value| size(&claim["spec"]["resources"]["requests"]);
+    if requested(new) < requested(old) && requested(new) <= size(&old["status"]["capacity"]) {
         let field_path = FieldPath::root("spec.resources.requests.storage");
         errors.forbidden(&field_path, "field can not be less than status.capacity");
     }
 }
 
+fn validate_status(new: &Value, _: &Value, errors: &mut ErrorList) {
+    const RESIZE_STATES: &[&str] = &[
+        "ControllerResizeInProgress",
+        "ControllerResizeInfeasible",
+        "NodeResizeInProgress",
+        "NodeResizeInfeasible",
+        "NodeResizePending",
+    ];
+    let root = FieldPath::root("status");
+    for field in ["capacity", "allocatedResources"] {
+        scheduling::check_quantities(&new["status"][field], &root.field(field), errors);
+    }
+    for (_, state) in entries(&new["status"]["allocatedResourceStatuses"]) {
+        errors.one_of(&root.field("allocatedResourceStatuses"), state, RESIZE_STATES);
+    }
+}
+
 /// Part of the quota resource names that limit one storage class.
 const CLASS: &str = ".storageclass.storage.k8s.io/";
-const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 const CLAIMS: &str = "persistentvolumeclaims";
 const STORAGE: &str = "requests.storage";
 
@@ -146,7 +200,7 @@ fn add_usage(object: &Value, _: Timestamp, usage: &mut ResourceList) {
 
 /// Returns the storage class of a claim. `Some("")` means that the claim must not get the default class.
 pub fn storage_class_name(claim: &Value) -> Option<&str> {
-    let annotation = claim["metadata"]["annotations"].get(CLASS_ANNOTATION).and_then(Value::as_str);
+    let annotation = claim["metadata"]["annotations"].get(BETA_STORAGE_CLASS).and_then(Value::as_str);
     annotation.or_else(|| claim["spec"]["storageClassName"].as_str())
 }
 

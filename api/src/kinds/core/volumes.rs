@@ -1,8 +1,7 @@
 //! What PersistentVolumes and PersistentVolumeClaims share.
 
+use crate::component::storage::BETA_STORAGE_CLASS;
 use crate::kind::prelude::*;
-
-const CLASS_BETA: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Returns the short names of access modes, in a fixed order.
 pub fn modes(value: &Value) -> Value {
@@ -18,7 +17,7 @@ pub fn modes(value: &Value) -> Value {
 }
 
 pub fn class(object: &Value) -> String {
-    match cell::str(&object["metadata"]["annotations"][CLASS_BETA]) {
+    match cell::str(&object["metadata"]["annotations"][BETA_STORAGE_CLASS]) {
         "" => cell::str(&object["spec"]["storageClassName"]).to_owned(),
         class => class.to_owned(),
     }

@@ -12,7 +12,6 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     requires_resource_version: true,
-    no_controller: true,
     set_defaults,
     validate,
     validate_update: |new, old, errors| {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::kind::prelude::*;
+use crate::validation::{Field, volume_drivers};
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -14,8 +15,8 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     requires_resource_version: true,
-    no_controller: true,
     validate,
+    validate_update,
     generation: Generation::Absent,
     columns: COLUMNS,
     returns_deleted: true,
@@ -30,18 +31,30 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn validate(object: &Value, errors: &mut ErrorList) {
-    let root = FieldPath::root("spec.drivers");
+    const MAX_NODE_ID_BYTES: usize = 256;
     let mut seen = BTreeSet::new();
-    for (at, driver) in list(&object["spec"]["drivers"]).iter().enumerate() {
-        let field_path = root.index(at);
-        for field in ["name", "nodeID"] {
-            if text(&driver[field]).is_empty() {
-                errors.required(&field_path.field(field), "");
-            }
+    for driver in Field::root(object).get("spec").get("drivers").items() {
+        volume_drivers::check_csi_driver_name(driver.get("name"), errors);
+        driver.get("nodeID").require(errors);
+        driver.get("nodeID").max_bytes(MAX_NODE_ID_BYTES, errors);
+        errors
+            .not_negative(&driver.field("allocatable").field("count"), &driver.value["allocatable"]["count"]);
+        driver.get("topologyKeys").items().for_each(|key| key.check(names::qualified_name, errors));
+        if !seen.insert(driver.text_of("name")) {
+            errors.duplicate(&driver.field("name"), driver.text_of("name"));
         }
-        let name = text(&driver["name"]);
-        if !seen.insert(name) {
-            errors.duplicate(&field_path.field("name"), name);
+    }
+}
+
+/// Drivers can be added and removed. Of an existing one, only `allocatable` can change.
+fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
+    for driver in list(&new["spec"]["drivers"]) {
+        let before = list(&old["spec"]["drivers"]).iter().find(|before| before["name"] == driver["name"]);
+        if before.is_some_and(|before| {
+            before["nodeID"] != driver["nodeID"]
+                || list(&before["topologyKeys"]) != list(&driver["topologyKeys"])
+        }) {
+            errors.invalid(&FieldPath::root("spec.drivers"), driver.clone(), "field is immutable");
         }
     }
 }

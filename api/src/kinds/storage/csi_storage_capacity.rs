@@ -12,7 +12,6 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     requires_resource_version: true,
-    no_controller: true,
     validate,
     validate_update: |new, old, errors| {
         check_same(new, old, &["nodeTopology"], errors);
@@ -27,6 +26,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         "" => errors.required(&FieldPath::root("storageClassName"), ""),
         class => errors.reasons(&FieldPath::root("storageClassName"), class, names::dns1123_subdomain(class)),
     }
+    labels::check_selector(&object["nodeTopology"], &FieldPath::root("nodeTopology"), errors);
     for field in ["capacity", "maximumVolumeSize"] {
         let quantity = object[field].as_str().and_then(|text| text.parse::<Quantity>().ok());
         if quantity.is_some_and(|quantity| quantity.is_negative()) {

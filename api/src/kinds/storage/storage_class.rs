@@ -1,6 +1,10 @@
 //! StorageClass: how volumes are provisioned.
 
+use std::collections::BTreeSet;
+
+use crate::component::storage::IS_DEFAULT_CLASS;
 use crate::kind::prelude::*;
+use crate::validation::Field;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -11,7 +15,6 @@ pub const KIND: Kind = Kind {
         short: &["sc"],
         categories: &[],
     },
-    no_controller: true,
     set_defaults,
     validate,
     validate_update: |new, old, errors| {
@@ -36,10 +39,6 @@ const COLUMNS: Columns = Columns {
     cells,
 };
 
-const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
-
-const IS_DEFAULT_BETA: &str = "storageclass.beta.kubernetes.io/is-default-class";
-
 fn set_defaults(map: &mut JsonObject) {
     set_default(map, "reclaimPolicy", "Delete");
     set_default(map, "volumeBindingMode", "Immediate");
@@ -47,7 +46,7 @@ fn set_defaults(map: &mut JsonObject) {
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     let annotations = &object["metadata"]["annotations"];
-    let default = annotations[IS_DEFAULT] == "true" || annotations[IS_DEFAULT_BETA] == "true";
+    let default = IS_DEFAULT_CLASS.iter().any(|key| annotations[*key] == "true");
     let name = cell::str(&object["metadata"]["name"]);
     vec![
         if default { format!("{name} (default)").into() } else { name.into() },
@@ -87,4 +86,17 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         &object["volumeBindingMode"],
         &["Immediate", "WaitForFirstConsumer"],
     );
+    Field::root(object).get("allowedTopologies").items().for_each(|term| check_topology(term, errors));
+}
+
+fn check_topology(term: Field<'_, '_>, errors: &mut ErrorList) {
+    let mut keys = BTreeSet::new();
+    for expression in term.get("matchLabelExpressions").items() {
+        let key = expression.get("key");
+        key.or_empty().check(names::qualified_name, errors);
+        expression.get("values").require(errors);
+        if !keys.insert(key.text()) {
+            errors.duplicate(&key, key.text());
+        }
+    }
 }

@@ -13,7 +13,6 @@ pub const KIND: Kind = Kind {
     },
     requires_resource_version: true,
     subresources: &[STATUS_ONLY],
-    no_controller: true,
     validate,
     validate_update: |new, old, errors| {
         check_same(new, old, &["spec"], errors);

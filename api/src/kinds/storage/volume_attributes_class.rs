@@ -11,7 +11,6 @@ pub const KIND: Kind = Kind {
         short: &["vac"],
         categories: &[],
     },
-    no_controller: true,
     validate,
     validate_update: |new, old, errors| forbid_changes(new, old, &["driverName", "parameters"], errors),
     generation: Generation::Absent,
