@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use api::component::storage::ephemeral_claim_name;
 use serde_json::Value;
 
 use crate::object::{items, meta};
@@ -97,7 +98,7 @@ fn add_volume<'a>(found: &mut Vec<PodReference<'a>>, pod: &'a Value, volume: &'a
         add(found, resource, path.iter().fold(&volume[*source], |value, field| &value[*field]));
     }
     if volume["ephemeral"].is_object() {
-        let name = format!("{}-{}", meta(pod, "name"), volume["name"].as_str().unwrap_or_default());
+        let name = ephemeral_claim_name(meta(pod, "name"), volume["name"].as_str().unwrap_or_default());
         found.push(PodReference { resource: "persistentvolumeclaims", name: name.into() });
     }
     for source in items(&volume["projected"]["sources"]) {

@@ -55,6 +55,16 @@ fn options_and_media_types_are_checked() {
 }
 
 #[test]
+fn storage_objects_are_validated_and_protected() {
+    check(include_str!("fixtures/storage.txt"));
+}
+
+#[test]
+fn nodes_reach_only_the_volumes_of_their_pods() {
+    check(include_str!("fixtures/node_volumes.txt"));
+}
+
+#[test]
 fn evictions_respect_disruption_budgets() {
     check(include_str!("fixtures/evictions.txt"));
 }

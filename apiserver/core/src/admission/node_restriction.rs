@@ -49,6 +49,11 @@ fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
         (Delete, _) if is_pod => check_pod_access(call, old, "delete")?,
         (Create, _) if is_node => create_node(call, new, &mut admission.txn)?,
         (Update, _) if is_node => update_node(call, new, old)?,
+        (Update, "status") if call.is(kinds::PERSISTENT_VOLUME_CLAIM) => update_claim_status(call, new, old)?,
+        (Create, _) if call.is(kinds::CSI_NODE) && Some(meta(new, "name")) != call.user.node() => {
+            let why = "can only access CSINode with the same name as the requesting node";
+            return Err(admission.forbidden(new, why));
+        }
         (Create, _) if call.is(kinds::LEASE) => create_lease(call, new)?,
         (Create, _) if call.is(kinds::CERTIFICATE_SIGNING_REQUEST) => create_csr(call, new)?,
         (Create, "") if call.is(kinds::POD_CERTIFICATE_REQUEST) => {
@@ -285,6 +290,28 @@ fn check_pod_access_by_node(
             Err(call.forbidden(name, why))
         }
     }
+}
+
+/// A node may change only the fields of a claim that report the expansion of its volume.
+fn update_claim_status(call: &RequestContext<'_>, new: &Value, old: &Value) -> Result<(), ApiError> {
+    const WRITABLE: [(&str, &[&str]); 2] = [
+        ("metadata", &["managedFields", "resourceVersion"]),
+        ("status", &["allocatedResourceStatuses", "allocatedResources", "capacity", "conditions"]),
+    ];
+    let Some(own) = call.user.node() else { return Ok(()) };
+    for (part, writable) in WRITABLE {
+        let mut fields =
+            [new, old].into_iter().filter_map(|claim| claim[part].as_object()).flat_map(|it| it.keys());
+        if let Some(field) =
+            fields.find(|it| !writable.contains(&it.as_str()) && new[part][*it] != old[part][*it])
+        {
+            let why = format!(
+                "node {own:?} is not allowed to update fields other than status.quantity and status.conditions: {part}.{field}"
+            );
+            return Err(call.forbidden(meta(old, "name"), why));
+        }
+    }
+    Ok(())
 }
 
 /// A node may create only its own Lease.

@@ -1,21 +1,30 @@
-//! StorageObjectInUseProtection: gives new claims the finalizer that keeps them as long as pods use them. Volumes and
-//! VolumeAttributesClasses get none, because no controller would remove it.
+//! StorageObjectInUseProtection: gives new claims, volumes and VolumeAttributesClasses the finalizer that keeps them
+//! as long as they are in use.
+
+use api::component::storage::{PV_PROTECTION, PVC_PROTECTION, VAC_PROTECTION};
 
 use super::plugin::prelude::*;
 
-pub const PLUGIN: Plugin = Plugin {
-    handles: |admission| admission.creates(kinds::PERSISTENT_VOLUME_CLAIM),
-    mutate,
-    ..Plugin::NO_OP
-};
+pub const PLUGIN: Plugin =
+    Plugin { handles: |admission| finalizer(admission).is_some(), mutate, ..Plugin::NO_OP };
 
-const FINALIZER: &str = "kubernetes.io/pvc-protection";
+/// Returns the finalizer for the object that a request creates.
+fn finalizer(admission: &Admission<'_>) -> Option<&'static str> {
+    let by_kind = [
+        (kinds::PERSISTENT_VOLUME_CLAIM, PVC_PROTECTION),
+        (kinds::PERSISTENT_VOLUME, PV_PROTECTION),
+        (kinds::VOLUME_ATTRIBUTES_CLASS, VAC_PROTECTION),
+    ];
+    by_kind.into_iter().find(|(kind, _)| admission.creates(kind)).map(|(_, finalizer)| finalizer)
+}
 
-fn mutate(_: &mut Admission<'_>, claim: &mut Value) -> PlanResult<()> {
-    if let Value::Array(finalizers) = object::meta_mut(claim).entry("finalizers").or_insert_with(|| json!([]))
-        && !finalizers.iter().any(|finalizer| finalizer == FINALIZER)
+fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
+    if let Some(finalizer) = finalizer(admission)
+        && let Value::Array(finalizers) =
+            object::meta_mut(new).entry("finalizers").or_insert_with(|| json!([]))
+        && !finalizers.iter().any(|each| each == finalizer)
     {
-        finalizers.push(FINALIZER.into());
+        finalizers.push(finalizer.into());
     }
     Ok(())
 }

@@ -6,6 +6,8 @@ use super::{AuthzAttributes, AuthzDecision};
 use crate::cluster_state::ClusterState;
 use crate::{json_scan, pod_references, storage_keys};
 
+mod volumes;
+
 /// Permissions of every node, as (verbs, group, resource).
 const ALWAYS: &[(&[&str], &str, &str)] = &[
     (&["create"], "authentication.k8s.io", "tokenreviews"),
@@ -34,9 +36,17 @@ pub fn authorize(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttribu
         return AuthzDecision::NoOpinion(String::new());
     }
     match (attributes.group, attributes.resource) {
-        ("", "secrets" | "configmaps" | "persistentvolumeclaims") | ("resource.k8s.io", "resourceclaims") => {
+        ("", "configmaps") | ("resource.k8s.io", "resourceclaims") => {
             authorize_referenced(state, node, attributes)
         }
+        ("", "secrets") => match authorize_referenced(state, node, attributes) {
+            AuthzDecision::NoOpinion(_) if volumes::needs_secret(state, node, attributes) => allow(),
+            decision => decision,
+        },
+        ("", "persistentvolumeclaims") => volumes::authorize_claim(state, node, attributes),
+        ("", "persistentvolumes") => volumes::authorize_volume(state, node, attributes),
+        ("storage.k8s.io", "volumeattachments") => volumes::authorize_attachment(state, node, attributes),
+        ("storage.k8s.io", "csinodes") => volumes::authorize_csi_node(node, attributes),
         ("", "serviceaccounts") => authorize_service_account(state, node, attributes),
         ("", "pods") => authorize_pods(state, node, attributes),
         ("", "nodes") => authorize_node(node, attributes),

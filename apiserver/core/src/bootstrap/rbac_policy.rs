@@ -44,8 +44,24 @@ const SCHEDULER: &[RoleRuleSpec] = &[
     (&["policy"], &["poddisruptionbudgets"], READ),
     (&[""], &["persistentvolumeclaims", "persistentvolumes"], READ),
     (&["storage.k8s.io"], &["storageclasses", "csinodes", "csidrivers", "csistoragecapacities"], READ),
+    (&["storage.k8s.io"], &["volumeattachments"], READ),
     (&["authentication.k8s.io"], &["tokenreviews"], &["create"]),
     (&["authorization.k8s.io"], &["subjectaccessreviews"], &["create"]),
+];
+
+/// Permissions with which a scheduler reserves volumes and selects the node of claims.
+const VOLUME_SCHEDULER: &[RoleRuleSpec] = &[
+    (&[""], &["persistentvolumeclaims", "persistentvolumes"], &["get", "list", "patch", "update", "watch"]),
+    (&["storage.k8s.io"], &["storageclasses"], READ),
+];
+
+/// Permissions of external provisioners.
+const VOLUME_PROVISIONER: &[RoleRuleSpec] = &[
+    EVENTS,
+    (&[""], &["events"], &["watch"]),
+    (&[""], &["persistentvolumeclaims"], &["get", "list", "update", "watch"]),
+    (&[""], &["persistentvolumes"], &["create", "delete", "get", "list", "watch"]),
+    (&["storage.k8s.io"], &["storageclasses"], READ),
 ];
 
 /// Includes the permissions for the caches that all controllers share.
@@ -221,6 +237,8 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
         ("system:basic-user", basic, json!({})),
         ("system:kube-controller-manager", rules_of(&[CONTROLLER_MANAGER]), json!({})),
         ("system:kube-scheduler", rules_of(&[SCHEDULER]), json!({})),
+        ("system:volume-scheduler", rules_of(&[VOLUME_SCHEDULER]), json!({})),
+        ("system:persistent-volume-provisioner", rules_of(&[VOLUME_PROVISIONER]), json!({})),
         ("system:node-proxier", rules_of(&[NODE_PROXIER]), json!({})),
         ("system:orlop:proxy-synced-revision", rules_of(&[SYNCED_REVISION]), json!({})),
         ("system:kube-dns", rules_of(&[DNS]), json!({})),
@@ -255,6 +273,7 @@ fn bindings() -> Vec<(&'static str, Value)> {
             user("system:kube-controller-manager"),
         ),
         ("system:kube-scheduler", "system:kube-scheduler", user("system:kube-scheduler")),
+        ("system:volume-scheduler", "system:volume-scheduler", user("system:kube-scheduler")),
         ("system:monitoring", "system:monitoring", group("system:monitoring")),
         ("system:node-proxier", "system:node-proxier", kube_proxy()),
         ("system:orlop:join-node", "system:orlop:join-node", group(admin_api::NODE_BOOTSTRAPPERS)),

@@ -1,0 +1,135 @@
+//! What a node may access to mount persistent volumes: the claims of its pods, their volumes, the Secrets that these
+//! name for nodes, its VolumeAttachments and its CSINode.
+
+use serde_json::Value;
+
+use super::{allow, authorize_referenced, check_reference, no_opinion};
+use crate::authz::{AuthzAttributes, AuthzDecision};
+use crate::cluster_state::ClusterState;
+use crate::object::{self, meta};
+use crate::{json_scan, pod_references, storage_keys};
+
+const CLAIMS: &str = "persistentvolumeclaims";
+const VOLUMES: &str = "persistentvolumes";
+
+/// Secrets of a CSI volume that the node passes to the driver. The others are for the driver's controller.
+const NODE_SECRETS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
+
+/// Claims: a node may read those of its pods, and write their status. NodeRestriction checks the fields.
+pub(super) fn authorize_claim(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
+    match (attributes.subresource, attributes.verb) {
+        ("status", "update" | "patch") if !attributes.namespace.is_empty() => {
+            check_reference(state, node, attributes)
+        }
+        _ => authorize_referenced(state, node, attributes),
+    }
+}
+
+/// Volumes: a node may read those that are reserved for a claim of its pods.
+pub(super) fn authorize_volume(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
+    if !reads_one_object(attributes) {
+        return no_opinion("can only read individual resources of this type");
+    }
+    let volume = stored(state, VOLUMES, "", attributes.name);
+    let text = |field: &str| volume["spec"]["claimRef"][field].as_str().unwrap_or_default();
+    let claim =
+        AuthzAttributes { resource: CLAIMS, namespace: text("namespace"), name: text("name"), ..*attributes };
+    match is_reserved_for(&volume, &stored(state, CLAIMS, claim.namespace, claim.name)) {
+        true => check_reference(state, node, &claim),
+        false => no_relationship(node),
+    }
+}
+
+/// Returns whether the request reads a Secret that the node needs for a volume of its pods.
+pub(super) fn needs_secret(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttributes<'_>) -> bool {
+    let names_secret = |volume: &Value| {
+        let mut secrets = NODE_SECRETS.iter().map(|field| &volume["spec"]["csi"][*field]);
+        secrets.any(|secret| secret["name"] == attributes.name && secret["namespace"] == attributes.namespace)
+    };
+    let claim_needs_secret = |namespace: &str, name: &str| {
+        let claim = stored(state, CLAIMS, namespace, name);
+        let volume = stored(state, VOLUMES, "", claim["spec"]["volumeName"].as_str().unwrap_or_default());
+        is_reserved_for(&volume, &claim) && names_secret(&volume)
+    };
+    if !reads_one_object(attributes) || attributes.namespace.is_empty() {
+        return false;
+    }
+    // Both `persistentVolumeClaim` and `volumeClaimTemplate` contain this.
+    let mention = memchr::memmem::Finder::new("olumeClaim");
+    let pods = state.derived.pods_of(node).filter_map(|key| state.snapshot.get(key));
+    let pods = pods.filter(|entry| mention.find(&entry.value).is_some());
+    pods.filter_map(|entry| object::parse(&entry.value)).filter(|pod| !pod_references::is_mirror(pod)).any(
+        |pod| {
+            let references = pod_references::references(&pod);
+            references
+                .iter()
+                .any(|it| it.resource == CLAIMS && claim_needs_secret(meta(&pod, "namespace"), &it.name))
+        },
+    )
+}
+
+/// VolumeAttachments: a node may read its own.
+pub(super) fn authorize_attachment(
+    state: &ClusterState<'_>,
+    node: &str,
+    attributes: &AuthzAttributes<'_>,
+) -> AuthzDecision {
+    if !reads_one_object(attributes) {
+        return no_opinion("can only read individual resources of this type");
+    }
+    match state.snapshot.get(&storage_keys::object(
+        attributes.group,
+        attributes.resource,
+        "",
+        attributes.name,
+    )) {
+        Some(entry) if json_scan::text(&entry.value, &["spec", "nodeName"]).as_deref() == Some(node) => {
+            allow()
+        }
+        // The agent gets a 404, and knows that it has to wait. A watch could later deliver the object of another node.
+        None if attributes.verb == "get" => allow(),
+        _ => no_relationship(node),
+    }
+}
+
+/// CSINodes: a node may read and write its own. NodeRestriction checks the name of a new one.
+pub(super) fn authorize_csi_node(node: &str, attributes: &AuthzAttributes<'_>) -> AuthzDecision {
+    match (attributes.subresource, attributes.verb) {
+        ("", "create") => allow(),
+        ("", "get" | "update" | "patch" | "delete") if attributes.name == node => allow(),
+        ("", "get" | "update" | "patch" | "delete") => {
+            no_opinion("can only access CSINode with the same name as the requesting node")
+        }
+        ("", _) => no_opinion("can only get, create, update, patch, or delete a CSINode"),
+        _ => no_opinion("cannot authorize CSINode subresources"),
+    }
+}
+
+fn reads_one_object(attributes: &AuthzAttributes<'_>) -> bool {
+    matches!(attributes.verb, "get" | "list" | "watch")
+        && attributes.subresource.is_empty()
+        && !attributes.name.is_empty()
+}
+
+fn no_relationship(node: &str) -> AuthzDecision {
+    no_opinion(format!("no relationship found between node '{node}' and this object"))
+}
+
+/// Compares uids: anyone who may create claims can name any volume, or reuse the name of a deleted claim.
+fn is_reserved_for(volume: &Value, claim: &Value) -> bool {
+    claim.is_object() && volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]
+}
+
+/// Returns a stored object of the core group, or null if it does not exist.
+fn stored(state: &ClusterState<'_>, plural: &str, namespace: &str, name: &str) -> Value {
+    let entry = state.snapshot.get(&storage_keys::object("", plural, namespace, name));
+    entry.and_then(|entry| object::parse(&entry.value)).unwrap_or_default()
+}
