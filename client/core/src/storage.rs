@@ -69,6 +69,16 @@ pub fn pod_claims(pod: &Pod) -> impl Iterator<Item = PodClaim<'_>> {
     })
 }
 
+/// Returns the keys of the claims of a pod.
+pub fn pod_claim_keys(pod: &Pod) -> impl Iterator<Item = ObjectKey> {
+    pod_claims(pod).map(|claim| ObjectKey::new(pod.namespace(), &*claim.name))
+}
+
+/// Returns the message for a claim that has the name of a pod's ephemeral volume, but another owner.
+pub fn foreign_claim_message(pod: &ObjectKey, claim: &str) -> String {
+    format!("PVC {}/{claim} was not created for pod {pod} (pod is not owner)", pod.namespace)
+}
+
 /// Returns whether claims of a class are only bound when a pod that uses them is scheduled.
 pub fn waits_for_first_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")

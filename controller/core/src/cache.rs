@@ -149,6 +149,11 @@ impl<'a> Cache<'a> {
         self.table().map(|table| table.on_node(node)).into_iter().flatten()
     }
 
+    /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
+    pub fn referring_to<K: Object>(&self, target: &Key) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        self.table().map(|table| table.referring_to(target)).into_iter().flatten()
+    }
+
     /// Returns the objects of a namespace that have a label with this value.
     pub fn labeled<'q, K: Object>(
         &self,

@@ -4,6 +4,7 @@
 mod fake_cluster;
 
 // Controllers. The compiler warns about those that are not registered in `registry`.
+mod attach_detach;
 mod crd_finalizer;
 mod cron_job;
 mod daemon_set;
@@ -11,14 +12,17 @@ mod deployment;
 mod disruption;
 mod endpoint;
 mod endpoint_slice;
+mod ephemeral_volume;
 mod garbage_collector;
 mod horizontal_pod_autoscaler;
 mod job;
 mod namespace;
 mod node_ipam;
 mod node_lifecycle;
+mod persistent_volume;
 mod pod_certificate_cleaner;
 mod pod_gc;
+mod pv_protection;
 mod pvc_protection;
 mod replica_set;
 mod replication_controller;
@@ -29,12 +33,14 @@ mod stale_disruption;
 mod stateful_set;
 mod taint_eviction;
 mod ttl_after_finished;
+mod vac_protection;
 
 // What they have in common.
 mod blocker;
 mod cidr_set;
 mod controller_ref;
 mod controller_revision;
+mod in_use_protection;
 mod int_or_percent;
 mod merge_patch;
 mod node;

@@ -1,19 +1,20 @@
 //! Protection of PersistentVolumeClaims: a finalizer keeps a deleted claim until no pod uses it.
 
+use api::component::storage::PVC_PROTECTION;
 use api::rbac::Rule;
 use client_core::json::FromJson;
+use client_core::storage::{pod_claim_keys, pod_claims};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::json;
 
 use crate::cache::{Cache, Key};
 use crate::controller::{Context, Controller};
+use crate::in_use_protection::protect;
 use crate::metadata::{has_finalizer, is_controlled_by, is_terminating, name, namespace, to_api_time, uid};
-use crate::plan::{LiveRead, LiveReadResult, Plan, merge_patch_at_revision, patch_with_uid, target_of};
+use crate::plan::{LiveRead, LiveReadResult, Plan, patch_with_uid, target_of};
 use crate::pod::{is_terminal, node_name};
 use crate::watches::Watches;
 use crate::write::{PatchType, RestMapping};
-
-const FINALIZER: &str = "kubernetes.io/pvc-protection";
 
 /// Controller of the finalizer `kubernetes.io/pvc-protection`.
 pub struct PvcProtection;
@@ -29,29 +30,19 @@ impl Controller for PvcProtection {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<PersistentVolumeClaim>()
             .maps::<Pod>(|_, change| {
-                let claims = change.old.into_iter().chain(change.new).flat_map(|pod| claims_of(pod));
-                claims.map(|(claim, _)| Key::new(namespace(&**change.object), claim)).collect()
+                change.old.into_iter().chain(change.new).flat_map(|pod| pod_claim_keys(pod)).collect()
             })
             .when(|change| change.differs(|pod| (uid(pod), is_terminal(pod), is_shut_down(pod))));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let mut plan = Plan::default();
-        let Some(claim) = cache.get::<PersistentVolumeClaim>(key).map(|claim| &**claim) else { return plan };
-        let mut finalizers = claim.metadata.finalizers.clone().unwrap_or_default();
-        match (is_terminating(claim), has_finalizer(claim, FINALIZER)) {
-            (false, false) => finalizers.push(FINALIZER.into()),
-            (false, true) => return set_unused_condition(cache, claim, cx),
-            (true, false) => return plan,
-            (true, true) => match is_needed(cache, claim, cx) {
-                Ok(false) => finalizers.retain(|finalizer| finalizer != FINALIZER),
-                Ok(true) => return plan,
-                Err(reads) => return Plan::with_live_reads(reads),
-            },
+        let Some(claim) = cache.get::<PersistentVolumeClaim>(key).map(|claim| &**claim) else {
+            return Plan::default();
+        };
+        if !is_terminating(claim) && has_finalizer(claim, PVC_PROTECTION) {
+            return set_unused_condition(cache, claim, cx);
         }
-        let body = json!({"metadata": {"finalizers": finalizers}});
-        plan.push_sequential(merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body));
-        plan
+        protect(claim, PVC_PROTECTION, || is_needed(cache, claim, cx))
     }
 }
 
@@ -59,7 +50,7 @@ impl Controller for PvcProtection {
 fn is_needed(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Result<bool, Vec<LiveRead>> {
     // A pod without a node does not count: no kubelet starts a pod whose claim is being deleted.
     let blocks = |pod: &Pod| node_name(pod).is_some() && uses(pod, claim);
-    if cache.in_namespace::<Pod>(namespace(claim)).any(|pod| blocks(pod)) {
+    if cache.referring_to::<Pod>(&Key::of_meta(&claim.metadata)).any(|pod| blocks(pod)) {
         return Ok(true);
     }
     // The cache may lack a pod that was just created or scheduled. A list has only metadata, so these pods are read.
@@ -93,11 +84,13 @@ fn set_unused_condition(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Conte
     let Some(stored) = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound")) else {
         return plan;
     };
-    let (status, reason, message) =
-        match cache.in_namespace::<Pod>(namespace(claim)).any(|pod| !is_terminal(pod) && uses(pod, claim)) {
-            true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
-            false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
-        };
+    let (status, reason, message) = match cache
+        .referring_to::<Pod>(&Key::of_meta(&claim.metadata))
+        .any(|pod| !is_terminal(pod) && uses(pod, claim))
+    {
+        true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
+        false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
+    };
     if !stored.conditions.iter().flatten().any(|each| each.type_ == "Unused" && each.status == status) {
         let body = json!({"status": {"conditions": [{"type": "Unused", "status": status, "reason": reason,
             "message": message, "lastTransitionTime": to_api_time(cx.now)}]}});
@@ -111,20 +104,11 @@ fn set_unused_condition(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Conte
     plan
 }
 
-/// Returns the name of each claim of a pod, and whether it belongs to an ephemeral volume.
-fn claims_of(pod: &Pod) -> impl Iterator<Item = (String, bool)> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter_map(move |volume| match &volume.persistent_volume_claim {
-        Some(source) => Some((source.claim_name.clone(), false)),
-        None => volume.ephemeral.as_ref().map(|_| (format!("{}-{}", name(pod), volume.name), true)),
-    })
-}
-
 /// A pod that is shut down does not use its ephemeral claims: in a foreground deletion, it waits until they are gone.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
-    claims_of(pod).any(|(claim_name, is_ephemeral)| {
-        claim_name == name(claim)
-            && (!is_ephemeral || (!is_shut_down(pod) && is_controlled_by(&claim.metadata, uid(pod))))
+    pod_claims(pod).any(|used| {
+        used.name == name(claim)
+            && (!used.is_ephemeral || (!is_shut_down(pod) && is_controlled_by(&claim.metadata, uid(pod))))
     })
 }
 
@@ -144,7 +128,7 @@ mod tests {
         let mut cluster = FakeCluster::new(1, &[PvcProtection::NAME]);
         cluster.put(CLAIMS, json!({"metadata": {"name": "data"}}));
         cluster.settle();
-        assert_eq!(cluster.list(CLAIMS)[0]["metadata"]["finalizers"], json!([FINALIZER]));
+        assert_eq!(cluster.list(CLAIMS)[0]["metadata"]["finalizers"], json!([PVC_PROTECTION]));
     }
 
     #[test]

@@ -5,10 +5,11 @@ use api::rbac::ComponentRole;
 use crate::controller::Controller;
 use crate::settings::ControllerSettings;
 use crate::{
-    crd_finalizer, cron_job, daemon_set, deployment, disruption, endpoint, endpoint_slice, garbage_collector,
-    horizontal_pod_autoscaler, job, namespace, node_ipam, node_lifecycle, pod_certificate_cleaner, pod_gc,
-    pvc_protection, replica_set, replication_controller, resource_quota, root_ca, service_account,
-    stale_disruption, stateful_set, taint_eviction, ttl_after_finished,
+    attach_detach, crd_finalizer, cron_job, daemon_set, deployment, disruption, endpoint, endpoint_slice,
+    ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, namespace, node_ipam,
+    node_lifecycle, persistent_volume, pod_certificate_cleaner, pod_gc, pv_protection, pvc_protection,
+    replica_set, replication_controller, resource_quota, root_ca, service_account, stale_disruption,
+    stateful_set, taint_eviction, ttl_after_finished, vac_protection,
 };
 
 /// Receives the controllers.
@@ -22,7 +23,12 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| deployment::DeploymentController);
     registry.add(|_| replica_set::ReplicaSetController);
     registry.add(|_| replication_controller::ReplicationManager);
+    registry.add(|_| persistent_volume::PersistentVolumeBinder);
+    registry.add(|_| attach_detach::AttachDetachController::default());
+    registry.add(|_| ephemeral_volume::EphemeralVolumeController);
     registry.add(|_| pvc_protection::PvcProtection);
+    registry.add(|_| pv_protection::PvProtection);
+    registry.add(|_| vac_protection::VacProtection);
     registry.add(|_| daemon_set::DaemonSetController::default());
     registry.add(|_| stateful_set::StatefulSetController::default());
     registry.add(|_| job::JobController::default());

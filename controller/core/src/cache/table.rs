@@ -1,4 +1,4 @@
-//! Cached objects of one kind, with indexes by owner, node and label.
+//! Cached objects of one kind, with indexes by owner, node, label and the objects that they refer to.
 //!
 //! The table also contains the controllers' own writes, like client-go's MutationCache: a watch lags behind the writes
 //! of its own client, and reconciling from stale data could create a pod twice. Therefore the response to every write
@@ -11,9 +11,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use client_core::object::ObjectKey as Key;
+use client_core::storage::{claim_key, pod_claim_keys, unique_name};
 use client_core::uid::Uid;
 use imbl::{OrdMap, OrdSet};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use k8s_openapi::api::storage::v1::VolumeAttachment;
 
 use crate::metadata::{Object, controller_ref, label, revision, uid};
 use crate::pod::node_name;
@@ -31,6 +33,8 @@ pub struct Table<K> {
     by_node: OrdSet<(Arc<str>, Key)>,
     /// Keys by the hash of each label.
     by_label: OrdSet<(u64, Key)>,
+    /// Keys by each of the object's [`references`].
+    by_reference: OrdSet<(Key, Key)>,
     /// Latest revision received from the watch.
     latest_revision: u64,
     /// Objects from responses that the watch has not delivered yet.
@@ -48,6 +52,7 @@ impl<K> Default for Table<K> {
             by_owner: OrdSet::new(),
             by_node: OrdSet::new(),
             by_label: OrdSet::new(),
+            by_reference: OrdSet::new(),
             latest_revision: 0,
             pending_writes: OrdSet::new(),
             deleted_writes: OrdMap::new(),
@@ -62,6 +67,7 @@ impl<K> Clone for Table<K> {
             by_owner: self.by_owner.clone(),
             by_node: self.by_node.clone(),
             by_label: self.by_label.clone(),
+            by_reference: self.by_reference.clone(),
             latest_revision: self.latest_revision,
             pending_writes: self.pending_writes.clone(),
             deleted_writes: self.deleted_writes.clone(),
@@ -127,6 +133,14 @@ impl<K: Object> Table<K> {
         keys.take_while(move |(each, key)| *each == hash && key.namespace == namespace)
             .filter_map(|(_, key)| self.objects.get(key))
             .filter(move |object| label(object.metadata(), name) == Some(value))
+    }
+
+    /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
+    pub fn referring_to<'a>(&'a self, target: &Key) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        let target = target.clone();
+        let first = (target.clone(), Key::new("", ""));
+        let keys = self.by_reference.range(first..).take_while(move |(each, _)| *each == target);
+        keys.filter_map(|(_, key)| self.objects.get(key))
     }
 
     /// Applies an object from the watch or a list.
@@ -233,6 +247,12 @@ impl<K: Object> Table<K> {
         if old_node != new_node {
             replace(&mut self.by_node, old_node.map(Arc::from), new_node.map(Arc::from), key);
         }
+        for target in old.into_iter().flat_map(references) {
+            self.by_reference.remove(&(target, key.clone()));
+        }
+        for target in new.into_iter().flat_map(references) {
+            self.by_reference.insert((target, key.clone()));
+        }
         let (old_labels, new_labels) = (old.and_then(labels), new.and_then(labels));
         if old_labels == new_labels {
             return;
@@ -269,9 +289,22 @@ fn uid_of(owner: Option<&str>) -> Option<Uid> {
     owner.map(Uid::from)
 }
 
-/// Returns the node that an object belongs to. Only pods have one.
+/// Returns the node that a pod or VolumeAttachment belongs to.
 fn node<K: Object>(object: &K) -> Option<&str> {
-    (object as &dyn Any).downcast_ref::<Pod>().and_then(node_name)
+    let object = object as &dyn Any;
+    match object.downcast_ref::<Pod>() {
+        Some(pod) => node_name(pod),
+        None => object.downcast_ref::<VolumeAttachment>().map(|attachment| &*attachment.spec.node_name),
+    }
+}
+
+/// Returns the keys by which [`Table::referring_to`] finds an object.
+fn references<K: Object>(object: &K) -> Vec<Key> {
+    let object = object as &dyn Any;
+    if let Some(volume) = object.downcast_ref::<PersistentVolume>() {
+        return claim_key(volume).into_iter().chain(unique_name(volume).map(Key::cluster)).collect();
+    }
+    object.downcast_ref::<Pod>().into_iter().flat_map(pod_claim_keys).collect()
 }
 
 /// Different labels can have the same hash.
