@@ -21,11 +21,13 @@ use scheduler_core::binding::{BindAttempt, BindOutcome};
 use scheduler_core::preemption::{NoPreemption, Preemption};
 use scheduler_core::{
     ClusterEvents, Diagnosis, NodeEvent, PodInfo, ScheduleResult, SchedulerCache, SchedulingQueue,
+    StorageChange, VolumePatch, VolumeWaitResult,
 };
 use serde_json::json;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
+use crate::storage_changes::StorageChanges;
 use crate::{Config, Error};
 
 /// Number of decisions between two checks for new events.
@@ -44,6 +46,7 @@ pub(crate) struct WatchSources {
     pub(crate) pod_changes: ChangeStream<Pod>,
     pub(crate) node_changes: ChangeStream<Node>,
     pub(crate) namespace_changes: ChangeStream<Namespace>,
+    pub(crate) storage_changes: StorageChanges,
 }
 
 /// Scheduler with its core and the bindings in flight.
@@ -61,11 +64,12 @@ pub(crate) struct Scheduler {
     status_updates: Arc<Semaphore>,
 }
 
-/// Result of a binding.
-struct BindingResult {
-    pod: Arc<PodInfo>,
-    node: Arc<str>,
-    result: Result<(), client::ClientError>,
+/// Result of a request in flight.
+enum BindingResult {
+    /// Of the binding of a pod.
+    Pod { pod: Arc<PodInfo>, node: Arc<str>, result: Result<(), client::ClientError> },
+    /// Of a patch that binds a claim of a pod.
+    Volume { pod: Arc<PodInfo>, patch: Box<VolumePatch>, result: Result<(), client::ClientError> },
 }
 
 // === impl Scheduler ===
@@ -103,12 +107,14 @@ impl Scheduler {
             }
             // If the maximum number of bindings is in flight, only their results matter.
             let timeout = self.queue.poll_timeout().filter(|_| self.in_flight < self.max_in_flight);
+            let timeout = timeout.into_iter().chain(self.cluster.volume_wait_timeout()).min();
             tokio::select! {
                 change = sources.node_changes.next() => self.node(change.ok_or(Error::CacheEnded("nodes"))?),
                 change = sources.namespace_changes.next() => {
                     self.namespace(change.ok_or(Error::CacheEnded("namespaces"))?);
                 }
                 change = sources.pod_changes.next() => self.pod(change.ok_or(Error::CacheEnded("pods"))?),
+                change = sources.storage_changes.next() => self.storage(&change?),
                 Some(outcome) = self.binding_results.recv() => self.on_binding_finished(outcome),
                 () = clock::sleep_until(timeout) => {}
                 () = shutdown.cancelled() => {}
@@ -136,12 +142,31 @@ impl Scheduler {
         while let Some(change) = sources.namespace_changes.try_next() {
             self.namespace(change);
         }
+        while let Some(change) = sources.storage_changes.try_next() {
+            self.storage(&change);
+        }
         while let Some(change) = sources.pod_changes.try_next() {
             self.pod(change);
         }
         while let Ok(outcome) = self.binding_results.try_recv() {
             self.on_binding_finished(outcome);
         }
+        for VolumeWaitResult { pod, node, result } in self.cluster.poll_volume_waits(clock::monotonic_now()) {
+            match result {
+                Ok(()) => self.bind(pod, node),
+                Err(message) => {
+                    self.retry(&pod, &node);
+                    self.record_event(&pod, EventType::Warning, "FailedScheduling", "Scheduling", message);
+                }
+            }
+        }
+    }
+
+    fn storage(&mut self, change: &StorageChange) {
+        self.cluster.apply_storage(change);
+        self.queue.move_to_active_or_backoff(ClusterEvents::STORAGE, clock::monotonic_now(), |pod, _| {
+            change.may_help(pod)
+        });
     }
 
     fn node(&mut self, change: CacheChange<Node>) {
@@ -217,7 +242,7 @@ impl Scheduler {
             let Some(pod) = self.queue.pop(clock::monotonic_now()) else { return };
             let nominated = self.cluster.nominated_node(&pod.key).cloned();
             match self.cluster.schedule(&pod, &mut self.rng) {
-                (ScheduleResult::Bind { node }, _) => self.bind(Arc::clone(&pod), node),
+                (ScheduleResult::Bind { node }, _) => self.assume(Arc::clone(&pod), node),
                 (ScheduleResult::Unschedulable, diagnosis) => {
                     self.on_unschedulable(&pod, &diagnosis, sources)
                 }
@@ -265,44 +290,66 @@ impl Scheduler {
         }
     }
 
-    fn bind(&mut self, pod: Arc<PodInfo>, node: Arc<str>) {
+    /// Reserves a node for a pod. Binds the pod, or first its claims.
+    fn assume(&mut self, pod: Arc<PodInfo>, node: Arc<str>) {
         self.cluster.assume(&pod, &node);
+        let Some(patches) = self.cluster.assume_volumes(&pod, &node, clock::monotonic_now()) else {
+            return self.bind(pod, node);
+        };
+        for patch in patches {
+            self.in_flight += 1;
+            let (client, sender, pod) = (self.client.clone(), self.binding_sender.clone(), Arc::clone(&pod));
+            tokio::spawn(async move {
+                let request = Patch::new(PatchType::Merge, patch.body.clone());
+                let result = client.patch_object(&patch.target, &request).await.map(drop);
+                // An error means that the scheduler has exited.
+                let _ = sender.send(BindingResult::Volume { pod, patch: Box::new(patch), result });
+            });
+        }
+    }
+
+    fn bind(&mut self, pod: Arc<PodInfo>, node: Arc<str>) {
         self.in_flight += 1;
         let client = self.client.clone();
         let sender = self.binding_sender.clone();
         tokio::spawn(async move {
             let result = bind(&client, &pod, &node, &sender).await;
             // An error means that the scheduler has exited.
-            let _ = sender.send(BindingResult { pod, node, result });
+            let _ = sender.send(BindingResult::Pod { pod, node, result });
         });
     }
 
     fn on_binding_finished(&mut self, outcome: BindingResult) {
         self.in_flight = self.in_flight.saturating_sub(1);
-        let BindingResult { pod, node, result } = outcome;
-        match result {
-            Ok(()) => {
+        let (pod, error) = match outcome {
+            BindingResult::Pod { pod, node, result: Ok(()) } => {
                 self.queue.bound(&pod.key, &pod.uid);
                 let message = format!("Successfully assigned {} to {node}", pod.key);
-                self.record_event(&pod, EventType::Normal, "Scheduled", "Binding", message);
+                return self.record_event(&pod, EventType::Normal, "Scheduled", "Binding", message);
             }
-            Err(error) => {
-                tracing::info!(pod = %pod.key, %node, %error, "binding failed");
-                let now = clock::monotonic_now();
-                let changes = self.cluster.forget(&pod.key, &pod.uid);
-                self.requeue_pods(changes, Some(&node), now);
-                self.queue.failed(&pod.key, &pod.uid, now);
-                if !error.is_not_found() && !error.is_conflict() {
-                    self.record_event(
-                        &pod,
-                        EventType::Warning,
-                        "FailedScheduling",
-                        "Scheduling",
-                        error.to_string(),
-                    );
-                }
+            BindingResult::Pod { pod, node, result: Err(error) } => {
+                self.retry(&pod, &node);
+                (pod, error)
             }
+            BindingResult::Volume { result: Ok(()), .. } => return,
+            BindingResult::Volume { pod, patch, result: Err(error) } => {
+                self.cluster.forget_volume_patch(&patch);
+                self.requeue_pods(ClusterEvents::STORAGE, None, clock::monotonic_now());
+                (pod, error)
+            }
+        };
+        tracing::info!(pod = %pod.key, %error, "binding failed");
+        if !error.is_not_found() && !error.is_conflict() {
+            self.record_event(&pod, EventType::Warning, "FailedScheduling", "Scheduling", error.to_string());
         }
+    }
+
+    /// Frees the node of an assumed pod that was not bound, and returns the pod to the queue.
+    fn retry(&mut self, pod: &PodInfo, node: &str) {
+        let now = clock::monotonic_now();
+        let changes = self.cluster.forget(&pod.key, &pod.uid);
+        self.requeue_pods(changes, Some(node), now);
+        self.queue.failed(&pod.key, &pod.uid, now);
     }
 
     /// Reports why a pod is unschedulable: with an event and the PodScheduled condition.

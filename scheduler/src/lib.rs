@@ -1,6 +1,7 @@
-//! Scheduler: watches pods, nodes and namespaces, selects nodes with `scheduler-core`, and binds the pods.
+//! Scheduler: watches pods, nodes, namespaces and storage, selects nodes with `scheduler-core`, and binds the pods.
 
 mod event_loop;
+mod storage_changes;
 
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use client::{Client, InformerFactory, ListScope};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use tokio_util::sync::CancellationToken;
+
+use crate::storage_changes::StorageChanges;
 
 /// Configuration of the scheduler.
 #[derive(Clone, Debug)]
@@ -53,15 +56,18 @@ pub async fn run(
     let namespaces = informers.get::<Namespace>(ListScope::all());
     let budgets = informers.get::<PodDisruptionBudget>(ListScope::all());
     let recorder = EventRecorder::new(&client, &config.name, None);
-    let synced = async { tokio::join!(pods.synced(), nodes.synced(), namespaces.synced(), budgets.synced()) };
-    tokio::select! {
-        _ = synced => {}
+    let storage = StorageChanges::subscribe(&informers);
+    let synced =
+        async { tokio::join!(storage, pods.synced(), nodes.synced(), namespaces.synced(), budgets.synced()) };
+    let (storage_changes, ..) = tokio::select! {
+        synced = synced => synced,
         () = shutdown.cancelled() => return Ok(()),
-    }
+    };
     let sources = event_loop::WatchSources {
         pod_changes: pods.subscribe(),
         node_changes: nodes.subscribe(),
         namespace_changes: namespaces.subscribe(),
+        storage_changes,
         pods,
         budgets,
     };

@@ -165,6 +165,46 @@ async fn retries_binding_with_unknown_result_until_exit() {
     assert!(written.try_recv().is_err());
 }
 
+#[tokio::test]
+async fn binds_pod_after_its_claim() {
+    let (writes, mut written) = tokio::sync::mpsc::unbounded_channel();
+    let server = Server::new(writes, false);
+    let class = json!({"metadata": {"name": "late"}, "provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer"});
+    let metadata = json!({"namespace": "d", "name": "data", "resourceVersion": "1"});
+    let mut claim = json!({"metadata": metadata, "spec": {"storageClassName": "late"}});
+    let mut pod = pod("db", "1");
+    pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    server.change("nodes", "ADDED", &node("n1", "1"));
+    server.change("storageclasses", "ADDED", &class);
+    server.change("persistentvolumes", "ADDED", &json!({"metadata": {"name": "v"}}));
+    server.change("persistentvolumeclaims", "ADDED", &claim);
+    server.change("pods", "ADDED", &pod);
+    let (client, shutdown) = (server.client(), CancellationToken::new());
+    let running =
+        tokio::spawn(run(Config::default(), client.clone(), InformerFactory::new(client), shutdown.clone()));
+    let (path, body) = written.recv().await.expect("runs");
+    assert_eq!(path, "/api/v1/namespaces/d/persistentvolumeclaims/data");
+    assert_eq!(body["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], "n1");
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), written.recv()).await.is_err(),
+        "the pod must wait"
+    );
+
+    claim["metadata"]["annotations"] = json!({"pv.kubernetes.io/bind-completed": "yes"});
+    claim["metadata"]["resourceVersion"] = "2".into();
+    claim["spec"]["volumeName"] = "v".into();
+    // The watch may not be open yet, so repeat the event until the scheduler reacts.
+    let (path, _) = loop {
+        server.change("persistentvolumeclaims", "MODIFIED", &claim);
+        if let Ok(write) = tokio::time::timeout(Duration::from_millis(100), written.recv()).await {
+            break write.expect("runs");
+        }
+    };
+    assert!(path.ends_with("/db/binding"), "{path}");
+    shutdown.cancel();
+    running.await.expect("no panic").expect("a clean end");
+}
+
 fn record_write(recorded: &mut BTreeMap<String, String>, path: &str, body: &Value) {
     let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
     let mut segments = path.rsplit('/');

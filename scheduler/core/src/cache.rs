@@ -2,7 +2,9 @@
 
 mod node_fits;
 mod pod_counts;
+mod storage;
 mod topology;
+mod volume_waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +15,11 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use self::node_fits::EquivalenceCache;
 pub(crate) use self::pod_counts::{PodCounts, TermEffect};
+pub(crate) use self::storage::{Capacity, StorageCache, VolumeInfo};
+pub use self::storage::{StorageChange, StorageObject};
 pub(crate) use self::topology::{NO_DOMAIN, TopologyCache, TopologyDomains, domain_of};
+use self::volume_waits::VolumeWaits;
+pub use self::volume_waits::{VolumePatch, VolumeWaitResult};
 use crate::diagnosis::ClusterEvents;
 use crate::equivalence::EquivalenceClasses;
 use crate::node::NodeInfo;
@@ -40,6 +46,8 @@ pub struct SchedulerCache {
     pub(crate) topologies: TopologyCache,
     pub(crate) node_fits: EquivalenceCache,
     pub(crate) images: ImageStates,
+    pub(crate) storage: StorageCache,
+    volume_waits: VolumeWaits,
     equivalence_classes: EquivalenceClasses,
     /// Incremented with each change of a node.
     version: u64,
@@ -173,6 +181,7 @@ impl SchedulerCache {
         self.topologies.set(index, None);
         self.images.nodes -= 1;
         self.free.push(index);
+        self.volume_waits.check_soon();
         NodeEvent { node: name, changes: ClusterEvents::NODE_REMOVED }
     }
 
@@ -246,6 +255,7 @@ impl SchedulerCache {
             return ClusterEvents::none();
         }
         self.detach(key);
+        self.volume_waits.pod_removed(key);
         if let Some(placed) = self.pods.remove(key)
             && let Some(others) = self.pods_without_node.get_mut(&placed.node)
         {
@@ -318,6 +328,7 @@ impl SchedulerCache {
     pub(crate) fn add_usage(&mut self, pod: &Arc<PodInfo>, index: usize) {
         let Some(slot) = self.slots.get_mut(index) else { return };
         slot.add(pod);
+        self.storage.add_user(pod);
         self.counts.update(pod, index, 1, &self.namespaces);
     }
 
@@ -325,6 +336,7 @@ impl SchedulerCache {
     pub(crate) fn subtract_usage(&mut self, pod: &Arc<PodInfo>, index: usize) {
         let Some(slot) = self.slots.get_mut(index) else { return };
         slot.subtract(pod);
+        self.storage.remove_user(pod);
         self.counts.update(pod, index, -1, &self.namespaces);
     }
 

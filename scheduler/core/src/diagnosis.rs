@@ -40,6 +40,8 @@ pub struct Diagnosis {
     pub feasible: usize,
     /// Number of rejected nodes by reason. A node can have several reasons.
     pub reasons: BTreeMap<Reason, u32>,
+    /// Reason why the pod fits on no node at all. Then no node was checked.
+    pub pod_reason: Option<Reason>,
     /// Score of the selected node, if several nodes fit.
     pub score: Option<i64>,
 }
@@ -110,6 +112,8 @@ impl ClusterEvents {
     pub const POD_REMOVED: Self = Self(1 << 7);
     /// The labels of a namespace changed.
     pub const NAMESPACE_LABELS: Self = Self(1 << 8);
+    /// A claim, a volume or another storage object changed.
+    pub const STORAGE: Self = Self(1 << 9);
 
     /// Changes after which a node can accept a pod that it rejected, regardless of other nodes.
     pub const SINGLE_NODE: Self = Self::NODE_UNCORDONED
@@ -162,7 +166,7 @@ impl Diagnosis {
         if self.nodes == 0 {
             return ClusterEvents::FIRST_NODE;
         }
-        let rules = self.reasons.keys().map(|reason| reason.rule.resolved_by);
+        let rules = self.reasons.keys().chain(&self.pod_reason).map(|reason| reason.rule.resolved_by);
         rules.fold(ClusterEvents::none(), ClusterEvents::with)
     }
 
@@ -178,6 +182,7 @@ impl Diagnosis {
         let mut reasons: Vec<String> =
             counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         reasons.sort();
+        reasons.extend(self.pod_reason.as_ref().map(Reason::to_string));
         format!("{}/{} nodes are available: {}.", self.feasible, self.nodes, reasons.join(", "))
     }
 }

@@ -20,7 +20,9 @@ mod plugins;
 mod schedule;
 mod score;
 
-pub use self::cache::{NodeEvent, SchedulerCache};
+pub use self::cache::{
+    NodeEvent, SchedulerCache, StorageChange, StorageObject, VolumePatch, VolumeWaitResult,
+};
 pub use self::diagnosis::{ClusterEvents, Diagnosis, Reason};
 pub use self::pod::PodInfo;
 pub use self::queue::SchedulingQueue;

@@ -27,6 +27,11 @@ pub(crate) trait Plugin {
     /// Requests counts of pods and domains of nodes, which the cache then updates with each change.
     fn request_counts(_: &mut SchedulerCache, _: &PodInfo) {}
 
+    /// Returns the reason why the pod fits on no node at all.
+    fn check_pod(_: &SchedulerCache, _: &PodInfo) -> Option<Reason> {
+        None
+    }
+
     /// Computes the data for a decision.
     fn pre_filter<'a>(_: &SchedulingCycle<'a>) -> Self::State<'a> {
         Self::State::default()
@@ -109,6 +114,11 @@ macro_rules! plugins {
             $($module::$plugin::request_counts(cluster, pod);)+
         }
 
+        /// Returns the first reason why the pod fits on no node at all.
+        pub(crate) fn check_pod(cluster: &SchedulerCache, pod: &PodInfo) -> Option<Reason> {
+            None$(.or_else(|| $module::$plugin::check_pod(cluster, pod)))+
+        }
+
         impl<'a> PluginStates<'a> {
             /// Computes the states for a decision.
             pub(crate) fn pre_filter(cycle: &SchedulingCycle<'a>) -> Self {
@@ -155,6 +165,10 @@ plugins! {
     node_affinity::NodeAffinity,
     node_ports::NodePorts,
     node_resources_fit::NodeResourcesFit,
+    volume_restrictions::VolumeRestrictions,
+    node_volume_limits::NodeVolumeLimits,
+    volume_binding::VolumeBinding,
+    volume_zone::VolumeZone,
     node_resources_balanced_allocation::NodeResourcesBalancedAllocation,
     image_locality::ImageLocality,
     pod_topology_spread::PodTopologySpread,

@@ -7,6 +7,7 @@ use api::component::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
 use api::component::taints::Taint;
 use client_core::component;
 use client_core::object::{Object, ObjectKey};
+use client_core::storage::pod_claims;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 
 use crate::plugins::inter_pod_affinity::PodAffinity;
@@ -45,12 +46,23 @@ pub struct PodInfo {
     pub requests: PodRequests,
     /// Requested host ports.
     pub ports: Vec<HostPort>,
+    /// PersistentVolumeClaims, each once.
+    pub claims: Vec<ClaimUse>,
     /// Data on which cached filter results depend.
     pub equivalence_class: Arc<EquivalenceClass>,
     /// Affinity to other pods.
     pub affinity: PodAffinity,
     /// Topology spread constraints.
     pub spread: Vec<SpreadConstraint>,
+}
+
+/// PersistentVolumeClaim that a pod uses.
+#[derive(Clone, Debug)]
+pub struct ClaimUse {
+    /// Namespace and name of the claim.
+    pub key: ObjectKey,
+    /// Whether it is the claim of a generic ephemeral volume, which the pod must own.
+    pub is_ephemeral: bool,
 }
 
 /// Part of a pod that determines, together with a node alone, cached filter results. Pods with equal ids share them.
@@ -92,6 +104,7 @@ impl PodInfo {
             scheduler: spec.scheduler_name.clone().unwrap_or_else(|| "default-scheduler".to_owned()),
             requests: PodRequests::of(pod),
             ports: ports(spec),
+            claims: claims(pod),
             equivalence_class: Arc::new(EquivalenceClass::read(spec)),
             affinity: PodAffinity::read(spec, Object::namespace(pod), &labels),
             spread: SpreadConstraint::read_all(spec, &pod.metadata, &labels),
@@ -110,6 +123,16 @@ fn ports(spec: &PodSpec) -> Vec<HostPort> {
     ports.sort();
     ports.dedup();
     ports
+}
+
+fn claims(pod: &Pod) -> Vec<ClaimUse> {
+    let key = |name: &str| ObjectKey::new(Object::namespace(pod), name);
+    let claims =
+        pod_claims(pod).map(|claim| ClaimUse { key: key(&claim.name), is_ephemeral: claim.is_ephemeral });
+    let mut claims: Vec<ClaimUse> = claims.collect();
+    claims.sort_by(|one, other| one.key.cmp(&other.key));
+    claims.dedup_by(|one, other| one.key == other.key);
+    claims
 }
 
 // === impl EquivalenceClass ===

@@ -7,7 +7,7 @@ use rand::Rng;
 
 use crate::cache::SchedulerCache;
 use crate::diagnosis::{ClusterEvents, Diagnosis, Reason};
-use crate::plugins::{Candidate, NodeFit, PluginStates, SchedulingCycle};
+use crate::plugins::{self, Candidate, NodeFit, PluginStates, SchedulingCycle};
 use crate::pod::PodInfo;
 use crate::score;
 
@@ -28,11 +28,15 @@ pub enum ScheduleResult {
 impl SchedulerCache {
     /// Selects a node for a pod. Changes only cached results; call [`SchedulerCache::assume`] to apply the decision.
     pub fn schedule(&mut self, pod: &PodInfo, rng: &mut impl Rng) -> (ScheduleResult, Diagnosis) {
+        let pod_reason = plugins::check_pod(self, pod);
+        let mut diagnosis = Diagnosis { nodes: self.node_count(), pod_reason, ..Diagnosis::default() };
+        if diagnosis.pod_reason.is_some() {
+            return (ScheduleResult::Unschedulable, diagnosis);
+        }
         self.prepare(pod);
         let reserved = self.reserved_nodes(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
-        let mut diagnosis = Diagnosis { nodes: self.node_count(), ..Diagnosis::default() };
         let mut feasible = Vec::with_capacity(cycle.nodes.len());
         for (index, (node, fit)) in cycle.nodes.iter().zip(cycle.node_fits).enumerate() {
             let candidate = Candidate { index, node, cached: &fit.cached };
@@ -113,7 +117,8 @@ impl SchedulerCache {
     fn run_filters(&self, pod: &PodInfo, index: usize) -> Vec<Reason> {
         let cycle = self.cycle(pod);
         let (node, fit) = (&cycle.nodes[index], &cycle.node_fits[index]);
-        let mut reasons: Vec<Reason> = fit.reason.as_deref().cloned().into_iter().collect();
+        let reason = fit.reason.as_deref().cloned().or_else(|| plugins::check_pod(self, pod));
+        let mut reasons: Vec<Reason> = reason.into_iter().collect();
         if reasons.is_empty() {
             let candidate = Candidate { index, node, cached: &fit.cached };
             PluginStates::pre_filter(&cycle).filter(pod, &candidate, |reason| reasons.push(reason.clone()));

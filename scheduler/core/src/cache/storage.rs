@@ -1,0 +1,282 @@
+//! Claims, volumes and the other storage objects that affect scheduling, including assumed reservations.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::component::node_affinity::RequiredNodeAffinity;
+use api::selector::LabelSelector;
+use client_core::component::label_selector;
+use client_core::object::{Object, ObjectKey};
+use client_core::reflector::CacheChange;
+use client_core::storage::{
+    bound_volume_name, bytes, claim_class, claim_key, is_reserved_for, volume_node_affinity,
+};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
+
+use crate::pod::PodInfo;
+
+/// Object of one of the storage kinds that the scheduler watches.
+#[derive(Clone, Debug)]
+pub enum StorageObject {
+    /// PersistentVolumeClaim.
+    Claim(Arc<PersistentVolumeClaim>),
+    /// PersistentVolume.
+    Volume(Arc<PersistentVolume>),
+    /// StorageClass.
+    Class(Arc<StorageClass>),
+    /// CSIDriver.
+    Driver(Arc<CSIDriver>),
+    /// CSINode.
+    CsiNode(Arc<CSINode>),
+    /// CSIStorageCapacity.
+    Capacity(Arc<CSIStorageCapacity>),
+    /// VolumeAttachment.
+    Attachment(Arc<VolumeAttachment>),
+}
+
+/// Change of a storage object.
+#[derive(Clone, Debug)]
+pub struct StorageChange {
+    /// Latest state of the object.
+    pub object: StorageObject,
+    /// Whether the object was deleted.
+    pub is_deleted: bool,
+}
+
+/// Storage objects of the cluster.
+#[derive(Debug, Default)]
+pub(crate) struct StorageCache {
+    claims: BTreeMap<ObjectKey, Assumable<Arc<PersistentVolumeClaim>>>,
+    volumes: BTreeMap<String, Assumable<VolumeInfo>>,
+    /// Names of the volumes by the claim for which they are reserved; `None` for those without a `claimRef`.
+    reservations: BTreeSet<(Option<ObjectKey>, String)>,
+    classes: BTreeMap<String, Arc<StorageClass>>,
+    pub(crate) drivers: BTreeMap<String, Arc<CSIDriver>>,
+    pub(crate) csi_nodes: BTreeMap<String, Arc<CSINode>>,
+    pub(crate) capacities: BTreeMap<ObjectKey, Capacity>,
+    /// Name of the attached volume, by node and by the name of the attachment.
+    attachments: BTreeMap<(String, String), String>,
+    /// Number of placed pods that use each claim.
+    users: BTreeMap<ObjectKey, usize>,
+}
+
+/// State of an object, and the state that it will have after a write of the scheduler.
+#[derive(Debug)]
+struct Assumable<T> {
+    observed: T,
+    /// Valid until the watch reports another revision: the write requires the observed one.
+    assumed: Option<T>,
+}
+
+/// Volume with its compiled node affinity.
+#[derive(Debug)]
+pub(crate) struct VolumeInfo {
+    pub(crate) object: Arc<PersistentVolume>,
+    pub(crate) affinity: RequiredNodeAffinity,
+}
+
+/// Storage that a driver can provision for some nodes.
+#[derive(Debug)]
+pub(crate) struct Capacity {
+    pub(crate) class: String,
+    pub(crate) nodes: LabelSelector,
+    /// Free bytes.
+    pub(crate) free: i64,
+    /// Size of the largest volume that can be provisioned, in bytes.
+    pub(crate) max_volume: i64,
+}
+
+// === impl StorageChange ===
+
+impl StorageChange {
+    /// Converts a change that an informer reports. `None` if no object has changed.
+    pub fn of<K>(change: CacheChange<K>, variant: fn(Arc<K>) -> StorageObject) -> Option<Self> {
+        match change {
+            CacheChange::Applied { new, .. } => Some(Self { object: variant(new), is_deleted: false }),
+            CacheChange::Deleted { last } => Some(Self { object: variant(last), is_deleted: true }),
+            CacheChange::Synced | CacheChange::Relisted { .. } => None,
+        }
+    }
+
+    /// Returns whether the change may make a pod schedulable that was rejected because of its volumes.
+    pub fn may_help(&self, pod: &PodInfo) -> bool {
+        let uses = |key: ObjectKey| pod.claims.iter().any(|claim| claim.key == key);
+        match &self.object {
+            StorageObject::Claim(claim) => uses(claim.key()),
+            StorageObject::Volume(volume) => claim_key(volume).is_none_or(uses),
+            StorageObject::Attachment(_) => self.is_deleted,
+            StorageObject::Class(_)
+            | StorageObject::Driver(_)
+            | StorageObject::CsiNode(_)
+            | StorageObject::Capacity(_) => true,
+        }
+    }
+}
+
+// === impl StorageCache ===
+
+impl StorageCache {
+    pub(super) fn apply(&mut self, change: &StorageChange) {
+        fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V, is_deleted: bool) {
+            if is_deleted {
+                map.remove(&key)
+            } else {
+                map.insert(key, value)
+            };
+        }
+        let is_deleted = change.is_deleted;
+        match &change.object {
+            StorageObject::Claim(it) => {
+                set(&mut self.claims, it.key(), Assumable::new(Arc::clone(it)), is_deleted)
+            }
+            StorageObject::Volume(it) => self.update_volume(it.name(), |volumes| {
+                set(
+                    volumes,
+                    it.name().to_owned(),
+                    Assumable::new(VolumeInfo::new(Arc::clone(it))),
+                    is_deleted,
+                );
+            }),
+            StorageObject::Class(it) => {
+                set(&mut self.classes, it.name().to_owned(), Arc::clone(it), is_deleted)
+            }
+            StorageObject::Driver(it) => {
+                set(&mut self.drivers, it.name().to_owned(), Arc::clone(it), is_deleted)
+            }
+            StorageObject::CsiNode(it) => {
+                set(&mut self.csi_nodes, it.name().to_owned(), Arc::clone(it), is_deleted)
+            }
+            StorageObject::Capacity(it) => set(&mut self.capacities, it.key(), Capacity::new(it), is_deleted),
+            StorageObject::Attachment(it) => {
+                let volume = it.spec.source.persistent_volume_name.clone().unwrap_or_default();
+                set(
+                    &mut self.attachments,
+                    (it.spec.node_name.clone(), it.name().to_owned()),
+                    volume,
+                    is_deleted,
+                );
+            }
+        }
+    }
+
+    pub(crate) fn claim(&self, key: &ObjectKey) -> Option<&PersistentVolumeClaim> {
+        self.claims.get(key).map(|claim| &**claim.latest())
+    }
+
+    pub(crate) fn volume(&self, name: &str) -> Option<&VolumeInfo> {
+        self.volumes.get(name).map(Assumable::latest)
+    }
+
+    pub(crate) fn class_of(&self, claim: &PersistentVolumeClaim) -> Option<&StorageClass> {
+        self.classes.get(claim_class(claim)?).map(|class| &**class)
+    }
+
+    /// Returns the volume of a bound claim.
+    pub(crate) fn volume_of(&self, claim: &PersistentVolumeClaim) -> Option<&VolumeInfo> {
+        self.volume(bound_volume_name(claim)?)
+    }
+
+    /// Returns the volumes that are reserved for a claim.
+    pub(crate) fn reserved_for<'a>(
+        &'a self,
+        claim: &'a PersistentVolumeClaim,
+    ) -> impl Iterator<Item = &'a VolumeInfo> {
+        self.with_claim_ref(Some(claim.key())).filter(|volume| is_reserved_for(&volume.object, claim))
+    }
+
+    /// Returns the volumes whose `claimRef` has this namespace and name, or those without one.
+    pub(crate) fn with_claim_ref(&self, claim: Option<ObjectKey>) -> impl Iterator<Item = &VolumeInfo> {
+        let entries = self.reservations.range((claim.clone(), String::new())..);
+        entries.take_while(move |(each, _)| *each == claim).filter_map(|(_, name)| self.volume(name))
+    }
+
+    /// Returns the volumes that have an attachment on a node.
+    pub(crate) fn attached_to<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a VolumeInfo> {
+        let entries = self.attachments.range((node.to_owned(), String::new())..);
+        entries.take_while(move |((each, _), _)| each == node).filter_map(|(_, volume)| self.volume(volume))
+    }
+
+    /// Returns whether a placed pod uses a claim.
+    pub(crate) fn is_used(&self, claim: &ObjectKey) -> bool {
+        self.users.contains_key(claim)
+    }
+
+    pub(super) fn add_user(&mut self, pod: &PodInfo) {
+        pod.claims.iter().for_each(|claim| *self.users.entry(claim.key.clone()).or_default() += 1);
+    }
+
+    pub(super) fn remove_user(&mut self, pod: &PodInfo) {
+        for claim in &pod.claims {
+            if let Some(count @ 2..) = self.users.remove(&claim.key) {
+                self.users.insert(claim.key.clone(), count - 1);
+            }
+        }
+    }
+
+    /// Sets or removes the assumed state of a claim.
+    pub(super) fn assume_claim(&mut self, key: &ObjectKey, assumed: Option<PersistentVolumeClaim>) {
+        if let Some(claim) = self.claims.get_mut(key) {
+            claim.assumed = assumed.map(Arc::new);
+        }
+    }
+
+    /// Sets or removes the assumed state of a volume.
+    pub(super) fn assume_volume(&mut self, name: &str, assumed: Option<PersistentVolume>) {
+        self.update_volume(name, |volumes| {
+            if let Some(volume) = volumes.get_mut(name) {
+                volume.assumed = assumed.map(|assumed| VolumeInfo::new(Arc::new(assumed)));
+            }
+        });
+    }
+
+    /// Changes one volume, and updates its entry in `reservations`.
+    fn update_volume(
+        &mut self,
+        name: &str,
+        change: impl FnOnce(&mut BTreeMap<String, Assumable<VolumeInfo>>),
+    ) {
+        let entry =
+            |cache: &Self| cache.volume(name).map(|volume| (claim_key(&volume.object), name.to_owned()));
+        if let Some(old) = entry(self) {
+            self.reservations.remove(&old);
+        }
+        change(&mut self.volumes);
+        let new = entry(self);
+        self.reservations.extend(new);
+    }
+}
+
+// === impl Assumable ===
+
+impl<T> Assumable<T> {
+    fn new(observed: T) -> Self {
+        Self { observed, assumed: None }
+    }
+
+    fn latest(&self) -> &T {
+        self.assumed.as_ref().unwrap_or(&self.observed)
+    }
+}
+
+// === impl VolumeInfo ===
+
+impl VolumeInfo {
+    fn new(object: Arc<PersistentVolume>) -> Self {
+        Self { affinity: volume_node_affinity(&object), object }
+    }
+}
+
+// === impl Capacity ===
+
+impl Capacity {
+    fn new(object: &CSIStorageCapacity) -> Self {
+        let free = object.capacity.as_ref().map_or(0, bytes);
+        Self {
+            class: object.storage_class_name.clone(),
+            nodes: label_selector(object.node_topology.as_ref()),
+            free,
+            max_volume: object.maximum_volume_size.as_ref().map_or(free, bytes),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Pods that have a node, but are bound to it only when their claims are bound.
+//!
+//! The scheduler reserves existing volumes for these claims, or tells their provisioners the node. The binder does the
+//! rest. Meanwhile the pod is assumed, so its resources stay reserved.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::component::storage::SELECTED_NODE;
+use client_core::clock::MonotonicTime;
+use client_core::object::{Object, ObjectKey, ObjectRef, TypedObject};
+use client_core::storage::{bound_volume_name, claim_uid, reference_to, reservation_patch, selected_node};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use serde_json::{Value, json};
+
+use super::{SchedulerCache, StorageChange};
+use crate::plugins::volume_binding::{Assignment, PodVolumes, usable_claim};
+use crate::pod::PodInfo;
+
+/// Time after which a waiting pod is scheduled again, like kube-scheduler's `bindTimeoutSeconds`.
+const BIND_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Pods that wait for their claims.
+#[derive(Debug, Default)]
+pub(super) struct VolumeWaits {
+    pods: BTreeMap<ObjectKey, (Arc<PodInfo>, Arc<str>, MonotonicTime)>,
+    /// Earliest time at which a wait may end; `None` if no pod waits.
+    next_check: Option<MonotonicTime>,
+}
+
+/// Merge patch of a claim or volume. It contains the resourceVersion that the decision is based on.
+#[derive(Clone, Debug)]
+pub struct VolumePatch {
+    /// The claim or volume.
+    pub target: ObjectRef,
+    /// The patch.
+    pub body: Value,
+}
+
+/// End of a pod's wait for its claims.
+#[derive(Clone, Debug)]
+pub struct VolumeWaitResult {
+    /// The pod, which is still assumed unless it was deleted.
+    pub pod: Arc<PodInfo>,
+    /// Its node.
+    pub node: Arc<str>,
+    /// `Ok` if the pod can be bound. Otherwise the message for the event; forget the pod, and schedule it again.
+    pub result: Result<(), String>,
+}
+
+// === impl SchedulerCache ===
+
+impl SchedulerCache {
+    /// Applies a change of a storage object.
+    pub fn apply_storage(&mut self, change: &StorageChange) {
+        self.storage.apply(change);
+        self.volume_waits.check_soon();
+    }
+
+    /// Assumes the volumes for the unbound claims of a pod that was just scheduled. Returns `None` if the pod can be
+    /// bound now. Otherwise send the patches, and wait until [`Self::poll_volume_waits`] returns the pod.
+    pub fn assume_volumes(
+        &mut self,
+        pod: &Arc<PodInfo>,
+        node: &Arc<str>,
+        now: MonotonicTime,
+    ) -> Option<Vec<VolumePatch>> {
+        if pod.claims.is_empty() {
+            return None;
+        }
+        let info = &self.slots.get(*self.names.get(node)?)?.info;
+        let assignments =
+            PodVolumes::of(&self.storage, pod).assign(info).ok().filter(|all| !all.is_empty())?;
+        let (mut patches, mut volumes, mut claims) = (Vec::new(), Vec::new(), Vec::new());
+        for Assignment { claim, volume, .. } in assignments {
+            match volume.map(|volume| &*volume.object) {
+                Some(volume) if claim_uid(volume).is_none() => {
+                    patches.push(VolumePatch::new(volume, reservation_patch(volume, claim)));
+                    let mut volume = PersistentVolume::clone(volume);
+                    volume.spec.get_or_insert_default().claim_ref = Some(reference_to(claim));
+                    volumes.push(volume);
+                }
+                None if selected_node(claim).is_none() => {
+                    patches.push(VolumePatch::new(
+                        claim,
+                        json!({"metadata": {"annotations": {SELECTED_NODE: &**node}}}),
+                    ));
+                    let mut claim = PersistentVolumeClaim::clone(claim);
+                    claim
+                        .metadata
+                        .annotations
+                        .get_or_insert_default()
+                        .insert(SELECTED_NODE.into(), node.to_string());
+                    claims.push(claim);
+                }
+                _ => {}
+            }
+        }
+        volumes.into_iter().for_each(|volume| self.storage.assume_volume(&volume.key().name, Some(volume)));
+        claims.into_iter().for_each(|claim| self.storage.assume_claim(&claim.key(), Some(claim)));
+        let wait = (Arc::clone(pod), Arc::clone(node), now.saturating_add(BIND_TIMEOUT));
+        self.volume_waits.pods.insert(pod.key.clone(), wait);
+        self.volume_waits.check_soon();
+        Some(patches)
+    }
+
+    /// Undoes what was assumed about a patch that has failed. If it was applied nevertheless, the watch reports that.
+    pub fn forget_volume_patch(&mut self, patch: &VolumePatch) {
+        let key = &patch.target.key;
+        match key.namespace_opt() {
+            Some(_) => self.storage.assume_claim(key, None),
+            None => self.storage.assume_volume(&key.name, None),
+        }
+        self.volume_waits.check_soon();
+    }
+
+    /// Returns when to call [`Self::poll_volume_waits`] if nothing changes.
+    pub fn volume_wait_timeout(&self) -> Option<MonotonicTime> {
+        self.volume_waits.next_check
+    }
+
+    /// Returns the pods whose wait has ended. Call it after changes of the cache.
+    pub fn poll_volume_waits(&mut self, now: MonotonicTime) -> Vec<VolumeWaitResult> {
+        let mut ended = Vec::new();
+        if self.volume_waits.next_check.is_none_or(|at| at > now) {
+            return ended;
+        }
+        let mut waits = std::mem::take(&mut self.volume_waits.pods);
+        waits.retain(|_, (pod, node, deadline)| {
+            let result = match self.are_claims_bound(pod, node) {
+                Ok(false) if now < *deadline => return true,
+                Ok(false) => Err("timed out waiting for the claims to be bound".to_owned()),
+                result => result.map(drop),
+            };
+            let result = result
+                .map_err(|why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}"));
+            ended.push(VolumeWaitResult { pod: Arc::clone(pod), node: Arc::clone(node), result });
+            false
+        });
+        let next_check = waits.values().map(|(.., deadline)| *deadline).min();
+        self.volume_waits = VolumeWaits { pods: waits, next_check };
+        ended
+    }
+
+    /// Returns whether all claims of a pod are bound, or why the pod cannot run on the node any more.
+    fn are_claims_bound(&self, pod: &PodInfo, node: &str) -> Result<bool, String> {
+        let placed = self.pods.get(&pod.key).filter(|placed| placed.assumed && placed.info.uid == pod.uid);
+        let slot = placed.ok_or("pod does not exist any more")?.slot.and_then(|index| self.slots.get(index));
+        let labels = &slot.ok_or_else(|| format!("node {node:?} does not exist any more"))?.info.labels;
+        let mut are_bound = true;
+        for used in &pod.claims {
+            let claim = usable_claim(&self.storage, pod, used)?;
+            let is_in_progress = bound_volume_name(claim).is_some()
+                || selected_node(claim) == Some(node)
+                || self.storage.reserved_for(claim).next().is_some();
+            match self.storage.volume_of(claim) {
+                Some(volume) if volume.affinity.matches(node, labels) => {}
+                Some(volume) => {
+                    return Err(format!(
+                        "pv {:?} node affinity doesn't match node {node:?}",
+                        volume.object.name()
+                    ));
+                }
+                None if is_in_progress => are_bound = false,
+                None => return Err(format!("provisioning failed for PVC {:?}", claim.name())),
+            }
+        }
+        Ok(are_bound)
+    }
+}
+
+// === impl VolumeWaits ===
+
+impl VolumeWaits {
+    /// Makes the next poll check the waiting pods.
+    pub(super) fn check_soon(&mut self) {
+        self.next_check = (!self.pods.is_empty()).then_some(MonotonicTime::ZERO);
+    }
+
+    /// Makes the next poll end the wait of a removed pod.
+    pub(super) fn pod_removed(&mut self, pod: &ObjectKey) {
+        if self.pods.contains_key(pod) {
+            self.check_soon();
+        }
+    }
+}
+
+// === impl VolumePatch ===
+
+impl VolumePatch {
+    fn new<K: TypedObject>(object: &K, mut body: Value) -> Self {
+        body["metadata"]["resourceVersion"] = object.resource_version().into();
+        Self { target: ObjectRef::to(object), body }
+    }
+}

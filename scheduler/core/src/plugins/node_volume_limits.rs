@@ -1,0 +1,83 @@
+//! NodeVolumeLimits: a node has at most as many volumes of a CSI driver as its CSINode allows.
+//! <https://kubernetes.io/docs/concepts/storage/storage-limits/>
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client_core::object::Object;
+use client_core::storage::csi_source;
+
+use super::{Candidate, Plugin, SchedulingCycle};
+use crate::cache::{StorageCache, VolumeInfo};
+use crate::diagnosis::{ClusterEvents, Reason, Rule};
+use crate::pod::PodInfo;
+
+static TOO_MANY: Rule = Rule {
+    plugin: "NodeVolumeLimits",
+    message: "node(s) exceed max volume count",
+    resolved_by: ClusterEvents::POD_REMOVED.with(ClusterEvents::STORAGE),
+    resolved_by_preemption: true,
+};
+
+static NO_DRIVER: Rule = Rule {
+    plugin: "NodeVolumeLimits",
+    message: "{} CSI driver is not installed on the node",
+    resolved_by: ClusterEvents::STORAGE,
+    resolved_by_preemption: false,
+};
+
+/// The plugin.
+pub(crate) struct NodeVolumeLimits;
+
+/// Driver of a volume, and its handle. For a volume that does not exist yet, the uid of its claim is the handle.
+type VolumeId<'a> = (&'a str, &'a str);
+
+impl Plugin for NodeVolumeLimits {
+    type Cached = ();
+    /// Handles of the pod's volumes by driver; `None` without any.
+    type State<'a> = Option<(&'a StorageCache, BTreeMap<&'a str, BTreeSet<&'a str>>)>;
+
+    fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> Self::State<'a> {
+        let storage = &cycle.cluster.storage;
+        let mut by_driver: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for (driver, handle) in volumes_of(storage, cycle.pod) {
+            by_driver.entry(driver).or_default().insert(handle);
+        }
+        (!by_driver.is_empty()).then_some((storage, by_driver))
+    }
+
+    fn filter(state: &Self::State<'_>, _: &PodInfo, candidate: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
+        let Some((storage, by_driver)) = state else { return };
+        let node = candidate.node;
+        let installed = storage.csi_nodes.get(&*node.info.name).map(|it| &it.spec.drivers[..]).unwrap_or_default();
+        for (driver, needed) in by_driver {
+            let Some(installed) = installed.iter().find(|it| it.name == *driver) else {
+                if storage.drivers.get(*driver).is_some_and(|it| it.spec.prevent_pod_scheduling_if_missing == Some(true)) {
+                    return reject(&NO_DRIVER.violated_for(*driver));
+                }
+                continue;
+            };
+            let Some(limit) = installed.allocatable.as_ref().and_then(|it| usize::try_from(it.count?).ok()) else { continue };
+            let of_pods = node.pods.iter().flat_map(|pod| volumes_of(storage, pod));
+            let all = of_pods.chain(storage.attached_to(&node.info.name).filter_map(id_of));
+            let present: BTreeSet<&str> = all.filter(|(each, _)| each == driver).map(|(_, handle)| handle).collect();
+            let added = needed.difference(&present).count();
+            if added > 0 && present.len() + added > limit {
+                return reject(&TOO_MANY.violated());
+            }
+        }
+    }
+}
+
+fn volumes_of<'a>(storage: &'a StorageCache, pod: &'a PodInfo) -> impl Iterator<Item = VolumeId<'a>> {
+    pod.claims.iter().filter_map(|used| {
+        let claim = storage.claim(&used.key)?;
+        match storage.volume_of(claim) {
+            Some(volume) => id_of(volume),
+            None => Some((&*storage.class_of(claim)?.provisioner, claim.uid())),
+        }
+    })
+}
+
+fn id_of(volume: &VolumeInfo) -> Option<VolumeId<'_>> {
+    csi_source(&volume.object).map(|source| (&*source.driver, &*source.volume_handle))
+}

@@ -1,0 +1,211 @@
+//! VolumeBinding: keeps pods on nodes that can reach the volumes of their claims. For an unbound claim with
+//! `WaitForFirstConsumer`, the node needs a matching volume, or a provisioner with enough capacity.
+//! <https://kubernetes.io/docs/concepts/storage/storage-classes/#volume-binding-mode>
+
+use client_core::object::{Object, is_controlled_by};
+use client_core::storage::{
+    bound_volume_name, capacity_bytes, check_match, claim_phase, foreign_claim_message, is_available, match_rank,
+    requested_bytes, selected_node, volume_name, waits_for_first_consumer,
+};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TopologySelectorTerm};
+use k8s_openapi::api::storage::v1::StorageClass;
+
+use super::{Candidate, Plugin, SchedulingCycle};
+use crate::cache::{Capacity, SchedulerCache, StorageCache, VolumeInfo};
+use crate::diagnosis::{ClusterEvents, Reason, Rule};
+use crate::node::NodeInfo;
+use crate::pod::{ClaimUse, PodInfo};
+use crate::score::percent;
+
+const fn rule(message: &'static str) -> Rule {
+    let resolved_by = ClusterEvents::STORAGE.with(ClusterEvents::NODE_LABELS);
+    Rule { plugin: "VolumeBinding", message, resolved_by, resolved_by_preemption: false }
+}
+
+static UNUSABLE_CLAIM: Rule = Rule { resolved_by: ClusterEvents::STORAGE, ..rule("{}") };
+static MISSING_VOLUME: Rule = rule("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
+static NODE_AFFINITY: Rule = rule("node(s) didn't match PersistentVolume's node affinity");
+static NO_VOLUME: Rule = rule("node(s) didn't find available persistent volumes to bind");
+static NO_CAPACITY: Rule = rule("node(s) did not have enough free storage");
+
+/// The plugin.
+pub(crate) struct VolumeBinding;
+
+/// Claims of a pod.
+#[derive(Default)]
+pub(crate) struct PodVolumes<'a> {
+    /// Volumes of the bound claims; `None` for one that does not exist.
+    bound: Vec<Option<&'a VolumeInfo>>,
+    /// The smallest first, so that it does not take the only volume that is large enough for another claim.
+    unbound: Vec<UnboundClaim<'a>>,
+}
+
+/// Unbound claim with `WaitForFirstConsumer`.
+struct UnboundClaim<'a> {
+    claim: &'a PersistentVolumeClaim,
+    /// Volumes that satisfy the claim, the best first.
+    volumes: Vec<&'a VolumeInfo>,
+    /// Class with which a volume can be provisioned.
+    class: Option<&'a StorageClass>,
+    /// Capacities that are sufficient for the claim; `None` if its driver reports none.
+    capacities: Option<Vec<&'a Capacity>>,
+}
+
+/// How an unbound claim gets its volume on a node.
+pub(crate) struct Assignment<'a> {
+    pub(crate) claim: &'a PersistentVolumeClaim,
+    /// Existing volume; `None` if one is provisioned.
+    pub(crate) volume: Option<&'a VolumeInfo>,
+    /// Size of that volume or of the storage to provision from, in bytes, if it is known.
+    capacity: Option<i64>,
+}
+
+impl Plugin for VolumeBinding {
+    type Cached = ();
+    type State<'a> = PodVolumes<'a>;
+
+    fn check_pod(cluster: &SchedulerCache, pod: &PodInfo) -> Option<Reason> {
+        let storage = &cluster.storage;
+        let unusable = pod.claims.iter().find_map(|used| match usable_claim(storage, pod, used) {
+            Ok(claim) if bound_volume_name(claim).is_some() || is_delayed(storage, claim) => None,
+            Ok(_) => Some("pod has unbound immediate PersistentVolumeClaims".to_owned()),
+            Err(message) => Some(message),
+        });
+        unusable.map(|message| UNUSABLE_CLAIM.violated_for(message))
+    }
+
+    fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> PodVolumes<'a> {
+        PodVolumes::of(&cycle.cluster.storage, cycle.pod)
+    }
+
+    fn filter(volumes: &PodVolumes<'_>, pod: &PodInfo, candidate: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
+        if !pod.claims.is_empty()
+            && let Err(rule) = volumes.assign(&candidate.node.info)
+        {
+            reject(&rule.violated());
+        }
+    }
+
+    /// Prefers the nodes on which the claims take the smallest part of the storage.
+    fn add_scores(volumes: &PodVolumes<'_>, _: &SchedulingCycle<'_>, nodes: &[Candidate<'_>], totals: &mut [i64]) {
+        if volumes.unbound.is_empty() {
+            return;
+        }
+        for (total, node) in totals.iter_mut().zip(nodes) {
+            let assignments = volumes.assign(&node.node.info).unwrap_or_default();
+            let used = assignments.iter().filter_map(|it| Some(percent(requested_bytes(it.claim), it.capacity?)));
+            let (sum, count) = used.fold((0, 0), |(sum, count), used| (sum + 100 - used.clamp(0, 100), count + 1));
+            *total += Self::WEIGHT * sum / count.max(1);
+        }
+    }
+}
+
+/// Returns a claim of a pod, or the reason why the pod cannot use it.
+pub(crate) fn usable_claim<'a>(storage: &'a StorageCache, pod: &PodInfo, used: &ClaimUse) -> Result<&'a PersistentVolumeClaim, String> {
+    let name = &*used.key.name;
+    match storage.claim(&used.key) {
+        None if used.is_ephemeral => {
+            Err(format!("waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"))
+        }
+        None => Err(format!("persistentvolumeclaim {name:?} not found")),
+        Some(claim) if claim_phase(claim) == "Lost" => {
+            let volume = volume_name(claim).unwrap_or_default();
+            Err(format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"))
+        }
+        Some(claim) if claim.is_terminating() => Err(format!("persistentvolumeclaim {name:?} is being deleted")),
+        Some(claim) if used.is_ephemeral && !is_controlled_by(&claim.metadata, &pod.uid) => {
+            Err(foreign_claim_message(&pod.key, name))
+        }
+        Some(claim) => Ok(claim),
+    }
+}
+
+/// Returns whether the scheduler decides about the volume of an unbound claim.
+fn is_delayed(storage: &StorageCache, claim: &PersistentVolumeClaim) -> bool {
+    volume_name(claim).is_none() && storage.class_of(claim).is_some_and(waits_for_first_consumer)
+}
+
+// === impl PodVolumes ===
+
+impl<'a> PodVolumes<'a> {
+    pub(crate) fn of(storage: &'a StorageCache, pod: &PodInfo) -> Self {
+        let mut volumes = Self::default();
+        for claim in pod.claims.iter().filter_map(|used| storage.claim(&used.key)) {
+            match bound_volume_name(claim) {
+                Some(name) => volumes.bound.push(storage.volume(name)),
+                None => volumes.unbound.push(UnboundClaim::new(storage, claim)),
+            }
+        }
+        volumes.unbound.sort_by_key(|unbound| requested_bytes(unbound.claim));
+        volumes
+    }
+
+    /// Returns how the unbound claims get their volumes on a node, or the rule that the node violates.
+    pub(crate) fn assign(&self, node: &NodeInfo) -> Result<Vec<Assignment<'a>>, &'static Rule> {
+        let is_reachable = |volume: &VolumeInfo| volume.affinity.matches(&node.name, &node.labels);
+        for volume in &self.bound {
+            if !is_reachable(volume.ok_or(&MISSING_VOLUME)?) {
+                return Err(&NODE_AFFINITY);
+            }
+        }
+        let mut assignments: Vec<Assignment> = Vec::new();
+        for unbound in &self.unbound {
+            let is_taken = |volume: &VolumeInfo| assignments.iter().filter_map(|it| it.volume).any(|it| std::ptr::eq(it, volume));
+            let volume = unbound.volumes.iter().copied().find(|volume| is_reachable(volume) && !is_taken(volume));
+            let capacity = match volume {
+                Some(volume) => Some(capacity_bytes(&volume.object)),
+                None => unbound.provision_on(node)?,
+            };
+            assignments.push(Assignment { claim: unbound.claim, volume, capacity });
+        }
+        Ok(assignments)
+    }
+}
+
+// === impl UnboundClaim ===
+
+impl<'a> UnboundClaim<'a> {
+    fn new(storage: &'a StorageCache, claim: &'a PersistentVolumeClaim) -> Self {
+        let satisfies = |volume: &&VolumeInfo| check_match(&volume.object, claim).is_ok();
+        // The binder takes the first reserved volume, whatever the scheduler does.
+        if let Some(reserved) = storage.reserved_for(claim).find(satisfies) {
+            return Self { claim, volumes: vec![reserved], class: None, capacities: None };
+        }
+        let class = storage.class_of(claim).filter(|class| !class.provisioner.starts_with("kubernetes.io/"));
+        // Provisioning has begun, and has taken its part of the capacity.
+        if selected_node(claim).is_some() {
+            return Self { claim, volumes: Vec::new(), class, capacities: None };
+        }
+        let available = storage.with_claim_ref(None).filter(|volume| is_available(&volume.object));
+        let mut volumes: Vec<&VolumeInfo> = available.filter(satisfies).collect();
+        volumes.sort_by_cached_key(|volume| match_rank(&volume.object));
+        let reports_capacity = |class: &&StorageClass| {
+            storage.drivers.get(&class.provisioner).is_some_and(|driver| driver.spec.storage_capacity == Some(true))
+        };
+        let size = requested_bytes(claim);
+        let capacities = class.filter(reports_capacity).map(|class| {
+            storage.capacities.values().filter(|it| it.class == class.name() && it.max_volume >= size).collect()
+        });
+        Self { claim, volumes, class, capacities }
+    }
+
+    /// Checks that a volume can be provisioned for a node. Returns the free bytes there, if the driver reports them.
+    fn provision_on(&self, node: &NodeInfo) -> Result<Option<i64>, &'static Rule> {
+        let topologies = self.class.ok_or(&NO_VOLUME)?.allowed_topologies.as_deref().unwrap_or_default();
+        if selected_node(self.claim).is_some_and(|selected| selected != &*node.name)
+            || !(topologies.is_empty() || topologies.iter().any(|term| is_in_topology(node, term)))
+        {
+            return Err(&NO_VOLUME);
+        }
+        let Some(capacities) = &self.capacities else { return Ok(None) };
+        let capacity = capacities.iter().find(|capacity| capacity.nodes.matches(&node.labels));
+        capacity.map(|capacity| Some(capacity.free)).ok_or(&NO_CAPACITY)
+    }
+}
+
+/// An empty term matches no node.
+fn is_in_topology(node: &NodeInfo, term: &TopologySelectorTerm) -> bool {
+    let expressions = term.match_label_expressions.as_deref().unwrap_or_default();
+    !expressions.is_empty()
+        && expressions.iter().all(|it| node.labels.get(&it.key).is_some_and(|value| it.values.contains(value)))
+}
