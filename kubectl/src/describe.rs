@@ -20,6 +20,7 @@ mod generic;
 pub mod node;
 mod pod;
 mod service;
+mod storage;
 mod text;
 mod volume;
 mod workload;
@@ -54,7 +55,7 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 struct RelatedObjects {
     /// Events of the object; `None` without `--show-events`.
     events: Option<Vec<Value>>,
-    /// Pods of a node or workload, EndpointSlices of a service, or ReplicaSets of a deployment.
+    /// Pods of a node, workload or claim, EndpointSlices of a service, or ReplicaSets of a deployment.
     objects: Vec<Value>,
     /// Lease of a node.
     lease: Option<Value>,
@@ -193,6 +194,10 @@ async fn related_objects(
         "Deployment" => {
             related.objects = list_owned(session, namespace, "apps", "ReplicaSet", "replicasets", value).await
         }
+        "PersistentVolumeClaim" => {
+            related.objects =
+                pod_lookup::list(session, namespace, ListParams::all()).await.unwrap_or_default();
+        }
         "Service" => {
             let slices = RestMapping::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices", true);
             let params =
@@ -255,6 +260,9 @@ fn describe(info: &ResourceInfo, related: &RelatedObjects, now: Timestamp) -> St
         ("", "Secret") => generic::secret(&mut text, value),
         ("", "Namespace") => generic::namespace(&mut text, value),
         ("", "ServiceAccount") => generic::service_account(&mut text, value),
+        ("", "PersistentVolume") => storage::persistent_volume(&mut text, value, now),
+        ("", "PersistentVolumeClaim") => storage::claim(&mut text, value, &related.objects, now),
+        ("storage.k8s.io", "StorageClass") => storage::class(&mut text, value),
         (RBAC, "Role" | "ClusterRole") => generic::role(&mut text, value),
         (RBAC, "RoleBinding" | "ClusterRoleBinding") => generic::binding(&mut text, value),
         ("apps", "Deployment") => workload::deployment(&mut text, value, &related.objects),

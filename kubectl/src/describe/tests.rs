@@ -131,3 +131,29 @@ Events:  <none>
 ",
     );
 }
+
+#[test]
+fn claim_names_the_pods_that_use_it() {
+    let value = json!({
+        "metadata": {"name": "data", "namespace": "default", "finalizers": ["kubernetes.io/pvc-protection"]},
+        "spec": {"storageClassName": "local", "volumeName": "v", "volumeMode": "Filesystem"},
+        "status": {"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}},
+    });
+    let pod = |name: &str| json!({"metadata": {"name": name}, "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": name}}]}});
+    let related = RelatedObjects { objects: vec![pod("data"), pod("other")], ..RelatedObjects::default() };
+    let expected = "\
+Name:          data
+Namespace:     default
+StorageClass:  local
+Status:        Bound
+Volume:        v
+Labels:        <none>
+Annotations:   <none>
+Finalizers:    [kubernetes.io/pvc-protection]
+Capacity:      1Gi
+Access Modes:  RWO
+VolumeMode:    Filesystem
+Used By:       data
+";
+    check("", "PersistentVolumeClaim", value, related, expected);
+}

@@ -1,8 +1,8 @@
-//! Describes the volumes of a pod.
+//! Describes the volumes of a pod, and the sources of PersistentVolumes.
 
 use serde_json::Value;
 
-use super::text::{PrefixWriter, number, plain};
+use super::text::{PrefixWriter, number, pairs, plain};
 use crate::client_config::text_at;
 
 /// Writes all volumes.
@@ -18,6 +18,28 @@ pub fn write_all(text: &mut PrefixWriter, volumes: Option<&Value>, level: usize)
     }
 }
 
+/// Writes the source in the spec of a PersistentVolume.
+pub fn write_persistent_source(text: &mut PrefixWriter, spec: &Value) {
+    if let Some(source) = spec.get("csi") {
+        text.field(2, "Type", "CSI (a Container Storage Interface (CSI) volume source)");
+        text.field(2, "Driver", text_at(source, "/driver"));
+        text.field(2, "FSType", text_at(source, "/fsType"));
+        text.field(2, "VolumeHandle", text_at(source, "/volumeHandle"));
+        text.field(2, "ReadOnly", source["readOnly"] == true);
+        // kubectl indents these values.
+        let attributes = pairs(source.get("volumeAttributes"), "=");
+        let attributes: Vec<String> = attributes.iter().map(|pair| format!("    {pair}")).collect();
+        text.lines(2, "VolumeAttributes", &attributes);
+    } else if let Some(source) = spec.get("local") {
+        text.field(2, "Type", "LocalVolume (a persistent volume backed by local storage on a node)");
+        text.field(2, "Path", text_at(source, "/path"));
+    } else if spec.get("hostPath").or(spec.get("nfs")).is_some() {
+        write(text, spec, 2);
+    } else {
+        text.line(1, "<unknown>");
+    }
+}
+
 fn write(text: &mut PrefixWriter, volume: &Value, level: usize) {
     let optional = |source: &Value| source.get("optional").and_then(Value::as_bool).unwrap_or(false);
     if let Some(source) = volume.get("emptyDir") {
@@ -29,6 +51,11 @@ fn write(text: &mut PrefixWriter, volume: &Value, level: usize) {
         text.field(level, "Type", "HostPath (bare host directory volume)");
         text.field(level, "Path", text_at(source, "/path"));
         text.field(level, "HostPathType", text_at(source, "/type"));
+    } else if let Some(source) = volume.get("nfs") {
+        text.field(level, "Type", "NFS (an NFS mount that lasts the lifetime of a pod)");
+        text.field(level, "Server", text_at(source, "/server"));
+        text.field(level, "Path", text_at(source, "/path"));
+        text.field(level, "ReadOnly", source["readOnly"] == true);
     } else if let Some(source) = volume.get("configMap") {
         text.field(level, "Type", "ConfigMap (a volume populated by a ConfigMap)");
         text.field(level, "Name", text_at(source, "/name"));
