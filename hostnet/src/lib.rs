@@ -3,6 +3,7 @@
 //! The container runtime and the service proxy use it, which must not depend on each other. It knows nothing of
 //! Kubernetes.
 
+pub mod arp;
 pub mod firewall;
 pub mod ipv4;
 pub mod links;

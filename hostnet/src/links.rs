@@ -1,5 +1,7 @@
 //! Links, addresses, neighbours and routes of one network namespace, over rtnetlink.
 
+mod floating_address;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::RawFd;
@@ -15,6 +17,7 @@ use rtnetlink::packet_route::route::{
 use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use crate::{Ipv4Net, NetError};
+pub use floating_address::EthernetLink;
 
 /// MAC address.
 pub type Mac = [u8; 6];

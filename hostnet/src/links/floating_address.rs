@@ -1,0 +1,65 @@
+//! Addresses that move between the hosts of an Ethernet network.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use futures::TryStreamExt;
+use rtnetlink::AddressMessageBuilder;
+use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
+
+use super::{Mac, Netlink, has_code};
+use crate::NetError;
+
+/// State of an Ethernet device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EthernetLink {
+    /// MAC address.
+    pub mac: Mac,
+    /// Whether the device is up and connected.
+    pub has_carrier: bool,
+}
+
+impl Netlink {
+    /// Returns the index of the link that has an address.
+    pub async fn link_with_address(&self, ip: Ipv4Addr) -> Result<Option<u32>, NetError> {
+        let found = self.handle.address().get().set_address_filter(IpAddr::V4(ip)).execute();
+        let found: Vec<_> = found.try_collect().await.map_err(NetError::of("list addresses"))?;
+        Ok(found.first().map(|message| message.header.index))
+    }
+
+    /// Returns the state of a link. `None` if it has no MAC address, like a WireGuard device.
+    pub async fn ethernet_link(&self, index: u32) -> Result<Option<EthernetLink>, NetError> {
+        let mut found = self.handle.link().get().match_index(index).execute();
+        let link = found.try_next().await.map_err(NetError::of("read the state of a network device"))?;
+        Ok(link.and_then(|link| {
+            let mac = link.attributes.iter().find_map(|attribute| match attribute {
+                LinkAttribute::Address(bytes) => Mac::try_from(bytes.as_slice()).ok(),
+                _ => None,
+            })?;
+            Some(EthernetLink { mac, has_carrier: link.header.flags.contains(LinkFlags::LowerUp) })
+        }))
+    }
+
+    /// Adds or renews a single address (/32). The kernel removes it unless it is renewed within `seconds`.
+    pub async fn set_floating_address(&self, index: u32, ip: Ipv4Addr, seconds: u32) -> Result<(), NetError> {
+        let mut lifetime = CacheInfo::default();
+        (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, seconds);
+        let mut request = self.handle.address().add(index, IpAddr::V4(ip), 32).replace();
+        let attributes = &mut request.message_mut().attributes;
+        // A broadcast route for the address itself would take precedence over its local route.
+        attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
+        attributes.push(AddressAttribute::CacheInfo(lifetime));
+        request.execute().await.map_err(NetError::of(format!("set address {ip}")))
+    }
+
+    /// Removes an address of [`Netlink::set_floating_address`]. Succeeds if it has expired.
+    pub async fn delete_floating_address(&self, index: u32, ip: Ipv4Addr) -> Result<(), NetError> {
+        let message = AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(ip, 32).build();
+        match self.handle.address().del(message).execute().await {
+            Err(error) if !has_code(&error, libc::EADDRNOTAVAIL) => {
+                Err(NetError::of(format!("remove address {ip}"))(error))
+            }
+            _ => Ok(()),
+        }
+    }
+}
