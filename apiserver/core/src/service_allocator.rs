@@ -96,13 +96,19 @@ fn claims_of(service: &Value) -> BTreeSet<String> {
     if let Some(address) = spec["clusterIP"].as_str().filter(|a| is_address(a)) {
         claims.insert(key(storage_keys::service_ip(address)));
     }
-    claims.extend(node_ports(spec).map(|port| key(storage_keys::node_port(port))));
+    claims.extend(
+        node_ports(spec).chain(health_check_port(spec)).map(|port| key(storage_keys::node_port(port))),
+    );
     claims
 }
 
 fn node_ports(spec: &Value) -> impl Iterator<Item = u16> {
     let ports = items(&spec["ports"]).iter().filter_map(|port| port["nodePort"].as_u64());
     ports.filter(|port| *port > 0).map(|port| port as u16)
+}
+
+fn health_check_port(spec: &Value) -> Option<u16> {
+    spec["healthCheckNodePort"].as_u64().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
 }
 
 fn is_address(text: &str) -> bool {
@@ -142,6 +148,9 @@ fn allocate(
     } else if old.is_some_and(needs_node_ports) {
         remove_node_ports(object::object_field_mut(service, "spec"), old);
     }
+    if kind(service) == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local" {
+        claims.health_check_port(ids, service);
+    }
     match claims.errors.is_empty() {
         true => Ok(()),
         false => Err(Status::invalid("", "Service", meta(service, "name"), &claims.errors).into()),
@@ -165,7 +174,6 @@ fn remove_node_ports(spec: &mut Map<String, Value>, old: Option<&Value>) {
             }
         }
     }
-    spec.remove("healthCheckNodePort");
 }
 
 /// An allocation in progress.
@@ -310,6 +318,31 @@ impl ServiceAllocation<'_, '_> {
                         "failed to allocate a nodePort: range is full",
                     ));
                 }
+            }
+        }
+    }
+
+    /// Allocates `healthCheckNodePort`, or claims the requested one.
+    fn health_check_port(&mut self, ids: &mut IdGenerator<'_>, service: &mut Value) {
+        let (first, last) = self.call.state.config.node_ports;
+        let requested = health_check_port(&service["spec"]);
+        let port = match requested {
+            None => self.free_port(ids).ok_or("failed to allocate a HealthCheck NodePort: range is full"),
+            Some(port) if !(first..=last).contains(&port) => Err("provided port is not in the valid range"),
+            Some(port) if self.is_free(&storage_keys::node_port(port)) => Ok(port),
+            Some(_) => Err("provided port is already allocated"),
+        };
+        match port {
+            Ok(port) => {
+                self.claim(storage_keys::node_port(port));
+                object::object_field_mut(service, "spec").insert("healthCheckNodePort".into(), port.into());
+            }
+            Err(why) => {
+                self.errors.push(FieldError::invalid(
+                    "spec.healthCheckNodePort",
+                    requested.unwrap_or(0),
+                    why,
+                ));
             }
         }
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::kind::prelude::*;
 
 mod allocated_fields;
+mod load_balancer;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -171,6 +172,9 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         endpoints::check_special_ip(ip, &ips.index(index), errors);
     }
     check_ports(spec, &root, errors);
+    load_balancer::validate(spec, &root, errors);
+    let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
+    errors.optional_one_of(&root.field("trafficDistribution"), &spec["trafficDistribution"], &distributions);
     for (field, accepted) in
         [("externalTrafficPolicy", ["Cluster", "Local"]), ("internalTrafficPolicy", ["Cluster", "Local"])]
     {
@@ -243,6 +247,7 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         let ips = FieldPath::root("spec.clusterIPs");
         errors.invalid(&ips.index(0), new_ip, "may not change once set");
     }
+    load_balancer::validate_update(&new["spec"], &old["spec"], errors);
 }
 
 const QUOTA_USAGE: MeasuredUsage = MeasuredUsage {

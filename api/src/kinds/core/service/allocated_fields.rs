@@ -14,6 +14,11 @@ fn needs_node_port(spec: &JsonObject) -> bool {
     }
 }
 
+/// Returns whether external load balancers ask the nodes if they have endpoints of the Service.
+pub fn needs_health_check_port(spec: &JsonObject) -> bool {
+    text_in(spec, "type") == "LoadBalancer" && text_in(spec, "externalTrafficPolicy") == "Local"
+}
+
 /// Copies allocated IPs and ports that the updated Service still needs and does not specify.
 pub fn restore_allocated(map: &mut JsonObject, before: &JsonObject) {
     let Some(old) = before.get("spec").and_then(Value::as_object) else { return };
@@ -37,11 +42,13 @@ pub fn restore_allocated(map: &mut JsonObject, before: &JsonObject) {
     if needs_node_port(new) && needs_node_port(old) {
         restore_node_ports(new, old);
     }
-    let has_health_check_port = |spec: &JsonObject| {
-        text_in(spec, "type") == "LoadBalancer" && text_in(spec, "externalTrafficPolicy") == "Local"
-    };
-    if has_health_check_port(new) && has_health_check_port(old) && !new.contains_key("healthCheckNodePort") {
-        copy(new, old, "healthCheckNodePort");
+    if needs_health_check_port(old) {
+        let port = "healthCheckNodePort";
+        if !needs_health_check_port(new) && new.get(port) == old.get(port) {
+            new.remove(port);
+        } else if needs_health_check_port(new) && new.get(port).is_none_or(|port| *port == 0) {
+            copy(new, old, port);
+        }
     }
     remove_unused(new, old);
 }
@@ -83,6 +90,13 @@ fn remove_unused(new: &mut JsonObject, old: &JsonObject) {
     if needs_cluster_ip(old) && !needs_cluster_ip(new) && new.get("clusterIP") == old.get("clusterIP") {
         for name in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             new.remove(name);
+        }
+    }
+    if text_in(old, "type") == "LoadBalancer" {
+        for name in ["allocateLoadBalancerNodePorts", "loadBalancerClass"] {
+            if new.get(name) == old.get(name) {
+                new.remove(name);
+            }
         }
     }
     if needs_node_port(old) && !needs_node_port(new) {
