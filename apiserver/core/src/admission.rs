@@ -13,6 +13,7 @@ mod cluster_trust_bundle_attest;
 mod default_ingress_class;
 mod default_storage_class;
 mod default_toleration_seconds;
+mod deny_service_external_ips;
 mod limit_ranger;
 mod mutating_admission_policy;
 mod mutating_admission_webhook;
@@ -59,6 +60,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     cluster_trust_bundle_attest::PLUGIN,
     certificate_subject_restriction::PLUGIN,
     default_ingress_class::PLUGIN,
+    deny_service_external_ips::PLUGIN,
     pod_topology_labels::PLUGIN,
     node_declared_feature_validator::PLUGIN,
     pod_resize_validator::PLUGIN,

@@ -14,6 +14,8 @@ pub struct ApiServerConfig {
     pub service_cidr: Ipv4Net,
     /// First and last node port.
     pub node_ports: (u16, u16),
+    /// Networks that Services may use in `spec.externalIPs`.
+    pub allowed_external_ips: Vec<Ipv4Net>,
     /// The DNS domain of the cluster.
     pub cluster_domain: String,
     /// `iss` claim of service account tokens, and their default audience.
@@ -46,6 +48,7 @@ impl ApiServerConfig {
         ApiServerConfig {
             service_cidr: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16),
             node_ports: (30000, 32767),
+            allowed_external_ips: Vec::new(),
             cluster_domain: "cluster.local".into(),
             audiences: vec![issuer.clone()],
             issuer,
