@@ -11,7 +11,9 @@ use std::sync::Arc;
 use api::rbac::{READ, Rule};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use k8s_openapi::api::discovery::v1::{
+    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -270,19 +272,36 @@ fn desired(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredEndpoints {
 
 fn endpoint(input: &EndpointSliceInput, pod: &Pod, address: &str, publish_not_ready: bool) -> Endpoint {
     let (serving, terminating) = (is_ready(pod), is_terminating(pod));
+    let ready = publish_not_ready || (serving && !terminating);
+    let zone = node_name(pod).and_then(|node| (input.zone_of)(node));
     Endpoint {
         addresses: vec![address.to_owned()],
+        hints: hints(input.service, node_name(pod), zone.as_deref()).filter(|_| ready),
         conditions: Some(EndpointConditions {
-            ready: Some(publish_not_ready || (serving && !terminating)),
+            ready: Some(ready),
             serving: Some(serving),
             terminating: Some(terminating),
         }),
         hostname: hostname(pod, input.service),
         node_name: node_name(pod).map(str::to_owned),
         target_ref: Some(target_ref(pod)),
-        zone: node_name(pod).and_then(|node| (input.zone_of)(node)),
+        zone,
         ..Endpoint::default()
     }
+}
+
+/// Returns the topology hints that `trafficDistribution` asks for (KEP-4444, KEP-3015).
+fn hints(service: &Service, node: Option<&str>, zone: Option<&str>) -> Option<EndpointHints> {
+    let node = match service.spec.as_ref()?.traffic_distribution.as_deref()? {
+        "PreferClose" | "PreferSameZone" => None,
+        "PreferSameNode" => node,
+        _ => return None,
+    };
+    let hints = EndpointHints {
+        for_nodes: node.map(|name| vec![ForNode { name: name.to_owned() }]),
+        for_zones: zone.map(|name| vec![ForZone { name: name.to_owned() }]),
+    };
+    node.or(zone).map(|_| hints)
 }
 
 /// Returns the identity of an endpoint, which does not depend on its conditions.

@@ -71,6 +71,26 @@ fn show_slice(slice: &Value) -> String {
 }
 
 #[test]
+fn traffic_distribution_sets_hints_of_ready_endpoints() {
+    let mut cluster = cluster(json!({}));
+    pod(&mut cluster, 0, true, 8080);
+    pod(&mut cluster, 1, false, 8080);
+    let (zones, nodes) = (json!([{"name": "z"}]), json!([{"name": "n1"}]));
+    for (distribution, expected) in [
+        (json!("PreferSameZone"), json!({"forZones": zones})),
+        (json!("PreferSameNode"), json!({"forZones": zones, "forNodes": nodes})),
+        (Value::Null, Value::Null),
+    ] {
+        cluster.patch("services", "web", json!({"spec": {"trafficDistribution": distribution}}));
+        cluster.settle();
+        for endpoint in cluster.list("endpointslices")[0]["endpoints"].as_array().unwrap() {
+            let is_ready = endpoint["conditions"]["ready"] == true;
+            assert_eq!(endpoint["hints"], if is_ready { expected.clone() } else { Value::Null });
+        }
+    }
+}
+
+#[test]
 fn endpoint_conditions_and_named_ports() {
     let mut cluster = cluster(json!({}));
     check(&mut cluster, &["null:"], &[]);
