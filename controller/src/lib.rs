@@ -14,7 +14,9 @@ use std::sync::Arc;
 use client::{Client, InformerFactory};
 use controller_core::manager::ControllerManager;
 pub use controller_core::registry::roles;
-pub use controller_core::settings::{CidrSet, CidrSetError, ControllerSettings, NodeLifecycleOptions};
+pub use controller_core::settings::{
+    AddressRange, CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions, NodeLifecycleOptions,
+};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -11,6 +11,7 @@ pub mod event_correlator;
 pub mod json;
 pub mod leader_election;
 pub mod list_watch_codec;
+pub mod load_balancer;
 pub mod object;
 pub mod reflector;
 pub mod storage;

@@ -16,6 +16,7 @@ mod ephemeral_volume;
 mod garbage_collector;
 mod horizontal_pod_autoscaler;
 mod job;
+mod load_balancer;
 mod namespace;
 mod node_ipam;
 mod node_lifecycle;
@@ -36,6 +37,7 @@ mod ttl_after_finished;
 mod vac_protection;
 
 // What they have in common.
+mod address_pool;
 mod blocker;
 mod cidr_set;
 mod controller_ref;

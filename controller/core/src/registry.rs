@@ -6,7 +6,7 @@ use crate::controller::Controller;
 use crate::settings::ControllerSettings;
 use crate::{
     attach_detach, crd_finalizer, cron_job, daemon_set, deployment, disruption, endpoint, endpoint_slice,
-    ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, namespace, node_ipam,
+    ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, load_balancer, namespace, node_ipam,
     node_lifecycle, persistent_volume, pod_certificate_cleaner, pod_gc, pv_protection, pvc_protection,
     replica_set, replication_controller, resource_quota, root_ca, service_account, stale_disruption,
     stateful_set, taint_eviction, ttl_after_finished, vac_protection,
@@ -36,6 +36,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| ttl_after_finished::TtlAfterFinishedController);
     registry.add(|_| endpoint::EndpointController);
     registry.add(|_| endpoint_slice::EndpointSliceController);
+    registry.add(load_balancer::LoadBalancerController::new);
     registry.add(|_| horizontal_pod_autoscaler::HorizontalController::default());
     registry.add(|_| namespace::NamespaceController);
     registry.add(|_| crd_finalizer::CrdFinalizer::default());

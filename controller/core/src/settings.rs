@@ -2,6 +2,7 @@
 
 use jiff::SignedDuration;
 
+pub use crate::address_pool::{AddressRange, InvalidAddressRange};
 pub use crate::cidr_set::{CidrSet, CidrSetError};
 
 /// Settings of the controllers.
@@ -9,6 +10,8 @@ pub use crate::cidr_set::{CidrSet, CidrSetError};
 pub struct ControllerSettings {
     /// Settings of the node lifecycle controller.
     pub node_lifecycle: NodeLifecycleOptions,
+    /// Settings of the load balancer controller.
+    pub load_balancer: LoadBalancerOptions,
     /// CIDR to allocate the nodes' pod CIDRs from. `None` if another component does that.
     pub cluster_cidr: Option<CidrSet>,
     /// CA certificate (PEM) to publish in every namespace. Empty: do not publish.
@@ -21,11 +24,21 @@ impl Default for ControllerSettings {
     fn default() -> Self {
         ControllerSettings {
             node_lifecycle: NodeLifecycleOptions::default(),
+            load_balancer: LoadBalancerOptions::default(),
             cluster_cidr: None,
             root_ca: String::new(),
             terminated_pod_gc_threshold: 12_500,
         }
     }
+}
+
+/// Options of the load balancer controller.
+#[derive(Clone, Debug, Default)]
+pub struct LoadBalancerOptions {
+    /// Addresses to allocate. Without any, Services get the addresses of the nodes.
+    pub pool: Vec<AddressRange>,
+    /// Whether Services without a `loadBalancerClass` are left to another controller.
+    pub requires_class: bool,
 }
 
 /// Options of the node lifecycle controller, named like those of kube-controller-manager.
