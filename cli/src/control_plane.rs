@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster_network::ClusterNetwork;
 use crate::data_dir::DataDir;
 use crate::leader_components::{DisabledComponents, LeaderComponents, in_process_client};
+use crate::service_args::ServiceArgs;
 
 /// User name of the cluster administrator.
 const ADMINISTRATOR: &str = "kubernetes-admin";
@@ -39,6 +40,8 @@ pub struct ControlPlaneConfig {
     pub url: SocketAddr,
     /// CIDRs and DNS of the cluster.
     pub networks: ClusterNetwork,
+    /// Addresses that Services can have outside the cluster.
+    pub services: ServiceArgs,
     /// OpenID Connect issuers whose ID tokens are accepted.
     pub issuers: Vec<OidcIssuer>,
     /// Audit log; `None` if there is none.
@@ -74,12 +77,14 @@ impl ControlPlane {
             advertise,
             url,
             networks,
+            services,
             issuers,
             audit,
             node_lifecycle,
             disabled,
             manifests,
         } = options;
+        let load_balancer = services.load_balancer.options(&networks)?;
         check_store_not_lost(&layout)?;
         let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
@@ -103,6 +108,7 @@ impl ControlPlane {
         server_options.addresses = vec![url.ip()];
         server_options.join_info = serde_json::to_value(&networks)?;
         server_options.config.service_cidr = networks.services()?;
+        server_options.config.allowed_external_ips = services.allow_external_ips;
         server_options.config.cluster_domain = networks.cluster_domain.clone();
         server_options.config.component_roles = controller::roles();
         server_options.issuers = issuers;
@@ -117,6 +123,7 @@ impl ControlPlane {
             ca: ca.clone(),
             networks,
             node_lifecycle,
+            load_balancer,
             identity,
             disabled,
             manifests,

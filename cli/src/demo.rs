@@ -18,6 +18,7 @@ use crate::agent::HostArgs;
 use crate::audit::AuditArgs;
 use crate::data_dir::DataDir;
 use crate::oidc::OidcArgs;
+use crate::service_args::ServiceArgs;
 use crate::stop_signals::StopSignals;
 use crate::up::{LocalCluster, RuntimeKind, UpArgs};
 use cluster::DemoCluster;
@@ -42,6 +43,7 @@ pub async fn run() -> Result<bool> {
         port: free_port()?,
         runtime: RuntimeKind::Embedded,
         host: HostArgs::default(),
+        services: ServiceArgs::default(),
         oidc: OidcArgs::default(),
         audit: AuditArgs::default(),
     };

@@ -10,7 +10,7 @@ use apiserver::{Identity, InProcessService, User};
 use clap::Args;
 use client::core::leader_election::LeaderTerm;
 use client::{Client, InformerFactory};
-use controller::{CidrSet, CidrSetError, ControllerSettings, NodeLifecycleOptions};
+use controller::{CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions, NodeLifecycleOptions};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
@@ -53,6 +53,8 @@ pub struct LeaderComponents {
     pub networks: ClusterNetwork,
     /// Settings of the node lifecycle controller.
     pub node_lifecycle: NodeLifecycleOptions,
+    /// Settings of the load balancer controller.
+    pub load_balancer: LoadBalancerOptions,
     /// Holder identity of this server in the Lease. Must be unique, even among servers with the same name.
     pub identity: String,
     /// Components that run as separate processes.
@@ -91,6 +93,7 @@ impl LeaderComponents {
                 cluster_cidr: Some(node_cidr_set(&self.networks)?),
                 root_ca: self.ca.ca_pem(),
                 node_lifecycle: self.node_lifecycle.clone(),
+                load_balancer: self.load_balancer.clone(),
                 ..ControllerSettings::default()
             };
             let (this, term) = (self.clone(), term.clone());

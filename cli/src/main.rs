@@ -42,6 +42,7 @@ mod reset;
 mod resource_limits;
 mod restore;
 mod server;
+mod service_args;
 mod standalone;
 mod stop_signals;
 mod timeouts;

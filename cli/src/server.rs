@@ -24,6 +24,7 @@ use crate::join::{BootstrapClient, JoinToken};
 use crate::leader_components::DisabledComponents;
 use crate::lock_file;
 use crate::oidc::OidcArgs;
+use crate::service_args::ServiceArgs;
 
 /// Address from a documentation range (RFC 5737). A UDP socket connected to it shows the source address of the default
 /// route, without sending anything.
@@ -68,6 +69,9 @@ pub struct ServerArgs {
     /// Directory with manifests to apply, instead of the one in the data directory; set by `orlop up`
     #[arg(long, hide = true)]
     pub manifests: Option<PathBuf>,
+    /// Flags for Services.
+    #[command(flatten)]
+    pub services: ServiceArgs,
     /// OpenID Connect flags.
     #[command(flatten)]
     pub oidc: OidcArgs,
@@ -210,6 +214,7 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         advertise: vec![file.address],
         url,
         networks: file.networks.clone(),
+        services: arguments.services.clone(),
         issuers: arguments.oidc.issuers()?,
         audit: arguments.audit.options()?,
         node_lifecycle: NodeLifecycleOptions::default(),

@@ -22,6 +22,7 @@ use crate::cluster_network::ClusterNetwork;
 use crate::leader_components::{self, shared_informers};
 use crate::leader_election::{ElectedRunner, ElectionExit};
 use crate::server;
+use crate::service_args::LoadBalancerArgs;
 use controller_clients::ControllerClients;
 
 pub use proxy::{ProxyArgs, config as proxy_config, run as proxy};
@@ -48,6 +49,8 @@ pub struct ControllerManagerArgs {
     /// Pod CIDR of the cluster
     #[arg(long, value_name = "CIDR")]
     cluster_cidr: Option<String>,
+    #[command(flatten)]
+    load_balancer: LoadBalancerArgs,
 }
 
 /// Runs `orlop kube-scheduler`.
@@ -76,6 +79,7 @@ pub async fn controller(arguments: ControllerManagerArgs) -> Result<()> {
     networks.validate().context("--cluster-cidr")?;
     let settings = ControllerSettings {
         cluster_cidr: Some(leader_components::node_cidr_set(&networks)?),
+        load_balancer: arguments.load_balancer.options(&networks)?,
         root_ca: ca_bundle(&arguments.kubeconfig)?,
         ..ControllerSettings::default()
     };

@@ -3,6 +3,7 @@
 mod control_plane;
 mod load_balancer;
 mod nodes;
+mod pool_routes;
 mod servers;
 
 use std::fs::File;
@@ -26,6 +27,7 @@ use crate::audit::AuditArgs;
 use crate::cluster_network::ClusterNetwork;
 use crate::data_dir::{self, DataDir};
 use crate::oidc::OidcArgs;
+use crate::service_args::ServiceArgs;
 use crate::stop_signals::StopSignals;
 use crate::timeouts;
 use crate::{doctor, lock_file};
@@ -68,6 +70,9 @@ pub struct UpArgs {
     /// Flags for the nodes' agents.
     #[command(flatten)]
     pub host: HostArgs,
+    /// Flags for Services.
+    #[command(flatten)]
+    pub services: ServiceArgs,
     /// OpenID Connect flags.
     #[command(flatten)]
     pub oidc: OidcArgs,
@@ -211,15 +216,16 @@ impl LocalCluster {
         let namespaces = local_network.as_ref().map_or(&[][..], |local_network| &local_network.nodes);
         let (server_namespaces, node_namespaces) = namespaces.split_at(servers.len());
         let audit = arguments.audit.options()?;
+        if let Some(local_network) = &local_network {
+            pool_routes::add(local_network, &arguments.services.load_balancer).await?;
+        }
         let plane = match servers.is_empty() {
             true => {
-                let (port, issuers) = (arguments.port, arguments.oidc.issuers()?);
                 LocalControlPlane::in_process(
                     &layout,
                     local_network.as_ref(),
-                    port,
+                    arguments,
                     &networks,
-                    issuers,
                     audit,
                     node_lifecycle,
                 )
@@ -231,7 +237,12 @@ impl LocalCluster {
                     "with --servers, --audit-log-path must be a file"
                 );
                 let extra_args = |server: &str| {
-                    [arguments.oidc.to_arguments(), arguments.audit.to_arguments(server)].concat()
+                    [
+                        arguments.oidc.to_arguments(),
+                        arguments.audit.to_arguments(server),
+                        arguments.services.to_arguments(),
+                    ]
+                    .concat()
                 };
                 LocalControlPlane::Subprocesses(
                     ServerSupervisor::start(&layout, server_namespaces, arguments.port, &extra_args).await?,

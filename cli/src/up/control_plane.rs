@@ -6,13 +6,13 @@ use std::sync::Arc;
 use anyhow::Result;
 use apiserver::AuditOptions;
 use apiserver::User;
-use apiserver::oidc::OidcIssuer;
 use apiserver::pki::CertificateAuthority;
 use client::Client;
 use controller::NodeLifecycleOptions;
 use runtime::pod_network::local_network::LocalNetwork;
 use store::InitialCluster;
 
+use super::UpArgs;
 use super::servers::ServerSupervisor;
 use crate::cluster_network::ClusterNetwork;
 use crate::control_plane::{self, ControlPlane};
@@ -40,12 +40,12 @@ impl LocalControlPlane {
     pub async fn in_process(
         layout: &DataDir,
         network: Option<&LocalNetwork>,
-        port: u16,
+        arguments: &UpArgs,
         networks: &ClusterNetwork,
-        issuers: Vec<OidcIssuer>,
         audit: Option<AuditOptions>,
         node_lifecycle: NodeLifecycleOptions,
     ) -> Result<LocalControlPlane> {
+        let port = arguments.port;
         let localhost = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
         let bridge = network.map(|network| SocketAddr::new(network.bridge_ip.into(), port));
         let address = bridge.unwrap_or(localhost);
@@ -58,7 +58,8 @@ impl LocalControlPlane {
             advertise: bridge.into_iter().collect(),
             url: localhost,
             networks: networks.clone(),
-            issuers,
+            services: arguments.services.clone(),
+            issuers: arguments.oidc.issuers()?,
             audit,
             node_lifecycle,
             disabled: DisabledComponents::default(),
