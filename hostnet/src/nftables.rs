@@ -34,7 +34,10 @@ const DATA_VALUE: u16 = 1;
 const DATA_VERDICT: u16 = 2;
 const VERDICT_JUMP: i32 = -3;
 const VERDICT_GOTO: i32 = -4;
+const VERDICT_RETURN: i32 = -5;
 const SET_MAP: u32 = 8;
+/// Flags of a set whose elements are added by rules (`NFT_SET_EVAL`), and expire (`NFT_SET_TIMEOUT`).
+const SET_DYNAMIC: u32 = 0x30;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 /// Maximum size of one message's elements: the length of an attribute has only 16 bits.
 const MAX_ELEMENTS_BYTES: usize = 32 << 10;
@@ -64,6 +67,8 @@ pub enum MapType {
     Verdict,
     /// Data with this number of bytes.
     Data(u32),
+    /// Data with this number of bytes, in up to 65,535 elements that rules add with [`NftExpr::UpdateElement`].
+    Dynamic(u32),
 }
 
 /// Value of an element.
@@ -112,10 +117,17 @@ pub enum NftExpr {
     DestinationType { register: u32 },
     /// Load a random number below `modulus`.
     Random { register: u32, modulus: u32 },
-    /// Load a hash of 4 bytes, below `modulus`.
-    Hash { from: u32, register: u32, modulus: u32 },
     /// Continue only if the set contains the key. For a map, load the value into `into`.
     Lookup { set: &'static str, key: u32, into: Option<u32> },
+    /// Continue only if the set does not contain the key.
+    NotInSet { set: &'static str, key: u32 },
+    /// Add an element that expires to a dynamic map. An existing element keeps its value, and expires later. Continue
+    /// only if the map is not full.
+    UpdateElement { set: &'static str, key: u32, value: u32, timeout_seconds: u32 },
+    /// Delete an element of a dynamic map. The kernel requires `value`, but ignores it.
+    DeleteElement { set: &'static str, key: u32, value: u32 },
+    /// Return from this chain to the one that jumped to it.
+    Return,
     /// Translate the destination to the address and port in two registers.
     DestinationNat { address: u32, port: u32 },
     /// Translate the source to the address of the outgoing interface.
@@ -221,6 +233,9 @@ impl NftTransaction {
             MapType::Set => attributes.number(3, 0),
             MapType::Verdict => attributes.number(3, SET_MAP).number(6, TYPE_VERDICT),
             MapType::Data(bytes) => attributes.number(3, SET_MAP).number(6, TYPE_OPAQUE).number(7, bytes),
+            MapType::Dynamic(bytes) => {
+                attributes.number(3, SET_MAP | SET_DYNAMIC).number(6, TYPE_OPAQUE).number(7, bytes)
+            }
         };
         attributes = attributes.number(4, TYPE_OPAQUE).number(5, key_bytes);
         // The kernel requires an id that is unique in the batch.
@@ -419,6 +434,10 @@ fn value(bytes: &[u8]) -> NlAttributes {
     NlAttributes::default().bytes(DATA_VALUE, bytes)
 }
 
+fn dynamic_set(set: &str, operation: u32, key: u32, value: u32) -> NlAttributes {
+    NlAttributes::default().text(1, set).number(3, operation).number(4, key).number(5, value)
+}
+
 fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
     let attributes = NlAttributes::default();
     let payload = |register: &u32, base: u32, offset: &u32, length: &u32| {
@@ -456,13 +475,18 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
         NftExpr::Random { register, modulus } => {
             ("numgen", attributes.number(1, *register).number(2, *modulus).number(3, 1))
         }
-        NftExpr::Hash { from, register, modulus } => {
-            let registers = attributes.number(1, *from).number(2, *register).number(3, 4);
-            ("hash", registers.number(4, *modulus).number(7, 0))
-        }
         NftExpr::Lookup { set, key, into } => {
             let lookup = attributes.text(1, set).number(2, *key);
             ("lookup", into.map_or(lookup.clone(), |register| lookup.number(3, register)))
+        }
+        NftExpr::NotInSet { set, key } => ("lookup", attributes.text(1, set).number(2, *key).number(5, 1)),
+        NftExpr::UpdateElement { set, key, value, timeout_seconds } => {
+            let timeout_ms = u64::from(*timeout_seconds) * 1000;
+            ("dynset", dynamic_set(set, 1, *key, *value).bytes(6, &timeout_ms.to_be_bytes()))
+        }
+        NftExpr::DeleteElement { set, key, value } => ("dynset", dynamic_set(set, 2, *key, *value)),
+        NftExpr::Return => {
+            ("immediate", attributes.number(1, VERDICT).nested(2, verdict(VERDICT_RETURN, None)))
         }
         NftExpr::DestinationNat { address, port } => {
             let to = attributes.number(1, 1).number(2, u32::from(FAMILY_IPV4));

@@ -110,7 +110,7 @@ mod tests {
             [("10.96.0.7:53", "10.244.0.2:53"), ("0.0.0.0:53", "10.244.0.3:53")]
                 .map(|(frontend, backend)| (parse(frontend), parse(backend)))
                 .map(|((address, port), (pod_ip, pod_port))| {
-                    let backend = Backend { address: pod_ip, port: pod_port };
+                    let backend = Backend { address: pod_ip, port: pod_port, is_local: true };
                     (Frontend { address, protocol: Protocol::Udp, port }, vec![backend])
                 })
                 .into();

@@ -1,13 +1,17 @@
 //! Service proxy and cluster DNS of one node.
 //!
 //! [`run`] turns changes of Services and EndpointSlices into nftables transactions and DNS records, which `proxy-core`
-//! computes. It then publishes the resource version that is in effect on this node.
+//! computes. It then publishes the resource version that is in effect on this node. For load balancers, it also binds
+//! ports, announces addresses and answers health checks.
 
 pub mod dns;
 pub mod masquerade;
 pub mod sync_status;
 
+mod announcer;
 mod conntrack;
+mod health_check;
+mod load_balancers;
 mod nft_rules;
 mod proxier;
 mod service_device;
@@ -20,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
 use client_core::object::Object;
 use client_core::reflector::CacheChange;
@@ -27,12 +32,15 @@ use hostnet::links::Netlink;
 use hostnet::nfnetlink::NetlinkError;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use hostnet::{Ipv4Net, NetError};
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use proxy_core::host_ports::build_host_port_rules;
+use proxy_core::services::{LocalNode, build_service_rules};
 use proxy_core::zone::ClusterZone;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::load_balancers::LoadBalancers;
 pub use crate::nft_rules::ClusterCidrs;
 pub use crate::proxier::Proxier;
 
@@ -109,12 +117,15 @@ pub async fn run(
     let dns_server =
         dns::serve(config.cluster_dns, config.netns.as_deref(), zone.clone(), config.upstream.clone())
             .map_err(|source| Error::Open { socket: "the DNS port", source })?;
+    let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
     let synced_revision = sync_status::publish(client, config.node_name.clone());
     let mut proxy = ProxyServer {
         services: informers.get(ListScope::all()),
         slices: informers.get(ListScope::all()),
         pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
-        node_name: config.node_name,
+        nodes: informers.get(ListScope::all()),
+        node: LocalNode::new(&config.node_name, None),
+        load_balancers: LoadBalancers::new(config.node_name, config.netns, events),
         data_plane,
         ruleset_monitor,
         zone,
@@ -163,7 +174,9 @@ struct ProxyServer {
     slices: SharedInformer<EndpointSlice>,
     /// Pods of this node.
     pods: SharedInformer<Pod>,
-    node_name: String,
+    nodes: SharedInformer<Node>,
+    node: LocalNode,
+    load_balancers: LoadBalancers,
     data_plane: Proxier,
     ruleset_monitor: RulesetMonitor,
     zone: Arc<ArcSwap<ClusterZone>>,
@@ -181,7 +194,8 @@ impl ProxyServer {
         let mut services = self.services.subscribe();
         let mut slices = self.slices.subscribe();
         let mut pods = self.pods.subscribe();
-        tokio::join!(self.services.synced(), self.slices.synced(), self.pods.synced());
+        let mut nodes = self.nodes.subscribe();
+        tokio::join!(self.services.synced(), self.slices.synced(), self.pods.synced(), self.nodes.synced());
         // Fail immediately if the kernel lacks a feature that the rules need.
         self.data_plane.check_kernel_support().await.map_err(Error::Install)?;
         let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
@@ -195,6 +209,11 @@ impl ProxyServer {
             }
             while let Some(change) = pods.try_next() {
                 changes.pod(&change);
+            }
+            while nodes.try_next().is_some() {}
+            changes.services.extend(self.update_node());
+            if std::mem::take(&mut changes.host_ports) {
+                changes.services.extend(self.load_balancers.services());
             }
             let synced_revision = changes.latest_revision;
             if !self
@@ -211,6 +230,11 @@ impl ProxyServer {
                 change = services.next() => change.map(|change| changes.service(&change)),
                 change = slices.next() => change.map(|change| changes.slice(&change)),
                 change = pods.next() => change.map(|change| changes.pod(&change)),
+                change = nodes.next() => change.map(drop),
+                waiting = self.load_balancers.retry_due() => {
+                    changes.services.extend(waiting);
+                    Some(())
+                }
                 _ = check_timer.tick() => {
                     self.check_rules().await;
                     Some(())
@@ -225,6 +249,17 @@ impl ProxyServer {
                 return Ok(());
             }
         }
+    }
+
+    /// Reads the Node object of this node. Returns the Services to update: all, if it has changed.
+    fn update_node(&mut self) -> Vec<Key> {
+        let name = &self.node.name;
+        let node = LocalNode::new(name, self.nodes.store().get_by_name("", name).map(AsRef::as_ref));
+        if node == self.node {
+            return Vec::new();
+        }
+        self.node = node;
+        self.services.store().iter().map(|service| key(service.as_ref())).collect()
     }
 
     /// Checks that the kernel still has the service rules. If not, the next [`ProxyServer::sync_proxy_rules`] restores
@@ -245,31 +280,35 @@ impl ProxyServer {
         if dirty.is_empty() && pods.is_empty() && self.data_plane.is_synced() {
             return true;
         }
-        let (services, slices) = (self.services.store(), self.slices.store());
+        let (services, slices, local_pods) = (self.services.store(), self.slices.store(), self.pods.store());
+        // A port can move from one Service to another.
+        for key @ (namespace, name) in &dirty {
+            self.load_balancers.release(key, services.get_by_name(namespace, name), &self.node);
+        }
         let mut zone = ClusterZone::clone(&self.zone.load());
         let mut updates = Vec::with_capacity(dirty.len());
         for (namespace, name) in dirty {
             let index = format!("{namespace}/{name}");
-            let service_slices: Vec<_> = slices.by_index(BY_SERVICE, &index).collect();
+            let service_slices: Vec<_> = slices.by_index(BY_SERVICE, &index).map(AsRef::as_ref).collect();
             let service = services.get_by_name(&namespace, &name);
-            let mut slice_refs = service_slices.iter().map(|slice| slice.as_ref());
+            let mut slice_refs = service_slices.iter().copied();
             zone.set(&namespace, &name, service.map(|service| (service.as_ref(), &mut slice_refs as _)));
-            let rules = service.map(|service| {
-                proxy_core::services::build_service_rules(
-                    service,
-                    service_slices.iter().map(|slice| slice.as_ref()),
-                    &self.node_name,
-                )
-            });
-            updates.push((index, rules.unwrap_or_default()));
+            let mut rules = service
+                .map(|service| build_service_rules(service, &service_slices, &self.node))
+                .unwrap_or_default();
+            if let Some(service) = service {
+                for unavailable in
+                    self.load_balancers.serve(service, &service_slices, &self.node, &local_pods)
+                {
+                    rules.remove(&unavailable);
+                }
+            }
+            updates.push((index, rules));
         }
         zone.mark_synced();
         self.zone.store(Arc::new(zone));
-        let local_pods = self.pods.store();
         updates.extend(pods.into_iter().map(|(namespace, name)| {
-            let rules = local_pods
-                .get_by_name(&namespace, &name)
-                .map(|pod| proxy_core::host_ports::build_host_port_rules(pod));
+            let rules = local_pods.get_by_name(&namespace, &name).map(|pod| build_host_port_rules(pod));
             // Cannot collide with the key of a service, which has only one slash.
             (format!("pod/{namespace}/{name}"), rules.unwrap_or_default())
         }));
@@ -300,6 +339,8 @@ fn service_of(slice: &EndpointSlice) -> Vec<Arc<str>> {
 struct ChangeTracker {
     services: BTreeSet<Key>,
     pods: BTreeSet<Key>,
+    /// Whether a pod with host ports has changed.
+    host_ports: bool,
     /// Highest resource version of Services and EndpointSlices received so far.
     latest_revision: u64,
 }
@@ -321,6 +362,7 @@ impl ChangeTracker {
 
     fn pod(&mut self, change: &CacheChange<Pod>) {
         self.pods.extend(affected_objects(change).map(key));
+        self.host_ports |= affected_objects(change).any(|pod| !build_host_port_rules(pod).is_empty());
     }
 
     fn record_revision(&mut self, object: &impl Object) {

@@ -1,32 +1,41 @@
 //! Service rules in nftables: a table with fixed chains, created once, and one transaction per change.
 //!
-//! The map `frontends` maps address, protocol and port to a chain for the number of backends. That chain picks a
-//! backend number, and the map `backends` maps address, protocol, port and number to the backend's address and port.
+//! The map `frontends` maps address, protocol and port to the ID of a chain, and the map `chains` this ID to the chain.
+//! That chain picks a backend number, and the map `backends` maps address, protocol, port and number to the backend's
+//! address and port.
+//!
+//! `frontends` could refer to chains directly. But whenever a verdict is added, the kernel validates all verdicts of the
+//! table, so a change would take longer with each Service.
+
+mod chains;
+mod elements;
 
 use std::net::Ipv4Addr;
 
 use hostnet::Ipv4Net;
 use hostnet::ipv4::LOOPBACK;
 use hostnet::nfnetlink::{NetlinkError, Socket};
-use hostnet::nftables::{
-    self, Element, ElementValue, FAMILY_IPV4, Hook, MapType, NftExpr, NftTransaction, REGISTER, VERDICT,
-    match_network,
+use hostnet::nftables::{self, FAMILY_IPV4, Hook, NftExpr, NftTransaction, REGISTER, VERDICT, match_network};
+use proxy_core::ruleset::{Clients, Entry, RulesetChange};
+
+use self::chains::{KEY, MASQUERADE_MARK, VALUE, destination, frontend_key, reject_rules, source};
+use self::elements::{
+    CHAINS, FRONTENDS, HAIRPINS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SETS, SOURCE_RANGES,
 };
-use proxy_core::ruleset::{Chain, RulesetChange};
-use proxy_core::services::{Backend, Frontend, SessionAffinity};
 
 const TABLE: &str = "orlop";
 const PROBE_TABLE: &str = "orlop-probe";
-const FRONTENDS: &str = "frontends";
-const BACKENDS: &str = "backends";
-const HAIRPINS: &str = "hairpins";
-/// Packet mark of connections to masquerade.
-const MASQUERADE_MARK: u32 = 0x4000;
+/// Chain for new connections from other hosts.
+const SERVICES: &str = "services";
+/// Chain for new connections of pods and of the node itself.
+const INTERNAL_SERVICES: &str = "internal-services";
+/// Chain that drops packets from outside the source ranges of their frontend.
+const CHECK_SOURCE: &str = "check-source";
 const DNS_PORT: u16 = 53;
+const ICMP: u8 = 1;
 const RTN_LOCAL: u32 = 2;
 const SOURCE: u32 = 12;
 const DESTINATION: u32 = 16;
-const ADDRESS_BYTES: u32 = 4;
 /// Hook priorities (`NF_IP_PRI_*` in the kernel).
 const PRIORITY_DNAT: i32 = -100;
 const PRIORITY_FILTER: i32 = 0;
@@ -55,7 +64,9 @@ pub fn apply(
         recreate_table(&mut transaction, cidrs);
     }
     // Put consecutive changes of the same kind into one message.
-    for run in changes.chunk_by(|one, next| std::mem::discriminant(one) == std::mem::discriminant(next)) {
+    let kind =
+        |change: &RulesetChange| (std::mem::discriminant(change), std::mem::discriminant(entry(change)));
+    for run in changes.chunk_by(|one, next| kind(one) == kind(next)) {
         apply_run(&mut transaction, run);
     }
     transaction.commit(socket)
@@ -78,21 +89,22 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     transaction.add_table();
     transaction.delete_table();
     transaction.add_table();
-    transaction.add_set(FRONTENDS, 12, MapType::Verdict);
-    transaction.add_set(BACKENDS, 16, MapType::Data(8));
-    transaction.add_set(HAIRPINS, 8, MapType::Set);
-    transaction.add_chain("services", None);
-    add_dispatch_rules(transaction, cidrs);
-    for (name, number) in [("prerouting", 0), ("output", 3)] {
-        transaction.add_chain(name, Some(Hook { kind: "nat", number, priority: PRIORITY_DNAT }));
-        // Only the node itself may use ports on its loopback addresses.
-        let mut dispatch = Vec::new();
-        if name == "prerouting" {
-            dispatch.extend(match_network(LOOPBACK, REGISTER, DESTINATION, false));
-        }
-        dispatch.push(NftExpr::Jump("services"));
-        transaction.add_rule(name, &dispatch);
+    for (name, key_bytes, value) in SETS {
+        transaction.add_set(name, key_bytes, value);
     }
+    add_source_check(transaction);
+    add_dispatch_chain(transaction, SERVICES, &[Clients::All], cidrs);
+    add_dispatch_chain(transaction, INTERNAL_SERVICES, &[Clients::Internal, Clients::All], cidrs);
+    transaction.add_chain("prerouting", Some(Hook { kind: "nat", number: 0, priority: PRIORITY_DNAT }));
+    for (from_pods, chain) in [(true, INTERNAL_SERVICES), (false, SERVICES)] {
+        // Only the node itself may use ports on its loopback addresses.
+        let mut dispatch = match_network(LOOPBACK, REGISTER, DESTINATION, false).to_vec();
+        dispatch.extend(match_network(cidrs.pods, REGISTER, SOURCE, from_pods));
+        dispatch.push(NftExpr::Jump(chain));
+        transaction.add_rule("prerouting", &dispatch);
+    }
+    transaction.add_chain("output", Some(Hook { kind: "nat", number: 3, priority: PRIORITY_DNAT }));
+    transaction.add_rule("output", &[NftExpr::Jump(INTERNAL_SERVICES)]);
     transaction.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: PRIORITY_SNAT }));
     add_masquerade(transaction, cidrs);
     for (name, number) in [("forward-refused", 2), ("output-refused", 3)] {
@@ -123,7 +135,14 @@ pub fn install_egress(socket: &Socket, table: &str, bridge: &str, cidr: Ipv4Net)
     transaction.commit(socket)
 }
 
-fn add_dispatch_rules(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
+/// Adds a chain that finds the frontend of a new connection. It tries the entries for `clients` in this order.
+fn add_dispatch_chain(
+    transaction: &mut NftTransaction,
+    chain: &str,
+    clients: &[Clients],
+    cidrs: &ClusterCidrs,
+) {
+    transaction.add_chain(chain, None);
     // Accept DNS traffic to the cluster DNS address first, so that no externalIP or hostPort can hijack it.
     let mut dns = vec![
         destination(REGISTER),
@@ -134,22 +153,54 @@ fn add_dispatch_rules(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
         NftExpr::Equal { register: REGISTER, value: DNS_PORT.to_be_bytes().to_vec() },
         NftExpr::Accept,
     ]);
-    transaction.add_rule("services", &dns);
-    let lookup = NftExpr::Lookup { set: FRONTENDS, key: REGISTER, into: Some(VERDICT) };
-    let mut by_address = vec![destination(REGISTER)];
-    by_address.extend(protocol_and_port());
-    by_address.push(lookup.clone());
-    transaction.add_rule("services", &by_address);
+    transaction.add_rule(chain, &dns);
+    let restricted = [NftExpr::Lookup { set: RESTRICTED, key: KEY, into: None }, NftExpr::Jump(CHECK_SOURCE)];
+    transaction.add_rule(chain, &[&frontend_key(false, Clients::All)[..], &restricted].concat());
+    let dispatch = [
+        NftExpr::Lookup { set: FRONTENDS, key: KEY, into: Some(VALUE) },
+        NftExpr::Lookup { set: CHAINS, key: VALUE, into: Some(VERDICT) },
+    ];
+    for clients in clients {
+        transaction.add_rule(chain, &[&frontend_key(false, *clients)[..], &dispatch].concat());
+    }
+    // An address of the pool is a local address of the node that announces it, but only has the ports of its Service.
+    let in_pool = [destination(REGISTER), NftExpr::Lookup { set: POOL_ADDRESSES, key: REGISTER, into: None }];
+    let ping = vec![
+        NftExpr::Protocol { register: REGISTER },
+        NftExpr::Equal { register: REGISTER, value: vec![ICMP] },
+        NftExpr::Accept,
+    ];
+    for rule in [ping].into_iter().chain(reject_rules()) {
+        transaction.add_rule(chain, &[&in_pool[..], &rule].concat());
+    }
     // Exclude the service CIDR: the cluster DNS address is a local address too, but has no node ports.
-    let mut by_node_port = match_network(cidrs.services, REGISTER, DESTINATION, false).to_vec();
-    by_node_port.extend([
+    let mut is_node = match_network(cidrs.services, REGISTER, DESTINATION, false).to_vec();
+    is_node.extend([
         NftExpr::DestinationType { register: REGISTER },
         NftExpr::Equal { register: REGISTER, value: RTN_LOCAL.to_ne_bytes().to_vec() },
-        NftExpr::Constant { register: REGISTER, value: vec![0; 4] },
     ]);
-    by_node_port.extend(protocol_and_port());
-    by_node_port.push(lookup);
-    transaction.add_rule("services", &by_node_port);
+    for clients in clients {
+        transaction.add_rule(chain, &[&is_node[..], &frontend_key(true, *clients), &dispatch].concat());
+    }
+}
+
+/// Adds the chain [`CHECK_SOURCE`], with one lookup per prefix length. A set of intervals would need only one, but the
+/// kernel copies such a set for each change.
+fn add_source_check(transaction: &mut NftTransaction) {
+    transaction.add_chain(CHECK_SOURCE, None);
+    for length in (0..=32u32).rev() {
+        let mask = u32::MAX.checked_shl(32 - length).unwrap_or(0).to_be_bytes();
+        let mut rule = frontend_key(false, Clients::All);
+        rule.extend([
+            source(VALUE),
+            NftExpr::Bitwise { register: VALUE, mask, xor: [0; 4] },
+            NftExpr::Constant { register: VALUE + 1, value: mask.to_vec() },
+            NftExpr::Lookup { set: SOURCE_RANGES, key: KEY, into: None },
+            NftExpr::Return,
+        ]);
+        transaction.add_rule(CHECK_SOURCE, &rule);
+    }
+    transaction.add_rule(CHECK_SOURCE, &[NftExpr::Drop]);
 }
 
 fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
@@ -165,6 +216,12 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
         NftExpr::LoadMark { register: REGISTER },
         NftExpr::Bitwise { register: REGISTER, mask: mark, xor: [0; 4] },
         NftExpr::Equal { register: REGISTER, value: mark.to_vec() },
+        // If the packet is encapsulated, it passes this chain again.
+        NftExpr::LoadMark { register: REGISTER },
+        NftExpr::Bitwise { register: REGISTER, mask: (!MASQUERADE_MARK).to_ne_bytes(), xor: [0; 4] },
+        NftExpr::StoreMark { register: REGISTER },
+        destination(REGISTER),
+        NftExpr::NotInSet { set: LOCAL_BACKENDS, key: REGISTER },
         NftExpr::Masquerade,
     ];
     transaction.add_rule("postrouting", &marked);
@@ -184,162 +241,41 @@ fn egress_from(network: Ipv4Net) -> Vec<NftExpr> {
     egress
 }
 
-/// Rejects packets that are still addressed to the service CIDR after DNAT. They found no backend, and the client
-/// should not have to wait for a timeout.
+/// Rejects packets that are still addressed to the service CIDR after DNAT. No Service has their port, and the
+/// client should not have to wait for a timeout.
 fn add_reject_chain(transaction: &mut NftTransaction, chain: &'static str, cidrs: &ClusterCidrs) {
     let dns = cidrs.dns.octets().to_vec();
     let local = [destination(REGISTER), NftExpr::Equal { register: REGISTER, value: dns }, NftExpr::Accept];
     transaction.add_rule(chain, &local);
     let service = match_network(cidrs.services, REGISTER, DESTINATION, true);
-    let tcp = [
-        NftExpr::Protocol { register: REGISTER },
-        NftExpr::Equal { register: REGISTER, value: vec![6] },
-        NftExpr::RejectTcp,
-    ];
-    transaction.add_rule(chain, &[service.as_slice(), tcp.as_slice()].concat());
-    transaction.add_rule(chain, &[service.as_slice(), &[NftExpr::RejectIcmp]].concat());
-}
-
-fn destination(register: u32) -> NftExpr {
-    NftExpr::NetworkHeader { register, offset: DESTINATION, length: ADDRESS_BYTES }
-}
-
-fn source(register: u32) -> NftExpr {
-    NftExpr::NetworkHeader { register, offset: SOURCE, length: ADDRESS_BYTES }
-}
-
-fn protocol_and_port() -> [NftExpr; 2] {
-    [
-        NftExpr::Protocol { register: REGISTER + 1 },
-        NftExpr::TransportHeader { register: REGISTER + 2, offset: 2, length: 2 },
-    ]
-}
-
-/// Returns the names of the two variants of a chain, and whether it is the one for node ports, whose map keys have no
-/// address.
-fn chain_names(chain: &Chain) -> [(String, bool); 2] {
-    let selection = match chain.selection {
-        SessionAffinity::None => "random",
-        SessionAffinity::ClientIp => "client",
-    };
-    let masquerade = if chain.masquerade { "-masquerade" } else { "" };
-    let name = format!("{selection}-{}{masquerade}", chain.size);
-    [(name.clone(), false), (format!("{name}-node"), true)]
-}
-
-fn chain_name(chain: &Chain, frontend: &Frontend) -> String {
-    let [(service, _), (node, _)] = chain_names(chain);
-    if frontend.address.is_unspecified() { node } else { service }
-}
-
-fn add_load_balancing_chain(transaction: &mut NftTransaction, chain: &Chain) {
-    for (name, node_port) in chain_names(chain) {
-        transaction.add_chain(&name, None);
-        if chain.masquerade {
-            let mark = MASQUERADE_MARK.to_ne_bytes();
-            let mask = (!MASQUERADE_MARK).to_ne_bytes();
-            let set_mark = [
-                NftExpr::LoadMark { register: REGISTER },
-                NftExpr::Bitwise { register: REGISTER, mask, xor: mark },
-                NftExpr::StoreMark { register: REGISTER },
-            ];
-            transaction.add_rule(&name, &set_mark);
-        }
-        let address = match node_port {
-            true => NftExpr::Constant { register: REGISTER, value: vec![0; 4] },
-            false => destination(REGISTER),
-        };
-        let mut pick = vec![address];
-        pick.extend(protocol_and_port());
-        match chain.selection {
-            SessionAffinity::None => {
-                pick.push(NftExpr::Random { register: REGISTER + 3, modulus: chain.size })
-            }
-            SessionAffinity::ClientIp => {
-                pick.push(source(REGISTER + 4));
-                pick.push(NftExpr::Hash { from: REGISTER + 4, register: REGISTER + 3, modulus: chain.size });
-            }
-        }
-        pick.push(NftExpr::Lookup { set: BACKENDS, key: REGISTER, into: Some(REGISTER) });
-        pick.push(NftExpr::DestinationNat { address: REGISTER, port: REGISTER + 1 });
-        transaction.add_rule(&name, &pick);
+    for rule in reject_rules() {
+        transaction.add_rule(chain, &[&service[..], &rule].concat());
     }
+}
+
+fn entry(change: &RulesetChange) -> &Entry {
+    let (RulesetChange::Add(entry) | RulesetChange::Remove(entry)) = change;
+    entry
 }
 
 /// Adds consecutive changes of one kind to the transaction.
 fn apply_run(transaction: &mut NftTransaction, run: &[RulesetChange]) {
-    let elements = |to_element: fn(&RulesetChange) -> Option<Element>| run.iter().filter_map(to_element);
-    match run.first() {
-        None => {}
-        Some(RulesetChange::AddChain(_)) => run.iter().for_each(|change| {
-            if let RulesetChange::AddChain(chain) = change {
-                add_load_balancing_chain(transaction, chain);
-            }
-        }),
-        Some(RulesetChange::RemoveChain(_)) => run.iter().for_each(|change| {
-            if let RulesetChange::RemoveChain(chain) = change {
-                chain_names(chain).iter().for_each(|(name, _)| transaction.delete_chain(name));
-            }
-        }),
-        Some(RulesetChange::AddFrontend(..)) => {
-            transaction.add_elements(FRONTENDS, elements(frontend_element))
-        }
-        Some(RulesetChange::RemoveFrontend(..)) => {
-            transaction.delete_elements(FRONTENDS, elements(frontend_element))
-        }
-        Some(RulesetChange::AddBackend(..)) => transaction.add_elements(BACKENDS, elements(backend_element)),
-        Some(RulesetChange::RemoveBackend(..)) => {
-            transaction.delete_elements(BACKENDS, elements(backend_element))
-        }
-        Some(RulesetChange::AddHairpin(_)) => transaction.add_elements(HAIRPINS, elements(hairpin_element)),
-        Some(RulesetChange::RemoveHairpin(_)) => {
-            transaction.delete_elements(HAIRPINS, elements(hairpin_element))
-        }
-    }
-}
-
-fn frontend_element(change: &RulesetChange) -> Option<Element> {
-    match change {
-        RulesetChange::AddFrontend(frontend, chain) | RulesetChange::RemoveFrontend(frontend, chain) => {
-            Some((frontend_key(frontend), ElementValue::Goto(chain_name(chain, frontend))))
-        }
+    let Some(first) = run.first() else { return };
+    let set = elements::set_of(entry(first));
+    let elements = run.iter().map(|change| elements::element(entry(change)));
+    let chains = run.iter().filter_map(|change| match entry(change) {
+        Entry::Chain(chain) => Some(chain),
         _ => None,
-    }
-}
-
-fn backend_element(change: &RulesetChange) -> Option<Element> {
-    match change {
-        RulesetChange::AddBackend(frontend, number, backend)
-        | RulesetChange::RemoveBackend(frontend, number, backend) => {
-            let mut key = frontend_key(frontend);
-            key.extend_from_slice(&number.to_ne_bytes());
-            Some((key, ElementValue::Data(backend_value(backend))))
+    });
+    // A chain must exist as long as an element refers to it.
+    match first {
+        RulesetChange::Add(_) => {
+            chains.for_each(|chain| chains::add(transaction, chain));
+            transaction.add_elements(set, elements);
         }
-        _ => None,
-    }
-}
-
-fn hairpin_element(change: &RulesetChange) -> Option<Element> {
-    match change {
-        RulesetChange::AddHairpin(address) | RulesetChange::RemoveHairpin(address) => {
-            Some((address.octets().repeat(2), ElementValue::Nothing))
+        RulesetChange::Remove(_) => {
+            transaction.delete_elements(set, elements);
+            chains.for_each(|chain| transaction.delete_chain(&elements::chain_name(chain)));
         }
-        _ => None,
     }
-}
-
-/// Each field is padded to a register of 4 bytes.
-fn frontend_key(frontend: &Frontend) -> Vec<u8> {
-    let mut key = frontend.address.octets().to_vec();
-    key.extend_from_slice(&[frontend.protocol.number(), 0, 0, 0]);
-    key.extend_from_slice(&frontend.port.to_be_bytes());
-    key.extend_from_slice(&[0; 2]);
-    key
-}
-
-fn backend_value(backend: &Backend) -> Vec<u8> {
-    let mut value = backend.address.octets().to_vec();
-    value.extend_from_slice(&backend.port.to_be_bytes());
-    value.extend_from_slice(&[0; 2]);
-    value
 }

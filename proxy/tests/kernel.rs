@@ -36,7 +36,8 @@ fn main() {
     };
     let tests = vec![
         trial("service_ip_balances_over_all_backends", service_ip_balances),
-        trial("client_ip_affinity_selects_one_backend", client_ip_affinity),
+        trial("client_stays_with_its_backend_until_it_is_removed", client_ip_affinity),
+        trial("client_ip_affinity_expires", affinity_expires),
         trial("service_without_backends_refuses_connections", no_backends_refuses),
         trial("node_port_forwards_to_backends", node_port),
         trial("removed_udp_backend_gets_no_more_packets", |node| udp_backend_change(node, false)),
@@ -105,8 +106,15 @@ fn rules(
     backends: &[Ipv4Addr],
     selection: SessionAffinity,
 ) -> ServiceRules {
-    let backends = backends.iter().map(|address| Backend { address: *address, port: 8080 }).collect();
-    let pool = BackendPool { backends, selection, masquerade: address == ANY, exclusive: true };
+    let backends =
+        backends.iter().map(|address| Backend { address: *address, port: 8080, is_local: true }).collect();
+    let pool = BackendPool {
+        backends,
+        selection,
+        masquerade: address == ANY,
+        exclusive: true,
+        ..BackendPool::default()
+    };
     let port = if address == ANY { 30080 } else { 80 };
     BTreeMap::from([(Frontend { address, protocol, port }, pool)])
 }
@@ -147,8 +155,30 @@ fn service_ip_balances(mut node: Node) -> Result<(), Failed> {
 fn client_ip_affinity(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
     serve(POD_B);
-    node.apply(rules(Protocol::Tcp, SERVICE_IP, &[POD_A, POD_B], SessionAffinity::ClientIp));
-    assert_eq!(responses(SERVICE_IP, 80).len(), 1);
+    // The last step fails if the table of clients still has the removed backend.
+    for (backends, expected) in
+        [(&[POD_A][..], POD_A), (&[POD_A, POD_B], POD_A), (&[POD_B], POD_B), (&[POD_A, POD_B], POD_B)]
+    {
+        node.apply(rules(Protocol::Tcp, SERVICE_IP, backends, SessionAffinity::ClientIp(3600)));
+        assert_eq!(responses(SERVICE_IP, 80), BTreeSet::from([expected.to_string()]), "{backends:?}");
+    }
+    Ok(())
+}
+
+fn affinity_expires(mut node: Node) -> Result<(), Failed> {
+    serve(POD_A);
+    serve(POD_B);
+    // The client gets a backend for each port. After the timeout, it gets the new one for about half of them.
+    let ports = 100..160;
+    let mut use_all_ports = |backends: &[Ipv4Addr]| -> BTreeSet<String> {
+        let one =
+            rules(Protocol::Tcp, SERVICE_IP, backends, SessionAffinity::ClientIp(1)).pop_first().unwrap();
+        node.apply(ports.clone().map(|port| (Frontend { port, ..one.0 }, one.1.clone())).collect());
+        ports.clone().map(|port| fetch(SERVICE_IP, port).unwrap()).collect()
+    };
+    use_all_ports(&[POD_A]);
+    std::thread::sleep(Duration::from_millis(1500));
+    assert_eq!(use_all_ports(&[POD_A, POD_B]).len(), 2);
     Ok(())
 }
 
@@ -165,6 +195,11 @@ fn node_port(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
     node.apply(rules(Protocol::Tcp, ANY, &[POD_A], SessionAffinity::None));
     assert_eq!(responses(NODE, 30080), BTreeSet::from([POD_A.to_string()]));
+    // Without backends, a program that listens on the port must not get the connections.
+    let _listener = TcpListener::bind((NODE, 30080))?;
+    node.apply(rules(Protocol::Tcp, ANY, &[], SessionAffinity::None));
+    let error = TcpStream::connect((NODE, 30080)).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     Ok(())
 }
 

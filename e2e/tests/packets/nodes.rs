@@ -12,7 +12,7 @@ use hostnet::{Ipv4Net, netns};
 use libtest_mimic::Failed;
 use nix::sched::CloneFlags;
 use proxy::{ClusterCidrs, Proxier};
-use proxy_core::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity};
+use proxy_core::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules};
 use runtime::pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use runtime::pod_network::{ExistingPod, PodNetlink, PodNetwork, PodRoute, firewall_exceptions};
 use tempfile::TempDir;
@@ -135,10 +135,14 @@ impl TestNodes {
         let mut rules: ServiceRules = BTreeMap::new();
         for pod in &self.pods {
             let pool = |masquerade| BackendPool {
-                backends: vec![Backend { address: pod.ip, port: 8080 }],
-                selection: SessionAffinity::None,
+                backends: vec![Backend {
+                    address: pod.ip,
+                    port: 8080,
+                    is_local: pod_cidr(node).contains(&pod.ip),
+                }],
                 masquerade,
                 exclusive: true,
+                ..BackendPool::default()
             };
             let frontend = |address, port| Frontend { address, protocol: Protocol::Tcp, port };
             rules.insert(frontend(pod.service, 80), pool(false));

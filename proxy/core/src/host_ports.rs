@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity, port_number};
+use crate::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules, port_number};
 
 /// Computes the host port frontends of a pod on this node. Pods with `hostNetwork`, finished pods and pods without an
 /// IP have none.
@@ -26,12 +26,18 @@ pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
         let host_ip = port.host_ip.as_deref().filter(|ip| !matches!(*ip, "" | "::"));
         // A port on an IPv6 address must not be opened on any IPv4 address.
         let Ok(host_ip) = host_ip.map_or(Ok(Ipv4Addr::UNSPECIFIED), str::parse) else { continue };
-        let backends = vec![Backend { address, port: container_port }];
-        let pool =
-            BackendPool { backends, selection: SessionAffinity::None, masquerade: false, exclusive: false };
+        let backends = vec![Backend { address, port: container_port, is_local: true }];
+        let pool = BackendPool { backends, ..BackendPool::default() };
         rules.insert(Frontend { address: host_ip, protocol, port: host_port }, pool);
     }
     rules
+}
+
+/// Returns whether a host port of a pod overlaps a frontend.
+pub fn uses_port(pod: &Pod, frontend: Frontend) -> bool {
+    let rules = build_host_port_rules(pod);
+    rules.contains_key(&frontend)
+        || rules.contains_key(&Frontend { address: Ipv4Addr::UNSPECIFIED, ..frontend })
 }
 
 #[cfg(test)]

@@ -7,39 +7,77 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use crate::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity};
+use ipnet::Ipv4Net;
 
-/// Chain that selects one of `size` backends. It is added for the first frontend that uses it, and removed with the
-/// last.
+use crate::services::{AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity};
+
+/// Clients that an entry of a frontend applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Chain {
+pub enum Clients {
+    /// All for which there is no other entry.
+    All,
+    /// Pods and the node itself.
+    Internal,
+}
+
+/// Handling of new connections, which all frontends with the same properties share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Chain {
+    /// Leave the destination unchanged.
+    Accept,
+    /// Drop the packet: its retransmission may reach a node that has a backend.
+    Drop,
+    /// Refuse the connection.
+    Reject,
+    /// Translate the destination to a backend.
+    Select(Selector),
+}
+
+/// Selection of one of several backends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Selector {
     /// How a backend is selected.
     pub selection: SessionAffinity,
     /// Number of backends; at least 1.
     pub size: u32,
     /// Whether connections are marked for masquerading.
     pub masquerade: bool,
+    /// Whether the frontends have the address 0.0.0.0.
+    pub is_node_port: bool,
+    /// Whose backends are looked up.
+    pub clients: Clients,
+}
+
+/// Chain, or element of a set or map. The kernel has it as long as any frontend needs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Entry {
+    /// Chain.
+    Chain(Chain),
+    /// Chain of a frontend.
+    Frontend(Frontend, Clients, Chain),
+    /// Backend with this number.
+    Backend(Frontend, Clients, u32, Backend),
+    /// Backend that clients with session affinity can stay with.
+    AffinityBackend(Frontend, Clients, Backend),
+    /// Backend address whose connections to itself are masqueraded: a pod can reach itself through a service.
+    Hairpin(Ipv4Addr),
+    /// Backend address on this node.
+    LocalBackend(Ipv4Addr),
+    /// Frontend that only clients of its source ranges may connect to.
+    Restricted(Frontend),
+    /// Source range of a restricted frontend.
+    SourceRange(Frontend, Ipv4Net),
+    /// Address whose ports without a frontend are closed.
+    PoolAddress(Ipv4Addr),
 }
 
 /// One change of the nftables table. The order of changes in a transaction matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RulesetChange {
-    /// Add a chain. Comes before the frontends that use it.
-    AddChain(Chain),
-    /// Add the backend with this number to a frontend.
-    AddBackend(Frontend, u32, Backend),
-    /// Remove the backend with this number from a frontend.
-    RemoveBackend(Frontend, u32, Backend),
-    /// Add a frontend that uses a chain.
-    AddFrontend(Frontend, Chain),
-    /// Remove a frontend from a chain.
-    RemoveFrontend(Frontend, Chain),
-    /// Masquerade connections from this address to itself: a pod can reach itself through a service.
-    AddHairpin(Ipv4Addr),
-    /// Stop masquerading connections from this address to itself: no backend has it any more.
-    RemoveHairpin(Ipv4Addr),
-    /// Remove an unused chain. Comes after the removal of its frontends.
-    RemoveChain(Chain),
+    /// Add an entry.
+    Add(Entry),
+    /// Remove an entry.
+    Remove(Entry),
 }
 
 /// Changes for one nftables transaction.
@@ -62,10 +100,8 @@ pub struct Ruleset {
     wanted: BTreeMap<(Frontend, String), BackendPool>,
     /// Rules in the kernel. The index of a backend is its number.
     pools: BTreeMap<Frontend, BackendPool>,
-    /// Chains with the number of frontends that use them.
-    chains: BTreeMap<Chain, usize>,
-    /// Backend addresses with the number of frontends that use them.
-    hairpins: BTreeMap<Ipv4Addr, usize>,
+    /// Entries in the kernel, with the number of their uses.
+    entries: BTreeMap<Entry, usize>,
 }
 
 impl Ruleset {
@@ -86,40 +122,44 @@ impl Ruleset {
         if !frontends.is_empty() {
             self.services.insert(key.to_owned(), frontends);
         }
-        let mut changes = PhasedChanges::default();
+        let (mut acquired, mut released, mut update) = (Vec::new(), Vec::new(), RulesetUpdate::default());
         for frontend in affected {
-            self.update_frontend(frontend, &mut changes);
+            let old = self.pools.remove(&frontend);
+            let new = self.owner(frontend).map(|pool| with_indices_of(old.as_ref(), pool));
+            if old != new {
+                released.extend(old.iter().flat_map(|pool| entries(frontend, pool)));
+                acquired.extend(new.iter().flat_map(|pool| entries(frontend, pool)));
+                if frontend.protocol == Protocol::Udp && may_have_stale_flows(old.as_ref(), new.as_ref()) {
+                    update.stale_udp_frontends.push(frontend);
+                }
+            }
+            self.pools.extend(new.map(|pool| (frontend, pool)));
         }
-        self.finish(changes)
+        // References are added first, so that entries which are still needed do not change.
+        acquired.retain(|entry| self.add_reference(*entry));
+        released.retain(|entry| self.drop_reference(*entry));
+        acquired.sort_unstable();
+        released.sort_unstable();
+        // Removals come first, because a key can get another value.
+        update.changes.extend(released.into_iter().rev().map(RulesetChange::Remove));
+        update.changes.extend(acquired.into_iter().map(RulesetChange::Add));
+        update
     }
 
     /// Returns all rules as one transaction for an empty table, after the kernel has lost its rules. Backends keep
     /// their numbers.
     pub fn rebuild(&self) -> RulesetUpdate {
-        let (mut ruleset, mut changes) = (Ruleset::default(), PhasedChanges::default());
-        for (frontend, pool) in &self.pools {
-            ruleset.change_frontend(*frontend, None, Some(pool), &mut changes);
+        RulesetUpdate {
+            changes: self.entries.keys().copied().map(RulesetChange::Add).collect(),
+            stale_udp_frontends: self.udp_backends().into_keys().collect(),
         }
-        ruleset.finish(changes)
     }
 
     /// Returns the backends of all UDP frontends.
     pub fn udp_backends(&self) -> BTreeMap<Frontend, Vec<Backend>> {
         let udp = self.pools.iter().filter(|(frontend, _)| frontend.protocol == Protocol::Udp);
-        udp.map(|(frontend, pool)| (*frontend, pool.backends.clone())).collect()
-    }
-
-    /// Updates the backends of a frontend to those of the service that owns it.
-    fn update_frontend(&mut self, frontend: Frontend, changes: &mut PhasedChanges) {
-        let old = self.pools.remove(&frontend);
-        let old_backends = old.as_ref().map(|pool| pool.backends.as_slice()).unwrap_or_default();
-        let new = self
-            .owner(frontend)
-            .map(|pool| BackendPool { backends: assign_indices(old_backends, &pool.backends), ..*pool });
-        if old != new {
-            self.change_frontend(frontend, old.as_ref(), new.as_ref(), changes);
-        }
-        self.pools.extend(new.map(|pool| (frontend, pool)));
+        udp.map(|(frontend, pool)| (*frontend, [&pool.backends[..], &pool.internal_backends].concat()))
+            .collect()
     }
 
     /// Returns the backend pool of the service that owns a frontend.
@@ -130,122 +170,78 @@ impl Ruleset {
         all.min_by_key(|pool| !pool.exclusive)
     }
 
-    fn change_frontend(
-        &mut self,
-        frontend: Frontend,
-        old: Option<&BackendPool>,
-        new: Option<&BackendPool>,
-        changes: &mut PhasedChanges,
-    ) {
-        let old_chain = old.and_then(chain_of);
-        let new_chain = new.and_then(chain_of);
-        let backends =
-            |pool: Option<&BackendPool>| pool.map(|pool| pool.backends.clone()).unwrap_or_default();
-        let (old_backends, new_backends) = (backends(old), backends(new));
-        for (index, backend) in old_backends.iter().enumerate() {
-            if new_backends.get(index) != Some(backend) {
-                changes.remove.push(RulesetChange::RemoveBackend(frontend, index as u32, *backend));
-            }
-        }
-        for (index, backend) in new_backends.iter().enumerate() {
-            if old_backends.get(index) != Some(backend) {
-                changes.add.push(RulesetChange::AddBackend(frontend, index as u32, *backend));
-            }
-        }
-        if old_chain != new_chain {
-            if let Some(chain) = old_chain {
-                changes.remove.push(RulesetChange::RemoveFrontend(frontend, chain));
-                changes.released_chains.push(chain);
-            }
-            if let Some(chain) = new_chain {
-                changes.add_frontends.push(RulesetChange::AddFrontend(frontend, chain));
-                if add_reference(&mut self.chains, chain) {
-                    changes.add_chains.push(RulesetChange::AddChain(chain));
-                }
-            }
-        }
-        for backend in &new_backends {
-            if add_reference(&mut self.hairpins, backend.address) {
-                changes.add.push(RulesetChange::AddHairpin(backend.address));
-            }
-        }
-        changes.released_hairpins.extend(old_backends.iter().map(|backend| backend.address));
-        changes.record_stale_udp(frontend, &old_backends, &new_backends);
+    /// Adds a reference. Returns whether it is the first.
+    fn add_reference(&mut self, entry: Entry) -> bool {
+        let count = self.entries.entry(entry).or_default();
+        *count += 1;
+        *count == 1
     }
 
-    /// Removes chains and hairpin entries whose reference count reached zero. Runs after all frontends were updated,
-    /// because one frontend may start using what another released.
-    fn finish(&mut self, mut changes: PhasedChanges) -> RulesetUpdate {
-        for chain in std::mem::take(&mut changes.released_chains) {
-            if drop_reference(&mut self.chains, chain) {
-                changes.remove_unused.push(RulesetChange::RemoveChain(chain));
-            }
-        }
-        for address in std::mem::take(&mut changes.released_hairpins) {
-            if drop_reference(&mut self.hairpins, address) {
-                changes.remove_unused.push(RulesetChange::RemoveHairpin(address));
-            }
-        }
-        changes.in_order()
+    /// Removes a reference. Returns whether it was the last.
+    fn drop_reference(&mut self, entry: Entry) -> bool {
+        let Some(count) = self.entries.get_mut(&entry) else { return false };
+        *count -= 1;
+        *count == 0 && self.entries.remove(&entry).is_some()
     }
 }
 
-/// Adds a reference. Returns whether it is the first.
-fn add_reference<K: Ord>(references: &mut BTreeMap<K, usize>, key: K) -> bool {
-    let count = references.entry(key).or_default();
-    *count += 1;
-    *count == 1
-}
-
-/// Removes a reference. Returns whether it was the last.
-fn drop_reference<K: Ord>(references: &mut BTreeMap<K, usize>, key: K) -> bool {
-    let Some(count) = references.get_mut(&key) else { return false };
-    *count -= 1;
-    let last = *count == 0;
-    if last {
-        references.remove(&key);
-    }
-    last
-}
-
-/// Changes of one transaction, grouped into phases that run in this order.
-#[derive(Default)]
-struct PhasedChanges {
-    add_chains: Vec<RulesetChange>,
-    remove: Vec<RulesetChange>,
-    add: Vec<RulesetChange>,
-    add_frontends: Vec<RulesetChange>,
-    remove_unused: Vec<RulesetChange>,
-    /// Chains that have lost one reference each.
-    released_chains: Vec<Chain>,
-    /// Hairpin addresses that have lost one reference each.
-    released_hairpins: Vec<Ipv4Addr>,
-    stale_udp_frontends: Vec<Frontend>,
-}
-
-impl PhasedChanges {
-    fn record_stale_udp(&mut self, frontend: Frontend, old: &[Backend], new: &[Backend]) {
-        // Without previous backends, packets may have passed untranslated, or gone to a backend from before a restart.
-        let may_be_stale = old.is_empty() || old.iter().any(|backend| !new.contains(backend));
-        if frontend.protocol == Protocol::Udp && may_be_stale {
-            self.stale_udp_frontends.push(frontend);
+/// Returns the entries that a frontend needs.
+fn entries(frontend: Frontend, pool: &BackendPool) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let mut add = |clients, backends: &[Backend], masquerade| {
+        let chain = match u32::try_from(backends.len()).unwrap_or(u32::MAX) {
+            _ if pool.address_use == AddressUse::Gateway => Chain::Accept,
+            0 if pool.internal_backends.is_empty() => Chain::Reject,
+            0 => Chain::Drop,
+            size => {
+                let is_node_port = frontend.address.is_unspecified();
+                Chain::Select(Selector { selection: pool.selection, size, masquerade, is_node_port, clients })
+            }
+        };
+        entries.extend([Entry::Chain(chain), Entry::Frontend(frontend, clients, chain)]);
+        for (number, backend) in (0..).zip(backends) {
+            entries.extend([
+                Entry::Backend(frontend, clients, number, *backend),
+                Entry::Hairpin(backend.address),
+            ]);
+            if masquerade && backend.is_local {
+                entries.push(Entry::LocalBackend(backend.address));
+            }
+            if pool.selection != SessionAffinity::None {
+                entries.push(Entry::AffinityBackend(frontend, clients, *backend));
+            }
         }
+    };
+    add(Clients::All, &pool.backends, pool.masquerade);
+    if !pool.internal_backends.is_empty() {
+        add(Clients::Internal, &pool.internal_backends, true);
     }
-
-    fn in_order(mut self) -> RulesetUpdate {
-        // `finish` drops references only after new ones were added, so nothing is both added and removed here.
-        let mut changes = self.add_chains;
-        changes.append(&mut self.remove);
-        changes.append(&mut self.add);
-        changes.append(&mut self.add_frontends);
-        changes.append(&mut self.remove_unused);
-        RulesetUpdate { changes, stale_udp_frontends: self.stale_udp_frontends }
+    if let Some(ranges) = &pool.source_ranges {
+        entries.push(Entry::Restricted(frontend));
+        entries.extend(ranges.iter().map(|range| Entry::SourceRange(frontend, range.trunc())));
     }
+    if pool.address_use != AddressUse::Shared {
+        entries.push(Entry::PoolAddress(frontend.address));
+    }
+    entries
 }
 
-fn chain_of(pool: &BackendPool) -> Option<Chain> {
-    let size = u32::try_from(pool.backends.len()).ok().filter(|size| *size > 0)?;
-    Some(Chain { selection: pool.selection, size, masquerade: pool.masquerade })
+/// Returns whether flows can go to a destination that they must not reach after a change.
+fn may_have_stale_flows(old: Option<&BackendPool>, new: Option<&BackendPool>) -> bool {
+    // Without previous backends, packets may have passed untranslated, or gone to a backend from before a restart.
+    let (Some(old), Some(new)) = (old.filter(|old| !old.backends.is_empty()), new) else { return true };
+    let remaining: BTreeSet<_> = new.backends.iter().chain(&new.internal_backends).collect();
+    old.backends.iter().chain(&old.internal_backends).any(|backend| !remaining.contains(backend))
+}
+
+/// Returns `new` with its backends in an order that changes few numbers.
+fn with_indices_of(old: Option<&BackendPool>, new: &BackendPool) -> BackendPool {
+    let Some(old) = old else { return new.clone() };
+    BackendPool {
+        backends: assign_indices(&old.backends, &new.backends),
+        internal_backends: assign_indices(&old.internal_backends, &new.internal_backends),
+        ..new.clone()
+    }
 }
 
 /// Orders the new backends so that unchanged ones keep their index if possible.

@@ -1,10 +1,25 @@
 //! Computes the frontends of a Service and their backends from its EndpointSlices.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod backends;
+pub mod load_balancer;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use k8s_openapi::api::core::v1::{Service, ServicePort};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use client_core::load_balancer::{has_local_policy, is_excluded, node_address};
+use client_core::object::Object;
+use ipnet::Ipv4Net;
+use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+use self::backends::PortEndpoints;
+
+/// Label with the zone of a node.
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// Default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
+const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 
 /// Transport of a frontend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +55,7 @@ impl Protocol {
 /// Address and port that clients connect to. A node port has the address 0.0.0.0: all addresses of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Frontend {
-    /// Service IP, external IP, or 0.0.0.0.
+    /// Service IP, external IP, address of a load balancer, or 0.0.0.0.
     pub address: Ipv4Addr,
     /// Transport.
     pub protocol: Protocol,
@@ -55,256 +70,145 @@ pub struct Backend {
     pub address: Ipv4Addr,
     /// Port in host byte order.
     pub port: u16,
+    /// Whether the endpoint is on this node. Its replies then pass this node without masquerading.
+    pub is_local: bool,
 }
 
 /// How a backend is selected for a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SessionAffinity {
     /// At random for each connection.
+    #[default]
     None,
-    /// By a hash of the client's address (`sessionAffinity: ClientIP`): a client reaches the same backend as long as
-    /// the set of backends does not change.
-    ClientIp,
+    /// At random for the first connection of a client address (`sessionAffinity: ClientIP`). The client keeps this
+    /// backend until it is removed, or until the client opens no connection for this number of seconds.
+    ClientIp(u32),
+}
+
+/// What else the address of a frontend is used for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AddressUse {
+    /// Anything: connections to other ports are left alone.
+    #[default]
+    Shared,
+    /// Nothing: it is an address of the pool, and connections to other ports are refused. Otherwise they would reach
+    /// the programs of the node that announces it.
+    Pool,
+    /// Like `Pool`, but connections go to a socket of the announcing node instead of a backend.
+    Gateway,
 }
 
 /// Backends of one frontend.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackendPool {
-    /// Backends without duplicates. If empty, connections are refused.
+    /// Backends without duplicates. If empty, connections are refused, or dropped if another node could serve them.
     pub backends: Vec<Backend>,
+    /// Backends for connections of pods and of the node itself, to which `externalTrafficPolicy: Local` does not apply.
+    /// If empty, these use `backends` too.
+    pub internal_backends: Vec<Backend>,
     /// How a backend is selected for a connection.
     pub selection: SessionAffinity,
-    /// Replace the client's address with the node's, so that replies return through the node that did the DNAT.
+    /// Replace the client's address with the node's if the backend is on another node, so that replies return through
+    /// the node that did the DNAT.
     pub masquerade: bool,
-    /// Whether the API server has allocated this address and port to one service only. Others can still claim the same
-    /// address and port as an external IP or a host port, but do not get it.
+    /// Whether this address and port were allocated to one service only. Others can still claim the same address and
+    /// port as an external IP or a host port, but do not get it.
     pub exclusive: bool,
+    /// Networks of the clients that may connect. `None`: all.
+    pub source_ranges: Option<Vec<Ipv4Net>>,
+    /// What else the address is used for.
+    pub address_use: AddressUse,
 }
 
 /// All frontends of one Service on one node, with their backends.
 pub type ServiceRules = BTreeMap<Frontend, BackendPool>;
 
-/// Computes the frontends of a Service on the node `node_name`.
+/// What the rules of a node depend on, besides Services and their endpoints.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalNode {
+    /// Name of the Node object.
+    pub name: String,
+    /// Zone, for topology hints.
+    pub zone: Option<String>,
+    /// Address on which the node serves load balancers. `None` if it serves none.
+    pub load_balancer_address: Option<Ipv4Addr>,
+}
+
+impl LocalNode {
+    /// Describes the node `name`, whose object may not exist yet.
+    pub fn new(name: &str, node: Option<&Node>) -> LocalNode {
+        LocalNode {
+            name: name.to_owned(),
+            zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
+            load_balancer_address: node.filter(|node| !is_excluded(node)).and_then(node_address),
+        }
+    }
+}
+
+/// Computes the frontends of a Service on a node.
 ///
 /// Follows <https://kubernetes.io/docs/reference/networking/virtual-ips/>: traffic goes to ready endpoints; if there
 /// are none, to endpoints that are terminating but still serving. If `internalTrafficPolicy` or `externalTrafficPolicy`
 /// is `Local`, only endpoints on this node count.
-pub fn build_service_rules<'a>(
-    service: &Service,
-    slices: impl Iterator<Item = &'a EndpointSlice> + Clone,
-    node_name: &str,
-) -> ServiceRules {
+///
+/// The caller must remove those of [`load_balancer::bound_frontends`] that it cannot bind.
+pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &LocalNode) -> ServiceRules {
     let mut rules = ServiceRules::new();
-    let Some(spec) = &service.spec else { return rules };
-    if spec.type_.as_deref() == Some("ExternalName") {
+    let Some(spec) = service.spec.as_ref().filter(|spec| spec.type_.as_deref() != Some("ExternalName"))
+    else {
         return rules;
-    }
-    let selection = match spec.session_affinity.as_deref() {
-        Some("ClientIP") => SessionAffinity::ClientIp,
-        _ => SessionAffinity::None,
     };
-    let internal_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-    let external_local = spec.external_traffic_policy.as_deref() == Some("Local");
-    let cluster_ips: BTreeSet<Ipv4Addr> =
-        addresses(spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip));
-    let external_ips: BTreeSet<Ipv4Addr> =
-        addresses(spec.external_ips.iter().flatten().chain(&ingress_addresses(service)));
+    let plain = BackendPool { selection: session_affinity(spec), ..BackendPool::default() };
     for port in spec.ports.iter().flatten() {
         let (Some(protocol), Some(number)) =
             (Protocol::parse(port.protocol.as_deref()), port_number(port.port))
         else {
             continue;
         };
-        let pool = |local: bool, masquerade: bool| {
-            let backends = backends(port, slices.clone(), local.then_some(node_name));
-            BackendPool { backends, selection, masquerade, exclusive: false }
+        let frontend = |address| Frontend { address, protocol, port: number };
+        let endpoints = PortEndpoints::new(port, slices, node);
+        let external = match has_local_policy(service) {
+            true => BackendPool {
+                backends: endpoints.local(),
+                internal_backends: endpoints.all(),
+                ..plain.clone()
+            },
+            false => BackendPool { backends: endpoints.all(), masquerade: true, ..plain.clone() },
         };
-        for address in &cluster_ips {
-            let frontend = Frontend { address: *address, protocol, port: number };
-            rules.insert(frontend, BackendPool { exclusive: true, ..pool(internal_local, false) });
+        for address in addresses(spec.external_ips.iter().flatten()) {
+            rules.insert(frontend(address), external.clone());
         }
-        for address in &external_ips {
-            rules.insert(
-                Frontend { address: *address, protocol, port: number },
-                pool(external_local, !external_local),
-            );
+        rules.extend(load_balancer::rules(service, (protocol, number), &external, node));
+        if let Some(port) = port.node_port.and_then(port_number) {
+            let node_port = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol, port };
+            rules.insert(node_port, BackendPool { exclusive: true, ..external });
         }
-        if let Some(node_port) = port.node_port.and_then(port_number) {
-            let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol, port: node_port };
-            rules.insert(frontend, BackendPool { exclusive: true, ..pool(external_local, !external_local) });
+        let backends = match spec.internal_traffic_policy.as_deref() {
+            Some("Local") => endpoints.local(),
+            _ => endpoints.all(),
+        };
+        let internal = BackendPool { backends, exclusive: true, ..plain.clone() };
+        for address in addresses(spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip)) {
+            rules.insert(frontend(address), internal.clone());
         }
     }
     rules
 }
 
-fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> BTreeSet<Ipv4Addr> {
-    // Skips "None", "" and IPv6 addresses: the service rules are IPv4 only.
-    texts.filter_map(|text| text.parse().ok()).collect()
+fn session_affinity(spec: &ServiceSpec) -> SessionAffinity {
+    if spec.session_affinity.as_deref() != Some("ClientIP") {
+        return SessionAffinity::None;
+    }
+    let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
+    let seconds = config.and_then(|config| u32::try_from(config.timeout_seconds?).ok());
+    SessionAffinity::ClientIp(seconds.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_AFFINITY_SECONDS))
 }
 
-fn ingress_addresses(service: &Service) -> Vec<String> {
-    let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
-    let ingress = status.and_then(|balancer| balancer.ingress.as_ref());
-    ingress.into_iter().flatten().filter_map(|item| item.ip.clone()).collect()
+fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> impl Iterator<Item = Ipv4Addr> {
+    // Skips "None", "" and IPv6 addresses: the service rules are IPv4 only.
+    texts.filter_map(|text| text.parse().ok())
 }
 
 pub(crate) fn port_number(port: i32) -> Option<u16> {
     u16::try_from(port).ok().filter(|port| *port > 0)
-}
-
-fn backends<'a>(
-    port: &ServicePort,
-    slices: impl Iterator<Item = &'a EndpointSlice> + Clone,
-    only_node: Option<&str>,
-) -> Vec<Backend> {
-    let select = |matches: fn(&Endpoint) -> bool| -> BTreeSet<Backend> {
-        let mut backends = BTreeSet::new();
-        for slice in slices.clone().filter(|slice| slice.address_type == "IPv4") {
-            let Some(number) = target_port(port, slice) else { continue };
-            let endpoints = slice.endpoints.iter().flatten().filter(|endpoint| matches(endpoint));
-            let endpoints = endpoints
-                .filter(|endpoint| only_node.is_none_or(|node| endpoint.node_name.as_deref() == Some(node)));
-            let addresses = endpoints.flat_map(|endpoint| &endpoint.addresses);
-            backends.extend(
-                addresses.filter_map(|text| Some(Backend { address: text.parse().ok()?, port: number })),
-            );
-        }
-        backends
-    };
-    let ready = select(is_ready);
-    let selected = if ready.is_empty() { select(is_serving_while_terminating) } else { ready };
-    selected.into_iter().collect()
-}
-
-fn target_port(port: &ServicePort, slice: &EndpointSlice) -> Option<u16> {
-    let port_name = port.name.as_deref().unwrap_or_default();
-    let ports = slice.ports.iter().flatten();
-    let number =
-        ports.filter(|item| item.name.as_deref().unwrap_or_default() == port_name).find_map(|item| item.port);
-    number.and_then(port_number)
-}
-
-fn is_ready(endpoint: &Endpoint) -> bool {
-    // An unset `ready` means true.
-    endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
-}
-
-fn is_serving_while_terminating(endpoint: &Endpoint) -> bool {
-    let Some(conditions) = &endpoint.conditions else { return false };
-    conditions.serving.unwrap_or(false) && conditions.terminating.unwrap_or(false)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn service(spec: &str) -> Service {
-        serde_json::from_str(&format!(
-            r#"{{"metadata":{{"name":"web","namespace":"default"}},"spec":{spec}}}"#
-        ))
-        .unwrap()
-    }
-
-    /// One endpoint per line: `address node condition`. The condition is `ready`, `unready`, `serving` (but
-    /// terminating) or `terminating`.
-    fn slice(text: &str) -> EndpointSlice {
-        let endpoints: Vec<String> = text
-            .lines()
-            .map(|line| {
-                let words: Vec<&str> = line.split_whitespace().collect();
-                let (ready, serving, terminating) = match words[2] {
-                    "ready" => (true, true, false),
-                    "unready" => (false, false, false),
-                    "serving" => (false, true, true),
-                    _ => (false, false, true),
-                };
-                format!(
-                    r#"{{"addresses":["{}"],"nodeName":"{}","conditions":{{"ready":{ready},"serving":{serving},"terminating":{terminating}}}}}"#,
-                    words[0], words[1]
-                )
-            })
-            .collect();
-        let text = format!(
-            r#"{{"metadata":{{"name":"web-1"}},"addressType":"IPv4","ports":[{{"name":"http","port":8080,"protocol":"TCP"}}],"endpoints":[{}]}}"#,
-            endpoints.join(",")
-        );
-        serde_json::from_str(&text).unwrap()
-    }
-
-    fn check(spec: &str, endpoints: &str, expected: &[&str]) {
-        let slices = [slice(endpoints)];
-        let rules = build_service_rules(&service(spec), slices.iter(), "a");
-        let shown: Vec<String> = rules
-            .iter()
-            .map(|(frontend, pool)| {
-                let backends: Vec<String> =
-                    pool.backends.iter().map(|item| format!("{}:{}", item.address, item.port)).collect();
-                let masquerade = if pool.masquerade { " masquerade" } else { "" };
-                let hash = if pool.selection == SessionAffinity::ClientIp { " hash" } else { "" };
-                format!("{}:{} -> {}{masquerade}{hash}", frontend.address, frontend.port, backends.join(","))
-            })
-            .collect();
-        assert_eq!(shown, expected);
-    }
-
-    const PORTS: &str = r#""clusterIP":"10.96.0.7","ports":[{"name":"http","port":80,"protocol":"TCP"}]"#;
-
-    #[test]
-    fn only_ready_endpoints_get_traffic() {
-        let endpoints = "10.244.0.3 b ready\n10.244.0.2 a ready\n10.244.0.4 a unready\n10.244.0.5 a serving";
-        check(&format!("{{{PORTS}}}"), endpoints, &["10.96.0.7:80 -> 10.244.0.2:8080,10.244.0.3:8080"]);
-    }
-
-    #[test]
-    fn serving_terminating_endpoints_are_the_fallback() {
-        let endpoints = "10.244.0.5 a serving\n10.244.0.6 a terminating";
-        check(&format!("{{{PORTS}}}"), endpoints, &["10.96.0.7:80 -> 10.244.0.5:8080"]);
-    }
-
-    #[test]
-    fn service_without_ready_endpoints_has_an_empty_pool() {
-        check(&format!("{{{PORTS}}}"), "10.244.0.4 a unready", &["10.96.0.7:80 -> "]);
-    }
-
-    #[test]
-    fn node_ports_masquerade_unless_external_traffic_policy_is_local() {
-        let endpoints = "10.244.0.2 a ready\n10.244.0.3 b ready";
-        let ports = r#""clusterIP":"10.96.0.7","type":"NodePort","ports":[{"name":"http","port":80,"nodePort":30080}]"#;
-        check(
-            &format!("{{{ports}}}"),
-            endpoints,
-            &[
-                "0.0.0.0:30080 -> 10.244.0.2:8080,10.244.0.3:8080 masquerade",
-                "10.96.0.7:80 -> 10.244.0.2:8080,10.244.0.3:8080",
-            ],
-        );
-        check(
-            &format!(r#"{{{ports},"externalTrafficPolicy":"Local"}}"#),
-            endpoints,
-            &["0.0.0.0:30080 -> 10.244.0.2:8080", "10.96.0.7:80 -> 10.244.0.2:8080,10.244.0.3:8080"],
-        );
-    }
-
-    #[test]
-    fn client_ip_affinity_and_internal_traffic_policy_local() {
-        let endpoints = "10.244.0.2 a ready\n10.244.0.3 b ready";
-        let spec = format!(r#"{{{PORTS},"sessionAffinity":"ClientIP","internalTrafficPolicy":"Local"}}"#);
-        check(&spec, endpoints, &["10.96.0.7:80 -> 10.244.0.2:8080 hash"]);
-    }
-
-    #[test]
-    fn external_ips_are_not_exclusive() {
-        let spec = r#"{"clusterIP":"10.96.0.7","externalIPs":["192.168.1.10"],"ports":[{"port":80,"nodePort":30080}]}"#;
-        let exclusive = build_service_rules(&service(spec), std::iter::empty(), "a")
-            .into_values()
-            .map(|pool| pool.exclusive);
-        // The node port, the service address, the external IP.
-        assert_eq!(exclusive.collect::<Vec<_>>(), [true, true, false]);
-    }
-
-    #[test]
-    fn headless_and_external_name_services_have_no_frontends() {
-        check(r#"{"clusterIP":"None","ports":[{"name":"http","port":80}]}"#, "10.244.0.2 a ready", &[]);
-        check(r#"{"type":"ExternalName","externalName":"example.org"}"#, "", &[]);
-    }
 }

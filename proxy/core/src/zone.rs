@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use imbl::OrdMap;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
@@ -77,8 +78,9 @@ struct ServiceRecords {
 #[derive(Clone, Debug)]
 pub struct ClusterZone {
     domain: String,
-    services: BTreeMap<(String, String), ServiceRecords>,
-    addresses: BTreeMap<IpAddr, String>,
+    /// Each change clones the zone, so clones share their memory.
+    services: OrdMap<(String, String), ServiceRecords>,
+    addresses: OrdMap<IpAddr, String>,
     /// Whether services may be missing.
     is_partial: bool,
 }
@@ -87,7 +89,7 @@ impl ClusterZone {
     /// Creates a zone without services. `domain` is the cluster domain, for instance `cluster.local`.
     pub fn new(domain: &str) -> ClusterZone {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
-        ClusterZone { domain, services: BTreeMap::new(), addresses: BTreeMap::new(), is_partial: false }
+        ClusterZone { domain, services: OrdMap::new(), addresses: OrdMap::new(), is_partial: false }
     }
 
     /// Creates a zone whose services are not complete yet: until [`ClusterZone::mark_synced`], names in the cluster

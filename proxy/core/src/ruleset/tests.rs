@@ -7,37 +7,40 @@ use super::*;
 /// Fake kernel that rejects the changes that netlink would reject.
 #[derive(Default)]
 struct Kernel {
-    chains: BTreeSet<Chain>,
-    frontends: BTreeMap<Frontend, Chain>,
-    backends: BTreeMap<(Frontend, u32), Backend>,
-    hairpins: BTreeSet<Ipv4Addr>,
+    entries: BTreeSet<Entry>,
 }
 
 impl Kernel {
     fn apply(&mut self, transaction: &RulesetUpdate) {
         for change in &transaction.changes {
             let accepted = match *change {
-                RulesetChange::AddChain(chain) => self.chains.insert(chain),
-                RulesetChange::RemoveChain(chain) => {
-                    !self.frontends.values().any(|used| *used == chain) && self.chains.remove(&chain)
+                RulesetChange::Add(entry) => {
+                    !self.entries.iter().any(|other| has_same_key(*other, entry))
+                        && self.entries.insert(entry)
                 }
-                RulesetChange::AddFrontend(frontend, chain) => {
-                    self.chains.contains(&chain) && self.frontends.insert(frontend, chain).is_none()
-                }
-                RulesetChange::RemoveFrontend(frontend, chain) => {
-                    self.frontends.remove(&frontend) == Some(chain)
-                }
-                RulesetChange::AddBackend(frontend, index, backend) => {
-                    self.backends.insert((frontend, index), backend).is_none()
-                }
-                RulesetChange::RemoveBackend(frontend, index, backend) => {
-                    self.backends.remove(&(frontend, index)) == Some(backend)
-                }
-                RulesetChange::AddHairpin(address) => self.hairpins.insert(address),
-                RulesetChange::RemoveHairpin(address) => self.hairpins.remove(&address),
+                RulesetChange::Remove(entry) => self.entries.remove(&entry),
             };
             assert!(accepted, "the kernel refuses {change:?}");
         }
+    }
+
+    /// Returns the backends that connections to a frontend can reach.
+    fn reachable(&self, frontend: Frontend, clients: Clients) -> BTreeSet<Backend> {
+        let chain = self.entries.iter().find_map(|entry| match *entry {
+            Entry::Frontend(key, those, chain) if (key, those) == (frontend, clients) => Some(chain),
+            _ => None,
+        });
+        assert!(chain.is_none_or(|chain| self.entries.contains(&Entry::Chain(chain))));
+        let Some(Chain::Select(selector)) = chain else { return BTreeSet::new() };
+        let backend = |number| {
+            self.entries.iter().find_map(|entry| match *entry {
+                Entry::Backend(key, those, n, backend) if (key, those, n) == (frontend, clients, number) => {
+                    Some(backend)
+                }
+                _ => None,
+            })
+        };
+        (0..selector.size).map(|number| backend(number).unwrap()).collect()
     }
 
     fn check(&self, services: &BTreeMap<String, ServiceRules>) {
@@ -48,24 +51,29 @@ impl Kernel {
                 *owned = pool;
             }
         }
-        let mut addresses = BTreeSet::new();
         for (frontend, pool) in &pools {
-            assert_eq!(self.frontends.get(frontend), chain_of(pool).as_ref());
-            let reached: BTreeSet<Backend> =
-                (0..pool.backends.len() as u32).map(|index| self.backends[&(*frontend, index)]).collect();
-            assert_eq!(reached, pool.backends.iter().copied().collect());
-            addresses.extend(pool.backends.iter().map(|backend| backend.address));
+            for (clients, backends) in
+                [(Clients::All, &pool.backends), (Clients::Internal, &pool.internal_backends)]
+            {
+                assert_eq!(self.reachable(*frontend, clients), backends.iter().copied().collect());
+            }
         }
-        assert_eq!(self.backends.len(), pools.values().map(|pool| pool.backends.len()).sum::<usize>());
-        let with_backends = pools.values().filter(|pool| !pool.backends.is_empty()).count();
-        assert_eq!(self.frontends.len(), with_backends);
-        assert_eq!(self.chains, pools.values().filter_map(|pool| chain_of(pool)).collect());
-        assert_eq!(self.hairpins, addresses);
+        let needed: BTreeSet<_> =
+            pools.iter().flat_map(|(frontend, pool)| entries(*frontend, pool)).collect();
+        assert_eq!(self.entries.len(), needed.len());
+    }
+}
+
+fn has_same_key(one: Entry, other: Entry) -> bool {
+    match (one, other) {
+        (Entry::Frontend(a, b, _), Entry::Frontend(c, d, _)) => (a, b) == (c, d),
+        (Entry::Backend(a, b, c, _), Entry::Backend(d, e, f, _)) => (a, b, c) == (d, e, f),
+        _ => one == other,
     }
 }
 
 fn backend(last: u8) -> Backend {
-    Backend { address: Ipv4Addr::new(10, 244, 0, last), port: 8080 }
+    Backend { address: Ipv4Addr::new(10, 244, 0, last), port: 8080, is_local: last < 4 }
 }
 
 fn frontend(service: u8, protocol: Protocol) -> Frontend {
@@ -74,10 +82,7 @@ fn frontend(service: u8, protocol: Protocol) -> Frontend {
 
 fn rules(service: u8, protocol: Protocol, backends: &[u8]) -> ServiceRules {
     let backends = backends.iter().copied().map(backend).collect();
-    BTreeMap::from([(
-        frontend(service, protocol),
-        BackendPool { backends, selection: SessionAffinity::None, masquerade: false, exclusive: false },
-    )])
+    BTreeMap::from([(frontend(service, protocol), BackendPool { backends, ..BackendPool::default() })])
 }
 
 /// New rules of one service, and whether the kernel loses its rules afterwards.
@@ -111,6 +116,10 @@ proptest! {
             let mut service_rules = rules(step.frontend, Protocol::Tcp, &backends);
             for pool in service_rules.values_mut() {
                 (pool.masquerade, pool.exclusive) = (step.masquerade, step.exclusive);
+                if !step.masquerade {
+                    pool.internal_backends.clone_from(&pool.backends);
+                    pool.backends.retain(|backend| backend.is_local);
+                }
             }
             if step.removed {
                 service_rules.clear();
@@ -136,9 +145,17 @@ fn adding_a_backend_keeps_the_numbers_of_others() {
     let moved: Vec<&RulesetChange> = transaction
         .changes
         .iter()
-        .filter(|change| matches!(change, RulesetChange::AddBackend(..) | RulesetChange::RemoveBackend(..)))
+        .filter(|change| {
+            matches!(
+                change,
+                RulesetChange::Add(Entry::Backend(..)) | RulesetChange::Remove(Entry::Backend(..))
+            )
+        })
         .collect();
-    assert_eq!(moved, [&RulesetChange::AddBackend(frontend(1, Protocol::Tcp), 2, backend(4))]);
+    assert_eq!(
+        moved,
+        [&RulesetChange::Add(Entry::Backend(frontend(1, Protocol::Tcp), Clients::All, 2, backend(4)))]
+    );
 }
 
 #[test]
@@ -147,8 +164,8 @@ fn changing_the_frontend_keeps_the_chain() {
     ruleset.set("default/web", rules(1, Protocol::Tcp, &[5]));
     let update = ruleset.set("default/web", rules(2, Protocol::Tcp, &[5]));
     let changes_element = |change: &RulesetChange| {
-        use RulesetChange::{AddBackend, AddFrontend, RemoveBackend, RemoveFrontend};
-        matches!(change, AddBackend(..) | AddFrontend(..) | RemoveBackend(..) | RemoveFrontend(..))
+        let (RulesetChange::Add(entry) | RulesetChange::Remove(entry)) = change;
+        matches!(entry, Entry::Backend(..) | Entry::Frontend(..))
     };
     assert!(update.changes.iter().all(changes_element), "{update:?}");
 }
@@ -161,11 +178,12 @@ fn exclusive_service_wins_a_shared_frontend() {
     ruleset.set("default/web", exclusive);
     assert_eq!(ruleset.set("another/web", rules(1, Protocol::Tcp, &[6])), RulesetUpdate::default());
     let taken_over = ruleset.set("default/web", ServiceRules::new());
-    assert!(taken_over.changes.contains(&RulesetChange::AddBackend(
+    assert!(taken_over.changes.contains(&RulesetChange::Add(Entry::Backend(
         frontend(1, Protocol::Tcp),
+        Clients::All,
         0,
         backend(6)
-    )));
+    ))));
 }
 
 #[test]

@@ -1,0 +1,159 @@
+//! Decides which node has an address of the pool, only from the ARP packets of the nodes' network.
+//!
+//! As in VRRP (RFC 9568), the node that has the address announces it regularly, and the others wait for its silence.
+//! As in address conflict detection (RFC 5227), a node takes the address only if nobody answers its probes. No API
+//! server is involved: see `docs/adr/020-load-balancers.md`.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use client_core::clock::MonotonicTime;
+
+/// Time after the last [`Action::Announce`] at which the kernel must remove the address, in case this process hangs or
+/// was killed.
+pub const ADDRESS_LIFETIME: Duration = Duration::from_secs(3);
+/// Time between two announcements.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
+/// Time without an announcement after which a node probes. One announcement may be lost.
+const SILENCE: Duration = Duration::from_millis(1100);
+/// Maximum additional delay, which depends on node and address. It spreads the addresses over the nodes.
+const MAX_SKEW_MS: u64 = 300;
+/// Number of unanswered probes before a node takes an address.
+const PROBES: u8 = 2;
+/// Time to wait for the answer to a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// Number of probes that are answered without any announcement, after which the host is reported. The address of a
+/// killed node expires earlier.
+const FOREIGN_ANSWERS: u32 = 5;
+
+/// MAC address.
+pub type Mac = [u8; 6];
+
+/// What the node must do for an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Broadcast an ARP probe.
+    Probe,
+    /// Report that this node takes the address. [`Action::Announce`] follows.
+    ReportTakeover,
+    /// Add or renew the address for [`ADDRESS_LIFETIME`], and broadcast an ARP announcement.
+    Announce,
+    /// Remove the address.
+    Withdraw,
+    /// Report that a host outside the cluster has the address.
+    ReportConflict(Mac),
+}
+
+/// ARP packet of another host that has an address.
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// MAC address of that host.
+    pub sender: Mac,
+    /// Whether the packet is an announcement, rather than a reply or a request for another address.
+    pub is_announcement: bool,
+}
+
+/// State machine of one node, for all addresses that it may announce.
+#[derive(Debug)]
+pub struct Announcer {
+    node_name: String,
+    candidates: BTreeMap<Ipv4Addr, Candidate>,
+    actions: Vec<(Ipv4Addr, Action)>,
+}
+
+#[derive(Debug)]
+struct Candidate {
+    state: State,
+    /// Time of the next step.
+    due: MonotonicTime,
+    skew: Duration,
+    /// Number of answered probes since the last announcement of another host.
+    answers: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Another host may have the address. This number of probes is unanswered.
+    Standby(u8),
+    /// This node has the address.
+    Active,
+}
+
+impl Announcer {
+    /// Creates the state machine of a node, without addresses.
+    pub fn new(node_name: &str) -> Announcer {
+        Announcer { node_name: node_name.to_owned(), candidates: BTreeMap::new(), actions: Vec::new() }
+    }
+
+    /// Sets the addresses that this node may announce.
+    pub fn set_addresses(&mut self, addresses: impl Iterator<Item = Ipv4Addr>, now: MonotonicTime) {
+        let mut previous = std::mem::take(&mut self.candidates);
+        for address in addresses {
+            let candidate = previous.remove(&address).unwrap_or_else(|| {
+                let mut hasher = DefaultHasher::new();
+                (&self.node_name, address).hash(&mut hasher);
+                let skew = Duration::from_millis(hasher.finish() % MAX_SKEW_MS);
+                Candidate { state: State::Standby(0), due: now + skew, skew, answers: 0 }
+            });
+            self.candidates.insert(address, candidate);
+        }
+        let active = previous.iter().filter(|(_, candidate)| candidate.state == State::Active);
+        self.actions.extend(active.map(|(address, _)| (*address, Action::Withdraw)));
+    }
+
+    /// Handles a packet of another host. `own` is the MAC address of this node.
+    pub fn handle_claim(&mut self, claim: Claim, own: Mac, now: MonotonicTime) {
+        let Some(candidate) = self.candidates.get_mut(&claim.address).filter(|_| claim.sender != own) else {
+            return;
+        };
+        match candidate.state {
+            // Both took the address at once, or in two parts of the network. The lower MAC address keeps it.
+            State::Active if claim.is_announcement && claim.sender < own => {
+                self.actions.push((claim.address, Action::Withdraw));
+            }
+            State::Active => return,
+            State::Standby(_) if claim.is_announcement => candidate.answers = 0,
+            State::Standby(0) => {}
+            State::Standby(_) => {
+                candidate.answers = candidate.answers.saturating_add(1);
+                if candidate.answers == FOREIGN_ANSWERS {
+                    self.actions.push((claim.address, Action::ReportConflict(claim.sender)));
+                }
+            }
+        }
+        (candidate.state, candidate.due) = (State::Standby(0), now + SILENCE + candidate.skew);
+    }
+
+    /// Returns the time at which [`Announcer::poll_actions`] must be called, even without other events.
+    pub fn poll_timeout(&self) -> Option<MonotonicTime> {
+        self.candidates.values().map(|candidate| candidate.due).min()
+    }
+
+    /// Returns the actions that are due, in order.
+    pub fn poll_actions(&mut self, now: MonotonicTime) -> Vec<(Ipv4Addr, Action)> {
+        for (address, candidate) in self.candidates.iter_mut().filter(|(_, candidate)| candidate.due <= now) {
+            let has_expired = now + ANNOUNCE_INTERVAL >= candidate.due + ADDRESS_LIFETIME;
+            let (state, delay, actions): (_, _, &[Action]) = match candidate.state {
+                // This process was suspended, and another node may have the address by now.
+                State::Active if has_expired => {
+                    (State::Standby(1), PROBE_TIMEOUT, &[Action::Withdraw, Action::Probe])
+                }
+                State::Active => (State::Active, ANNOUNCE_INTERVAL, &[Action::Announce]),
+                State::Standby(PROBES) => {
+                    (State::Active, ANNOUNCE_INTERVAL, &[Action::ReportTakeover, Action::Announce])
+                }
+                State::Standby(sent) => (State::Standby(sent + 1), PROBE_TIMEOUT, &[Action::Probe]),
+            };
+            (candidate.state, candidate.due) = (state, now + delay);
+            self.actions.extend(actions.iter().map(|action| (*address, *action)));
+        }
+        std::mem::take(&mut self.actions)
+    }
+}

@@ -1,0 +1,101 @@
+//! Selects the backends of a Service port from its EndpointSlices.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::ServicePort;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
+
+use super::{Backend, LocalNode, port_number};
+
+/// Endpoints of one port of a Service, each with its port number.
+pub struct PortEndpoints<'a> {
+    endpoints: Vec<(&'a Endpoint, u16)>,
+    node: &'a LocalNode,
+}
+
+impl<'a> PortEndpoints<'a> {
+    /// Collects the IPv4 endpoints of a port.
+    pub fn new(port: &ServicePort, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
+        let mut endpoints = Vec::new();
+        for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
+            if let Some(number) = target_port(port, slice) {
+                endpoints.extend(slice.endpoints.iter().flatten().map(|endpoint| (endpoint, number)));
+            }
+        }
+        PortEndpoints { endpoints, node }
+    }
+
+    /// Returns the backends for the traffic policy `Local`.
+    pub fn local(&self) -> Vec<Backend> {
+        let ready = self.select(|endpoint| is_on(endpoint, self.node) && is_ready(endpoint));
+        if !ready.is_empty() {
+            return ready;
+        }
+        self.select(|endpoint| is_on(endpoint, self.node) && is_serving_while_terminating(endpoint))
+    }
+
+    /// Returns the backends for the traffic policy `Cluster`: those with a hint for this node, otherwise those with a
+    /// hint for its zone, otherwise all.
+    pub fn all(&self) -> Vec<Backend> {
+        let for_node = |hints: &EndpointHints| {
+            let nodes = hints.for_nodes.as_ref().filter(|nodes| !nodes.is_empty())?;
+            Some(nodes.iter().any(|node| node.name == self.node.name))
+        };
+        let for_zone = |hints: &EndpointHints| {
+            let zones = hints.for_zones.as_ref().filter(|zones| !zones.is_empty())?;
+            Some(zones.iter().any(|zone| Some(&zone.name) == self.node.zone.as_ref()))
+        };
+        let non_empty = |backends: Vec<Backend>| (!backends.is_empty()).then_some(backends);
+        non_empty(self.hinted(for_node))
+            .or_else(|| non_empty(self.hinted(for_zone)))
+            .or_else(|| non_empty(self.select(is_ready)))
+            .unwrap_or_else(|| self.select(is_serving_while_terminating))
+    }
+
+    /// Returns the ready backends whose hints match. `matches` returns `None` for a missing hint. Then no hint counts,
+    /// because the hints are just being added or removed (KEP-2433).
+    fn hinted(&self, matches: impl Fn(&EndpointHints) -> Option<bool>) -> Vec<Backend> {
+        let hint = |endpoint: &Endpoint| matches(endpoint.hints.as_ref()?);
+        if self.endpoints.iter().any(|(endpoint, _)| is_ready(endpoint) && hint(endpoint).is_none()) {
+            return Vec::new();
+        }
+        self.select(|endpoint| is_ready(endpoint) && hint(endpoint) == Some(true))
+    }
+
+    fn select(&self, matches: impl Fn(&Endpoint) -> bool) -> Vec<Backend> {
+        // An endpoint can be in several slices.
+        let mut backends = BTreeMap::new();
+        for (endpoint, port) in self.endpoints.iter().filter(|(endpoint, _)| matches(endpoint)) {
+            for address in endpoint.addresses.iter().filter_map(|text| text.parse().ok()) {
+                let backend = Backend { address, port: *port, is_local: is_on(endpoint, self.node) };
+                backends.insert((address, port), backend);
+            }
+        }
+        backends.into_values().collect()
+    }
+}
+
+fn target_port(port: &ServicePort, slice: &EndpointSlice) -> Option<u16> {
+    let port_name = port.name.as_deref().unwrap_or_default();
+    let ports = slice.ports.iter().flatten();
+    let number =
+        ports.filter(|item| item.name.as_deref().unwrap_or_default() == port_name).find_map(|item| item.port);
+    number.and_then(port_number)
+}
+
+/// Returns whether an endpoint is on a node.
+pub fn is_on(endpoint: &Endpoint, node: &LocalNode) -> bool {
+    endpoint.node_name.as_ref() == Some(&node.name)
+}
+
+/// Returns whether an endpoint is ready.
+pub fn is_ready(endpoint: &Endpoint) -> bool {
+    // An unset `ready` means true.
+    endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true)
+}
+
+/// Returns whether an endpoint is terminating, but still accepts connections.
+pub fn is_serving_while_terminating(endpoint: &Endpoint) -> bool {
+    let Some(conditions) = &endpoint.conditions else { return false };
+    conditions.serving.unwrap_or(false) && conditions.terminating.unwrap_or(false)
+}

@@ -1,0 +1,127 @@
+//! What a node does for a Service of type LoadBalancer: frontends, bound ports, announcements and health checks.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use client_core::load_balancer::{
+    AddressSource, assigned_ports, has_local_policy, ingress, ingress_address, is_gateway, is_load_balancer,
+};
+use client_core::object::Object;
+use ipnet::Ipv4Net;
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+
+use super::backends::{is_on, is_ready, is_serving_while_terminating};
+use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, port_number};
+
+/// Predecessor of `loadBalancerSourceRanges`: CIDRs, separated by commas.
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
+/// Returns the frontends of a port on the addresses of the load balancer. `external` has their backends.
+pub(super) fn rules(
+    service: &Service,
+    (protocol, port): (Protocol, u16),
+    external: &BackendPool,
+    node: &LocalNode,
+) -> ServiceRules {
+    let source = AddressSource::of(service);
+    let is_assigned = source.is_none() || ports(service).any(|assigned| assigned == (protocol, port));
+    if !is_load_balancer(service) || !is_assigned {
+        return ServiceRules::new();
+    }
+    let (addresses, pool) = match (source, is_gateway(service)) {
+        (Some(AddressSource::Nodes), true) => return ServiceRules::new(),
+        (Some(AddressSource::Nodes), false) => (Vec::from_iter(node.load_balancer_address), external.clone()),
+        (Some(AddressSource::Pool), true) => (
+            virtual_addresses(service),
+            BackendPool { address_use: AddressUse::Gateway, ..BackendPool::default() },
+        ),
+        (Some(AddressSource::Pool), false) => {
+            (virtual_addresses(service), BackendPool { address_use: AddressUse::Pool, ..external.clone() })
+        }
+        (None, _) => (virtual_addresses(service), external.clone()),
+    };
+    let rule = |address: Ipv4Addr| {
+        let source_ranges = source_ranges(service, address, node);
+        let pool = BackendPool { source_ranges, exclusive: source.is_some(), ..pool.clone() };
+        (Frontend { address, protocol, port }, pool)
+    };
+    addresses.into_iter().map(rule).collect()
+}
+
+/// Returns the addresses that packets still have as their destination when they arrive at a node (KEP-1860).
+fn virtual_addresses(service: &Service) -> Vec<Ipv4Addr> {
+    let ingress = ingress(service).iter().filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
+    ingress.filter_map(ingress_address).collect()
+}
+
+fn ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
+    assigned_ports(service)
+        .filter_map(|(protocol, port)| Protocol::parse(Some(protocol)).zip(port_number(port)))
+}
+
+/// Returns the networks that may connect to an address. Ranges that are invalid or for IPv6 match no client.
+fn source_ranges(service: &Service, address: Ipv4Addr, node: &LocalNode) -> Option<Vec<Ipv4Net>> {
+    let field =
+        service.spec.as_ref()?.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty());
+    let texts: Vec<&str> = match field {
+        Some(ranges) => ranges.iter().map(String::as_str).collect(),
+        None => service
+            .annotation(SOURCE_RANGES_ANNOTATION)
+            .filter(|text| !text.trim().is_empty())?
+            .split(',')
+            .collect(),
+    };
+    let mut ranges: Vec<Ipv4Net> = texts.iter().filter_map(|text| text.trim().parse().ok()).collect();
+    // Connections of the announcing node come from the address itself.
+    if node.load_balancer_address.is_some_and(|own| ranges.iter().any(|range| range.contains(&own))) {
+        ranges.push(address.into());
+    }
+    Some(ranges)
+}
+
+/// Returns the frontends on the node's own address. The node must bind each before it redirects connections, so that
+/// it takes no port from another program.
+pub fn bound_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
+    let is_on_nodes = AddressSource::of(service) == Some(AddressSource::Nodes);
+    let address = node
+        .load_balancer_address
+        .filter(|_| is_on_nodes && is_load_balancer(service) && !is_gateway(service));
+    let frontend = |(protocol, port)| Some(Frontend { address: address?, protocol, port });
+    ports(service).filter_map(frontend).collect()
+}
+
+/// Returns the address of the pool that the node may announce. With `externalTrafficPolicy: Local`, it needs a ready
+/// endpoint, or a terminating one if no node has a ready one.
+pub fn announceable_address(
+    service: &Service,
+    slices: &[&EndpointSlice],
+    node: &LocalNode,
+) -> Option<Ipv4Addr> {
+    node.load_balancer_address?;
+    if !is_load_balancer(service) || AddressSource::of(service) != Some(AddressSource::Pool) {
+        return None;
+    }
+    if has_local_policy(service) && !is_gateway(service) {
+        let is_usable = if endpoints(slices).any(is_ready) { is_ready } else { is_serving_while_terminating };
+        endpoints(slices).find(|endpoint| is_on(endpoint, node) && is_usable(endpoint))?;
+    }
+    ingress(service).first().and_then(ingress_address)
+}
+
+/// Returns the frontend of `healthCheckNodePort`.
+pub fn health_check_frontend(service: &Service) -> Option<Frontend> {
+    let port = port_number(service.spec.as_ref()?.health_check_node_port?)?;
+    let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol: Protocol::Tcp, port };
+    (is_load_balancer(service) && has_local_policy(service)).then_some(frontend)
+}
+
+/// Returns the number of ready endpoints on the node, which a health check reports.
+pub fn local_endpoints(slices: &[&EndpointSlice], node: &LocalNode) -> usize {
+    let local = endpoints(slices).filter(|endpoint| is_on(endpoint, node) && is_ready(endpoint));
+    local.filter_map(|endpoint| endpoint.addresses.first()).collect::<BTreeSet<_>>().len()
+}
+
+fn endpoints<'a>(slices: &[&'a EndpointSlice]) -> impl Iterator<Item = &'a Endpoint> {
+    slices.iter().flat_map(|slice| slice.endpoints.iter().flatten())
+}

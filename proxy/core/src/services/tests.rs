@@ -1,0 +1,183 @@
+//! Tests of the frontends and backends of Services.
+
+use serde_json::{Value, json};
+
+use super::load_balancer::{announceable_address, bound_frontends, local_endpoints};
+use super::*;
+
+/// The node `a` in the zone `x`.
+fn node() -> LocalNode {
+    LocalNode { name: "a".into(), zone: Some("x".into()), load_balancer_address: Some([10, 0, 0, 1].into()) }
+}
+
+/// Returns a Service with a cluster IP and the port 80, unless `spec` has other ports.
+fn service(mut spec: Value) -> Service {
+    let fields = spec.as_object_mut().unwrap();
+    fields.entry("clusterIP").or_insert(json!("10.96.0.7"));
+    fields.entry("ports").or_insert(json!([{"name": "http", "port": 80}]));
+    serde_json::from_value(json!({"spec": spec})).unwrap()
+}
+
+/// Returns a load balancer without a cluster IP, to which Orlop has assigned 192.0.2.7 and the port 80.
+fn load_balancer(ip_mode: &str, mut spec: Value) -> Service {
+    (spec["type"], spec["clusterIP"]) = (json!("LoadBalancer"), json!(""));
+    let ingress = json!({"ip": "192.0.2.7", "ipMode": ip_mode, "ports": [{"port": 80, "protocol": "TCP"}]});
+    let condition =
+        json!({"type": "orlop.dev/LoadBalancerReady", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    let status = json!({"loadBalancer": {"ingress": [ingress]}, "conditions": [condition]});
+    Service { status: serde_json::from_value(status).unwrap(), ..service(spec) }
+}
+
+/// Each endpoint is `LAST_BYTE NODE CONDITION [ZONE_HINT [NODE_HINT]]`. The condition is `ready`, `unready`, `serving`
+/// (but terminating) or `terminating`.
+fn slice(endpoints: &[&str]) -> EndpointSlice {
+    let endpoint = |line: &&str| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let is = |conditions: &[&str]| conditions.contains(&words[2]);
+        let hint = |index: usize| words.get(index).map(|name| json!([{"name": name}]));
+        let (serving, terminating) = (is(&["ready", "serving"]), is(&["serving", "terminating"]));
+        json!({
+            "addresses": [format!("10.244.0.{}", words[0])],
+            "nodeName": words[1],
+            "conditions": {"ready": is(&["ready"]), "serving": serving, "terminating": terminating},
+            "hints": {"forZones": hint(3), "forNodes": hint(4)},
+        })
+    };
+    let endpoints: Vec<Value> = endpoints.iter().map(endpoint).collect();
+    let ports = json!([{"name": "http", "port": 8080}]);
+    serde_json::from_value(json!({"addressType": "IPv4", "ports": ports, "endpoints": endpoints})).unwrap()
+}
+
+/// Backends are shown by the last byte of their address.
+#[track_caller]
+fn check(service: &Service, endpoints: &[&str], expected: &[&str]) {
+    let show = |(frontend, pool): (Frontend, BackendPool)| {
+        let bytes =
+            |all: &[Backend]| all.iter().map(|backend| backend.address.octets()[3]).collect::<Vec<_>>();
+        let properties = [
+            (!pool.internal_backends.is_empty())
+                .then(|| format!(" internal {:?}", bytes(&pool.internal_backends))),
+            pool.masquerade.then(|| " masquerade".to_owned()),
+            (!pool.exclusive).then(|| " shared".to_owned()),
+            (pool.selection != SessionAffinity::None).then(|| format!(" {:?}", pool.selection)),
+            (pool.address_use != AddressUse::Shared).then(|| format!(" {:?}", pool.address_use)),
+            pool.source_ranges.as_ref().map(|ranges| format!(" from {ranges:?}")),
+        ];
+        let properties: String = properties.into_iter().flatten().collect();
+        format!("{}:{} {:?}{properties}", frontend.address, frontend.port, bytes(&pool.backends))
+    };
+    let rules = build_service_rules(service, &[&slice(endpoints)], &node());
+    assert_eq!(rules.into_iter().map(show).collect::<Vec<_>>(), expected);
+}
+
+const BOTH: &[&str] = &["2 a ready", "3 b ready"];
+
+#[test]
+fn ready_endpoints_get_traffic_otherwise_serving_ones() {
+    let web = service(json!({}));
+    check(&web, &["3 b ready", "2 a ready", "4 a unready", "5 a serving"], &["10.96.0.7:80 [2, 3]"]);
+    check(&web, &["5 a serving", "6 a terminating"], &["10.96.0.7:80 [5]"]);
+    check(&web, &["4 a unready"], &["10.96.0.7:80 []"]);
+}
+
+#[test]
+fn hints_count_if_all_ready_endpoints_have_them_and_one_matches() {
+    let web = service(json!({}));
+    check(&web, &["2 a ready x a", "3 b ready x b", "4 c ready y c", "5 a unready"], &["10.96.0.7:80 [2]"]);
+    check(&web, &["3 b ready x b", "4 c ready y c"], &["10.96.0.7:80 [3]"]);
+    check(&web, &["2 a ready x a", "3 b ready x", "4 c ready y"], &["10.96.0.7:80 [2, 3]"]);
+    check(&web, &["2 a ready x", "4 c ready"], &["10.96.0.7:80 [2, 4]"]);
+    check(&web, &["2 a unready x", "4 c ready y", "5 d ready z"], &["10.96.0.7:80 [4, 5]"]);
+}
+
+#[test]
+fn node_ports_masquerade_unless_external_traffic_policy_is_local() {
+    let mut spec = json!({"type": "NodePort", "ports": [{"name": "http", "port": 80, "nodePort": 30080}]});
+    check(&service(spec.clone()), BOTH, &["0.0.0.0:30080 [2, 3] masquerade", "10.96.0.7:80 [2, 3]"]);
+    spec["externalTrafficPolicy"] = json!("Local");
+    check(&service(spec), BOTH, &["0.0.0.0:30080 [2] internal [2, 3]", "10.96.0.7:80 [2, 3]"]);
+}
+
+#[test]
+fn client_ip_affinity_and_internal_traffic_policy_local() {
+    let config = json!({"clientIP": {"timeoutSeconds": 7}});
+    let spec = json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": config, "internalTrafficPolicy": "Local"});
+    check(&service(spec), BOTH, &["10.96.0.7:80 [2] ClientIp(7)"]);
+}
+
+#[test]
+fn external_ips_are_not_exclusive() {
+    let web = service(json!({"externalIPs": ["192.168.1.10"]}));
+    check(&web, &[], &["10.96.0.7:80 []", "192.168.1.10:80 [] masquerade shared"]);
+}
+
+#[test]
+fn headless_and_external_name_services_have_no_frontends() {
+    check(&service(json!({"clusterIP": "None"})), BOTH, &[]);
+    check(&service(json!({"type": "ExternalName", "externalName": "example.org"})), &[], &[]);
+}
+
+#[test]
+fn node_serves_only_assigned_ports_on_its_own_address() {
+    let mut web =
+        load_balancer("Proxy", json!({"ports": [{"name": "http", "port": 80}, {"name": "ssh", "port": 22}]}));
+    check(&web, BOTH, &["10.0.0.1:80 [2, 3] masquerade"]);
+    let frontend = Frontend { address: [10, 0, 0, 1].into(), protocol: Protocol::Tcp, port: 80 };
+    assert_eq!(bound_frontends(&web, &node()), [frontend]);
+    web.metadata.labels = Some([("orlop.dev/gateway".into(), "web".into())].into());
+    check(&web, BOTH, &[]);
+    assert_eq!(bound_frontends(&web, &node()), []);
+}
+
+#[test]
+fn address_of_the_pool_belongs_to_its_service() {
+    let mut web = load_balancer("VIP", json!({}));
+    check(&web, BOTH, &["192.0.2.7:80 [2, 3] masquerade Pool"]);
+    web.metadata.labels = Some([("orlop.dev/gateway".into(), "web".into())].into());
+    check(&web, BOTH, &["192.0.2.7:80 [] Gateway"]);
+}
+
+#[test]
+fn addresses_of_other_controllers_are_served_but_not_announced() {
+    for (mode, expected) in [("VIP", &["192.0.2.7:80 [2, 3] masquerade shared"][..]), ("Proxy", &[])] {
+        let mut web = load_balancer(mode, json!({}));
+        web.status.as_mut().unwrap().conditions = None;
+        check(&web, BOTH, expected);
+        assert_eq!(
+            (announceable_address(&web, &[], &node()), bound_frontends(&web, &node())),
+            (None, vec![])
+        );
+    }
+}
+
+#[test]
+fn source_ranges_fail_closed() {
+    for (ranges, expected) in [
+        (json!([]), ""),
+        (json!([" 172.16.0.0/12 "]), " from [172.16.0.0/12]"),
+        (json!(["10.0.0.0/24"]), " from [10.0.0.0/24, 192.0.2.7/32]"),
+        (json!(["2001:db8::/32"]), " from []"),
+    ] {
+        let web = load_balancer("VIP", json!({"loadBalancerSourceRanges": ranges}));
+        check(&web, &[], &[&format!("192.0.2.7:80 [] masquerade Pool{expected}")]);
+    }
+}
+
+#[test]
+fn local_policy_is_announced_by_nodes_with_endpoints() {
+    let web = load_balancer("VIP", json!({"externalTrafficPolicy": "Local"}));
+    for (endpoints, is_announced, healthy) in [
+        (BOTH, true, 1),
+        (&["3 b ready"][..], false, 0),
+        (&["2 a serving", "3 b ready"], false, 0),
+        (&["2 a serving", "3 b unready"], true, 0),
+    ] {
+        let slices = [&slice(endpoints)];
+        let address = announceable_address(&web, &slices, &node());
+        assert_eq!(
+            (address.is_some(), local_endpoints(&slices, &node())),
+            (is_announced, healthy),
+            "{endpoints:?}"
+        );
+    }
+}

@@ -1,0 +1,217 @@
+//! Sockets and announcements of a node for Services of type LoadBalancer.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::event_recorder::EventRecorder;
+use client_core::event_correlator::EventType;
+use client_core::object::Object;
+use client_core::reflector::Indexer;
+use hostnet::firewall::Transport;
+use hostnet::{netns, port_owner};
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use proxy_core::host_ports;
+use proxy_core::services::load_balancer::{
+    announceable_address, bound_frontends, health_check_frontend, local_endpoints,
+};
+use proxy_core::services::{Frontend, LocalNode, Protocol};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::announcer::{AnnouncerTask, Candidates};
+use crate::health_check::HealthCheckServer;
+
+/// Time between two attempts to bind a port.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two events about the same port. Events expire after an hour.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Namespace and name of a Service.
+type Key = (String, String);
+
+/// State of a port that a Service needs on this node.
+enum Port {
+    /// The socket keeps other programs from binding the port. It gets no traffic, because the rules redirect it.
+    Bound { _socket: OwnedFd },
+    /// The port is a `healthCheckNodePort`.
+    HealthCheck(HealthCheckServer),
+    /// Something else has the port. An event said so at this time.
+    Unavailable(Instant),
+}
+
+/// Sockets and announcements of all load balancers.
+pub struct LoadBalancers {
+    node_name: String,
+    netns: Option<PathBuf>,
+    events: EventRecorder,
+    ports: BTreeMap<Key, BTreeMap<Frontend, Port>>,
+    /// Time of the next attempt to bind the unavailable ports.
+    retry_at: Option<Instant>,
+    candidates: watch::Sender<Candidates>,
+    _announcer: AbortOnDropHandle<()>,
+}
+
+impl LoadBalancers {
+    /// Starts without load balancers, in the network namespace at `netns`.
+    pub fn new(node_name: String, netns: Option<PathBuf>, events: EventRecorder) -> LoadBalancers {
+        let (candidates, receiver) = watch::channel(Candidates::default());
+        let task = AnnouncerTask {
+            node_name: node_name.clone(),
+            netns: netns.clone(),
+            events: events.clone(),
+            candidates: receiver,
+        };
+        let _announcer = AbortOnDropHandle::new(tokio::spawn(task.run()));
+        LoadBalancers {
+            node_name,
+            netns,
+            events,
+            ports: BTreeMap::new(),
+            retry_at: None,
+            candidates,
+            _announcer,
+        }
+    }
+
+    /// Returns the Services that need ports.
+    pub fn services(&self) -> impl Iterator<Item = Key> {
+        self.ports.keys().cloned()
+    }
+
+    /// Waits until unavailable ports should be tried again, and returns their Services.
+    pub async fn retry_due(&mut self) -> Vec<Key> {
+        let Some(due) = self.retry_at else { return std::future::pending().await };
+        tokio::time::sleep_until(due).await;
+        self.retry_at = None;
+        let waiting = self
+            .ports
+            .iter()
+            .filter(|(_, ports)| ports.values().any(|port| matches!(port, Port::Unavailable(_))));
+        waiting.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Closes the ports and withdraws the address that a changed or deleted Service does not need any more.
+    pub fn release(&mut self, key: &Key, service: Option<&Arc<Service>>, node: &LocalNode) {
+        if let Some(ports) = self.ports.get_mut(key) {
+            let needed = service.map(|service| needed_ports(service, node)).unwrap_or_default();
+            ports.retain(|frontend, _| needed.contains(frontend));
+            if ports.is_empty() {
+                self.ports.remove(key);
+            }
+        }
+        if service.is_none() {
+            self.set_candidate(key, None, node);
+        }
+    }
+
+    /// Binds the ports of a Service, and offers to announce its address. `pods` are those of this node. Returns the
+    /// frontends that the Service cannot have, because something else has their port.
+    pub fn serve(
+        &mut self,
+        service: &Arc<Service>,
+        slices: &[&EndpointSlice],
+        node: &LocalNode,
+        pods: &Indexer<Pod>,
+    ) -> Vec<Frontend> {
+        let key = (service.namespace().to_owned(), service.name().to_owned());
+        let address = announceable_address(service, slices, node);
+        self.set_candidate(&key, address.map(|address| (address, service)), node);
+        let mut unavailable = Vec::new();
+        for frontend in needed_ports(service, node) {
+            let previous = self.ports.get_mut(&key).and_then(|ports| ports.remove(&frontend));
+            let pod = pods.iter().find(|pod| host_ports::uses_port(pod, frontend)).map(AsRef::as_ref);
+            let port = self.acquire(service, frontend, previous, pod);
+            match &port {
+                Port::Bound { .. } => {}
+                Port::HealthCheck(server) => server.set_local_endpoints(local_endpoints(slices, node)),
+                Port::Unavailable(_) => {
+                    unavailable.push(frontend);
+                    self.retry_at.get_or_insert_with(|| Instant::now() + RETRY_INTERVAL);
+                }
+            }
+            self.ports.entry(key.clone()).or_default().insert(frontend, port);
+        }
+        unavailable
+    }
+
+    fn set_candidate(&self, key: &Key, candidate: Option<(Ipv4Addr, &Arc<Service>)>, node: &LocalNode) {
+        self.candidates.send_if_modified(|candidates| {
+            let before = (candidates.node_address, candidates.services.len());
+            candidates.node_address = node.load_balancer_address;
+            candidates.services.retain(|_, service| service.namespace() != key.0 || service.name() != key.1);
+            candidates.services.extend(candidate.map(|(address, service)| (address, service.clone())));
+            candidate.is_some() || before != (candidates.node_address, candidates.services.len())
+        });
+    }
+
+    /// Returns the new state of a port. `pod` has it as a host port, which needs no socket.
+    fn acquire(
+        &self,
+        service: &Arc<Service>,
+        frontend: Frontend,
+        previous: Option<Port>,
+        pod: Option<&Pod>,
+    ) -> Port {
+        let reported = match previous {
+            Some(Port::Unavailable(reported)) => Some(reported),
+            Some(port) if pod.is_none() => return port,
+            _ => None,
+        };
+        let opened = match pod {
+            Some(pod) => Err(io::Error::other(format!("it is a host port of pod {}", pod.key()))),
+            None => self.bind(service, frontend),
+        };
+        opened.unwrap_or_else(|error| {
+            Port::Unavailable(reported.filter(|at| at.elapsed() < REPORT_INTERVAL).unwrap_or_else(|| {
+                self.report(service.clone(), frontend, error);
+                Instant::now()
+            }))
+        })
+    }
+
+    fn bind(&self, service: &Service, frontend: Frontend) -> io::Result<Port> {
+        let address = SocketAddrV4::new(frontend.address, frontend.port);
+        let socket = netns::run_in(self.netns.as_deref(), || match transport(frontend) {
+            Transport::Tcp => TcpListener::bind(address).map(OwnedFd::from),
+            Transport::Udp => UdpSocket::bind(address).map(OwnedFd::from),
+        })??;
+        if health_check_frontend(service) != Some(frontend) {
+            return Ok(Port::Bound { _socket: socket });
+        }
+        HealthCheckServer::start(socket.into(), service.namespace(), service.name()).map(Port::HealthCheck)
+    }
+
+    /// Records an event about an unavailable port, in the background: finding the program that has it takes a while.
+    fn report(&self, service: Arc<Service>, frontend: Frontend, error: io::Error) {
+        let (node, netns, events) = (self.node_name.clone(), self.netns.clone(), self.events.clone());
+        tokio::task::spawn_blocking(move || {
+            let (transport, address) =
+                (transport(frontend), SocketAddrV4::new(frontend.address, frontend.port));
+            let is_in_use = error.kind() == io::ErrorKind::AddrInUse;
+            let owner = is_in_use.then(|| port_owner::find(netns.as_deref(), transport, address)).flatten();
+            let why = owner.map_or_else(|| error.to_string(), |owner| format!("it is used by {owner}"));
+            let protocol = if transport == Transport::Udp { "UDP" } else { "TCP" };
+            let message = format!(
+                "Node {node} cannot serve port {}/{protocol}: {why}; free the port, or choose another one",
+                frontend.port
+            );
+            events.event(&*service, EventType::Warning, "PortUnavailable", message);
+        });
+    }
+}
+
+fn needed_ports(service: &Service, node: &LocalNode) -> Vec<Frontend> {
+    bound_frontends(service, node).into_iter().chain(health_check_frontend(service)).collect()
+}
+
+/// Returns the transport of a port. The controller assigns no SCTP ports on the addresses of the nodes.
+fn transport(frontend: Frontend) -> Transport {
+    if frontend.protocol == Protocol::Udp { Transport::Udp } else { Transport::Tcp }
+}
