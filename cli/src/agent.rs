@@ -259,6 +259,7 @@ impl NodeProcess {
         config.resolv_conf = dns.resolv_conf;
         config.shutdown_grace_periods = host.shutdown_grace_periods();
         config.pod_pids_limit = host.pod_pids_limit(node.runtime.default_pids_limit());
+        config.eviction = host.eviction();
         config.port = host.kubelet_port();
         config.stop = node.stop_pods.subscribe();
         let agent = nodeagent::run(config, client, informers, node.runtime.clone(), node.shutdown.clone());

@@ -541,6 +541,10 @@ pub trait ContainerRuntime: Send + Sync {
     fn attach<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<StreamSession, RuntimeError>>;
     /// Returns the resource usage of all running containers.
     fn stats(&self) -> BoxFuture<'_, Result<Vec<ContainerStats>, RuntimeError>>;
+    /// Returns the directory on the node with all files that a container has written outside of its mounts.
+    fn container_dir(&self, _id: &ContainerId) -> Option<PathBuf> {
+        None
+    }
     /// Returns the resource usage of the whole node.
     fn node_stats(&self) -> BoxFuture<'_, Result<NodeStats, RuntimeError>>;
     /// Returns detailed metrics of the node, and of its ready sandboxes and running containers.

@@ -54,6 +54,13 @@ fn run(words: &[&str]) -> Result<u8> {
             }
         }
         ["write", path, words @ ..] => std::fs::write(path, words.join(" "))?,
+        ["fill", path, mebibytes] => {
+            let mut zeros = std::io::repeat(0).take(mebibytes.parse::<u64>()? << 20);
+            // A full disk is no reason to exit.
+            if let Err(error) = std::io::copy(&mut zeros, &mut std::fs::File::create(path)?) {
+                println!("{error}");
+            }
+        }
         ["has", path] => return Ok(u8::from(!std::path::Path::new(path).exists())),
         ["await", path] => eventually(path, || {
             ensure!(std::fs::metadata(path)?.len() > 0, "the file is empty");

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
-use crate::{housekeeping, node_status, pod_manager, server, tunnel, volume_updates};
+use crate::{eviction, housekeeping, node_status, pod_manager, server, tunnel, volume_updates};
 
 /// Fatal error at the start of the agent.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +61,8 @@ pub async fn run(
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
     tasks.spawn(pods.clone().run());
     tasks.spawn(housekeeping::run(pods.clone()));
+    tasks.spawn(eviction::relieve_pressure(pods.clone()));
+    tasks.spawn(eviction::enforce_limits(pods.clone()));
     tasks.spawn(housekeeping::collect_stats(node.clone()));
     tasks.spawn(volume_updates::follow_trust_bundles(pods.clone()));
     tasks.spawn(volume_updates::follow_certificate_requests(pods.clone()));

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
+use nodeagent_core::eviction::EvictionConfig;
 use nodeagent_core::lifecycle::NodeStopReason;
 use nodeagent_core::node_shutdown::ShutdownGracePeriods;
 use tokio::sync::watch;
@@ -40,6 +41,8 @@ pub struct KubeletConfig {
     pub max_pods: i64,
     /// Maximum number of processes and threads of each pod. `None`: no limit.
     pub pod_pids_limit: Option<i64>,
+    /// Thresholds of node pressure.
+    pub eviction: EvictionConfig,
     /// CPU capacity in millicores. `None`: all cores of the host.
     pub cpu_milli: Option<i64>,
     /// Memory capacity in bytes. `None`: all memory of the host.
@@ -88,6 +91,7 @@ impl KubeletConfig {
             resolv_conf: watch::Sender::default().subscribe(),
             max_pods: 110,
             pod_pids_limit: None,
+            eviction: EvictionConfig::default(),
             cpu_milli: None,
             memory_bytes: None,
             labels: BTreeMap::new(),

@@ -1,20 +1,24 @@
 //! Configuration, clients and caches that all parts of the agent share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use client::core::object::ObjectKey;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
 use cri::ContainerRuntime;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use nodeagent_core::eviction::NodePressure;
 use nodeagent_core::fieldpath::FieldContext;
 use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
+use nodeagent_core::node_status::NodeHealth;
 use nodeagent_core::pod;
 use nodeagent_core::probe_metrics::ProbeMetrics;
 use nodeagent_core::stats::StatsCollector;
+use tokio::sync::watch;
 
 use crate::certificate_manager::CertificateManager;
 use crate::config::KubeletConfig;
@@ -44,6 +48,8 @@ pub(crate) struct KubeletContext {
     pub(crate) machine: nodeagent_core::node_status::MachineInfo,
     /// Pod IPs by pod uid, so that they need not be requested from the runtime.
     pub(crate) pod_ips: Mutex<BTreeMap<String, Vec<IpAddr>>>,
+    /// Pressure conditions of the node, set by the eviction manager.
+    pub(crate) pressure: watch::Sender<BTreeSet<NodePressure>>,
     stats: Mutex<StatsCollector>,
     probe_metrics: Mutex<ProbeMetrics>,
 }
@@ -89,6 +95,7 @@ impl KubeletContext {
             recorder,
             settings,
             pod_ips: Mutex::default(),
+            pressure: watch::Sender::default(),
             stats: Mutex::default(),
             probe_metrics: Mutex::default(),
         })
@@ -132,6 +139,17 @@ impl KubeletContext {
     /// Returns why the node stops. `None` while it runs.
     pub(crate) fn stop_reason(&self) -> Option<NodeStopReason> {
         *self.config.stop.borrow()
+    }
+
+    /// Returns the Node object from the cache.
+    pub(crate) fn own_node(&self) -> Option<Arc<Node>> {
+        self.informers.get::<Node>(ListScope::all()).find(&ObjectKey::cluster(self.config.node_name.as_str()))
+    }
+
+    /// Returns what the conditions of the node report.
+    pub(crate) async fn health(&self) -> NodeHealth {
+        let not_ready = self.not_ready().await;
+        NodeHealth { pressure: self.pressure.borrow().clone(), not_ready }
     }
 
     /// Returns why the node is not ready. `None` if it is ready.

@@ -1,43 +1,115 @@
-//! Evicts pods whose volumes exceed their size limit.
+//! Eviction manager: watches the resources of the node, and evicts pods under node pressure or above their limits.
 
-use std::path::Path;
+mod measure;
 
-use api::quantity::Quantity;
-use k8s_openapi::api::core::v1::Pod;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use client::core::event_correlator::{EventInfo, EventType};
+use nodeagent_core::eviction::{self, MetThreshold, NodePressure, PodUsage, PressureTracker};
 use nodeagent_core::lifecycle::{PodEvent, PodWorkerState};
-use nodeagent_core::pod;
 
+use crate::context::KubeletContext;
 use crate::pod_manager::PodManager;
-use crate::volumes;
+use crate::pod_worker::PodHandle;
+use crate::{housekeeping, machine};
 
-/// Checks the volumes of all running pods.
-pub(crate) async fn evict_pods_over_limit(pods: &PodManager) {
-    let handles: Vec<_> = pods.workers().values().cloned().collect();
-    for handle in handles {
-        let (pod, state) = {
-            let machine = handle.state_machine();
-            (machine.pod().clone(), machine.state())
-        };
-        if state != PodWorkerState::Syncing {
-            continue;
+/// Interval at which the resources of the node are observed. With the kubelet's 10 seconds, a fast writer fills the
+/// disk before it is noticed.
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the usage of pods is measured, while none is evicted.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum time to wait until an evicted pod has released its resources.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Updates the pressure conditions of the node, and evicts one pod at a time while a threshold is met.
+pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
+    let node = &pods.node;
+    let (mut tracker, started_at) = (PressureTracker::new(node.config.eviction.clone()), Instant::now());
+    let mut observe = || {
+        let met = tracker.observe(&machine::observe(&node.config), started_at.elapsed());
+        let pressure = tracker.pressure();
+        node.pressure.send_if_modified(|known| std::mem::replace(known, pressure.clone()) != pressure);
+        met
+    };
+    loop {
+        let mut met = observe();
+        for threshold in &met {
+            record_threshold_met(node, threshold);
         }
-        let dir = pods.node.pod_dir(pod::uid(&pod));
-        let exceeded = tokio::task::spawn_blocking(move || exceeded_limit(&pod, &dir)).await;
-        if let Ok(Some(message)) = exceeded {
-            handle.send(PodEvent::Evicted { message });
+        if met.iter().any(|it| it.signal.pressure() == NodePressure::Disk) {
+            housekeeping::collect_images(&pods).await;
+            met = observe();
+        }
+        if met.is_empty() {
+            tokio::time::sleep(OBSERVATION_INTERVAL).await;
+        } else if let Some(evicted) = evict_one(&pods, &met).await {
+            let deadline = Instant::now() + CLEANUP_TIMEOUT;
+            while !evicted.state_machine().has_released_resources() && Instant::now() < deadline {
+                tokio::time::sleep(OBSERVATION_INTERVAL).await;
+            }
+        } else {
+            tokio::time::sleep(MEASUREMENT_INTERVAL).await;
         }
     }
 }
 
-/// Returns why a pod must be evicted. Only `emptyDir` volumes on disk have limits that the kernel does not enforce.
-fn exceeded_limit(pod: &Pod, pod_dir: &Path) -> Option<String> {
-    pod::spec(pod).volumes.iter().flatten().find_map(|volume| {
-        let source = volumes::source(volume)?;
-        let limit = source.size_limit()?;
-        let max_bytes = limit.parse::<Quantity>().map_or(0, |it| u64::try_from(it.value()).unwrap_or(0));
-        // Files can disappear while they are counted: the next check counts them again.
-        let usage = source.usage(&volumes::volume_dir(pod_dir, &volume.name)).ok()?;
-        (max_bytes > 0 && usage > max_bytes)
-            .then(|| format!("Usage of EmptyDir volume {:?} exceeds the limit {limit:?}. ", volume.name))
-    })
+/// Evicts the pods that exceed a limit of ephemeral storage.
+pub(crate) async fn enforce_limits(pods: Arc<PodManager>) {
+    loop {
+        tokio::time::sleep(MEASUREMENT_INTERVAL).await;
+        for handle in active_pods(&pods) {
+            let pod = handle.pod();
+            if eviction::has_limits(&pod)
+                && let Some(eviction) =
+                    eviction::exceeded_limit(&pod, &measure::disk(&pods.node, &handle).await)
+            {
+                handle.send(PodEvent::Evicted(eviction));
+            }
+        }
+    }
+}
+
+/// Evicts a pod for the first threshold that has a victim. Returns that pod.
+async fn evict_one(pods: &PodManager, met: &[MetThreshold]) -> Option<PodHandle> {
+    let (node, mut handles) = (&pods.node, active_pods(pods));
+    let specs: Vec<_> = handles.iter().map(PodHandle::pod).collect();
+    for threshold in met {
+        let usages: Vec<PodUsage> = match threshold.signal.pressure() {
+            NodePressure::Disk => {
+                let mut usages = Vec::new();
+                for handle in &handles {
+                    usages.push(measure::disk(node, handle).await);
+                }
+                usages
+            }
+            NodePressure::Memory | NodePressure::Pid => measure::cgroups(node, &handles).await,
+        };
+        let candidates: Vec<_> = specs.iter().map(|pod| &**pod).zip(usages).collect();
+        if let Some((index, eviction)) =
+            eviction::select_victim(&candidates, *threshold, node.is_local_node())
+        {
+            let victim = handles.swap_remove(index);
+            victim.send(PodEvent::Evicted(eviction));
+            return Some(victim);
+        }
+    }
+    None
+}
+
+/// Returns the pods whose containers may be running, and that were not evicted yet.
+fn active_pods(pods: &PodManager) -> Vec<PodHandle> {
+    let mut handles: Vec<_> = pods.workers().values().cloned().collect();
+    handles.retain(|handle| {
+        let machine = handle.state_machine();
+        matches!(machine.state(), PodWorkerState::Syncing | PodWorkerState::Terminating)
+            && !machine.is_evicted()
+    });
+    handles
+}
+
+fn record_threshold_met(node: &KubeletContext, threshold: &MetThreshold) {
+    let Some(own_node) = node.own_node() else { return };
+    let message = format!("Attempting to reclaim {}", threshold.signal.resource());
+    node.recorder.record(EventInfo::new_for(&*own_node, EventType::Warning, "EvictionThresholdMet", message));
 }

@@ -35,6 +35,10 @@ const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(2);
 const NETWORK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_NETWORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Entries of a pod's directory that containers can write: `/etc/hosts`, `/etc/resolv.conf`, `/etc/hostname`, and the
+/// directory of termination messages.
+pub(crate) const MANAGED_FILES: [&str; 4] = ["etc-hosts", "resolv.conf", "hostname", "containers"];
+
 /// What actions need from the pod manager, which knows all pods of the node.
 pub(crate) trait NodePods: Send + Sync {
     /// Whether a pod should still run.
@@ -145,7 +149,7 @@ impl KubeletContext {
 
     /// Whether this is one of several nodes on one host. Pods with `hostNetwork` then get the name of their node, as if
     /// it were a host of its own.
-    fn is_local_node(&self) -> bool {
+    pub(crate) fn is_local_node(&self) -> bool {
         self.config.netns.is_some()
     }
 

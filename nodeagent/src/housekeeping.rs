@@ -1,4 +1,4 @@
-//! Periodic tasks: log rotation, volume updates and limits, image garbage collection and resource usage samples.
+//! Periodic tasks: log rotation, volume updates, image garbage collection and resource usage samples.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use nodeagent_core::stats::StatsSample;
 
 use crate::context::KubeletContext;
 use crate::pod_manager::PodManager;
-use crate::{container_log, eviction, machine};
+use crate::{container_log, machine};
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval of resource usage samples.
@@ -31,9 +31,6 @@ pub(crate) async fn run(pods: Arc<PodManager>) {
         rotate_logs(&pods).await;
         refresh_volumes(&pods, round);
         pods.node.probe_metrics().retain(|uid| pods.workers().contains_key(uid));
-        if round.is_multiple_of(VOLUME_UPDATE_ROUNDS) {
-            eviction::evict_pods_over_limit(&pods).await;
-        }
         if round.is_multiple_of(IMAGE_GC_ROUNDS) {
             collect_images(&pods).await;
         }
@@ -108,7 +105,8 @@ fn volume_images(pods: &PodManager) -> BTreeSet<String> {
     names
 }
 
-async fn collect_images(pods: &PodManager) {
+/// Removes unused images if the disk is nearly full.
+pub(crate) async fn collect_images(pods: &PodManager) {
     let Some(disk) = machine::disk(&pods.node.config) else { return };
     let runtime = &pods.node.runtime;
     let (Ok(images), Ok(containers)) = (runtime.list_images().await, runtime.list_containers().await) else {

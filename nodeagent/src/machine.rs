@@ -1,13 +1,12 @@
-//! Detects the capacity and the health of the host.
+//! Detects the capacity and the free resources of the host.
+
+use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::NodeSystemInfo;
-use nodeagent_core::disk_pressure::FsStats;
-use nodeagent_core::node_status::{self, MachineInfo, NodeHealth};
+use nodeagent_core::eviction::{Observation, Signal};
+use nodeagent_core::node_status::{self, MachineInfo};
 
 use crate::config::KubeletConfig;
-
-/// Share of the host's processes from which on a node has `PIDPressure`. The runtime lets containers have 90%.
-const PID_PRESSURE_PERCENT: u64 = 85;
 
 fn read_trimmed(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
@@ -54,27 +53,37 @@ fn meminfo(field: &str) -> Option<i64> {
     line.trim().trim_end_matches("kB").trim().parse::<i64>().ok().map(|kib| kib * 1024)
 }
 
-/// Detects memory, disk and PID pressure.
-pub(crate) fn health(config: &KubeletConfig) -> NodeHealth {
-    let memory = meminfo("MemAvailable:").is_some_and(|bytes| bytes < 100 << 20);
-    let number = |path: &str| read_trimmed(path).parse::<u64>().ok();
-    let used = read_trimmed("/proc/loadavg")
-        .split_whitespace()
-        .nth(3)
-        .and_then(|it| it.split('/').nth(1)?.parse::<u64>().ok());
-    let max =
-        ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].into_iter().filter_map(number).min();
-    let pids = match (used, max) {
-        (Some(used), Some(max)) => used.saturating_mul(100) > max.saturating_mul(PID_PRESSURE_PERCENT),
-        _ => false,
+/// Observes the resources that can run out. Leaves out those that cannot be read.
+pub(crate) fn observe(config: &KubeletConfig) -> BTreeMap<Signal, Observation> {
+    let memory = || {
+        let [capacity, available] = ["MemTotal:", "MemAvailable:"].map(meminfo);
+        Some(Observation { capacity: capacity?.unsigned_abs(), available: available?.unsigned_abs() })
     };
-    let disk = disk(config).is_some_and(FsStats::has_disk_pressure);
-    NodeHealth { memory_pressure: memory, disk_pressure: disk, pid_pressure: pids, not_ready: None }
+    // Btrfs has no fixed number of inodes, and reports 0.
+    let inodes = nix::sys::statvfs::statvfs(&config.data_dir).ok().filter(|found| found.files() > 0);
+    let observed = [
+        (Signal::MemoryAvailable, memory()),
+        (Signal::NodeFsAvailable, disk(config)),
+        (
+            Signal::NodeFsInodesFree,
+            inodes.map(|it| Observation { capacity: it.files(), available: it.files_available() }),
+        ),
+        (Signal::PidAvailable, process_ids()),
+    ];
+    observed.into_iter().filter_map(|(signal, observation)| Some((signal, observation?))).collect()
 }
 
-/// Returns capacity and free space of the file system with the node's data. `None` if unknown.
-pub(crate) fn disk(config: &KubeletConfig) -> Option<FsStats> {
+fn process_ids() -> Option<Observation> {
+    let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].map(read_trimmed);
+    let capacity: u64 = limits.iter().filter_map(|limit| limit.parse().ok()).min()?;
+    // The fourth field is `RUNNABLE/ALL`.
+    let used = read_trimmed("/proc/loadavg").split_whitespace().nth(3)?.split_once('/')?.1.parse().ok()?;
+    Some(Observation { capacity, available: capacity.saturating_sub(used) })
+}
+
+/// Returns capacity and free space of the file system with the node's data, in bytes. `None` if unknown.
+pub(crate) fn disk(config: &KubeletConfig) -> Option<Observation> {
     let found = nix::sys::statvfs::statvfs(&config.data_dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
-    Some(FsStats { capacity: bytes(found.blocks()), available: bytes(found.blocks_available()) })
+    Some(Observation { capacity: bytes(found.blocks()), available: bytes(found.blocks_available()) })
 }

@@ -19,7 +19,6 @@ use serde_json::{Value, json};
 
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
-use crate::machine::health;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,7 +26,7 @@ const LEASE_DURATION_SECONDS: i64 = 40;
 /// Timeout of one renewal request. Then it is retried, with another server if there is one, because the node becomes
 /// `Unknown` when its Lease expires.
 const LEASE_RENEW_TIMEOUT: Duration = Duration::from_secs(10);
-/// The node's health is checked every this many Lease renewals.
+/// The node's images are listed every this many Lease renewals.
 const STATUS_CHECK_RENEWALS: u32 = 3;
 /// Maximum time between two status updates, even without changes.
 const STATUS_UPDATE_INTERVAL: Duration = Duration::from_secs(300);
@@ -39,8 +38,8 @@ const MAX_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Registers the node, renews its Lease and updates its status. Runs until the task is dropped.
 pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     let images = || async { node.runtime.list_images().await.unwrap_or_default() };
-    let mut health = health(&node.config);
-    health.not_ready = node.not_ready().await;
+    let mut pressure = node.pressure.subscribe();
+    let mut health = node.health().await;
     let mut known_images = images().await;
     let mut registered = register(&node.client, &node.machine, &node.config, &health, &known_images).await;
     // `register` does not send a status for an existing node that is not ready yet.
@@ -50,18 +49,19 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     loop {
         renew_lease(&node.client, &node.config.node_name, registered.metadata.uid.as_deref(), renewals == 0)
             .await;
-        if let Some(mismatch) =
-            wait_for_status_mismatch(&node, &registered, &mut changes, health.not_ready.is_some()).await
-        {
+        let mismatch = tokio::select! {
+            found = wait_for_status_mismatch(&node, &registered, &mut changes, health.not_ready.is_some()) => found,
+            _ = pressure.changed() => None,
+        };
+        if let Some(mismatch) = mismatch {
             registered.status = mismatch.status.clone();
         }
         sync_extended_resources(&node).await;
         renewals = renewals.wrapping_add(1).max(1);
         if renewals.is_multiple_of(STATUS_CHECK_RENEWALS) {
-            health = self::health(&node.config);
             known_images = images().await;
         }
-        health.not_ready = node.not_ready().await;
+        health = node.health().await;
         let status = node_status::status(
             &node.machine,
             &health,
@@ -82,8 +82,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
 /// Copies extended resources from `capacity` to `allocatable`, and removes those that `capacity` no longer has.
 async fn sync_extended_resources(node: &KubeletContext) {
     let name = &node.config.node_name;
-    let nodes = node.informers.get::<core::Node>(ListScope::all());
-    let Some(known) = nodes.find(&client::core::object::ObjectKey::cluster(name.as_str())) else { return };
+    let Some(known) = node.own_node() else { return };
     let changes = known.status.as_ref().map(node_status::allocatable_changes).unwrap_or_default();
     if changes.is_empty() {
         return;
@@ -101,9 +100,7 @@ async fn sync_extended_resources(node: &KubeletContext) {
 /// Updates the node status at once. The status loop would do it only after the next Lease renewal.
 pub(crate) async fn report_now(node: &KubeletContext) {
     let name = &node.config.node_name;
-    let nodes = node.informers.get::<core::Node>(ListScope::all());
-    let known = nodes.find(&client::core::object::ObjectKey::cluster(name.as_str()));
-    let health = NodeHealth { not_ready: node.not_ready().await, ..health(&node.config) };
+    let (known, health) = (node.own_node(), node.health().await);
     let images = node.runtime.list_images().await.unwrap_or_default();
     let old = known.as_ref().and_then(|node| node.status.as_ref());
     let status = node_status::status(&node.machine, &health, &images, old, Timestamp::now());

@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{self as core, Pod};
 use nodeagent_core::lifecycle::{
     NodeStopReason, PodEvent, PodStateMachine, PodWorkerState, ResizeError, RuntimePodStatus,
 };
-use nodeagent_core::{admission, logs, node_status, pod};
+use nodeagent_core::{admission, eviction, logs, node_status, pod};
 use tokio::sync::Semaphore;
 
 use crate::context::KubeletContext;
@@ -178,6 +178,7 @@ impl PodManager {
             return Ok(());
         }
         admission::check_os(new)?;
+        eviction::admit(new, &self.node.pressure.borrow())?;
         if self.node.stop_reason() == Some(NodeStopReason::HostShutdown) {
             return Err(admission::AdmitRejection {
                 reason: "NodeShutdown".to_owned(),

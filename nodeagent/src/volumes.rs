@@ -34,6 +34,7 @@ use crate::userns_manager;
 use crate::volume_manager::{Credentials, MountError, PodVolume};
 
 pub(crate) use container_mounts::{container_devices, container_mounts};
+pub(crate) use disk_usage::disk_usage;
 
 /// File in a pod's directory with the `volumes` of its spec, so that they can be torn down without the pod.
 const RECORD_FILE: &str = "volumes.json";
@@ -92,14 +93,9 @@ pub(crate) trait VolumeSource: Sync {
         false
     }
 
-    /// Returns the maximum size, if the kernel does not enforce it. A pod that uses more is evicted.
-    fn size_limit(&self) -> Option<&str> {
-        None
-    }
-
-    /// Returns the number of used bytes. Blocks.
-    fn usage(&self, dir: &Path) -> io::Result<u64> {
-        disk_usage::disk_usage(dir)
+    /// Whether the content of `dir` counts as ephemeral storage of the pod.
+    fn is_ephemeral_storage(&self) -> bool {
+        false
     }
 
     /// Detaches the volume after the last container has stopped. The agent then deletes `dir`. Blocks.

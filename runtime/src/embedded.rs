@@ -424,6 +424,10 @@ impl ContainerRuntime for EmbeddedRuntime {
         self.read_metrics().boxed()
     }
 
+    fn container_dir(&self, id: &ContainerId) -> Option<PathBuf> {
+        self.lock().containers.contains_key(&id.0).then(|| self.paths.container(&id.0))
+    }
+
     fn node_stats(&self) -> BoxFuture<'_, Result<NodeStats, RuntimeError>> {
         let path = self.node_cgroup();
         let cgroups = self.cgroups.clone();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::OsStringValueParser;
+use nodeagent_core::eviction::{EvictionConfig, Thresholds};
 use nodeagent_core::node_shutdown::ShutdownGracePeriods;
 
 use kubectl::duration::parse_duration;
@@ -28,6 +29,13 @@ pub struct HostArgs {
     /// host can have
     #[arg(long, value_name = "NUMBER", value_parser = parse_pids_limit, allow_negative_numbers = true)]
     pod_max_pids: Option<i64>,
+    /// Thresholds at which pods are evicted, such as `memory.available<500Mi,nodefs.available<10%`. Further signals:
+    /// nodefs.inodesFree, pid.available. Signals that are not named keep their defaults; 0% disables one
+    #[arg(long, value_name = "THRESHOLDS")]
+    eviction_hard: Option<Thresholds>,
+    /// Time for which a node keeps a pressure condition after the pressure has ended
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
+    eviction_pressure_transition_period: Duration,
     /// HTTPS port on which a node serves its metrics to Prometheus and metrics-server; 0: none
     #[arg(long, value_name = "PORT", default_value_t = KUBELET_PORT)]
     kubelet_port: u16,
@@ -52,6 +60,8 @@ impl Default for HostArgs {
             shutdown_grace_period,
             shutdown_grace_period_critical_pods,
             pod_max_pids: None,
+            eviction_hard: None,
+            eviction_pressure_transition_period: EvictionConfig::default().transition_period,
             kubelet_port: KUBELET_PORT,
         }
     }
@@ -73,6 +83,14 @@ impl HostArgs {
         self.pod_max_pids.or(default).filter(|limit| *limit > 0)
     }
 
+    /// Returns the settings of node-pressure eviction.
+    pub fn eviction(&self) -> EvictionConfig {
+        EvictionConfig {
+            hard: self.eviction_hard.clone().unwrap_or_default(),
+            transition_period: self.eviction_pressure_transition_period,
+        }
+    }
+
     /// Returns the port for metrics, unless it is disabled.
     pub fn kubelet_port(&self) -> Option<u16> {
         Some(self.kubelet_port).filter(|port| *port != 0)
@@ -86,10 +104,15 @@ impl HostArgs {
             duration(self.shutdown_grace_period),
             "--shutdown-grace-period-critical-pods".into(),
             duration(self.shutdown_grace_period_critical_pods),
+            "--eviction-pressure-transition-period".into(),
+            duration(self.eviction_pressure_transition_period),
             format!("--kubelet-port={}", self.kubelet_port).into(),
         ];
         if let Some(file) = &self.resolv_conf {
             arguments.extend(["--resolv-conf".into(), file.clone()]);
+        }
+        if let Some(thresholds) = &self.eviction_hard {
+            arguments.push(format!("--eviction-hard={thresholds}").into());
         }
         if let Some(limit) = self.pod_max_pids {
             arguments.push(format!("--pod-max-pids={limit}").into());
@@ -114,6 +137,7 @@ mod tests {
     fn defaults_are_those_of_the_node_agent() {
         let parsed = Line::parse_from(["agent"]).host;
         assert_eq!(parsed.shutdown_grace_periods(), HostArgs::default().shutdown_grace_periods());
+        assert_eq!(parsed.eviction(), EvictionConfig::default());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cri::Image;
 use jiff::Timestamp;
 
-use crate::disk_pressure::FsStats;
+use crate::eviction::Observation;
 use crate::saturating_time;
 
 /// Thresholds of image garbage collection.
@@ -29,7 +29,7 @@ impl Default for ImageGcPolicy {
 /// Returns the ids of the images to remove, least recently used first. `in_use` contains image ids.
 pub fn plan(
     policy: ImageGcPolicy,
-    disk: FsStats,
+    disk: Observation,
     images: &[Image],
     in_use: &BTreeSet<String>,
     now: Timestamp,
@@ -83,7 +83,7 @@ mod tests {
         let images = [image("new", 995), image("b", 20), image("a", 10), image("used", 1), image("c", 30)];
         let in_use = BTreeSet::from(["used".to_owned()]);
         let check = |available: u64, expected: &[&str]| {
-            let disk = FsStats { capacity: 200, available };
+            let disk = Observation { capacity: 200, available };
             let now = Timestamp::from_second(1000).expect("in range");
             assert_eq!(plan(ImageGcPolicy::default(), disk, &images, &in_use, now), expected);
         };

@@ -39,7 +39,17 @@ use crate::{pod, saturating_time};
 struct PodFailure {
     reason: String,
     message: String,
-    rejected: bool,
+    kind: FailureKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FailureKind {
+    /// The node has not admitted the pod.
+    Rejected,
+    /// The pod has exceeded one of its own limits.
+    LimitExceeded,
+    /// The node has ended the pod for a reason of its own.
+    Disruption,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +94,8 @@ pub struct PodStateMachine {
     stop_deadline: Option<Timestamp>,
     /// Deletion grace period that `stop_deadline` was computed from.
     stop_grace: Option<i64>,
-    /// Time at which a node that stops kills the containers.
-    node_stop_deadline: Option<Timestamp>,
+    /// Time at which an eviction, or a node that stops, kills the containers.
+    kill_deadline: Option<Timestamp>,
     /// Whether the pod is stopped only until its cluster starts again. Its status then stays as it is.
     suspended: bool,
     /// Status that the API has accepted, with its revision, until the watch delivers it.
@@ -132,7 +142,7 @@ impl PodStateMachine {
             drain_until: None,
             stop_deadline: None,
             stop_grace: None,
-            node_stop_deadline: None,
+            kill_deadline: None,
             suspended: false,
             acknowledged: None,
             sent: None,
@@ -185,6 +195,11 @@ impl PodStateMachine {
     ) -> Option<(Option<&ContainerStatus>, Option<&ContainerStatus>)> {
         let managed = self.containers.iter().find(|managed| *managed.name == *container)?;
         Some((managed.current.as_ref().map(|it| &it.status), managed.previous.as_ref().map(|it| &it.status)))
+    }
+
+    /// Returns the previous and current instances of all containers.
+    pub fn all_instances(&self) -> impl Iterator<Item = &ContainerStatus> {
+        self.containers.iter().flat_map(|it| it.previous.iter().chain(&it.current)).map(|it| &it.status)
     }
 
     /// Processes an event and sends the resulting status change.
@@ -245,7 +260,7 @@ impl PodStateMachine {
             PodEvent::PodUpdated(pod) => self.pod_updated(pod),
             PodEvent::PodRemoved => self.removed_from_api = true,
             PodEvent::Rejected { reason, message } => self.reject(reason, message),
-            PodEvent::Evicted { message } => self.evict(message),
+            PodEvent::Evicted(eviction) => self.evict(eviction, now),
             PodEvent::Relisted(relist) => self.relisted(relist, now),
             PodEvent::VolumesMounted(outcome) => self.volumes_mounted(outcome, now),
             PodEvent::VolumesOutdated => self.volumes_outdated = true,
@@ -305,14 +320,7 @@ impl PodStateMachine {
 
     fn reject(&mut self, reason: String, message: String) {
         self.record_event(true, reason.clone(), message.clone(), String::new());
-        self.failure = Some(PodFailure { reason, message, rejected: true });
-    }
-
-    fn evict(&mut self, message: String) {
-        if self.failure.is_none() {
-            self.record_event(true, "Evicted", message.clone(), String::new());
-            self.failure = Some(PodFailure { reason: "Evicted".into(), message, rejected: false });
-        }
+        self.failure = Some(PodFailure { reason, message, kind: FailureKind::Rejected });
     }
 
     fn volumes_mounted(&mut self, outcome: Result<(), String>, now: Timestamp) {

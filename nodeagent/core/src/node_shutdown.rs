@@ -41,6 +41,11 @@ pub fn shutdown_groups<T>(
     groups.into_iter().filter(|(_, pods)| !pods.is_empty()).collect()
 }
 
+/// Returns whether a pod is critical. Such a pod is never evicted, and is admitted under node pressure.
+pub fn is_critical(pod: &Pod) -> bool {
+    priority(pod) >= SYSTEM_CRITICAL_PRIORITY
+}
+
 /// Returns `spec.priority`.
 pub fn priority(pod: &Pod) -> i32 {
     pod::spec(pod).priority.unwrap_or(0)

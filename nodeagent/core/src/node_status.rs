@@ -1,6 +1,6 @@
 //! Builds the status of the Node object: capacity, allocatable resources and conditions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use cri::Image;
@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use crate::eviction::NodePressure;
 use crate::saturating_time;
 
 /// Handlers of RuntimeClasses that a node has, besides the default. The container runtime behaves like runc.
@@ -44,12 +45,8 @@ pub struct MachineInfo {
 /// Current health of the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeHealth {
-    /// Memory is almost exhausted.
-    pub memory_pressure: bool,
-    /// The disk is almost full.
-    pub disk_pressure: bool,
-    /// Process ids are almost exhausted.
-    pub pid_pressure: bool,
+    /// Resources that are almost exhausted.
+    pub pressure: BTreeSet<NodePressure>,
     /// Reason why the node is not ready; `None` if it is ready.
     pub not_ready: Option<String>,
 }
@@ -176,26 +173,24 @@ fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec
             type_: kind.to_owned(),
         }
     };
-    let pressure = |kind: &str, is_true: bool, if_true: (&str, &str), if_false: (&str, &str)| {
+    let pressure = |kind: NodePressure, if_true: (&str, &str), if_false: (&str, &str)| {
+        let is_true = health.pressure.contains(&kind);
         let (reason, message) = if is_true { if_true } else { if_false };
-        condition(kind, is_true, reason, message)
+        condition(kind.condition_type(), is_true, reason, message)
     };
     vec![
         pressure(
-            "MemoryPressure",
-            health.memory_pressure,
+            NodePressure::Memory,
             ("KubeletHasInsufficientMemory", "kubelet has insufficient memory available"),
             ("KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
         ),
         pressure(
-            "DiskPressure",
-            health.disk_pressure,
+            NodePressure::Disk,
             ("KubeletHasDiskPressure", "kubelet has disk pressure"),
             ("KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
         ),
         pressure(
-            "PIDPressure",
-            health.pid_pressure,
+            NodePressure::Pid,
             ("KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
             ("KubeletHasSufficientPID", "kubelet has sufficient PID available"),
         ),

@@ -6,17 +6,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::rc::Rc;
 
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, openat, openat2, statat};
+use nodeagent_core::eviction::DiskUsage;
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, fstat, openat, openat2, statat};
 use rustix::io::Errno;
 
-/// Returns the bytes that a directory uses on its disk, without other file systems mounted below it.
+/// Returns what a file or directory uses of its disk, without other file systems mounted below it.
 ///
 /// Containers change the directory meanwhile, so symlinks are never followed, and missing files are skipped.
-pub(super) fn disk_usage(dir: &Path) -> io::Result<u64> {
+pub(crate) fn disk_usage(dir: &Path) -> io::Result<DiskUsage> {
     let root = openat(CWD, dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-    let mut bytes = 0_i128;
+    let (mut bytes, mut inodes) = (i128::from(fstat(&root)?.st_blocks) * 512, 1);
     // Directories share the path of their parent: with a long one, a million empty directories would otherwise need
     // gigabytes of memory.
     let mut pending = vec![(Rc::<Path>::from(Path::new("")), OsString::from("."))];
@@ -25,7 +26,7 @@ pub(super) fn disk_usage(dir: &Path) -> io::Result<u64> {
         let current = match openat2(&root, &*path, flags, Mode::empty(), resolve) {
             Ok(current) => current,
             // Such deep directories are only made to hide files.
-            Err(Errno::NAMETOOLONG) => return Ok(u64::MAX),
+            Err(Errno::NAMETOOLONG) => return Ok(DiskUsage { bytes: u64::MAX, inodes: u64::MAX }),
             Err(_) => continue,
         };
         for entry in Dir::read_from(&current)?.flatten() {
@@ -36,6 +37,7 @@ pub(super) fn disk_usage(dir: &Path) -> io::Result<u64> {
             let Ok(stat) = statat(&current, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
             // The types of these fields depend on the architecture.
             let (used, names) = (i128::from(stat.st_blocks) * 512, i128::from(stat.st_nlink));
+            inodes += 1;
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
                 bytes += used;
                 pending.push((path.clone(), name.to_owned()));
@@ -45,7 +47,7 @@ pub(super) fn disk_usage(dir: &Path) -> io::Result<u64> {
             }
         }
     }
-    Ok(u64::try_from(bytes).unwrap_or(0))
+    Ok(DiskUsage { bytes: u64::try_from(bytes).unwrap_or(0), inodes })
 }
 
 #[cfg(test)]
@@ -59,11 +61,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("a/b");
         fs::create_dir_all(&path).expect("directories");
-        let before = disk_usage(dir.path()).expect("usage");
+        let before = disk_usage(dir.path()).expect("usage").bytes;
         fs::write(path.join("file"), vec![1; 1 << 20]).expect("a file");
         fs::hard_link(path.join("file"), path.join("same")).expect("a link");
         std::os::unix::fs::symlink("/usr", path.join("elsewhere")).expect("a symlink");
-        let added = disk_usage(dir.path()).expect("usage") - before;
+        let added = disk_usage(dir.path()).expect("usage").bytes - before;
+        assert!(disk_usage(&path.join("file")).expect("usage").bytes >= 1 << 20);
         assert!((1 << 20..(1 << 20) + (64 << 10)).contains(&added), "{added}");
     }
 
@@ -76,6 +79,6 @@ mod tests {
             rustix::fs::mkdirat(&parent, &name, Mode::RWXU).expect("a directory");
             parent = openat(&parent, &name, OFlags::PATH, Mode::empty()).expect("a directory");
         }
-        assert_eq!(disk_usage(dir.path()).expect("usage"), u64::MAX);
+        assert_eq!(disk_usage(dir.path()).expect("usage").bytes, u64::MAX);
     }
 }

@@ -28,9 +28,8 @@ impl VolumeSource for EmptyDirVolumeSource {
         self.medium.as_deref() == Some("Memory")
     }
 
-    fn size_limit(&self) -> Option<&str> {
-        // The kernel limits the size of a tmpfs.
-        self.size_limit.as_ref().filter(|_| !self.is_in_memory()).map(|limit| limit.0.as_str())
+    fn is_ephemeral_storage(&self) -> bool {
+        !self.is_in_memory()
     }
 }
 

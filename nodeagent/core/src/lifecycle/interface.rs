@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
+use crate::eviction::Eviction;
 use crate::probe_worker::{ProbeResult, ProbeType};
 
 /// Node settings for the pod state machine.
@@ -58,10 +59,7 @@ pub enum PodEvent {
     /// Result of listing the pod's sandboxes and containers.
     Relisted(RuntimePodStatus),
     /// The pod uses more of the node than it may. It fails.
-    Evicted {
-        /// Human-readable message.
-        message: String,
-    },
+    Evicted(Eviction),
     /// The content of the pod's volumes may have changed.
     VolumesOutdated,
     /// Result of [`PodAction::MountVolumes`].

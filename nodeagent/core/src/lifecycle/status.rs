@@ -89,7 +89,7 @@ impl PodStateMachine {
         if let Some(failure) = &self.failure {
             status.reason = Some(failure.reason.clone());
             status.message = Some(failure.message.clone());
-            if failure.rejected {
+            if failure.kind == super::FailureKind::Rejected {
                 status.phase = Some("Failed".into());
                 return status;
             }

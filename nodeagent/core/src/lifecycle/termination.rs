@@ -7,7 +7,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 
 use super::container::{ContainerType, StopPhase};
-use super::{LifecycleHook, NodeStopReason, PodAction, PodFailure, PodStateMachine, PodWorkerState};
+use super::{
+    FailureKind, LifecycleHook, NodeStopReason, PodAction, PodFailure, PodStateMachine, PodWorkerState,
+};
+use crate::eviction::{self, Eviction};
 use crate::pod::{self, RestartPolicy};
 use crate::{saturating_time, volume};
 
@@ -22,7 +25,7 @@ const NODE_SHUTDOWN: (&str, &str) =
 impl PodStateMachine {
     /// Changes the state of the pod if necessary.
     pub(super) fn update_state(&mut self, now: Timestamp) {
-        let rejected = self.failure.as_ref().is_some_and(|failure| failure.rejected);
+        let rejected = self.failure.as_ref().is_some_and(|failure| failure.kind == FailureKind::Rejected);
         if self.state == PodWorkerState::Restoring && rejected {
             self.state = PodWorkerState::Terminated;
         }
@@ -30,8 +33,7 @@ impl PodStateMachine {
             self.check_deadline(now);
             self.restarting_all |= self.has_exit_that_restarts_all();
             let deleted = self.is_deleted();
-            if deleted || self.failure.is_some() || self.node_stop_deadline.is_some() || self.has_completed()
-            {
+            if deleted || self.failure.is_some() || self.kill_deadline.is_some() || self.has_completed() {
                 self.begin_stop(deleted, now);
             }
         }
@@ -51,7 +53,7 @@ impl PodStateMachine {
             );
         }
         if self.state == PodWorkerState::Terminating {
-            self.stop_deadline = saturating_time::earliest(self.stop_deadline, self.node_stop_deadline);
+            self.stop_deadline = saturating_time::earliest(self.stop_deadline, self.kill_deadline);
         }
         if self.state == PodWorkerState::Terminated && self.is_deleted() {
             self.state = PodWorkerState::CleaningUp;
@@ -66,7 +68,7 @@ impl PodStateMachine {
     /// Stops the pod because its node stops.
     pub(super) fn node_stopping(&mut self, reason: NodeStopReason, grace: Duration, now: Timestamp) {
         let grace = grace.min(pod::termination_grace_period(&self.pod));
-        self.node_stop_deadline = Some(saturating_time::saturating_add(now, grace));
+        self.kill_deadline = Some(saturating_time::saturating_add(now, grace));
         if !matches!(self.state, PodWorkerState::Restoring | PodWorkerState::Syncing) {
             return;
         }
@@ -75,19 +77,45 @@ impl PodStateMachine {
             NodeStopReason::HostShutdown if self.is_deleted() || pod::is_terminal(&self.pod) => {}
             NodeStopReason::HostShutdown => {
                 let (reason, message) = NODE_SHUTDOWN;
-                let failure = PodFailure { reason: reason.into(), message: message.into(), rejected: false };
+                let failure = PodFailure {
+                    reason: reason.into(),
+                    message: message.into(),
+                    kind: FailureKind::Disruption,
+                };
                 self.failure.get_or_insert(failure);
             }
         }
     }
 
-    /// Returns the condition `DisruptionTarget` of a pod that a host shutdown has ended.
+    /// Stops the pod without its grace period.
+    pub(super) fn evict(&mut self, Eviction { message, is_disruption }: Eviction, now: Timestamp) {
+        if self.is_evicted() || self.is_terminal() {
+            return;
+        }
+        self.record_event(true, eviction::REASON, message.clone(), String::new());
+        let kind = if is_disruption { FailureKind::Disruption } else { FailureKind::LimitExceeded };
+        self.failure = Some(PodFailure { reason: eviction::REASON.into(), message, kind });
+        self.kill_deadline = Some(now);
+    }
+
+    /// Returns whether this or a previous agent process has evicted the pod.
+    pub fn is_evicted(&self) -> bool {
+        let reason = self.failure.as_ref().map(|failure| &failure.reason);
+        reason.or(pod::status(&self.pod).reason.as_ref()).is_some_and(|reason| reason == eviction::REASON)
+    }
+
+    /// Returns whether the pod's containers, logs and volumes are removed.
+    pub fn has_released_resources(&self) -> bool {
+        let mut sandboxes = self.sandboxes.iter().chain(&self.replaced_sandboxes);
+        self.unmount.is_done() && sandboxes.all(|sandbox| sandbox.removed.is_done())
+    }
+
+    /// Returns the condition `DisruptionTarget` of a pod that a host shutdown or node pressure has ended.
     pub(super) fn disruption_target(&self, now: Timestamp) -> Option<PodCondition> {
-        let (reason, message) = NODE_SHUTDOWN;
-        self.failure.as_ref().filter(|failure| failure.reason == reason)?;
+        let failure = self.failure.as_ref().filter(|failure| failure.kind == FailureKind::Disruption)?;
         Some(PodCondition {
             last_transition_time: Some(saturating_time::to_api_time(now)),
-            message: Some(message.to_owned()),
+            message: Some(failure.message.clone()),
             observed_generation: self.pod.metadata.generation,
             reason: Some("TerminationByKubelet".to_owned()),
             status: "True".to_owned(),
@@ -104,7 +132,8 @@ impl PodStateMachine {
         }
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
         self.record_event(false, "DeadlineExceeded", message.clone(), String::new());
-        self.failure = Some(PodFailure { reason: "DeadlineExceeded".into(), message, rejected: false });
+        self.failure =
+            Some(PodFailure { reason: "DeadlineExceeded".into(), message, kind: FailureKind::LimitExceeded });
     }
 
     /// Returns whether its containers have exited and none will be restarted.
@@ -283,8 +312,8 @@ impl PodStateMachine {
         }
     }
 
-    /// Stops the sandboxes and releases the volumes of drivers. If the pod is deleted, also removes sandboxes and
-    /// volumes.
+    /// Stops the sandboxes and releases the volumes of drivers. If the pod is deleted or evicted, also removes
+    /// sandboxes and volumes.
     pub(super) fn clean_up(&mut self, now: Timestamp) {
         self.stop_sandboxes(now);
         let all_stopped =
@@ -293,7 +322,7 @@ impl PodStateMachine {
         if all_stopped && !is_released && self.release.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::ReleaseVolumes);
         }
-        if self.state != PodWorkerState::CleaningUp {
+        if self.state != PodWorkerState::CleaningUp && !self.is_evicted() {
             return;
         }
         for sandbox in self.sandboxes.iter_mut().chain(&mut self.replaced_sandboxes) {
@@ -321,9 +350,7 @@ impl PodStateMachine {
         if !self.removed_from_api && self.reported && self.delete.try_begin(&mut self.wake, now) {
             self.actions.push_back(PodAction::DeletePod { uid: pod::uid(&self.pod).to_owned() });
         }
-        let removed =
-            self.sandboxes.iter().chain(&self.replaced_sandboxes).all(|sandbox| sandbox.removed.is_done());
-        if removed && (self.removed_from_api || self.delete.is_done()) {
+        if self.has_released_resources() && (self.removed_from_api || self.delete.is_done()) {
             self.state = PodWorkerState::Removed;
         }
     }

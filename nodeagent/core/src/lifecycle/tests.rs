@@ -1,5 +1,6 @@
 //! Tests the pod state machine in scripted situations and with random orders of events.
 
+mod eviction;
 mod logs;
 mod restart_rules;
 mod volumes;
@@ -576,17 +577,6 @@ fn restart_rules_override_the_restart_policy() {
     node.advance_time(1000);
     assert_eq!(node.take_log(), "");
     assert_eq!(node.status["phase"], "Failed");
-}
-
-#[test]
-fn evicted_pod_fails() {
-    let mut node = TestNode::new(pod(json!({"containers": [{"name": "a"}]})));
-    node.settle();
-    node.take_log();
-    node.handle(PodEvent::Evicted { message: "too large".into() });
-    node.settle();
-    assert_eq!(node.take_log(), "stop a-0 30");
-    assert_eq!((&node.status["phase"], &node.status["reason"]), (&json!("Failed"), &json!("Evicted")));
 }
 
 #[test]

@@ -1,0 +1,115 @@
+//! Node-pressure eviction and limits of ephemeral storage: decides when a node is under pressure, and which pods it
+//! evicts. <https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/>
+
+mod limits;
+mod rank;
+#[cfg(test)]
+mod tests;
+mod thresholds;
+mod usage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api::component::qos::QosClass;
+use api::component::taints::Taint;
+use client_core::component;
+use k8s_openapi::api::core::v1::Pod;
+
+pub use self::limits::{exceeded_limit, has_limits};
+pub use self::rank::select_victim;
+pub use self::thresholds::{NodePressure, Signal, Thresholds, ThresholdsError};
+pub use self::usage::{ContainerUsage, DiskUsage, Observation, PodUsage};
+use crate::admission::AdmitRejection;
+use crate::{node_shutdown, pod, qos};
+
+/// `status.reason` of an evicted pod.
+pub const REASON: &str = "Evicted";
+
+/// Settings of eviction, as in the kubelet's configuration.
+#[derive(Clone, Debug, PartialEq)]
+pub struct EvictionConfig {
+    /// Thresholds at which pods are evicted without their grace period (`evictionHard`).
+    pub hard: Thresholds,
+    /// Time for which a condition stays after its threshold was last met (`evictionPressureTransitionPeriod`).
+    pub transition_period: Duration,
+}
+
+/// Decision to evict a pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Eviction {
+    /// Message of the event and of the pod's status.
+    pub message: String,
+    /// Whether the cause is node pressure, and not a limit of the pod. The pod then gets the condition
+    /// `DisruptionTarget`.
+    pub is_disruption: bool,
+}
+
+/// Threshold that is met. Amounts are bytes, inodes or processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MetThreshold {
+    /// Signal of the threshold.
+    pub signal: Signal,
+    /// Amount that must be available.
+    pub threshold: u64,
+    /// Amount that is available.
+    pub available: u64,
+}
+
+/// Pressure conditions of a node, from the observations so far. Times are those of a monotonic clock.
+#[derive(Clone, Debug)]
+pub struct PressureTracker {
+    config: EvictionConfig,
+    last_met: BTreeMap<NodePressure, Duration>,
+}
+
+impl Default for EvictionConfig {
+    fn default() -> Self {
+        Self { hard: Thresholds::default(), transition_period: Duration::from_secs(300) }
+    }
+}
+
+// === impl PressureTracker ===
+
+impl PressureTracker {
+    /// Creates a tracker for a node without pressure.
+    pub fn new(config: EvictionConfig) -> Self {
+        Self { config, last_met: BTreeMap::new() }
+    }
+
+    /// Records the current observations. Returns the met thresholds, in the order in which to reclaim their resources.
+    pub fn observe(&mut self, observed: &BTreeMap<Signal, Observation>, now: Duration) -> Vec<MetThreshold> {
+        let check = |(&signal, &Observation { capacity, available }): (&Signal, &Observation)| {
+            let threshold = self.config.hard.amount(signal, capacity);
+            (available < threshold).then_some(MetThreshold { signal, threshold, available })
+        };
+        let met: Vec<_> = observed.iter().filter_map(check).collect();
+        self.last_met.retain(|_, at| now.saturating_sub(*at) < self.config.transition_period);
+        self.last_met.extend(met.iter().map(|it| (it.signal.pressure(), now)));
+        met
+    }
+
+    /// Returns the conditions that are true.
+    pub fn pressure(&self) -> BTreeSet<NodePressure> {
+        self.last_met.keys().copied().collect()
+    }
+}
+
+/// Checks whether a node with these conditions accepts a new pod.
+///
+/// # Errors
+/// Under pressure, unless the pod is critical. Memory pressure only excludes BestEffort pods that do not tolerate it.
+pub fn admit(pod: &Pod, pressure: &BTreeSet<NodePressure>) -> Result<(), AdmitRejection> {
+    let taint = Taint { key: "node.kubernetes.io/memory-pressure", value: "", effect: "NoSchedule" };
+    let mut tolerations = pod::spec(pod).tolerations.iter().flatten();
+    let accepts_memory_pressure = qos::qos_class(pod) != QosClass::BestEffort
+        || tolerations.any(|it| component::toleration(it).tolerates(&taint));
+    if node_shutdown::is_critical(pod)
+        || pressure.iter().all(|it| *it == NodePressure::Memory && accepts_memory_pressure)
+    {
+        return Ok(());
+    }
+    let conditions: Vec<_> = pressure.iter().map(|it| it.condition_type()).collect();
+    let message = format!("The node had condition: [{}]. ", conditions.join(" "));
+    Err(AdmitRejection { reason: REASON.to_owned(), message })
+}

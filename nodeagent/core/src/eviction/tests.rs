@@ -1,0 +1,132 @@
+//! Tests of thresholds, ranking, limits and admission.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+const MI: u64 = 1 << 20;
+
+fn pod(spec: Value) -> Pod {
+    serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
+}
+
+fn disk(mebibytes: u64) -> DiskUsage {
+    DiskUsage { bytes: mebibytes * MI, inodes: mebibytes }
+}
+
+#[test]
+fn thresholds_have_the_syntax_of_the_kubelet() {
+    let text = "memory.available<500Mi,nodefs.inodesFree<2.5%,pid.available<0%";
+    let parsed: Thresholds = text.parse().expect("thresholds");
+    assert_eq!(parsed.to_string(), text);
+    assert_eq!(parsed.amount(Signal::MemoryAvailable, 0), 500 * MI);
+    assert_eq!(parsed.amount(Signal::NodeFsInodesFree, 1000), 25);
+    assert_eq!(parsed.amount(Signal::PidAvailable, 1000), 0);
+    // The default is a percentage of a small disk, and a fixed size of a large one.
+    assert_eq!(parsed.amount(Signal::NodeFsAvailable, 2000 * MI), 100 * MI);
+    assert_eq!(parsed.amount(Signal::NodeFsAvailable, 1_000_000 * MI), 2048 * MI);
+    for invalid in
+        ["memory<1", "pid.available>1", "pid.available<-1", "pid.available<100%", "pid.available<NaN%"]
+    {
+        assert!(invalid.parse::<Thresholds>().is_err(), "{invalid}");
+    }
+}
+
+#[test]
+fn condition_stays_for_the_transition_period() {
+    let mut tracker = PressureTracker::new(EvictionConfig::default());
+    let mut observe = |available: u64, seconds: u64| {
+        let observation = Observation { capacity: 1000 * MI, available: available * MI };
+        let observed = [Signal::NodeFsAvailable, Signal::MemoryAvailable].map(|it| (it, observation));
+        let met = tracker.observe(&observed.into(), Duration::from_secs(seconds));
+        (met.iter().map(|it| it.signal.resource()).collect::<Vec<_>>().join(" "), tracker.pressure().len())
+    };
+    assert_eq!(observe(100, 0), (String::new(), 0));
+    assert_eq!(observe(10, 1), ("memory ephemeral-storage".to_owned(), 2));
+    assert_eq!(observe(99, 100), ("memory".to_owned(), 2));
+    assert_eq!(observe(500, 300), (String::new(), 2));
+    assert_eq!(observe(500, 301), (String::new(), 1));
+    assert_eq!(observe(500, 400), (String::new(), 0));
+}
+
+/// Returns the order of eviction of pods with a priority, a request and a usage (in MiB or as a count).
+fn eviction_order(signal: Signal, shared_host: bool, pods: &[(i32, u64, u64)]) -> Vec<usize> {
+    let build = |&(priority, request, used): &(i32, u64, u64)| {
+        let request = format!("{request}Mi");
+        let resources = json!({"requests": {"memory": request, "ephemeral-storage": request}});
+        let usage =
+            PodUsage { memory: used * MI, processes: used, managed_files: disk(used), ..PodUsage::default() };
+        (pod(json!({"priority": priority, "containers": [{"name": "a", "resources": resources}]})), usage)
+    };
+    let mut left: Vec<_> = pods.iter().map(build).enumerate().collect();
+    let met = MetThreshold { signal, threshold: 100 * MI, available: 0 };
+    std::iter::from_fn(|| {
+        let pods: Vec<_> = left.iter().map(|(_, (pod, usage))| (pod, usage.clone())).collect();
+        let (index, _) = select_victim(&pods, met, shared_host)?;
+        Some(left.remove(index).0)
+    })
+    .collect()
+}
+
+#[test]
+fn pods_are_ranked_as_by_the_kubelet() {
+    let pods =
+        [(0, 900, 800), (1000, 0, 500), (0, 290, 300), (0, 0, 50), (2_000_000_000, 0, 9000), (-1, 10, 5)];
+    assert_eq!(eviction_order(Signal::MemoryAvailable, false, &pods), [3, 2, 1, 5, 0]);
+    assert_eq!(eviction_order(Signal::NodeFsAvailable, false, &pods), [3, 2, 1, 5, 0]);
+    assert_eq!(eviction_order(Signal::NodeFsInodesFree, false, &pods), [5, 0, 2, 3, 1]);
+    assert_eq!(eviction_order(Signal::PidAvailable, false, &pods), [5, 0, 2, 3, 1]);
+    assert_eq!(eviction_order(Signal::MemoryAvailable, true, &pods), [2, 1, 0]);
+}
+
+#[test]
+fn message_names_the_containers_above_their_request() {
+    let container = |name| json!({"name": name, "resources": {"requests": {"memory": "10Mi"}}});
+    let pod = pod(json!({"containers": [container("a"), container("b")]}));
+    let used = |name: &str, memory| (name.to_owned(), ContainerUsage { memory, disk: disk(0) });
+    let usage = PodUsage { containers: [used("a", MI), used("b", 20 * MI)].into(), ..PodUsage::default() };
+    let met = MetThreshold { signal: Signal::MemoryAvailable, threshold: 100 * MI, available: 7 * MI };
+    let (_, eviction) = select_victim(&[(&pod, usage)], met, false).expect("a victim");
+    assert_eq!(
+        eviction.message,
+        "The node was low on resource: memory. Threshold quantity: 100Mi, available: 7Mi. \
+         Container b was using 20Mi, request is 10Mi, has larger consumption of memory. "
+    );
+}
+
+#[test]
+fn pod_above_a_limit_is_evicted() {
+    let container = |name| json!({"name": name, "resources": {"limits": {"ephemeral-storage": "10Mi"}}});
+    let volumes = json!([{"name": "v", "emptyDir": {"sizeLimit": "15Mi"}}]);
+    let mut limited = pod(json!({"containers": [container("a"), container("b")], "volumes": volumes}));
+    let check = |pod: &Pod, container: u64, volume: u64| {
+        let usage = PodUsage {
+            containers: [("a".to_owned(), ContainerUsage { memory: 0, disk: disk(container) })].into(),
+            volumes: [("v".to_owned(), disk(volume))].into(),
+            ..PodUsage::default()
+        };
+        exceeded_limit(pod, &usage).map(|it| it.message).unwrap_or_default()
+    };
+    assert_eq!(check(&limited, 10, 10), "");
+    assert_eq!(check(&limited, 0, 16), "Usage of EmptyDir volume \"v\" exceeds the limit \"15Mi\". ");
+    assert!(check(&limited, 10, 11).ends_with("exceeds the total limit of containers 20Mi. "));
+    assert_eq!(check(&limited, 11, 0), "Container a exceeded its local ephemeral storage limit \"10Mi\". ");
+    assert!(has_limits(&limited) && !has_limits(&pod(json!({"containers": [{"name": "a"}]}))));
+    limited.spec.as_mut().expect("a spec").priority = Some(2_000_000_000);
+    assert_eq!(check(&limited, 99, 99), "");
+}
+
+#[test]
+fn node_under_pressure_rejects_pods() {
+    let best_effort = pod(json!({"containers": [{"name": "a"}]}));
+    let tolerating = pod(json!({"containers": [{"name": "a"}], "tolerations": [{"operator": "Exists"}]}));
+    let burstable = pod(json!({"containers": [{"name": "a", "resources": {"requests": {"cpu": "1"}}}]}));
+    let critical = pod(json!({"containers": [{"name": "a"}], "priority": 2_000_000_000}));
+    let admitted = |pressure: &[NodePressure]| {
+        let pressure = pressure.iter().copied().collect();
+        [&best_effort, &tolerating, &burstable, &critical].map(|pod| admit(pod, &pressure).is_ok())
+    };
+    assert_eq!(admitted(&[]), [true; 4]);
+    assert_eq!(admitted(&[NodePressure::Memory]), [false, true, true, true]);
+    assert_eq!(admitted(&[NodePressure::Memory, NodePressure::Disk]), [false, false, false, true]);
+}
