@@ -28,6 +28,8 @@ mod volume_files;
 mod volume_mounts;
 pub(crate) mod volumes;
 
+pub use resources::is_extended as is_extended_resource;
+
 use std::collections::BTreeSet;
 use std::fmt;
 

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
-use crate::{eviction, housekeeping, node_status, pod_manager, server, tunnel, volume_updates};
+use crate::{eviction, housekeeping, kubelet_dir, node_status, pod_manager, server, tunnel, volume_updates};
 
 /// Fatal error at the start of the agent.
 #[derive(Debug, thiserror::Error)]
@@ -67,6 +67,7 @@ pub async fn run(
     tasks.spawn(volume_updates::follow_trust_bundles(pods.clone()));
     tasks.spawn(volume_updates::follow_certificate_requests(pods.clone()));
     tasks.spawn(volume_updates::follow_drivers(pods.clone()));
+    tasks.spawn(serve_device_plugins(node.clone()));
     tasks.spawn(server::listener::run(pods.clone()));
     tasks.spawn(tunnel::maintain_tunnels(node.config.tunnels.clone(), pods.clone()));
     let mut stop = node.config.stop.clone();
@@ -82,6 +83,12 @@ pub async fn run(
     }
     tasks.shutdown().await;
     Ok(())
+}
+
+/// Lets device plugins register, as soon as a pod uses the node's `/var/lib/kubelet`.
+async fn serve_device_plugins(node: Arc<KubeletContext>) {
+    node.kubelet_dir.prepared().await;
+    node.devices.run(&node.kubelet_dir.path().join(kubelet_dir::DEVICE_PLUGINS)).await;
 }
 
 /// Creates the directory of pods. It contains Secrets, so other users of the host get no access; containers access

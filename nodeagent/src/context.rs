@@ -22,6 +22,7 @@ use tokio::sync::watch;
 
 use crate::certificate_manager::CertificateManager;
 use crate::config::KubeletConfig;
+use crate::device_manager::DeviceManager;
 use crate::kubelet_dir::KubeletDir;
 use crate::lazy_informer::LazyInformer;
 use crate::machine;
@@ -41,6 +42,7 @@ pub(crate) struct KubeletContext {
     pub(crate) tokens: TokenManager,
     pub(crate) certificates: CertificateManager,
     pub(crate) trust_bundles: LazyInformer<ClusterTrustBundle>,
+    pub(crate) devices: Arc<DeviceManager>,
     pub(crate) logs: PodLogs,
     pub(crate) kubelet_dir: Arc<KubeletDir>,
     pub(crate) volumes: VolumeManager,
@@ -85,6 +87,7 @@ impl KubeletContext {
             tokens: TokenManager::new(client.clone()),
             certificates: CertificateManager::new(&informers, recorder.clone(), &config.node_name),
             trust_bundles: LazyInformer::new(&informers, ListScope::all()),
+            devices: DeviceManager::new(&config.data_dir),
             logs: PodLogs::new(&config),
             volumes: VolumeManager::new(&config, &informers, recorder.clone(), kubelet_dir.clone()),
             kubelet_dir,

@@ -100,7 +100,9 @@ impl KubeletContext {
         let node_memory = self.machine.memory_bytes;
         let options =
             RunContainerOptions { attempt, image, env, mounts, devices, log_path, security, node_memory };
-        let config = cri_config::container_config(pod, spec, options);
+        let mut config = cri_config::container_config(pod, spec, options);
+        let allocations = self.devices.allocate((pod, spec), sandbox, || self.runtime.list_sandboxes()).await;
+        allocations.map_err(config_error)?.into_iter().for_each(|allocation| allocation.apply(&mut config));
         let id = self.runtime.create_container(&sandbox.id, config).await.map_err(|error| match error {
             RuntimeError::InvalidConfig(message) => CreateContainerError::Config(message),
             error => CreateContainerError::Runtime(error.to_string()),

@@ -14,8 +14,10 @@ use crate::config::{KUBELET_DIR, KubeletConfig};
 
 /// Directory in which plugins announce themselves with a socket.
 pub(crate) const PLUGINS_REGISTRY: &str = "plugins_registry";
+/// Directory with the sockets of device plugins.
+pub(crate) const DEVICE_PLUGINS: &str = "device-plugins";
 /// Directories that the manifests of plugins expect to exist.
-const SUBDIRECTORIES: [&str; 4] = ["device-plugins", "plugins", PLUGINS_REGISTRY, "pods"];
+const SUBDIRECTORIES: [&str; 4] = [DEVICE_PLUGINS, "plugins", PLUGINS_REGISTRY, "pods"];
 
 /// File in the node's state directory: the node has used the directory.
 const USED_FILE: &str = "kubelet-dir.used";

@@ -5,6 +5,7 @@ mod certificate_manager;
 mod config;
 mod container_log;
 mod context;
+mod device_manager;
 mod endpoint_drain;
 mod eviction;
 mod executor;

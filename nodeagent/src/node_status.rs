@@ -39,6 +39,7 @@ const MAX_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     let images = || async { node.runtime.list_images().await.unwrap_or_default() };
     let mut pressure = node.pressure.subscribe();
+    let mut devices = node.devices.subscribe();
     let mut health = node.health().await;
     let mut known_images = images().await;
     let mut registered = register(&node.client, &node.machine, &node.config, &health, &known_images).await;
@@ -52,6 +53,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
         let mismatch = tokio::select! {
             found = wait_for_status_mismatch(&node, &registered, &mut changes, health.not_ready.is_some()) => found,
             _ = pressure.changed() => None,
+            _ = devices.changed() => None,
         };
         if let Some(mismatch) = mismatch {
             registered.status = mismatch.status.clone();
@@ -79,17 +81,15 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     }
 }
 
-/// Copies extended resources from `capacity` to `allocatable`, and removes those that `capacity` no longer has.
+/// Updates the extended resources in `capacity` and `allocatable`.
 async fn sync_extended_resources(node: &KubeletContext) {
     let name = &node.config.node_name;
     let Some(known) = node.own_node() else { return };
-    let changes = known.status.as_ref().map(node_status::allocatable_changes).unwrap_or_default();
-    if changes.is_empty() {
-        return;
-    }
+    let patch = |status| node_status::extended_resources_patch(status, &node.devices.counts());
+    let Some(status) = known.status.as_ref().and_then(patch) else { return };
     // With the resource version, a stale cache causes a conflict instead of restoring a removed resource.
     let metadata = json!({"resourceVersion": known.metadata.resource_version});
-    let body = json!({"metadata": metadata, "status": {"allocatable": changes}});
+    let body = json!({"metadata": metadata, "status": status});
     let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
     let request = node.client.patch::<core::Node>(None, name, &patch);
     if let Err(error) = with_timeout(LEASE_RENEW_TIMEOUT, request).await {

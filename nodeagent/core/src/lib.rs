@@ -5,6 +5,7 @@ pub mod admission;
 pub mod backoff;
 pub mod cadvisor;
 pub mod cri_config;
+pub mod devices;
 pub mod env;
 pub mod eviction;
 pub mod fieldpath;

@@ -10,7 +10,9 @@ use k8s_openapi::api::core::v1::{
     NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde_json::Value;
 
+use crate::devices::DeviceCount;
 use crate::eviction::NodePressure;
 use crate::saturating_time;
 
@@ -201,19 +203,34 @@ fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec
     ]
 }
 
-/// Returns the changes to `allocatable` that make its extended resources equal to those that others have put into
-/// `capacity`, as the kubelet does. `None` removes a resource.
-pub fn allocatable_changes(status: &NodeStatus) -> BTreeMap<String, Option<Quantity>> {
+/// Returns the status as a merge patch for the extended resources, or `None` if they are up to date.
+///
+/// Those of device plugins get the number of `devices`. The others are allocatable as far as someone has put them into
+/// `capacity`, as with the kubelet.
+pub fn extended_resources_patch(
+    status: &NodeStatus,
+    devices: &BTreeMap<String, DeviceCount>,
+) -> Option<Value> {
     let amount = |list: &Option<BTreeMap<String, Quantity>>, name: &str| {
-        list.as_ref().and_then(|list| list.get(name)).cloned()
+        list.as_ref()?.get(name)?.0.parse::<api::quantity::Quantity>().ok()
     };
-    let names = status.capacity.iter().chain(&status.allocatable).flat_map(BTreeMap::keys);
-    names
-        .filter(|name| {
-            has_domain(name) && amount(&status.capacity, name) != amount(&status.allocatable, name)
-        })
-        .map(|name| (name.clone(), amount(&status.capacity, name)))
-        .collect()
+    let names =
+        status.capacity.iter().chain(&status.allocatable).flat_map(BTreeMap::keys).chain(devices.keys());
+    let mut patch = Value::Null;
+    for name in names.filter(|name| has_domain(name)) {
+        let [capacity, allocatable] = match devices.get(name) {
+            Some(count) => [count.all, count.healthy].map(|count| count.to_string().parse().ok()),
+            None => [amount(&status.capacity, name); 2],
+        };
+        for (field, list, wanted) in
+            [("capacity", &status.capacity, capacity), ("allocatable", &status.allocatable, allocatable)]
+        {
+            if amount(list, name) != wanted {
+                patch[field][name] = wanted.map(|it| it.to_string()).into();
+            }
+        }
+    }
+    Some(patch).filter(|patch| !patch.is_null())
 }
 
 /// Returns whether a resource name has a domain prefix. The agent's own resources have none.
@@ -238,6 +255,8 @@ pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -245,11 +264,14 @@ mod tests {
         let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
         let (mut stored, name, one) = (own.clone(), "example.com/a".to_owned(), Quantity("1".to_owned()));
         stored.capacity.as_mut().unwrap().insert(name.clone(), one.clone());
-        assert_eq!(allocatable_changes(&stored), BTreeMap::from([(name.clone(), Some(one.clone()))]));
+        let patch = |status: &NodeStatus| extended_resources_patch(status, &BTreeMap::new());
+        assert_eq!(patch(&stored), Some(json!({"allocatable": {&name: "1"}})));
         stored.allocatable.as_mut().unwrap().insert(name.clone(), one);
-        assert!(allocatable_changes(&stored).is_empty());
+        assert_eq!(patch(&stored), None);
+        let devices = BTreeMap::from([(name.clone(), DeviceCount { all: 1, healthy: 0 })]);
+        assert_eq!(extended_resources_patch(&stored, &devices), Some(json!({"allocatable": {&name: "0"}})));
         assert!(!status_changed(&stored, &own));
         stored.capacity = own.capacity;
-        assert_eq!(allocatable_changes(&stored), BTreeMap::from([(name, None)]));
+        assert_eq!(patch(&stored), Some(json!({"allocatable": {name: null}})));
     }
 }

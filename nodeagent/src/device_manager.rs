@@ -1,0 +1,253 @@
+//! Device manager: knows the device plugins of the node, and asks them for the devices of containers.
+//!
+//! Devices are allocated when a container is created, not when its pod is admitted. So after a reboot, a pod waits for
+//! its plugin instead of failing.
+
+mod messages;
+mod registration;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use cri::SandboxStatus;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use nodeagent_core::devices::{
+    self, Allocation, Candidates, DeviceCount, NodeFile, NotEnoughDevices, PodDevices,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::{Mutex, watch};
+
+use self::messages::{AllocateResponse, DeviceIds, Options, PerContainer, PreferredAllocationRequest};
+use crate::unix_grpc::{self, Empty};
+
+/// File in the node's state directory with the names of all resources for which a plugin has ever registered. Other
+/// extended resources need no devices.
+const RESOURCES_FILE: &str = "device-resources.json";
+/// File in a pod's directory with its [`PodDevices`].
+const POD_FILE: &str = "devices.json";
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Device plugins of a node, and the devices of its pods.
+pub(crate) struct DeviceManager {
+    state_dir: PathBuf,
+    /// Resources by name.
+    resources: watch::Sender<BTreeMap<String, DeviceResource>>,
+    /// Serializes allocations, so that no device is given to two pods.
+    allocating: Mutex<()>,
+}
+
+/// Devices of one resource. There are none without a plugin.
+#[derive(Clone, Default)]
+pub(crate) struct DeviceResource {
+    plugin: Option<Arc<Plugin>>,
+    healthy: BTreeSet<String>,
+    unhealthy: usize,
+}
+
+struct Plugin {
+    socket: PathBuf,
+    options: Options,
+}
+
+/// Cause why a container does not get its devices.
+#[derive(Debug, thiserror::Error)]
+enum DeviceError {
+    #[error("its device plugin is not running on this node")]
+    NoPlugin,
+    #[error(transparent)]
+    NotEnough(#[from] NotEnoughDevices),
+    #[error("the device plugin failed: {}", unix_grpc::describe(.0))]
+    Plugin(#[from] tonic::Status),
+    #[error("this node does not support CDI; configure the device plugin to pass device nodes and mounts")]
+    Cdi,
+    #[error("cannot record the allocation: {0}")]
+    Disk(#[from] io::Error),
+}
+
+// === impl DeviceManager ===
+
+impl DeviceManager {
+    pub(crate) fn new(state_dir: &Path) -> Arc<Self> {
+        let names: Vec<String> = read_json(&state_dir.join(RESOURCES_FILE)).unwrap_or_default();
+        let resources = names.into_iter().map(|name| (name, DeviceResource::default())).collect();
+        Arc::new(Self {
+            state_dir: state_dir.to_owned(),
+            resources: watch::Sender::new(resources),
+            allocating: Mutex::default(),
+        })
+    }
+
+    /// Serves the plugins whose sockets are in `dir`, until the task is dropped.
+    pub(crate) async fn run(self: &Arc<Self>, dir: &Path) {
+        let Err(error) = registration::serve(self, dir).await;
+        tracing::warn!(?dir, %error, "device plugins cannot register");
+    }
+
+    /// Returns the number of devices by resource.
+    pub(crate) fn counts(&self) -> BTreeMap<String, DeviceCount> {
+        let count = |it: &DeviceResource| DeviceCount {
+            all: it.healthy.len() + it.unhealthy,
+            healthy: it.healthy.len(),
+        };
+        self.resources.borrow().iter().map(|(name, resource)| (name.clone(), count(resource))).collect()
+    }
+
+    /// Returns a receiver that is notified when [`counts`](Self::counts) may have changed.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<String, DeviceResource>> {
+        self.resources.subscribe()
+    }
+
+    /// Returns the devices of a container that is about to start in `sandbox`. `sandboxes` lists all of the node.
+    pub(crate) async fn allocate<F: Future<Output = Result<Vec<SandboxStatus>, cri::RuntimeError>>>(
+        &self,
+        (pod, container): (&Pod, &Container),
+        sandbox: &SandboxStatus,
+        sandboxes: impl Fn() -> F,
+    ) -> Result<Vec<Allocation>, String> {
+        let mut allocations = Vec::new();
+        for request @ (name, _) in devices::requests(container) {
+            if !self.resources.borrow().contains_key(name) {
+                continue;
+            }
+            let _allocating = self.allocating.lock().await;
+            let others = sandboxes().await.map_err(|error| error.to_string())?;
+            let others = others.iter().filter(|it| it.ready && it.id != sandbox.id);
+            let others: Vec<_> = others.map(|it| self.pod_devices(it)).collect();
+            let allocated = self.allocate_resource((pod, container), sandbox, request, &others).await;
+            allocations.push(allocated.map_err(|error| format!("cannot allocate {name}: {error}"))?);
+        }
+        Ok(allocations)
+    }
+
+    async fn allocate_resource(
+        &self,
+        (pod, container): (&Pod, &Container),
+        sandbox: &SandboxStatus,
+        request @ (name, _): (&str, usize),
+        others: &[PodDevices],
+    ) -> Result<Allocation, DeviceError> {
+        let resource = self.resources.borrow().get(name).cloned().unwrap_or_default();
+        let plugin = resource.plugin.ok_or(DeviceError::NoPlugin)?;
+        let mut own = self.pod_devices(sandbox);
+        let allocation = match own.find(&container.name, name) {
+            Some(allocation) => allocation.clone(),
+            None => {
+                let allocation =
+                    plugin.allocate(own.candidates(pod, request, &resource.healthy, others)?).await?;
+                let allocation =
+                    Allocation { container: container.name.clone(), resource: name.to_owned(), ..allocation };
+                own.allocations.push(allocation.clone());
+                write_json(&self.pod_file(sandbox), &own)?;
+                allocation
+            }
+        };
+        if plugin.options.pre_start_required {
+            let ids = DeviceIds { ids: allocation.ids.clone() };
+            let Empty {} =
+                unix_grpc::call(&plugin.socket, messages::PRE_START_CONTAINER, ids, CALL_TIMEOUT).await?;
+        }
+        Ok(allocation)
+    }
+
+    fn pod_file(&self, sandbox: &SandboxStatus) -> PathBuf {
+        self.state_dir.join("pods").join(&sandbox.pod_uid).join(POD_FILE)
+    }
+
+    fn pod_devices(&self, sandbox: &SandboxStatus) -> PodDevices {
+        let recorded =
+            read_json(&self.pod_file(sandbox)).filter(|it: &PodDevices| it.sandbox == sandbox.id.0);
+        recorded.unwrap_or_else(|| PodDevices { sandbox: sandbox.id.0.clone(), allocations: Vec::new() })
+    }
+
+    fn connect(&self, name: &str, plugin: Arc<Plugin>) {
+        self.resources.send_modify(|resources| {
+            resources.entry(name.to_owned()).or_default().plugin = Some(plugin);
+            if let Err(error) =
+                write_json(&self.state_dir.join(RESOURCES_FILE), &Vec::from_iter(resources.keys()))
+            {
+                tracing::warn!(resource = name, %error, "cannot record the resource of a device plugin");
+            }
+        });
+    }
+
+    /// Changes a resource, unless another plugin has taken it over.
+    fn update(&self, name: &str, plugin: &Arc<Plugin>, change: impl FnOnce(&mut DeviceResource)) {
+        self.resources.send_if_modified(|resources| {
+            let is_current =
+                |it: &&mut DeviceResource| it.plugin.as_ref().is_some_and(|it| Arc::ptr_eq(it, plugin));
+            resources.get_mut(name).filter(is_current).map(change).is_some()
+        });
+    }
+}
+
+// === impl Plugin ===
+
+impl Plugin {
+    /// Selects devices, and lets the plugin prepare them.
+    async fn allocate(&self, candidates: Candidates) -> Result<Allocation, DeviceError> {
+        let mut preferred = DeviceIds::default();
+        if self.options.has_preferred_allocation {
+            let request = PreferredAllocationRequest {
+                available: [&candidates.reused[..], &candidates.free].concat(),
+                must_include: candidates.reused.clone(),
+                size: i32::try_from(candidates.count).unwrap_or(i32::MAX),
+            };
+            preferred = self.call(messages::GET_PREFERRED_ALLOCATION, request).await?.unwrap_or_default();
+        }
+        let ids = candidates.select(&preferred.ids);
+        let response: Option<AllocateResponse> =
+            self.call(messages::ALLOCATE, DeviceIds { ids: ids.clone() }).await?;
+        let response = response.ok_or_else(|| tonic::Status::internal("Allocate returned no container"))?;
+        if !response.cdi_devices.is_empty()
+            || response.annotations.keys().any(|key| key.starts_with("cdi.k8s.io/"))
+        {
+            return Err(DeviceError::Cdi);
+        }
+        let file = |host_path: String, container_path: String, read_only| NodeFile {
+            host_path: host_path.into(),
+            container_path: container_path.into(),
+            read_only,
+        };
+        let mounts =
+            response.mounts.into_iter().map(|it| file(it.host_path, it.container_path, it.read_only));
+        let devices = response
+            .devices
+            .into_iter()
+            .map(|it| file(it.host_path, it.container_path, !it.permissions.contains('w')));
+        Ok(Allocation {
+            ids,
+            env: response.env,
+            mounts: mounts.collect(),
+            devices: devices.collect(),
+            ..Allocation::default()
+        })
+    }
+
+    /// Calls a method for one container.
+    async fn call<Q, R>(&self, method: &'static str, request: Q) -> Result<Option<R>, tonic::Status>
+    where
+        Q: prost::Message + Default + fmt::Debug + 'static,
+        R: prost::Message + Default + fmt::Debug + 'static,
+    {
+        let request = PerContainer { containers: vec![request] };
+        let response: PerContainer<R> = unix_grpc::call(&self.socket, method, request, CALL_TIMEOUT).await?;
+        Ok(response.containers.into_iter().next())
+    }
+}
+
+/// Reads a file. `None` if it does not exist, or if a power failure has damaged it.
+fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+fn write_json(path: &Path, content: &impl Serialize) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    fs::write(&temporary, serde_json::to_vec(content)?)?;
+    fs::rename(temporary, path)
+}

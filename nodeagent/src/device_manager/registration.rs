@@ -1,0 +1,171 @@
+//! Registration of device plugins at `/var/lib/kubelet/device-plugins/kubelet.sock`.
+
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::uri::PathAndQuery;
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tonic::Status;
+use tonic_prost::ProstCodec;
+
+use super::messages::{self, DeviceList, RegisterRequest};
+use super::{CALL_TIMEOUT, DeviceManager, Plugin};
+use crate::unix_grpc::{self, Empty};
+
+const SOCKET: &str = "kubelet.sock";
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of attempts to reach a plugin that has registered. Some register before they listen.
+const CONNECT_ATTEMPTS: u32 = 20;
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Accepts the registrations of plugins with sockets in `dir`, and follows their devices. Returns only with an error.
+pub(super) async fn serve(manager: &Arc<DeviceManager>, dir: &Path) -> io::Result<Infallible> {
+    let listener = listen(dir).await?;
+    let (sender, mut registered) = mpsc::unbounded_channel();
+    let mut tasks = JoinSet::new();
+    loop {
+        tokio::select! {
+            Some(_) = tasks.join_next() => {}
+            Some(RegisterRequest { endpoint, resource_name, .. }) = registered.recv() => {
+                tasks.spawn(follow(manager.clone(), resource_name, dir.join(endpoint)));
+            }
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => drop(tasks.spawn(serve_connection(stream, sender.clone()))),
+                // For example, the process has too many open files.
+                Err(_) => tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await,
+            },
+        }
+    }
+}
+
+/// Removes all sockets, which tells running plugins to register again, and creates the agent's.
+async fn listen(dir: &Path) -> io::Result<UnixListener> {
+    // The real path may be longer than the 107 bytes of a socket address.
+    let handle = File::open(dir)?;
+    let socket = format!("/proc/self/fd/{}/{SOCKET}", handle.as_raw_fd());
+    if UnixStream::connect(&socket).await.is_ok() {
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another kubelet runs on this host"));
+    }
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_socket() {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    UnixListener::bind(socket)
+}
+
+async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<RegisterRequest>) {
+    let register = tower::service_fn(move |request: tonic::Request<RegisterRequest>| {
+        let outcome = validate(request.get_ref()).map_err(Status::invalid_argument).and_then(|()| {
+            registered.send(request.into_inner()).map_err(|_| Status::unavailable("the agent is stopping"))
+        });
+        std::future::ready(outcome.map(|()| tonic::Response::new(Empty {})))
+    });
+    let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        let register = register.clone();
+        async move {
+            Ok::<_, Infallible>(match request.uri().path() {
+                messages::REGISTER => {
+                    tonic::server::Grpc::new(ProstCodec::default()).unary(register, request).await
+                }
+                other => Status::unimplemented(other).into_http(),
+            })
+        }
+    });
+    if let Err(error) =
+        http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await
+    {
+        tracing::debug!(%error, "the connection of a device plugin has failed");
+    }
+}
+
+fn validate(RegisterRequest { version, endpoint, resource_name }: &RegisterRequest) -> Result<(), String> {
+    if version != messages::VERSION {
+        return Err(format!("API version {version:?} is not supported; use {}", messages::VERSION));
+    }
+    if !api::validation::is_extended_resource(resource_name) {
+        return Err(format!(
+            "{resource_name:?} is not the name of an extended resource, such as example.com/gpu"
+        ));
+    }
+    match Path::new(endpoint).file_name() {
+        Some(name) if name == endpoint.as_str() => Ok(()),
+        _ => Err(format!("endpoint {endpoint:?} must be the name of a socket next to {SOCKET}")),
+    }
+}
+
+/// Follows the devices of a plugin until its connection ends. A plugin that registers later for the same resource
+/// replaces it.
+async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) {
+    let plugin = match connect(socket).await {
+        Ok(plugin) => Arc::new(plugin),
+        Err(status) => {
+            return tracing::warn!(
+                resource,
+                error = unix_grpc::describe(&status),
+                "cannot reach a device plugin"
+            );
+        }
+    };
+    manager.connect(&resource, plugin.clone());
+    let watch = async {
+        let (method, codec) = (PathAndQuery::from_static(messages::LIST_AND_WATCH), ProstCodec::default());
+        let mut client = unix_grpc::connect(&plugin.socket).await?;
+        let mut lists =
+            client.server_streaming(tonic::Request::new(Empty {}), method, codec).await?.into_inner();
+        while let Some(DeviceList { devices }) = lists.message().await? {
+            let (healthy, unhealthy) =
+                devices.into_iter().partition::<Vec<_>, _>(|it| it.health == "Healthy");
+            manager.update(&resource, &plugin, |known| {
+                known.healthy = healthy.into_iter().map(|it| it.id).collect();
+                known.unhealthy = unhealthy.len();
+            });
+        }
+        Ok::<_, Status>(())
+    };
+    let error = watch.await.err().map(|status| unix_grpc::describe(&status));
+    tracing::info!(resource, error, "a device plugin has disconnected");
+    manager.update(&resource, &plugin, |known| *known = super::DeviceResource::default());
+}
+
+async fn connect(socket: PathBuf) -> Result<Plugin, Status> {
+    let mut attempts = 1;
+    loop {
+        match unix_grpc::call(&socket, messages::GET_OPTIONS, Empty {}, CALL_TIMEOUT).await {
+            Ok(options) => return Ok(Plugin { socket, options }),
+            Err(status) if status.code() == tonic::Code::Unavailable && attempts < CONNECT_ATTEMPTS => {
+                attempts += 1
+            }
+            Err(status) => return Err(status),
+        }
+        tokio::time::sleep(CONNECT_RETRY_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_registrations_are_rejected() {
+        let is_valid = |version: &str, endpoint: &str, resource: &str| {
+            let (version, endpoint, resource_name) = (version.into(), endpoint.into(), resource.into());
+            validate(&RegisterRequest { version, endpoint, resource_name }).is_ok()
+        };
+        assert!(is_valid("v1beta1", "gpu.sock", "example.com/gpu"));
+        assert!(!is_valid("v1alpha1", "gpu.sock", "example.com/gpu"));
+        assert!(!is_valid("v1beta1", "../gpu.sock", "example.com/gpu"));
+        assert!(!is_valid("v1beta1", "gpu.sock", "memory"));
+    }
+}

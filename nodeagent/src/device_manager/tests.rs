@@ -1,0 +1,132 @@
+//! Tests with a device plugin on a real socket.
+
+use std::convert::Infallible;
+
+use futures::{StreamExt, stream};
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use serde_json::json;
+use tokio::net::UnixListener;
+use tokio::task::JoinSet;
+use tonic::server::Grpc;
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+
+use super::messages::{Device, DeviceList, DeviceSpec, RegisterRequest};
+use super::*;
+
+const GPU: &str = "example.com/gpu";
+
+async fn options(_: Request<Empty>) -> Result<Response<Options>, Status> {
+    Ok(Options { pre_start_required: false, has_preferred_allocation: false }.into())
+}
+
+async fn list(
+    _: Request<Empty>,
+) -> Result<Response<stream::BoxStream<'static, Result<DeviceList, Status>>>, Status> {
+    let devices = [("a", "Healthy"), ("b", "Unhealthy"), ("c", "Healthy")];
+    let devices = devices.map(|(id, health)| Device { id: id.into(), health: health.into() }).into();
+    Ok(stream::iter([Ok(DeviceList { devices })]).chain(stream::pending()).boxed().into())
+}
+
+async fn prepare(
+    request: Request<PerContainer<DeviceIds>>,
+) -> Result<Response<PerContainer<AllocateResponse>>, Status> {
+    let spec = |id| DeviceSpec {
+        container_path: "/dev/gpu".into(),
+        host_path: format!("/dev/{id}"),
+        permissions: "rw".into(),
+    };
+    let devices = request.get_ref().containers[0].ids.iter().map(spec).collect();
+    Ok(PerContainer { containers: vec![AllocateResponse { devices, ..AllocateResponse::default() }] }.into())
+}
+
+/// Registers a plugin with two healthy devices, and serves it until the task is dropped.
+async fn run_plugin(dir: PathBuf) {
+    let listener = UnixListener::bind(dir.join("gpu.sock")).unwrap();
+    let request =
+        RegisterRequest { version: "v1beta1".into(), endpoint: "gpu.sock".into(), resource_name: GPU.into() };
+    let Empty {} =
+        unix_grpc::call(&dir.join("kubelet.sock"), messages::REGISTER, request, CALL_TIMEOUT).await.unwrap();
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async {
+            Ok::<_, Infallible>(match request.uri().path() {
+                messages::GET_OPTIONS => {
+                    Grpc::new(ProstCodec::default()).unary(tower::service_fn(options), request).await
+                }
+                messages::ALLOCATE => {
+                    Grpc::new(ProstCodec::default()).unary(tower::service_fn(prepare), request).await
+                }
+                _ => {
+                    Grpc::new(ProstCodec::default()).server_streaming(tower::service_fn(list), request).await
+                }
+            })
+        });
+        connections
+            .spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service));
+    }
+}
+
+/// Starts a manager and its plugin, and waits for the devices. Returns the tasks of both.
+async fn start(dir: &Path) -> (Arc<DeviceManager>, [tokio::task::JoinHandle<()>; 2]) {
+    let (manager, sockets) = (DeviceManager::new(dir), tempfile::tempdir_in(dir).unwrap().keep());
+    let (serving, served) = (manager.clone(), sockets.clone());
+    let server = tokio::spawn(async move { serving.run(&served).await });
+    while !sockets.join("kubelet.sock").exists() {
+        tokio::task::yield_now().await;
+    }
+    let plugin = tokio::spawn(run_plugin(sockets));
+    wait_for(&manager, DeviceCount { all: 3, healthy: 2 }).await;
+    (manager, [server, plugin])
+}
+
+async fn wait_for(manager: &DeviceManager, expected: DeviceCount) {
+    let mut changes = manager.subscribe();
+    while manager.counts().get(GPU) != Some(&expected) {
+        tokio::time::timeout(Duration::from_secs(60), changes.changed()).await.unwrap().unwrap();
+    }
+}
+
+/// Allocates one device for the pod `uid`, while the pods `running` have ready sandboxes. Returns its path or the error.
+async fn allocate(manager: &DeviceManager, uid: &str, running: &[&str]) -> String {
+    let sandbox = |uid: &&str| SandboxStatus {
+        id: cri::SandboxId((*uid).to_owned()),
+        pod_uid: (*uid).to_owned(),
+        pod_name: String::new(),
+        pod_namespace: String::new(),
+        attempt: 0,
+        ready: true,
+        created_at: jiff::Timestamp::UNIX_EPOCH,
+        ips: Vec::new(),
+        labels: BTreeMap::new(),
+    };
+    fs::create_dir_all(manager.state_dir.join("pods").join(uid)).unwrap();
+    let container = json!({"name": "c", "resources": {"limits": {GPU: "1", "example.com/license": "5"}}});
+    let container = serde_json::from_value(container).unwrap();
+    let sandboxes = || std::future::ready(Ok(running.iter().map(sandbox).collect()));
+    match manager.allocate((&Pod::default(), &container), &sandbox(&uid), sandboxes).await {
+        Ok(allocations) => allocations[0].devices[0].host_path.display().to_string(),
+        Err(error) => error,
+    }
+}
+
+#[tokio::test]
+async fn pods_keep_their_own_devices_across_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    let (manager, [server, plugin]) = start(dir.path()).await;
+    assert_eq!(allocate(&manager, "one", &[]).await, "/dev/a");
+    assert_eq!(allocate(&manager, "two", &["one"]).await, "/dev/c");
+    assert!(
+        allocate(&manager, "three", &["one", "two"]).await.ends_with("only 0 are healthy and not in use")
+    );
+    plugin.abort();
+    wait_for(&manager, DeviceCount::default()).await;
+    server.abort();
+
+    let without_plugin = DeviceManager::new(dir.path());
+    assert!(allocate(&without_plugin, "three", &[]).await.ends_with("plugin is not running on this node"));
+    let (manager, _tasks) = start(dir.path()).await;
+    assert_eq!(allocate(&manager, "two", &["two"]).await, "/dev/c");
+    assert_eq!(allocate(&manager, "three", &["two"]).await, "/dev/a");
+}
