@@ -1,7 +1,10 @@
-//! Linux file systems: mounts, and deletion of directories that containers have written.
+//! Linux file systems: mounts, volumes on loop devices, and deletion of directories that containers have written.
 //!
 //! The node agent and the container runtime use it, which must not depend on each other.
 
+pub mod ext4;
+mod loop_device;
+pub mod loop_volume;
 pub mod mounts;
 mod remove_tree;
 

@@ -30,16 +30,12 @@ pub enum PurgeError {
     Network(#[from] NetworkError),
 }
 
-/// Removes the leftovers of a node's runtime: processes, mounts, network devices, cgroups, sandboxes and containers,
-/// but not images. Works after a crash. Blocks, so it must not be called in an async task.
+/// Removes the leftovers of a node's runtime: processes, mounts, loop and network devices, cgroups, sandboxes and
+/// containers, but not images. Works after a crash. Blocks, so it must not be called in an async task.
 pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     let failed = |source| PurgeError::Io { path: state_dir.to_owned(), source };
-    let unmount_volumes = || match state_dir.join(KUBELET_DIR).canonicalize() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        dir => hostfs::mounts::unmount_below(&dir.map_err(failed)?).map_err(failed),
-    };
     let Some(state_file) = read::<RuntimeStateFile>(&state_dir.join(STATE_FILE)) else {
-        return unmount_volumes();
+        return release_volumes(state_dir).map_err(failed);
     };
     let paths = RuntimePaths::new(state_dir);
     kill_shims(&paths).map_err(failed)?;
@@ -47,7 +43,7 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     hostfs::mounts::unmount_below(&paths.sandboxes()).map_err(failed)?;
     hostfs::mounts::unmount_below(&paths.containers()).map_err(failed)?;
     hostfs::mounts::unmount_below(&state_dir.join(PODS_DIR)).map_err(failed)?;
-    unmount_volumes()?;
+    release_volumes(state_dir).map_err(failed)?;
     if state_file.netns.as_ref().is_none_or(|netns| is_namespace(netns)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         runtime.block_on(crate::pod_network::remove_leftovers(state_file.netns.as_deref()))?;
@@ -56,6 +52,16 @@ pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
         hostfs::remove_tree(&dir).map_err(failed)?;
     }
     std::fs::remove_file(state_dir.join(STATE_FILE)).map_err(failed)
+}
+
+/// Unmounts the volumes of a node that shares its host, and detaches the loop devices of local volumes.
+fn release_volumes(state_dir: &Path) -> io::Result<()> {
+    // This comes first: after the unmount, a device could not get its settings back.
+    hostfs::loop_volume::list(state_dir)?.iter().try_for_each(|volume| volume.release(None))?;
+    match state_dir.join(KUBELET_DIR).canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        dir => hostfs::mounts::unmount_below(&dir?),
+    }
 }
 
 /// Whether a namespace is mounted at `path`. Without the mount, for example after a reboot, it is a regular file.

@@ -1,0 +1,272 @@
+//! Creates and grows ext4 file systems, so that a host needs neither `mkfs.ext4` nor `resize2fs`.
+//!
+//! There is one layout. With the feature `meta_bg` and without `flex_bg`, a block group contains all its own metadata,
+//! so a file system grows by appending groups, and nothing has to move. Fields have their names and offsets from
+//! <https://docs.kernel.org/filesystems/ext4/>.
+
+mod block_group;
+mod inodes;
+mod record;
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use block_group::{BLOCKS_PER_GROUP, Group, INODES_PER_GROUP, RESERVED_INODES};
+use record::{BLOCK_SIZE, Checksum, Record, offset_of};
+
+/// Size of the smallest file system.
+const MIN_BYTES: u64 = 16 << 20;
+/// A last group with fewer blocks is left out, because it would consist mostly of its inode table.
+const MIN_GROUP_BLOCKS: u32 = 1024;
+
+const SUPERBLOCK_OFFSET: u64 = 1024;
+const SUPERBLOCK_SIZE: usize = 1024;
+const S_INODES_COUNT: usize = 0x0;
+const S_BLOCKS_COUNT: usize = 0x4;
+const S_FREE_BLOCKS_COUNT: usize = 0xC;
+const S_FREE_INODES_COUNT: usize = 0x10;
+const S_INODES_PER_GROUP: usize = 0x28;
+const S_BLOCK_GROUP_NR: usize = 0x5A;
+const S_FEATURE_INCOMPAT: usize = 0x60;
+const S_FEATURE_RO_COMPAT: usize = 0x64;
+const S_UUID: usize = 0x68;
+const S_OVERHEAD_CLUSTERS: usize = 0x248;
+const S_CHECKSUM: usize = 0x3FC;
+
+/// `has_journal`, `ext_attr`, `dir_index`.
+const FEATURES_COMPAT: u32 = 0x4 | 0x8 | 0x20;
+/// `filetype`, `meta_bg`, `extent`, `64bit`.
+const FEATURES_INCOMPAT: u32 = 0x2 | 0x10 | 0x40 | 0x80;
+/// `sparse_super`, `large_file`, `huge_file`, `dir_nlink`, `extra_isize`, `metadata_csum`.
+const FEATURES_RO_COMPAT: u32 = 0x1 | 0x2 | 0x8 | 0x20 | 0x40 | 0x400;
+
+mod ioctl {
+    nix::ioctl_write_ptr!(resize_fs, b'f', 16, u64);
+}
+
+/// What differs between file systems of the same size.
+#[derive(Clone, Copy, Debug)]
+pub struct Identity {
+    /// Random UUID.
+    pub uuid: [u8; 16],
+    /// Random seed of the hashes in directory indexes.
+    pub hash_seed: [u8; 16],
+    /// Time of creation, in seconds since 1970.
+    pub created: u32,
+}
+
+/// Writes an empty file system into a file that contains only zeros.
+///
+/// Its root directory is writable for all users. It has no `lost+found`, because databases refuse to initialize a
+/// directory that is not empty; `e2fsck` creates one when it needs it.
+pub(crate) fn format(file: &File, identity: &Identity) -> io::Result<()> {
+    let blocks = usable_blocks(file)?;
+    let checksum = Checksum::START.update(&identity.uuid);
+    let first = Group { number: 0, checksum };
+    let data_blocks = inodes::write(file, first, blocks, &identity.uuid, identity.created)?;
+    let mut superblock = new_superblock(identity);
+    let mut descriptors = Record::zeroed(BLOCK_SIZE);
+    let free_blocks = first.initialize(file, blocks, data_blocks, &mut descriptors)?;
+    file.write_all_at(&descriptors.0, first.descriptor_offset())?;
+    superblock.set_u32(S_BLOCKS_COUNT, blocks.min(BLOCKS_PER_GROUP));
+    superblock.set_u32(S_FREE_BLOCKS_COUNT, free_blocks);
+    superblock.set_u32(S_FREE_INODES_COUNT, INODES_PER_GROUP - RESERVED_INODES);
+    add_blocks(file, superblock, blocks)
+}
+
+/// Grows a file system that is not mounted to the size of its file. Does nothing if its journal must be replayed first.
+///
+/// The superblock is written last. If this function is interrupted, it must be called again before the next mount.
+pub(crate) fn grow(file: &File) -> io::Result<()> {
+    let (superblock, blocks) = (read_superblock(file)?, usable_blocks(file)?);
+    // A journal that needs recovery is a feature too. Other differences mean that someone has used `tune2fs`.
+    let is_clean = superblock.u32(S_FEATURE_INCOMPAT) == FEATURES_INCOMPAT
+        && superblock.u32(S_FEATURE_RO_COMPAT) == FEATURES_RO_COMPAT
+        && superblock.u32(S_INODES_PER_GROUP) == INODES_PER_GROUP
+        && superblock.u32(S_CHECKSUM) == Checksum::START.update(&superblock.0[..S_CHECKSUM]).0;
+    match is_clean && (1..blocks).contains(&superblock.u32(S_BLOCKS_COUNT)) {
+        true => add_blocks(file, superblock, blocks),
+        false => Ok(()),
+    }
+}
+
+/// Grows the file system on `device`, which is mounted at `mount_point`, to the size of its backing `file`.
+///
+/// # Errors
+/// `PermissionDenied` without the capability `CAP_SYS_RESOURCE`.
+pub(crate) fn grow_mounted(file: &File, device: &File, mount_point: &Path) -> io::Result<()> {
+    let blocks = usable_blocks(file)?;
+    if read_superblock(device)?.u32(S_BLOCKS_COUNT) < blocks {
+        let root = File::open(mount_point)?;
+        // SAFETY: the kernel only reads the number, which outlives the call.
+        unsafe { ioctl::resize_fs(root.as_raw_fd(), &u64::from(blocks)) }?;
+    }
+    Ok(())
+}
+
+/// Returns the number of blocks of a file system that fills a file.
+fn usable_blocks(file: &File) -> io::Result<u32> {
+    let bytes = file.metadata()?.len();
+    let blocks = u32::try_from(bytes / BLOCK_SIZE as u64).ok().filter(|_| bytes >= MIN_BYTES);
+    let blocks = blocks.ok_or_else(|| io::Error::other("a file system needs between 16Mi and 16Ti"))?;
+    let rest = blocks % BLOCKS_PER_GROUP;
+    Ok(if rest < MIN_GROUP_BLOCKS { blocks - rest } else { blocks })
+}
+
+fn read_superblock(file: &File) -> io::Result<Record> {
+    Record::read(file, SUPERBLOCK_OFFSET, SUPERBLOCK_SIZE)
+}
+
+/// Returns a superblock without the numbers of blocks and inodes.
+fn new_superblock(identity: &Identity) -> Record {
+    let mut superblock = Record::zeroed(SUPERBLOCK_SIZE);
+    superblock.set_u32(0x18, BLOCK_SIZE.ilog2() - 10); // s_log_block_size
+    superblock.set_u32(0x1C, BLOCK_SIZE.ilog2() - 10); // s_log_cluster_size
+    superblock.set_u32(0x20, BLOCKS_PER_GROUP); // s_blocks_per_group
+    superblock.set_u32(0x24, BLOCKS_PER_GROUP); // s_clusters_per_group
+    superblock.set_u32(S_INODES_PER_GROUP, INODES_PER_GROUP);
+    superblock.set_u16(0x36, 0xFFFF); // s_max_mnt_count: no periodic checks
+    superblock.set_u16(0x38, 0xEF53); // s_magic
+    superblock.set_u16(0x3A, 1); // s_state: clean
+    superblock.set_u16(0x3C, 2); // s_errors: remount read-only
+    superblock.set_u32(0x4C, 1); // s_rev_level
+    superblock.set_u32(0x54, RESERVED_INODES + 1); // s_first_ino
+    superblock.set_u16(0x58, block_group::INODE_SIZE); // s_inode_size
+    superblock.set_u32(0x5C, FEATURES_COMPAT); // s_feature_compat
+    superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT);
+    superblock.set_u32(S_FEATURE_RO_COMPAT, FEATURES_RO_COMPAT);
+    superblock.set(S_UUID, &identity.uuid);
+    superblock.set_u32(0xE0, inodes::JOURNAL); // s_journal_inum
+    superblock.set(0xEC, &identity.hash_seed); // s_hash_seed
+    superblock.set(0xFC, &[1]); // s_def_hash_version: half MD4
+    superblock.set_u16(0xFE, block_group::DESCRIPTOR_SIZE); // s_desc_size
+    superblock.set_u32(0x100, 0x4 | 0x8); // s_default_mount_opts: user_xattr, acl
+    superblock.set_u32(0x108, identity.created); // s_mkfs_time
+    superblock.set_u16(0x15C, inodes::EXTRA_SIZE); // s_min_extra_isize
+    superblock.set_u16(0x15E, inodes::EXTRA_SIZE); // s_want_extra_isize
+    superblock.set_u32(0x160, 0x2); // s_flags: unsigned directory hash
+    superblock.set(0x175, &[1]); // s_checksum_type: CRC-32C
+    superblock
+}
+
+/// Fills up the last group and appends further ones, until the file system has `blocks` blocks.
+fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()> {
+    let checksum = Checksum::START.update(&superblock.0[S_UUID..S_UUID + 16]);
+    let old_blocks = superblock.u32(S_BLOCKS_COUNT);
+    let (old_groups, groups) = (old_blocks.div_ceil(BLOCKS_PER_GROUP), blocks.div_ceil(BLOCKS_PER_GROUP));
+    let mut free_blocks = superblock.u32(S_FREE_BLOCKS_COUNT);
+    for group in (old_groups - 1..groups).map(|number| Group { number, checksum }) {
+        let mut descriptors = Record::read(file, group.descriptor_offset(), BLOCK_SIZE)?;
+        free_blocks += match group.number < old_groups {
+            true => group.extend(file, old_blocks, blocks, &mut descriptors)?,
+            false => group.initialize(file, blocks, 0, &mut descriptors)?,
+        };
+        for offset in group.descriptor_copies(groups) {
+            file.write_all_at(&descriptors.0, offset)?;
+        }
+    }
+    let free_inodes = superblock.u32(S_FREE_INODES_COUNT) + (groups - old_groups) * INODES_PER_GROUP;
+    superblock.set_u32(S_INODES_COUNT, groups * INODES_PER_GROUP);
+    superblock.set_u32(S_BLOCKS_COUNT, blocks);
+    superblock.set_u32(S_FREE_BLOCKS_COUNT, free_blocks);
+    superblock.set_u32(S_FREE_INODES_COUNT, free_inodes);
+    // The kernel calculates it again.
+    superblock.set_u32(S_OVERHEAD_CLUSTERS, 0);
+    let mut write_superblock = |group: u32, offset: u64| {
+        superblock.set_u16(S_BLOCK_GROUP_NR, group.min(u16::MAX.into()));
+        superblock.set_u32(S_CHECKSUM, Checksum::START.update(&superblock.0[..S_CHECKSUM]).0);
+        file.write_all_at(&superblock.0, offset)
+    };
+    for number in (1..groups).filter(|number| block_group::has_superblock(*number)) {
+        write_superblock(number, offset_of(number * BLOCKS_PER_GROUP))?;
+    }
+    file.sync_all()?;
+    write_superblock(0, SUPERBLOCK_OFFSET)?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::process::Command;
+
+    use tempfile::NamedTempFile;
+
+    use super::*;
+
+    pub(crate) const IDENTITY: Identity =
+        Identity { uuid: [7; 16], hash_seed: [9; 16], created: 1_700_000_000 };
+
+    /// Checks that `e2fsck` finds nothing but the missing `lost+found`, and returns the size in MiB. `options` select
+    /// a backup of the superblock.
+    pub(crate) fn check(path: &Path, options: &[&str]) -> u32 {
+        let mut e2fsck = Command::new("e2fsck");
+        e2fsck.env("PATH", "/usr/sbin:/sbin:/usr/bin").env("LC_ALL", "C").arg("-fn").args(options).arg(path);
+        let output = e2fsck.output().expect("this test needs e2fsck, of the package e2fsprogs");
+        let report = String::from_utf8(output.stdout).unwrap();
+        let is_expected = |line: &str| {
+            line.is_empty()
+                || line.starts_with("Pass ")
+                || line.starts_with("/lost+found not found")
+                || line.starts_with(path.to_str().unwrap())
+        };
+        assert!(report.contains("Pass 5") && report.lines().all(is_expected), "{report}");
+        read_superblock(&File::open(path).unwrap()).unwrap().u32(S_BLOCKS_COUNT) / 256
+    }
+
+    fn formatted(mib: u64) -> NamedTempFile {
+        let image = NamedTempFile::new().unwrap();
+        image.as_file().set_len(mib << 20).unwrap();
+        format(image.as_file(), &IDENTITY).unwrap();
+        image
+    }
+
+    #[test]
+    fn new_file_systems_are_consistent() {
+        for (mib, usable) in [(16, 16), (128, 128), (131, 128), (132, 132), (1024, 1024), (17_000, 17_000)] {
+            assert_eq!(check(formatted(mib).path(), &[]), usable);
+        }
+    }
+
+    #[test]
+    fn backups_of_superblock_and_descriptors_are_usable() {
+        check(formatted(17_000).path(), &["-b", "32768", "-B", "4096"]);
+    }
+
+    #[test]
+    fn grown_file_systems_are_consistent() {
+        let image = formatted(16);
+        // 8192 MiB is where the second block of descriptors begins.
+        for mib in [17, 128, 200, 8100, 8192, 8200, 8500] {
+            image.as_file().set_len(mib << 20).unwrap();
+            grow(image.as_file()).unwrap();
+            assert_eq!(u64::from(check(image.path(), &[])), mib);
+        }
+    }
+
+    #[test]
+    fn interrupted_growth_is_completed() {
+        let image = formatted(20);
+        let superblock = read_superblock(image.as_file()).unwrap();
+        for mib in [100, 300, 400] {
+            image.as_file().write_all_at(&superblock.0, SUPERBLOCK_OFFSET).unwrap();
+            image.as_file().set_len(mib << 20).unwrap();
+            grow(image.as_file()).unwrap();
+        }
+        assert_eq!(check(image.path(), &[]), 400);
+    }
+
+    #[test]
+    fn file_system_that_needs_recovery_is_not_changed() {
+        let image = formatted(16);
+        let mut superblock = read_superblock(image.as_file()).unwrap();
+        superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT | 0x4);
+        superblock.set_u32(S_CHECKSUM, Checksum::START.update(&superblock.0[..S_CHECKSUM]).0);
+        image.as_file().write_all_at(&superblock.0, SUPERBLOCK_OFFSET).unwrap();
+        image.as_file().set_len(32 << 20).unwrap();
+        grow(image.as_file()).unwrap();
+        assert_eq!(read_superblock(image.as_file()).unwrap().0, superblock.0);
+    }
+}

@@ -1,0 +1,156 @@
+//! Block groups. A group consists of a superblock and a block of descriptors (only some groups), the bitmap of its
+//! blocks, the bitmap of its inodes, the inode table, and data.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use super::record::{BLOCK_SIZE, Checksum, Record, offset_of};
+
+/// Number of blocks that one block of bitmap describes: 128 MiB.
+pub(super) const BLOCKS_PER_GROUP: u32 = 8 * BLOCK_SIZE as u32;
+/// One inode per 16 KiB, as `mkfs.ext4` does by default.
+pub(super) const INODES_PER_GROUP: u32 = BLOCKS_PER_GROUP / 4;
+/// Number of reserved inodes, at the start of the first group.
+pub(super) const RESERVED_INODES: u32 = 10;
+/// Size of an inode in bytes.
+pub(super) const INODE_SIZE: u32 = 256;
+/// Size of a group descriptor in bytes.
+pub(super) const DESCRIPTOR_SIZE: u32 = 64;
+/// Number of groups whose descriptors share a block.
+const META_GROUP_SIZE: u32 = BLOCK_SIZE as u32 / DESCRIPTOR_SIZE;
+
+const BG_BLOCK_BITMAP: usize = 0x0;
+const BG_CHECKSUM: usize = 0x1E;
+/// Flag of a group: the kernel need not write zeros to its inode table.
+const INODE_ZEROED: u32 = 0x4;
+
+/// Block group of a file system.
+#[derive(Clone, Copy)]
+pub(super) struct Group {
+    /// Position in the file system, from 0.
+    pub number: u32,
+    /// Checksum of the file system's UUID, with which all other checksums start.
+    pub checksum: Checksum,
+}
+
+/// Returns whether a group has the superblock or a backup of it: the first one, and the powers of 3, 5 and 7.
+pub(super) fn has_superblock(group: u32) -> bool {
+    group == 0 || [3_u32, 5, 7].into_iter().any(|base| base.pow(group.ilog(base)) == group)
+}
+
+/// Returns the block of a group that follows its superblock, or its first block if it has none.
+fn after_superblock(group: u32) -> u32 {
+    group * BLOCKS_PER_GROUP + u32::from(has_superblock(group))
+}
+
+// === impl Group ===
+
+impl Group {
+    /// Returns the groups that have the block with the descriptor of this group. The first has the primary copy.
+    fn descriptor_groups(self) -> [u32; 3] {
+        let first = self.number - self.number % META_GROUP_SIZE;
+        [first, first + 1, first + META_GROUP_SIZE - 1]
+    }
+
+    /// Returns the offset of the block with the descriptor of this group.
+    pub fn descriptor_offset(self) -> u64 {
+        offset_of(after_superblock(self.descriptor_groups()[0]))
+    }
+
+    /// Returns the offsets of this block and of its backups, in a file system with this number of groups.
+    pub fn descriptor_copies(self, groups: u32) -> impl Iterator<Item = u64> {
+        let existing = self.descriptor_groups().into_iter().filter(move |group| *group < groups);
+        existing.map(|group| offset_of(after_superblock(group)))
+    }
+
+    fn block_bitmap(self) -> u32 {
+        after_superblock(self.number) + u32::from(self.descriptor_groups().contains(&self.number))
+    }
+
+    /// Returns the first block of the inode table.
+    pub fn inode_table(self) -> u32 {
+        self.block_bitmap() + 2
+    }
+
+    /// Returns the first block after the inode table.
+    pub fn first_data_block(self) -> u32 {
+        self.inode_table() + INODES_PER_GROUP * INODE_SIZE / BLOCK_SIZE as u32
+    }
+
+    /// Returns how many of the first `blocks` blocks of the file system are in this group.
+    fn share_of(self, blocks: u32) -> u32 {
+        (blocks - self.number * BLOCKS_PER_GROUP).min(BLOCKS_PER_GROUP)
+    }
+
+    /// Returns the offset of the descriptor in its block.
+    fn position(self) -> usize {
+        (self.number % META_GROUP_SIZE * DESCRIPTOR_SIZE) as usize
+    }
+
+    /// Writes the bitmaps of a new group in a file system of `blocks` blocks, and sets its descriptor. The first
+    /// `data_blocks` are in use. Returns the number of free blocks.
+    pub fn initialize(
+        self,
+        file: &File,
+        blocks: u32,
+        data_blocks: u32,
+        descriptors: &mut Record,
+    ) -> io::Result<u32> {
+        let mut descriptor = Record::zeroed(DESCRIPTOR_SIZE as usize);
+        let inode_bitmap = self.block_bitmap() + 1;
+        descriptor.set_u32(BG_BLOCK_BITMAP, self.block_bitmap());
+        descriptor.set_u32(0x4, inode_bitmap); // bg_inode_bitmap
+        descriptor.set_u32(0x8, self.inode_table()); // bg_inode_table
+        let (used_inodes, directories) = if self.number == 0 { (RESERVED_INODES, 1) } else { (0, 0) };
+        descriptor.set_u16(0xE, INODES_PER_GROUP - used_inodes); // bg_free_inodes_count
+        descriptor.set_u16(0x10, directories); // bg_used_dirs_count
+        descriptor.set_u16(0x12, INODE_ZEROED); // bg_flags
+        descriptor.set_u16(0x1C, INODES_PER_GROUP - used_inodes); // bg_itable_unused
+        let mut bitmap = Record::zeroed(INODES_PER_GROUP as usize / 8);
+        bitmap.set_bits(0..used_inodes, true);
+        descriptor.set_split(0x1A, 0x3A, self.checksum.update(&bitmap.0).0); // bg_inode_bitmap_csum
+        bitmap.0.resize(BLOCK_SIZE, u8::MAX);
+        file.write_all_at(&bitmap.0, offset_of(inode_bitmap))?;
+        descriptors.set(self.position(), &descriptor.0);
+
+        let (used, size) = (self.share_of(self.first_data_block() + data_blocks), self.share_of(blocks));
+        let mut bitmap = Record::zeroed(BLOCK_SIZE);
+        bitmap.set_bits(0..used, true);
+        bitmap.set_bits(size..BLOCKS_PER_GROUP, true);
+        self.write_block_bitmap(file, &bitmap, descriptors)?;
+        Ok(size - used)
+    }
+
+    /// Adds blocks to the last group of a file system that grows from `old_blocks` to `blocks`, and returns their
+    /// number. A repeated call has the same result.
+    pub fn extend(
+        self,
+        file: &File,
+        old_blocks: u32,
+        blocks: u32,
+        descriptors: &mut Record,
+    ) -> io::Result<u32> {
+        let (old_size, size) = (self.share_of(old_blocks), self.share_of(blocks));
+        if old_size < size {
+            let offset = offset_of(descriptors.u32(self.position() + BG_BLOCK_BITMAP));
+            let mut bitmap = Record::read(file, offset, BLOCK_SIZE)?;
+            bitmap.set_bits(old_size..size, false);
+            self.write_block_bitmap(file, &bitmap, descriptors)?;
+        }
+        Ok(size - old_size)
+    }
+
+    /// Writes the bitmap, and sets the fields of the descriptor that depend on it.
+    fn write_block_bitmap(self, file: &File, bitmap: &Record, descriptors: &mut Record) -> io::Result<()> {
+        let at = self.position();
+        let free_blocks = bitmap.0.iter().map(|byte| byte.count_zeros()).sum();
+        descriptors.set_u16(at + 0xC, free_blocks); // bg_free_blocks_count
+        descriptors.set_split(at + 0x18, at + 0x38, self.checksum.update(&bitmap.0).0); // bg_block_bitmap_csum
+        descriptors.set_u16(at + BG_CHECKSUM, 0);
+        let descriptor = &descriptors.0[at..at + DESCRIPTOR_SIZE as usize];
+        let checksum = self.checksum.update(&self.number.to_le_bytes()).update(descriptor);
+        descriptors.set_u16(at + BG_CHECKSUM, checksum.0);
+        file.write_all_at(&bitmap.0, offset_of(descriptors.u32(at + BG_BLOCK_BITMAP)))
+    }
+}

@@ -1,0 +1,92 @@
+//! The two files of an empty file system: the root directory and the journal.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+use super::block_group::{Group, INODE_SIZE};
+use super::record::{BLOCK_SIZE, Checksum, Record, offset_of};
+
+/// Inode of the root directory.
+const ROOT: u32 = 2;
+/// Inode of the journal.
+pub(super) const JOURNAL: u32 = 8;
+/// Size of the fields of an inode after its first 128 bytes.
+pub(super) const EXTRA_SIZE: u32 = 32;
+
+/// Writes both files to the `first` group of a file system with `blocks` blocks. Returns how many data blocks they use.
+pub(super) fn write(file: &File, first: Group, blocks: u32, uuid: &[u8; 16], time: u32) -> io::Result<u32> {
+    let root = first.first_data_block();
+    // Between 4 and 64 MiB, so that the journal is one extent.
+    let journal_blocks = (blocks / 32).clamp(1024, 16_384);
+    let journal = root + 1..root + 1 + journal_blocks;
+    file.write_all_at(&root_directory(first).0, offset_of(root))?;
+    file.write_all_at(&journal_superblock(journal_blocks, uuid).0, offset_of(journal.start))?;
+    for (number, mode, links, extent) in
+        [(ROOT, 0o040_777, 2, root..root + 1), (JOURNAL, 0o100_600, 1, journal)]
+    {
+        let mut inode = inode(mode, links, extent, time);
+        inode.set_split(0x7C, 0x82, checksum_of(first, number).update(&inode.0).0); // i_checksum
+        file.write_all_at(&inode.0, offset_of(first.inode_table()) + u64::from((number - 1) * INODE_SIZE))?;
+    }
+    Ok(1 + journal_blocks)
+}
+
+/// Returns the start of the checksums of an inode of generation 0, and of its blocks.
+fn checksum_of(first: Group, inode: u32) -> Checksum {
+    first.checksum.update(&inode.to_le_bytes()).update(&[0; 4])
+}
+
+fn inode(mode: u32, links: u32, extent: Range<u32>, time: u32) -> Record {
+    let blocks = extent.end - extent.start;
+    let bytes = blocks * BLOCK_SIZE as u32;
+    let mut inode = Record::zeroed(INODE_SIZE as usize);
+    inode.set_u16(0x0, mode); // i_mode
+    inode.set_u32(0x4, bytes); // i_size
+    inode.set_u32(0x8, time); // i_atime
+    inode.set_u32(0xC, time); // i_ctime
+    inode.set_u32(0x10, time); // i_mtime
+    inode.set_u16(0x1A, links); // i_links_count
+    inode.set_u32(0x1C, bytes / 512); // i_blocks
+    inode.set_u32(0x20, 0x8_0000); // i_flags: has extents
+    inode.set_u16(0x28, 0xF30A); // eh_magic
+    inode.set_u16(0x2A, 1); // eh_entries
+    inode.set_u16(0x2C, 4); // eh_max
+    inode.set_u16(0x38, blocks); // ee_len
+    inode.set_u32(0x3C, extent.start); // ee_start
+    inode.set_u16(0x80, EXTRA_SIZE); // i_extra_isize
+    inode
+}
+
+/// Returns a block with the entries `.` and `..`, and a last entry that contains the checksum.
+fn root_directory(first: Group) -> Record {
+    const ENTRY: usize = 12;
+    const TAIL: usize = BLOCK_SIZE - ENTRY;
+    let mut block = Record::zeroed(BLOCK_SIZE);
+    for (at, end, inode, file_type, name) in
+        [(0, ENTRY, ROOT, 2, "."), (ENTRY, TAIL, ROOT, 2, ".."), (TAIL, BLOCK_SIZE, 0, 0xDE, "")]
+    {
+        block.set_u32(at, inode);
+        block.set_u16(at + 4, (end - at) as u32); // rec_len
+        block.set(at + 6, &[name.len() as u8, file_type]);
+        block.set(at + 8, name.as_bytes());
+    }
+    block.set_u32(TAIL + 8, checksum_of(first, ROOT).update(&block.0[..TAIL]).0);
+    block
+}
+
+/// Returns the superblock of an empty journal. Its fields are big-endian.
+fn journal_superblock(blocks: u32, uuid: &[u8; 16]) -> Record {
+    let mut block = Record::zeroed(BLOCK_SIZE);
+    let mut set = |at: usize, value: u32| block.set(at, &value.to_be_bytes());
+    set(0x0, 0xC03B_3998); // h_magic
+    set(0x4, 4); // h_blocktype: superblock, version 2
+    set(0xC, BLOCK_SIZE as u32); // s_blocksize
+    set(0x10, blocks); // s_maxlen
+    set(0x14, 1); // s_first
+    set(0x18, 1); // s_sequence
+    set(0x40, 1); // s_nr_users
+    block.set(0x30, uuid); // s_uuid
+    block
+}

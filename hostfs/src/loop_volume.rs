@@ -1,0 +1,302 @@
+//! Volumes on fully allocated files, which are used through loop devices: `docs/adr/024-local-volumes.md`.
+//!
+//! Every operation can be repeated after a crash at any point. A loop device holds a lock on its file, so a file is
+//! never attached twice, and never changed or deleted while it is attached.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::mount::MsFlags;
+use rustix::fs::{FallocateFlags, IFlags};
+
+use crate::ext4::{self, Identity};
+use crate::loop_device::LoopDevice;
+use crate::mounts;
+
+/// Directory of the volumes in the directory of a node.
+const VOLUMES_DIR: &str = "local-volumes";
+/// Extension of the file of a volume that is being created.
+const PARTIAL: &str = "partial";
+/// The kernel releases the file of a device only when its last user, for example udev, has closed it.
+const LOCK_ATTEMPTS: u32 = 500;
+const LOCK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What a volume contains. It is part of the file name, so that the kernel never mounts what a pod has written as a
+/// block device: ext4 is not safe against crafted images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// An ext4 file system, which only the kernel writes.
+    Ext4,
+    /// Arbitrary bytes.
+    Block,
+}
+
+/// Volume of a node. Its file need not exist.
+#[derive(Clone, Debug)]
+pub struct LoopVolume {
+    path: PathBuf,
+    content: Content,
+}
+
+/// Returns the volumes of the node whose directory is `node_dir`.
+pub fn list(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
+    let entries = match fs::read_dir(node_dir.join(VOLUMES_DIR)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut volumes = Vec::new();
+    for entry in entries {
+        let path = entry?.path();
+        let content = Content::ALL.into_iter().find(|it| path.extension() == Some(it.extension().as_ref()));
+        volumes.extend(content.map(|content| LoopVolume { path, content }));
+    }
+    Ok(volumes)
+}
+
+// === impl Content ===
+
+impl Content {
+    /// All kinds of content.
+    pub const ALL: [Self; 2] = [Self::Ext4, Self::Block];
+
+    fn extension(self) -> &'static str {
+        match self {
+            Self::Ext4 => "ext4",
+            Self::Block => "block",
+        }
+    }
+}
+
+// === impl LoopVolume ===
+
+impl LoopVolume {
+    /// Returns the volume with this name on the node whose directory is `node_dir`.
+    ///
+    /// # Errors
+    /// If the name has other characters than letters, digits and `-`.
+    pub fn new(node_dir: &Path, name: &str, content: Content) -> io::Result<Self> {
+        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            return Err(io::Error::other(format!("{name:?} is not the name of a local volume")));
+        }
+        Ok(Self { path: node_dir.join(VOLUMES_DIR).join(name).with_extension(content.extension()), content })
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the size in bytes. `None` if the volume does not exist.
+    pub fn size(&self) -> io::Result<Option<u64>> {
+        match fs::metadata(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            metadata => Ok(Some(metadata?.len())),
+        }
+    }
+
+    /// Creates an empty volume, unless it exists.
+    pub fn create(&self, bytes: u64, identity: &Identity) -> io::Result<()> {
+        self.create_with(bytes, |file| match self.content {
+            Content::Ext4 => ext4::format(file, identity),
+            Content::Block => Ok(()),
+        })
+    }
+
+    /// Creates the volume as a copy of `source`, unless it exists.
+    ///
+    /// # Errors
+    /// `ResourceBusy` while the source is attached.
+    pub fn create_copy(&self, bytes: u64, source: &LoopVolume) -> io::Result<()> {
+        source.require(self.content)?;
+        self.create_with(bytes, |file| copy(&lock(source.open()?)?, file))
+    }
+
+    /// Creates the file, which gets its name only when it is complete and on the disk.
+    fn create_with(&self, bytes: u64, initialize: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        if self.size()?.is_none() {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.dir())?;
+            let partial = self.path.with_extension(PARTIAL);
+            let file = File::options()
+                .read(true)
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(&partial)?;
+            // On Btrfs, overwriting would otherwise need free space. Other file systems do not have the flag.
+            let _ = rustix::fs::ioctl_getflags(&file)
+                .and_then(|it| rustix::fs::ioctl_setflags(&file, it | IFlags::NOCOW));
+            allocate(&file, bytes)?;
+            initialize(&file)?;
+            file.sync_all()?;
+            fs::rename(partial, &self.path)?;
+        }
+        self.dir().ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
+    }
+
+    /// Enlarges the file to at least `bytes`. Pods get the space after [`LoopVolume::expand`] or the next mount.
+    pub fn extend(&self, bytes: u64) -> io::Result<()> {
+        let file = self.open()?;
+        allocate(&file, bytes.max(file.metadata()?.len()))
+    }
+
+    /// Allocates the holes of the file again. A loop device punches one when it is asked to write zeros, and there is
+    /// no setting that prevents it.
+    pub fn fill_holes(&self) -> io::Result<()> {
+        let metadata = fs::metadata(&self.path)?;
+        if metadata.blocks() * 512 < metadata.len() {
+            rustix::fs::fallocate(self.open()?, FallocateFlags::KEEP_SIZE, 0, metadata.len())?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the volume, or what an interrupted creation has left. Succeeds if it does not exist.
+    ///
+    /// # Errors
+    /// `ResourceBusy` while it is attached.
+    pub fn delete(&self) -> io::Result<()> {
+        for path in [self.path.with_extension(PARTIAL), self.path.clone()] {
+            let _locked = match File::open(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                file => lock(file?)?,
+            };
+            fs::remove_file(path)?;
+            File::open(self.dir())?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    /// Mounts the file system at the directory `target`, unless it is mounted there. `options` are those of ext4(5),
+    /// separated by commas.
+    pub fn mount(&self, target: &Path, flags: MsFlags, options: &str) -> io::Result<()> {
+        self.require(Content::Ext4)?;
+        let device = self.attach()?;
+        if fs::metadata(target)?.dev() == device.file().metadata()?.rdev() {
+            return Ok(());
+        }
+        // Without `noinit_itable`, the kernel would punch holes in the background after an expansion.
+        let options = format!("{options},nodiscard,noinit_itable");
+        let flags = flags | MsFlags::MS_NODEV;
+        nix::mount::mount(Some(&device.path()), target, Some("ext4"), flags, Some(options.as_str()))?;
+        Ok(())
+    }
+
+    /// Attaches a block volume until [`LoopVolume::release`], and returns the path of its device.
+    pub fn attach_block(&self) -> io::Result<PathBuf> {
+        self.require(Content::Block)?;
+        let device = self.attach()?;
+        // Everyone who can open a loop device may detach it. A pod could do that, and wait until the device gets the
+        // volume of another pod. So a second device, which the pod cannot open, keeps the first one open.
+        let holder =
+            LoopDevice::find(&device.path())?.map_or_else(|| LoopDevice::attach(device.file()), Ok)?;
+        holder.keep_attached()?;
+        Ok(device.path())
+    }
+
+    /// Grows the device of an attached volume, and its file system at `mount_point`, to the size of the file.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if a file system must grow, and this process does not have `CAP_SYS_RESOURCE`. It then grows
+    /// before it is mounted the next time.
+    pub fn expand(&self, mount_point: &Path) -> io::Result<()> {
+        let device =
+            LoopDevice::find(&self.path)?.ok_or_else(|| io::Error::other("the volume is not attached"))?;
+        device.update_size()?;
+        if self.content == Content::Ext4 {
+            ext4::grow_mounted(&self.open()?, device.file(), mount_point)?;
+        }
+        // Fails if the disk of the host is full. The volume has grown nevertheless.
+        let _ = self.fill_holes();
+        Ok(())
+    }
+
+    /// Unmounts the volume from `mount_point`, if there is one, and detaches it as soon as nothing else uses it.
+    pub fn release(&self, mount_point: Option<&Path>) -> io::Result<()> {
+        let device = if self.size()?.is_some() { LoopDevice::find(&self.path)? } else { None };
+        mount_point.map_or(Ok(()), mounts::unmount)?;
+        let Some(device) = device else { return Ok(()) };
+        // See `attach`.
+        let _ = device.set_discard(true);
+        LoopDevice::find(&device.path())?.map_or(Ok(()), LoopDevice::detach)?;
+        device.detach()
+    }
+
+    fn attach(&self) -> io::Result<LoopDevice> {
+        let device = match LoopDevice::find(&self.path)? {
+            Some(device) => device,
+            None => {
+                let file = lock(self.open()?)?;
+                if self.content == Content::Ext4 {
+                    ext4::grow(&file)?;
+                }
+                LoopDevice::attach(&file)?
+            }
+        };
+        // Fails where /sys is read-only. Discarded space is then allocated again by `fill_holes`.
+        let _ = device.set_discard(false);
+        Ok(device)
+    }
+
+    fn require(&self, content: Content) -> io::Result<()> {
+        match self.content == content {
+            true => Ok(()),
+            false => Err(io::Error::other("the volume was created with another volumeMode")),
+        }
+    }
+
+    fn dir(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    fn open(&self) -> io::Result<File> {
+        File::options().read(true).write(true).open(&self.path)
+    }
+}
+
+/// Allocates all blocks of a file up to `bytes`, and only then gives it that size.
+fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    if let Err(error) = rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes) {
+        // Frees the blocks after the end of the file.
+        file.set_len(file.metadata()?.len())?;
+        return Err(error.into());
+    }
+    file.set_len(bytes)?;
+    file.sync_all()
+}
+
+/// Copies a file into one that contains only zeros. Unlike `io::copy`, it never shares blocks between both files, which
+/// would need free space when they are overwritten.
+fn copy(source: &File, target: &File) -> io::Result<()> {
+    const CHUNK: usize = 1 << 20;
+    let size = source.metadata()?.len();
+    if size > target.metadata()?.len() {
+        return Err(io::Error::other("the source is larger than the new volume"));
+    }
+    let (mut buffer, zeros) = (vec![0; CHUNK], vec![0; CHUNK]);
+    for offset in (0..size).step_by(CHUNK) {
+        let chunk = &mut buffer[..(size - offset).min(CHUNK as u64) as usize];
+        source.read_exact_at(chunk, offset)?;
+        if !zeros.starts_with(chunk) {
+            target.write_all_at(chunk, offset)?;
+        }
+    }
+    Ok(())
+}
+
+/// Takes the lock of a file. It is released when the file is closed and no loop device uses this descriptor.
+fn lock(file: File) -> io::Result<File> {
+    for _ in 0..LOCK_ATTEMPTS {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_INTERVAL),
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
+    Err(io::Error::new(ErrorKind::ResourceBusy, "the volume is still in use"))
+}
+
+#[cfg(test)]
+mod tests;

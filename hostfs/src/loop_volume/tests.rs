@@ -1,0 +1,209 @@
+//! Tests with real loop devices. They need root.
+
+use std::io::Write;
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::ext4::tests::{IDENTITY, check};
+
+const MIB: u64 = 1 << 20;
+
+/// Volume in a temporary directory.
+struct Fixture {
+    volume: LoopVolume,
+    mount_point: PathBuf,
+    node_dir: TempDir,
+}
+
+impl Fixture {
+    fn new(content: Content, mib: u64) -> Option<Self> {
+        if File::open("/dev/loop-control").is_err() {
+            eprintln!("skipped: needs root and loop devices");
+            return None;
+        }
+        // Mounts are private to this thread, so that no mount namespace that another test creates gets a copy.
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        nix::mount::mount(
+            None::<&str>,
+            "/",
+            None::<&str>,
+            MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+            None::<&str>,
+        )
+        .unwrap();
+        let node_dir = tempfile::tempdir().unwrap();
+        let mount_point = node_dir.path().join("mount");
+        fs::create_dir(&mount_point).unwrap();
+        let volume = LoopVolume::new(node_dir.path(), "pvc-1", content).unwrap();
+        volume.create(mib * MIB, &IDENTITY).unwrap();
+        Some(Self { volume, mount_point, node_dir })
+    }
+
+    fn mount(&self) {
+        self.volume.mount(&self.mount_point, MsFlags::empty(), "").unwrap();
+    }
+
+    /// Releases the volume, and waits until the kernel has detached it.
+    fn release(&self) {
+        self.volume.release(Some(&self.mount_point)).unwrap();
+        (0..12).find_map(|_| lock(self.volume.open().unwrap()).ok()).unwrap();
+    }
+
+    /// Writes a file until the volume is full, and returns its size in MiB.
+    fn fill(&self, name: &str) -> u64 {
+        let mut file = File::create(self.mount_point.join(name)).unwrap();
+        let error = std::iter::repeat_with(|| file.write_all(&[1; 1 << 16])).find_map(Result::err).unwrap();
+        assert_eq!(error.kind(), ErrorKind::StorageFull);
+        file.sync_all().unwrap();
+        file.metadata().unwrap().len() / MIB
+    }
+
+    fn is_fully_allocated(&self) -> bool {
+        let metadata = fs::metadata(self.volume.path()).unwrap();
+        metadata.blocks() * 512 >= metadata.len()
+    }
+}
+
+impl Drop for Fixture {
+    fn drop(&mut self) {
+        self.volume.release(Some(&self.mount_point)).unwrap();
+    }
+}
+
+#[test]
+fn file_system_is_limited_to_its_size_and_grows_between_mounts() {
+    let Some(fixture) = Fixture::new(Content::Ext4, 32) else { return };
+    fixture.mount();
+    fixture.mount();
+    assert_eq!(fs::read_dir(&fixture.mount_point).unwrap().count(), 0);
+    fs::write(fixture.mount_point.join("kept"), "data").unwrap();
+    assert!((24..32).contains(&fixture.fill("first")));
+    fixture.volume.extend(140 * MIB).unwrap();
+    fixture.release();
+
+    fixture.volume.create(32 * MIB, &IDENTITY).unwrap();
+    fixture.mount();
+    fixture.volume.expand(&fixture.mount_point).unwrap();
+    assert_eq!(fs::read_to_string(fixture.mount_point.join("kept")).unwrap(), "data");
+    assert!((100..116).contains(&fixture.fill("second")));
+    fixture.release();
+    assert!(fixture.is_fully_allocated());
+    assert_eq!(check(fixture.volume.path(), &[]), 140);
+}
+
+#[test]
+fn mounted_file_system_grows_if_the_kernel_permits_it() {
+    const CAP_SYS_RESOURCE: u32 = 24;
+    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let is_permitted =
+        rustix::thread::capabilities(None).unwrap().effective.bits() & (1 << CAP_SYS_RESOURCE) != 0;
+    fixture.mount();
+    fixture.volume.extend(300 * MIB).unwrap();
+    let expanded = fixture.volume.expand(&fixture.mount_point).map_err(|error| error.kind());
+    assert_eq!(expanded, if is_permitted { Ok(()) } else { Err(ErrorKind::PermissionDenied) });
+    assert!(fixture.is_fully_allocated());
+    fixture.release();
+    assert_eq!(check(fixture.volume.path(), &[]), if is_permitted { 300 } else { 16 });
+
+    fixture.volume.extend(400 * MIB).unwrap();
+    fixture.mount();
+    fixture.release();
+    assert_eq!(check(fixture.volume.path(), &[]), 400);
+}
+
+#[test]
+fn synced_data_survives_a_power_failure() {
+    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    fixture.mount();
+    let mut file = File::create(fixture.mount_point.join("log")).unwrap();
+    file.write_all(b"committed").and_then(|()| file.sync_all()).unwrap();
+    drop(file);
+    let disk = fs::read(fixture.volume.path()).unwrap();
+    fixture.release();
+    fs::write(fixture.volume.path(), disk).unwrap();
+
+    fixture.volume.extend(32 * MIB).unwrap();
+    fixture.mount();
+    assert_eq!(fs::read_to_string(fixture.mount_point.join("log")).unwrap(), "committed");
+    fixture.release();
+    check(fixture.volume.path(), &[]);
+}
+
+#[test]
+fn user_of_a_block_volume_can_neither_detach_nor_discard_it() {
+    let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
+    let path = fixture.volume.attach_block().unwrap();
+    let queue = Path::new("/sys/block").join(path.file_name().unwrap()).join("queue");
+    assert_eq!(fs::read_to_string(queue.join("discard_max_bytes")).unwrap(), "0\n");
+    LoopDevice::find(fixture.volume.path()).unwrap().unwrap().detach().unwrap();
+    assert_eq!(LoopDevice::find(fixture.volume.path()).unwrap().unwrap().path(), path);
+    assert_eq!(fixture.volume.attach_block().unwrap(), path);
+
+    fixture.volume.extend(20 * MIB).unwrap();
+    fixture.volume.expand(&path).unwrap();
+    let device = File::options().write(true).open(&path).unwrap();
+    device.write_all_at(b"end", 20 * MIB - 3).and_then(|()| device.sync_all()).unwrap();
+    drop(device);
+    fixture.release();
+    assert!(fs::read(fixture.volume.path()).unwrap().ends_with(b"end"));
+}
+
+#[test]
+fn copy_has_the_files_of_its_source_and_its_own_size() {
+    let Some(mut fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    fixture.mount();
+    fs::write(fixture.mount_point.join("kept"), "data").unwrap();
+    let copy = LoopVolume::new(fixture.node_dir.path(), "pvc-2", Content::Ext4).unwrap();
+    assert_eq!(copy.create_copy(20 * MIB, &fixture.volume).unwrap_err().kind(), ErrorKind::ResourceBusy);
+    fixture.release();
+    copy.create_copy(20 * MIB, &fixture.volume).unwrap();
+
+    fixture.volume = copy;
+    fixture.mount();
+    assert_eq!(fs::read_to_string(fixture.mount_point.join("kept")).unwrap(), "data");
+    fixture.release();
+    assert!(fixture.is_fully_allocated());
+    assert_eq!(check(fixture.volume.path(), &[]), 20);
+}
+
+#[test]
+fn holes_are_filled() {
+    let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
+    let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    rustix::fs::fallocate(fixture.volume.open().unwrap(), punch, MIB, MIB).unwrap();
+    assert!(!fixture.is_fully_allocated());
+    fixture.volume.fill_holes().unwrap();
+    assert!(fixture.is_fully_allocated());
+}
+
+#[test]
+fn block_volume_is_never_mounted() {
+    let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
+    ext4::format(&fixture.volume.open().unwrap(), &IDENTITY).unwrap();
+    let as_ext4 = LoopVolume::new(fixture.node_dir.path(), "pvc-1", Content::Ext4).unwrap();
+    for volume in [&fixture.volume, &as_ext4] {
+        volume.mount(&fixture.mount_point, MsFlags::empty(), "").unwrap_err();
+    }
+    as_ext4.create_copy(16 * MIB, &fixture.volume).unwrap_err();
+}
+
+#[test]
+fn volume_is_deleted_only_when_it_is_not_in_use() {
+    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    fixture.mount();
+    assert_eq!(fixture.volume.delete().unwrap_err().kind(), ErrorKind::ResourceBusy);
+    fixture.release();
+    fs::write(fixture.volume.path().with_extension(PARTIAL), "").unwrap();
+    assert_eq!(list(fixture.node_dir.path()).unwrap().len(), 1);
+    fixture.volume.delete().unwrap();
+    fixture.volume.delete().unwrap();
+    assert_eq!(fs::read_dir(fixture.volume.dir()).unwrap().count(), 0);
+}
+
+#[test]
+fn names_cannot_leave_the_directory() {
+    for name in ["", "..", "../store", "/etc/shadow", "pvc-1.block"] {
+        LoopVolume::new(Path::new("/node"), name, Content::Ext4).unwrap_err();
+    }
+}
