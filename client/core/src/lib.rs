@@ -12,6 +12,7 @@ pub mod json;
 pub mod leader_election;
 pub mod list_watch_codec;
 pub mod load_balancer;
+pub mod local_volume;
 pub mod object;
 pub mod reflector;
 pub mod storage;

@@ -17,6 +17,8 @@ mod garbage_collector;
 mod horizontal_pod_autoscaler;
 mod job;
 mod load_balancer;
+mod local_storage_class;
+mod local_volume;
 mod namespace;
 mod node_ipam;
 mod node_lifecycle;

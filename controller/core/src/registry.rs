@@ -6,10 +6,10 @@ use crate::controller::Controller;
 use crate::settings::ControllerSettings;
 use crate::{
     attach_detach, crd_finalizer, cron_job, daemon_set, deployment, disruption, endpoint, endpoint_slice,
-    ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, load_balancer, namespace, node_ipam,
-    node_lifecycle, persistent_volume, pod_certificate_cleaner, pod_gc, pv_protection, pvc_protection,
-    replica_set, replication_controller, resource_quota, root_ca, service_account, stale_disruption,
-    stateful_set, taint_eviction, ttl_after_finished, vac_protection,
+    ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, load_balancer, local_storage_class,
+    local_volume, namespace, node_ipam, node_lifecycle, persistent_volume, pod_certificate_cleaner, pod_gc,
+    pv_protection, pvc_protection, replica_set, replication_controller, resource_quota, root_ca,
+    service_account, stale_disruption, stateful_set, taint_eviction, ttl_after_finished, vac_protection,
 };
 
 /// Receives the controllers.
@@ -50,6 +50,8 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| service_account::ServiceAccountController);
     registry.add(root_ca::RootCaPublisher::new);
     registry.add(node_ipam::NodeIpamController::new);
+    registry.add(|_| local_storage_class::LocalStorageClassController);
+    registry.add(|_| local_volume::LocalVolumeController);
     registry.add(|_| resource_quota::ResourceQuotaController);
 }
 

@@ -1,0 +1,120 @@
+//! Annotations by which controller, scheduler and nodes coordinate their work on volumes of the built-in provisioner:
+//! `docs/adr/024-local-volumes.md`.
+//!
+//! The controller writes a [`Request`] to a Node, and the agent adds a [`Response`]. Both are removed when their result
+//! is in the PersistentVolume. So a node needs no access to anything but its own Node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::object::Object;
+
+/// Name of the provisioner and of its driver.
+pub const DRIVER: &str = "local.orlop.dev";
+/// Annotation of a Node: this prefix and the name of a volume. The value is a [`Request`].
+pub const REQUEST_PREFIX: &str = "request.local.orlop.dev/";
+/// Annotation of a Node: this prefix and the name of a volume. The value is a [`Response`].
+pub const RESPONSE_PREFIX: &str = "response.local.orlop.dev/";
+/// Annotation of a claim. The value is a [`Placement`].
+pub const PLACEMENT: &str = "local.orlop.dev/placement";
+
+/// What a node must do with a volume. It may do so more than once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "operation")]
+pub enum Request {
+    /// Creates the volume.
+    Create {
+        /// Size.
+        bytes: u64,
+        /// Whether it is a block device, and not a file system.
+        block: bool,
+        /// Volume of the same node to copy.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        source: Option<String>,
+    },
+    /// Enlarges its file.
+    Expand {
+        /// New size.
+        bytes: u64,
+    },
+    /// Deletes it.
+    Delete,
+}
+
+/// Result of a request. The node repeats a failed request until the controller changes or removes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Response {
+    /// Request that the node has executed.
+    pub request: Request,
+    /// Why it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// Requests and responses of a node, by the names of their volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeRequests {
+    /// Requests.
+    pub requests: BTreeMap<String, Request>,
+    /// Responses, also those to earlier requests.
+    pub responses: BTreeMap<String, Response>,
+}
+
+/// Restricts the nodes that the scheduler may select for the volume of a claim, for a limited time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placement {
+    /// Nodes that could not create the volume.
+    #[serde(default)]
+    pub failed: BTreeSet<String>,
+    /// Node that has the data source of the claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub required: Option<String>,
+    /// Time at which the controller removes the annotation, so that all nodes are tried again.
+    pub until: Timestamp,
+}
+
+/// Returns the value of an annotation.
+pub fn encode(value: &impl Serialize) -> Value {
+    json!(value).to_string().into()
+}
+
+// === impl NodeRequests ===
+
+impl NodeRequests {
+    /// Reads the annotations of a node. Invalid ones are ignored.
+    pub fn of(node: &Node) -> Self {
+        fn decode<T: DeserializeOwned>(node: &Node, prefix: &str) -> BTreeMap<String, T> {
+            let annotations = node.metadata.annotations.iter().flatten();
+            let decoded = annotations.filter_map(|(key, value)| {
+                Some((key.strip_prefix(prefix)?.to_owned(), serde_json::from_str(value).ok()?))
+            });
+            decoded.collect()
+        }
+        Self { requests: decode(node, REQUEST_PREFIX), responses: decode(node, RESPONSE_PREFIX) }
+    }
+
+    /// Returns the result of a request for a volume. `None` if the node has not executed exactly this request.
+    pub fn result(&self, volume: &str, request: &Request) -> Option<Result<(), &str>> {
+        let response = self.responses.get(volume).filter(|response| response.request == *request)?;
+        (self.requests.get(volume) == Some(request)).then(|| response.error.as_deref().map_or(Ok(()), Err))
+    }
+}
+
+// === impl Placement ===
+
+impl Placement {
+    /// Reads the annotation of a claim.
+    pub fn of(claim: &PersistentVolumeClaim) -> Option<Self> {
+        serde_json::from_str(claim.annotation(PLACEMENT)?).ok()
+    }
+
+    /// Returns whether the scheduler may select a node.
+    pub fn allows(&self, node: &str) -> bool {
+        !self.failed.contains(node) && self.required.as_deref().is_none_or(|required| required == node)
+    }
+}

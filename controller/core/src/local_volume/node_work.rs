@@ -1,0 +1,151 @@
+//! Collects the requests for one node and the writes that follow from its responses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::component::storage::PROVISIONED_BY;
+use api::quantity::{Quantity, QuantityFormat};
+use client_core::json::FromJson;
+use client_core::local_volume::{DRIVER, NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, encode};
+use client_core::object::Object as _;
+use client_core::storage;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use serde_json::{Map, Value, json};
+
+use crate::cache::{Cache, Key};
+use crate::controller::Context;
+use crate::plan::{EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::write::ObjectRef;
+
+/// Finalizer that keeps a PersistentVolume until its file is deleted.
+pub(super) const FINALIZER: &str = "local.orlop.dev/volume-deletion";
+/// Attribute of a volume: the name of its node.
+pub(super) const NODE_ATTRIBUTE: &str = "node";
+
+/// Maximum number of requests on a Node, so that its annotations stay below their size limit. Further ones wait.
+const MAX_REQUESTS: usize = 200;
+
+const MIB: u64 = 1 << 20;
+/// Size of the smallest volume: ext4 needs 6 MiB for its journal and inodes.
+const MIN_BYTES: u64 = 16 * MIB;
+
+/// Result of reconciling the claims and volumes of one node.
+pub(super) struct NodeWork<'a> {
+    /// Name of the node.
+    pub name: &'a str,
+    /// `None` if the Node does not exist.
+    pub node: Option<&'a Node>,
+    pub now: Timestamp,
+    /// Independent writes to claims and volumes.
+    pub writes: Vec<PlannedWrite>,
+    pub events: Vec<EventInfo>,
+    stored: NodeRequests,
+    wanted: BTreeMap<String, Request>,
+}
+
+/// Returns the node of a volume that this controller has provisioned.
+pub(super) fn node_of(volume: &PersistentVolume) -> Option<&str> {
+    let source =
+        storage::csi_source(volume).filter(|it| it.driver == DRIVER && it.volume_handle == volume.name())?;
+    let node = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
+    (volume.annotation(PROVISIONED_BY) == Some(DRIVER)).then_some(node)
+}
+
+/// Returns the size of the volume for a claim: its request, rounded up to whole MiB.
+pub(super) fn size_for(claim: &PersistentVolumeClaim) -> u64 {
+    storage::requested_bytes(claim).unsigned_abs().next_multiple_of(MIB).max(MIN_BYTES)
+}
+
+/// Returns a list of resources with this size as `storage`.
+pub(super) fn storage_list(bytes: u64) -> Value {
+    let quantity = Quantity::from_value(bytes.try_into().unwrap_or(i64::MAX), QuantityFormat::BinarySi);
+    json!({"storage": quantity.to_string()})
+}
+
+// === impl NodeWork ===
+
+impl<'a> NodeWork<'a> {
+    pub fn new(cache: &Cache<'a>, key: &'a Key, now: Timestamp) -> Self {
+        let node = cache.get::<Node>(key).map(|node| &**node);
+        let stored = node.map(NodeRequests::of).unwrap_or_default();
+        Self {
+            name: &key.name,
+            node,
+            now,
+            writes: Vec::new(),
+            events: Vec::new(),
+            stored,
+            wanted: BTreeMap::new(),
+        }
+    }
+
+    /// Makes or keeps a request, and returns its result if the node has responded.
+    pub fn request(&mut self, volume: &str, request: Request) -> Option<Result<(), String>> {
+        let result = self.stored.result(volume, &request).map(|result| result.map_err(str::to_owned));
+        self.wanted.insert(volume.to_owned(), request);
+        result
+    }
+
+    /// Returns the plan. It also removes the requests that were not made again.
+    pub fn into_plan(mut self, cache: &Cache, cx: &Context) -> Plan {
+        let live_reads = self.delete_unrecorded_files(cache, cx);
+        if !live_reads.is_empty() {
+            return Plan::with_live_reads(live_reads);
+        }
+        let mut annotations = Map::new();
+        let Self { stored, wanted, .. } = &self;
+        let volumes: BTreeSet<&String> =
+            stored.requests.keys().chain(stored.responses.keys()).chain(wanted.keys()).collect();
+        let is_new = |volume: &&String| !stored.requests.contains_key(*volume);
+        let room = MAX_REQUESTS.saturating_sub(stored.requests.len());
+        let postponed: BTreeSet<&String> = wanted.keys().filter(is_new).skip(room).collect();
+        for &volume in volumes.difference(&postponed) {
+            let request = wanted.get(volume);
+            if request.is_none() || request != stored.requests.get(volume) {
+                annotations.insert(format!("{REQUEST_PREFIX}{volume}"), request.map_or(Value::Null, encode));
+                annotations.insert(format!("{RESPONSE_PREFIX}{volume}"), Value::Null);
+            }
+        }
+        let mut plan =
+            Plan { events: self.events, has_next_stage: !self.writes.is_empty(), ..Plan::default() };
+        plan.push_parallel(self.writes);
+        // It does not depend on the other writes: a request is only removed after their results are in the cache.
+        if let Some(node) = self.node.filter(|_| !annotations.is_empty()) {
+            let body = json!({"metadata": {"annotations": annotations}});
+            plan.push_finally(merge_patch_at_revision::<Node>(&node.metadata, None, body));
+        }
+        plan
+    }
+
+    /// Requests the deletion of files that no claim wants any more, and that have no PersistentVolume. Returns the
+    /// live reads that must confirm this first.
+    fn delete_unrecorded_files(&mut self, cache: &Cache, cx: &Context) -> Vec<LiveRead> {
+        let is_here = |volume: &PersistentVolume| node_of(volume) == Some(self.name);
+        let mut live_reads = Vec::new();
+        for (volume, request) in &self.stored.requests {
+            let key = Key::cluster(volume.as_str());
+            if self.wanted.contains_key(volume)
+                || cache.get::<PersistentVolume>(&key).is_some_and(|it| is_here(it))
+            {
+                continue;
+            }
+            let is_recorded =
+                |json: &Value| PersistentVolume::from_json(&json.to_string()).is_ok_and(|it| is_here(&it));
+            let read = LiveRead::GetObject(ObjectRef::of::<PersistentVolume>(key));
+            let must_delete = match (request, cx.live_reads.get(&read)) {
+                (Request::Expand { .. }, _) => false,
+                (Request::Delete, _) => self.stored.result(volume, request) != Some(Ok(())),
+                (Request::Create { .. }, Some(LiveReadResult::Absent)) => true,
+                (Request::Create { .. }, Some(LiveReadResult::Document(json))) => !is_recorded(json),
+                (Request::Create { .. }, _) => {
+                    live_reads.push(read);
+                    continue;
+                }
+            };
+            if must_delete {
+                self.wanted.insert(volume.clone(), Request::Delete);
+            }
+        }
+        live_reads
+    }
+}
