@@ -12,7 +12,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
-use crate::{eviction, housekeeping, kubelet_dir, node_status, pod_manager, server, tunnel, volume_updates};
+use crate::{
+    eviction, housekeeping, kubelet_dir, local_provisioner, node_status, pod_manager, server, tunnel,
+    volume_updates,
+};
 
 /// Fatal error at the start of the agent.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +71,7 @@ pub async fn run(
     tasks.spawn(volume_updates::follow_certificate_requests(pods.clone()));
     tasks.spawn(volume_updates::follow_drivers(pods.clone()));
     tasks.spawn(serve_device_plugins(node.clone()));
+    tasks.spawn(local_provisioner::run(node.clone()));
     tasks.spawn(server::listener::run(pods.clone()));
     tasks.spawn(tunnel::maintain_tunnels(node.config.tunnels.clone(), pods.clone()));
     let mut stop = node.config.stop.clone();

@@ -15,6 +15,7 @@ mod housekeeping;
 mod image_manager;
 mod kubelet_dir;
 mod lazy_informer;
+mod local_provisioner;
 mod machine;
 mod netns_tcp;
 mod node_shutdown;

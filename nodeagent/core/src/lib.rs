@@ -13,6 +13,7 @@ pub mod image_gc;
 pub mod image_pull;
 pub mod keyring;
 pub mod lifecycle;
+pub mod local_volume;
 pub mod logs;
 pub mod network_files;
 pub mod node_shutdown;
