@@ -1,5 +1,7 @@
 //! Simulated agent: registers its node, renews the lease, and runs the pod state machines with a simulated runtime.
 
+mod volumes;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,6 +12,7 @@ use std::time::Duration;
 use apiserver_core::User;
 use client_core::object::{ObjectRef, RestMapping};
 use client_core::reflector::CacheChange;
+use client_core::storage::pod_claims;
 use client_core::writes::{PatchType, Precondition, delete_options};
 use cri::Image;
 use http::Method;
@@ -53,6 +56,8 @@ pub struct SimKubelet {
     client: ApiClient,
     process: Cell<Option<ProcessId>>,
     pod_workers: PodWorkers,
+    /// Persistent volumes by pod UID.
+    volumes: RefCell<BTreeMap<String, volumes::PodVolume>>,
     node: RefCell<Option<Node>>,
     cache: RefCell<Option<Rc<Informer<Pod>>>>,
     node_settings: Arc<NodeSettings>,
@@ -92,6 +97,7 @@ impl SimKubelet {
             client: ApiClient::new(cluster, HostId::Host(u64::from(number)), user),
             process: Cell::new(None),
             pod_workers: RefCell::default(),
+            volumes: RefCell::default(),
             node: RefCell::default(),
             cache: RefCell::default(),
             node_settings: Arc::new(NodeSettings {
@@ -120,6 +126,7 @@ impl SimKubelet {
         self.process.set(Some(process_id));
         self.sim().trace(format_args!("agent of {} starts", self.name));
         self.sim().spawn(process_id, run_node(self.clone()));
+        self.sim().spawn(process_id, volumes::run(self.clone()));
         let source = InformerConfig {
             client: self.client.clone(),
             clock: self.clock.clone(),
@@ -301,6 +308,9 @@ impl SimKubelet {
             PodAction::PatchStatus(body) => self.in_process(patch_status(self.clone(), target.clone(), body)),
             PodAction::DeletePod { uid } => self.in_process(delete_pod(self.clone(), target.clone(), uid)),
             PodAction::RecordEvent(_) => {}
+            PodAction::MountVolumes if pod_claims(target).next().is_some() => {
+                self.in_process(volumes::mount(self.clone(), target.clone()));
+            }
             // These actions have no work in the simulation. Complete some of them immediately.
             PodAction::MountVolumes | PodAction::UnmountVolumes | PodAction::WaitForEndpointDrain
                 if self.sim().chance(0.5) =>

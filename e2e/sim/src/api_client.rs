@@ -123,6 +123,11 @@ impl ApiClient {
         Err(last)
     }
 
+    /// Returns the objects of a collection.
+    pub async fn list(&self, target: &str) -> Result<Vec<Value>, ClientError> {
+        serde_json::from_value(self.get(target).await?["items"].take()).map_err(ClientError::Decode)
+    }
+
     /// Sends a GET request and returns the JSON body.
     pub async fn get(&self, target: &str) -> Result<Value, ClientError> {
         decode(&self.send(Method::GET, target, JSON, Bytes::new()).await?)

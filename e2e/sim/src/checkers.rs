@@ -11,6 +11,7 @@ pub mod pods;
 pub mod replicas;
 pub mod services;
 pub mod stateful_sets;
+pub mod volumes;
 pub mod watch;
 
 use std::sync::Arc;
@@ -40,6 +41,8 @@ pub struct Checkers {
     pub fences: fences::Fences,
     /// Service addresses are unique.
     pub services: services::Services,
+    /// Volumes have one claim and one node.
+    pub volumes: volumes::Volumes,
 }
 
 // === impl Checkers ===
@@ -58,6 +61,7 @@ impl Checkers {
             capacity: capacity::Capacity::new(sim),
             fences: fences::Fences::new(sim),
             services: services::Services::new(sim),
+            volumes: volumes::Volumes::new(sim),
         }
     }
 
@@ -85,7 +89,12 @@ impl Checkers {
                 self.capacity.pod(event);
             }
             () if event.key.starts_with(b"/batch/jobs/") => self.jobs.applied(event),
-            () if event.key.starts_with(b"/core/nodes/") => self.capacity.node(event),
+            () if event.key.starts_with(b"/core/nodes/") => {
+                self.capacity.node(event);
+                self.volumes.node(event);
+            }
+            () if event.key.starts_with(b"/core/persistentvolumeclaims/") => self.volumes.claim(event),
+            () if event.key.starts_with(b"/core/persistentvolumes/") => self.volumes.volume(event),
             () if event.key.starts_with(b"/core/services/") => self.services.applied(event),
             () if let (Some(name), None) = (event.key.strip_prefix(b"/core/namespaces/"), value) => {
                 garbage::check_deleted_namespace(&self.sim, &self.replicas.event_log().newest(), name);

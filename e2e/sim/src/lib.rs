@@ -10,6 +10,7 @@ pub mod checkers;
 pub mod clock;
 pub mod cluster;
 pub mod controllers;
+pub mod csi_driver;
 pub mod event_loop;
 pub mod faults;
 pub mod informer;

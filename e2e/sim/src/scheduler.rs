@@ -14,7 +14,10 @@ use futures::future::select;
 use http::Method;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use scheduler_core::binding::{BindAttempt, BindOutcome};
-use scheduler_core::{ClusterEvents, NodeEvent, PodInfo, ScheduleResult, SchedulerCache, SchedulingQueue};
+use scheduler_core::{
+    ClusterEvents, NodeEvent, PodInfo, ScheduleResult, SchedulerCache, SchedulingQueue, StorageChange,
+    StorageObject, VolumePatch, VolumeWaitResult,
+};
 use serde_json::{Value, json};
 
 use crate::api_client::ApiClient;
@@ -53,12 +56,15 @@ pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc
         queue: RefCell::new(SchedulingQueue::new()),
         changed: Rc::default(),
         in_flight: Cell::new(0),
-        pending: Cell::new(3),
+        pending: Cell::new(0),
         caches: RefCell::default(),
     });
     start_informer(&scheduler, caches, SimScheduler::node);
     start_informer(&scheduler, caches, SimScheduler::namespace);
     start_informer(&scheduler, caches, SimScheduler::pod);
+    start_informer(&scheduler, caches, |it, change| it.storage(change, StorageObject::Claim));
+    start_informer(&scheduler, caches, |it, change| it.storage(change, StorageObject::Volume));
+    start_informer(&scheduler, caches, |it, change| it.storage(change, StorageObject::Class));
     sim.spawn(process_id, run(scheduler.clone()));
     scheduler
 }
@@ -78,6 +84,7 @@ fn start_informer<K>(
         partial: false,
     };
     let cache = Informer::<K>::new(source);
+    scheduler.pending.set(scheduler.pending.get() + 1);
     let checked = cache.clone();
     scheduler.caches.borrow_mut().push(Box::new(move || checked.check()));
     let changed = {
@@ -96,11 +103,13 @@ fn start_informer<K>(
 async fn run(scheduler: Rc<SimScheduler>) {
     loop {
         if scheduler.pending.get() == 0 {
+            scheduler.end_volume_waits();
             scheduler.schedule_pods();
         }
         // At the maximum of bind requests, wait for one to finish.
         let timeout =
             scheduler.queue.borrow().poll_timeout().filter(|_| scheduler.in_flight.get() < IN_FLIGHT);
+        let timeout = timeout.into_iter().chain(scheduler.cluster.borrow().volume_wait_timeout()).min();
         let wait = timeout
             .map_or(3600 * SECOND, |at| at.saturating_sub(scheduler.monotonic_now()).as_micros() as Time);
         let changed = std::pin::pin!(scheduler.changed.wait());
@@ -176,6 +185,35 @@ impl SimScheduler {
         self.wake_for_pod(changes, node.as_deref(), now);
     }
 
+    fn storage<K>(&self, change: CacheChange<K>, variant: fn(Arc<K>) -> StorageObject) {
+        let Some(change) = StorageChange::of(change, variant) else { return };
+        self.cluster.borrow_mut().apply_storage(&change);
+        let mut queue = self.queue.borrow_mut();
+        queue.move_to_active_or_backoff(ClusterEvents::STORAGE, self.monotonic_now(), |pod, _| {
+            change.may_help(pod)
+        });
+    }
+
+    fn end_volume_waits(self: &Rc<Self>) {
+        let ended = self.cluster.borrow_mut().poll_volume_waits(self.monotonic_now());
+        for VolumeWaitResult { pod, node, result } in ended {
+            if result.is_ok() { self.start_binding(pod, node) } else { self.retry(&pod, &node) }
+        }
+    }
+
+    fn start_binding(self: &Rc<Self>, pod: Arc<PodInfo>, node: Arc<str>) {
+        self.in_flight.set(self.in_flight.get() + 1);
+        self.sim.spawn(self.process_id, bind(self.clone(), pod, node));
+    }
+
+    /// Frees the node of an assumed pod that was not bound, and returns the pod to the queue.
+    fn retry(&self, pod: &PodInfo, node: &str) {
+        let now = self.monotonic_now();
+        let changes = self.cluster.borrow_mut().forget(&pod.key, &pod.uid);
+        self.wake_for_pod(changes, Some(node), now);
+        self.queue.borrow_mut().failed(&pod.key, &pod.uid, now);
+    }
+
     fn wake_for_pod(&self, changes: ClusterEvents, node: Option<&str>, now: MonotonicTime) {
         let cluster = self.cluster.borrow();
         self.queue.borrow_mut().move_to_active_or_backoff(changes, now, |pod, resolved_by| {
@@ -190,8 +228,14 @@ impl SimScheduler {
             match decision {
                 ScheduleResult::Bind { node } => {
                     self.cluster.borrow_mut().assume(&pod, &node);
-                    self.in_flight.set(self.in_flight.get() + 1);
-                    self.sim.spawn(self.process_id, bind(self.clone(), pod, node));
+                    let patches = self.cluster.borrow_mut().assume_volumes(&pod, &node, self.monotonic_now());
+                    let Some(patches) = patches else {
+                        self.start_binding(pod, node);
+                        continue;
+                    };
+                    for patch in patches {
+                        self.sim.spawn(self.process_id, send_volume_patch(self.clone(), patch));
+                    }
                 }
                 ScheduleResult::Unschedulable => {
                     let now = self.monotonic_now();
@@ -216,14 +260,18 @@ async fn bind(scheduler: Rc<SimScheduler>, pod: Arc<PodInfo>, node: Arc<str>) {
     scheduler.in_flight.set(scheduler.in_flight.get().saturating_sub(1));
     match result {
         Ok(()) => scheduler.queue.borrow_mut().bound(&pod.key, &pod.uid),
-        Err(_) => {
-            let now = scheduler.monotonic_now();
-            let changes = scheduler.cluster.borrow_mut().forget(&pod.key, &pod.uid);
-            scheduler.wake_for_pod(changes, Some(&node), now);
-            scheduler.queue.borrow_mut().failed(&pod.key, &pod.uid, now);
-        }
+        Err(_) => scheduler.retry(&pod, &node),
     }
     scheduler.changed.notify_all();
+}
+
+async fn send_volume_patch(scheduler: Rc<SimScheduler>, patch: VolumePatch) {
+    let path = patch.target.path(None);
+    if scheduler.client.patch(&path, PatchType::Merge.content_type(), &patch.body).await.is_err() {
+        scheduler.cluster.borrow_mut().forget_volume_patch(&patch);
+        scheduler.wake_for_pod(ClusterEvents::STORAGE, None, scheduler.monotonic_now());
+        scheduler.changed.notify_all();
+    }
 }
 
 /// Sends a binding. Retries until it is certain whether the pod is bound.

@@ -8,7 +8,10 @@ use serde_json::Value;
 use crate::checkers::replicas::{EventLog, State};
 
 /// Returns keys and objects below a key prefix.
-fn objects<'a>(state: &'a State, prefix: &'static str) -> impl Iterator<Item = (String, Value)> + use<'a> {
+pub(super) fn objects<'a>(
+    state: &'a State,
+    prefix: &'static str,
+) -> impl Iterator<Item = (String, Value)> + use<'a> {
     state
         .range(Bytes::from_static(prefix.as_bytes())..)
         .take_while(move |(key, _)| key.starts_with(prefix.as_bytes()))

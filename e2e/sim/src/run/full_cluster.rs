@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use crate::agent::SimKubelet;
-use crate::api_server;
-use crate::checkers::{convergence, garbage};
+use crate::checkers::{convergence, garbage, volumes};
 use crate::cluster::SimCluster;
 use crate::event_loop::{SECOND, Sim};
 use crate::faults::{self, FaultTargets};
 use crate::manager::ElectedManager;
 use crate::run::{Options, converge};
 use crate::workload::{kubectl_users, registers};
+use crate::{api_server, csi_driver};
 
 /// Maximum time until an informer lists again, in seconds. Before that, controllers may use outdated caches, and may
 /// still change objects although the cluster seems to have converged.
@@ -43,6 +43,7 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
     let budget = i64::from(count) * size * 6 / 10;
     let users = kubectl_users::start(&cluster, clients, sim.between(1, 5), names, budget, options.action);
     let registers = registers::start(&cluster, clients, 1);
+    csi_driver::start(&cluster);
     let injector = sim.new_process();
     let targets = FaultTargets { cluster: cluster.clone(), agents, managers };
     faults::start(&targets, injector, options.faults);
@@ -112,6 +113,7 @@ fn differences(targets: &FaultTargets) -> Vec<String> {
     let state = targets.cluster.checkers.replicas.event_log().newest();
     let mut found = convergence::differences(&state, &running);
     found.extend(garbage::orphans(&state));
+    found.extend(volumes::differences(&state));
     let active = targets.managers.iter().filter(|manager| manager.is_active()).count();
     if active != 1 {
         found.push(format!("{active} processes run controllers and scheduler"));

@@ -1,6 +1,7 @@
-//! Simulated users of kubectl: they create, change and delete workloads, services and namespaces, and taint nodes.
+//! Simulated users of kubectl: they create, change and delete workloads, services, claims and namespaces, and taint nodes.
 
 mod jobs_and_stateful_sets;
+mod volumes;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -67,10 +68,12 @@ pub enum UserAction {
     DeletePod,
     /// Create a pod and bind it manually.
     PlacePod,
+    /// Create volumes, and create and delete claims and pods that use them.
+    Volume,
 }
 
 /// Actions with their relative frequency.
-const ACTIONS: [(UserAction, usize); 14] = [
+const ACTIONS: [(UserAction, usize); 15] = [
     (UserAction::Create, 4),
     (UserAction::Scale, 3),
     (UserAction::RollOut, 2),
@@ -85,6 +88,7 @@ const ACTIONS: [(UserAction, usize); 14] = [
     (UserAction::Label, 1),
     (UserAction::DeletePod, 3),
     (UserAction::PlacePod, 1),
+    (UserAction::Volume, 3),
 ];
 
 /// Starts `count` users. `action` happens more often than the others. Without it, the seed may select some actions.
@@ -172,6 +176,7 @@ impl KubectlUsers {
             }
             UserAction::DeletePod => self.delete_pod(client, namespace).await,
             UserAction::PlacePod => self.place_pod(client, namespace).await,
+            UserAction::Volume => self.volume(client, namespace).await,
         }
     }
 
@@ -381,8 +386,12 @@ impl KubectlUsers {
         client.send_object(Method::POST, &format!("{path}/{name}/binding"), &binding).await.map(drop)
     }
 
-    /// Removes all taints and uncordons all nodes. Retries until this succeeds.
+    /// Removes all taints, uncordons all nodes, and deletes pods that cannot get their volume. Retries until this
+    /// succeeds.
     pub async fn tidy_up(self: Rc<Self>) {
+        while self.delete_blocked_pods().await.is_err() {
+            self.sim.sleep(SECOND).await;
+        }
         for node in &self.nodes {
             let path = format!("/api/v1/nodes/{node}");
             let body = json!({"spec": {"unschedulable": null,
