@@ -14,7 +14,6 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     subresources: &[STATUS],
-    no_controller: true,
     validate,
     columns: COLUMNS,
     access: Access::EDIT,

@@ -11,7 +11,6 @@ pub const KIND: Kind = Kind {
         short: &[],
         categories: &[],
     },
-    no_controller: true,
     set_defaults,
     validate,
     validate_update: |new, old, errors| {
