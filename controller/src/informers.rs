@@ -41,6 +41,16 @@ struct TypedInformers<'a> {
     pending: &'a CacheSync,
     stop: &'a CancellationToken,
     tasks: &'a mut JoinSet<()>,
+    /// Watched kinds that were not started, because they are not built in.
+    custom: Vec<CustomKind>,
+}
+
+/// Custom resource that a controller watches.
+struct CustomKind {
+    resource: RestMapping,
+    start: fn(&mut TypedInformers<'_>),
+    /// See [`CacheUpdate::reset`].
+    reset: fn(&mut CacheUpdate, bool),
 }
 
 impl InformerStarter for TypedInformers<'_> {
@@ -57,6 +67,14 @@ impl InformerStarter for TypedInformers<'_> {
             self.tasks,
         );
     }
+
+    fn start_when_served<K: Object>(&mut self) {
+        self.custom.push(CustomKind {
+            resource: RestMapping::of::<K>(),
+            start: |typed| typed.start::<K>(None),
+            reset: |cache, is_served| cache.reset::<K>(is_served),
+        });
+    }
 }
 
 /// Starts all informers. The returned future completes when they are synced.
@@ -68,8 +86,10 @@ pub(crate) fn start(
     tasks: &mut JoinSet<()>,
 ) -> impl Future<Output = ()> + use<> {
     let pending = CacheSync(Arc::new(watch::Sender::new(0)));
-    let mut typed = TypedInformers { workers, informers, pending: &pending, stop, tasks };
-    let informed = workers.manager.start_informers(&mut typed);
+    let mut typed = TypedInformers { workers, informers, pending: &pending, stop, tasks, custom: Vec::new() };
+    let mut informed = workers.manager.start_informers(&mut typed);
+    let custom = typed.custom;
+    informed.retain(|resource| custom.iter().all(|kind| kind.resource != *resource));
     // Counts itself as pending until it has started its informers.
     let pending_metadata = CacheSync(Arc::new(watch::Sender::new(1)));
     let metadata_informers = MetadataInformers {
@@ -78,6 +98,7 @@ pub(crate) fn start(
         pending: pending_metadata.clone(),
         stop: stop.clone(),
         informed,
+        custom,
         started: Vec::new(),
         changed: Arc::new(tokio::sync::Notify::new()),
     };
@@ -146,7 +167,8 @@ async fn process_changes<T: CacheObject>(
     }
 }
 
-/// Runs a metadata informer for each resource without a typed informer.
+/// Runs an informer for each served resource that has none yet. It caches only metadata, unless a controller watches the
+/// kind.
 struct MetadataInformers {
     workers: Arc<Workers>,
     informers: InformerFactory,
@@ -154,6 +176,7 @@ struct MetadataInformers {
     stop: CancellationToken,
     /// Resources with an informer.
     informed: Vec<RestMapping>,
+    custom: Vec<CustomKind>,
     /// Resources whose informer was started here.
     started: Vec<RestMapping>,
     changed: Arc<tokio::sync::Notify>,
@@ -181,31 +204,48 @@ impl MetadataInformers {
     fn update_resources(&mut self, resources: ApiResources, tasks: &mut JoinSet<()>) {
         let watchable = resources.watchable.clone();
         self.stop_unserved(&resources);
-        self.workers.update_cache(|cache| cache.set_api_resources(resources));
+        self.workers.update_cache(|cache| {
+            for kind in self.custom.iter().filter(|kind| !self.informed.contains(&kind.resource)) {
+                (kind.reset)(cache, watchable.contains(&kind.resource));
+            }
+            cache.set_api_resources(resources);
+        });
         for resource in watchable {
             if self.informed.contains(&resource) {
                 continue;
             }
-            let informer = self.informers.metadata(resource.clone(), ListScope::all());
-            if API_DEFINITIONS.contains(&&*resource.plural) {
-                tasks.spawn(watch_definitions(
-                    informer.subscribe(),
-                    self.workers.clone(),
-                    self.changed.clone(),
-                ));
+            if let Some(kind) = self.custom.iter().find(|kind| kind.resource == resource) {
+                let Self { workers, informers, pending, stop, .. } = &*self;
+                (kind.start)(&mut TypedInformers {
+                    workers,
+                    informers,
+                    pending,
+                    stop,
+                    tasks,
+                    custom: Vec::new(),
+                });
+            } else {
+                self.start_metadata_informer(&resource, tasks);
             }
-            spawn_informer(
-                &self.workers,
-                informer,
-                resource.clone(),
-                |cache, resource, change| cache.apply_metadata(resource, change),
-                &self.pending,
-                &self.stop,
-                tasks,
-            );
             self.started.push(resource.clone());
             self.informed.push(resource);
         }
+    }
+
+    fn start_metadata_informer(&self, resource: &RestMapping, tasks: &mut JoinSet<()>) {
+        let informer = self.informers.metadata(resource.clone(), ListScope::all());
+        if API_DEFINITIONS.contains(&&*resource.plural) {
+            tasks.spawn(watch_definitions(informer.subscribe(), self.workers.clone(), self.changed.clone()));
+        }
+        spawn_informer(
+            &self.workers,
+            informer,
+            resource.clone(),
+            |cache, resource, change| cache.apply_metadata(resource, change),
+            &self.pending,
+            &self.stop,
+            tasks,
+        );
     }
 
     /// Stops informers of resources that are no longer served: they would retry forever. Those of unavailable APIs

@@ -113,6 +113,11 @@ impl<'a> Cache<'a> {
         self.snapshot.table()
     }
 
+    /// Whether objects of a custom resource are missing, because it is served but has not been listed yet.
+    pub fn is_listing<K: Object>(&self) -> bool {
+        self.table::<K>().is_some_and(Table::is_listing)
+    }
+
     /// Returns an object by key.
     pub fn get<K: Object>(&self, key: &Key) -> Option<&'a Arc<K>> {
         self.table()?.get(key)

@@ -127,6 +127,9 @@ impl InformerStarter for TypedInformers<'_> {
             |cache, _, change| cache.apply(change),
         );
     }
+
+    // Simulated clusters have no CRDs.
+    fn start_when_served<K: Object>(&mut self) {}
 }
 
 fn start_informers(

@@ -41,6 +41,8 @@ pub struct Table<K> {
     pending_writes: OrdSet<Key>,
     /// Revisions of such objects that we have deleted since. The watch must not restore an earlier state of them.
     deleted_writes: OrdMap<Key, u64>,
+    /// Whether the first list of a custom resource is still missing.
+    is_listing: bool,
 }
 
 // === impl Table ===
@@ -56,6 +58,7 @@ impl<K> Default for Table<K> {
             latest_revision: 0,
             pending_writes: OrdSet::new(),
             deleted_writes: OrdMap::new(),
+            is_listing: false,
         }
     }
 }
@@ -71,6 +74,7 @@ impl<K> Clone for Table<K> {
             latest_revision: self.latest_revision,
             pending_writes: self.pending_writes.clone(),
             deleted_writes: self.deleted_writes.clone(),
+            is_listing: self.is_listing,
         }
     }
 }
@@ -141,6 +145,21 @@ impl<K: Object> Table<K> {
         let first = (target.clone(), Key::new("", ""));
         let keys = self.by_reference.range(first..).take_while(move |(each, _)| *each == target);
         keys.filter_map(|(_, key)| self.objects.get(key))
+    }
+
+    /// Whether objects are missing because the first list is not complete.
+    pub fn is_listing(&self) -> bool {
+        self.is_listing
+    }
+
+    /// Forgets everything. `is_listing` says whether a list follows.
+    pub fn reset(&mut self, is_listing: bool) {
+        *self = Self { is_listing, ..Self::default() };
+    }
+
+    /// Applies the end of the first list.
+    pub fn listed(&mut self) {
+        self.is_listing = false;
     }
 
     /// Applies an object from the watch or a list.

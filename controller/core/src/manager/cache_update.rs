@@ -42,7 +42,7 @@ impl<'m> CacheUpdate<'m> {
         match change {
             CacheChange::Applied { new, .. } => self.update_table(|table| table.applied(new)),
             CacheChange::Deleted { last } => self.update_table::<K>(|table| table.deleted(&last)),
-            CacheChange::Synced => {}
+            CacheChange::Synced => Arc::make_mut(self.snapshot).update(Table::<K>::listed),
             CacheChange::Relisted { resource_version } => {
                 let revision = resource_version.parse().unwrap_or(0);
                 let deleted =
@@ -50,6 +50,11 @@ impl<'m> CacheUpdate<'m> {
                 deleted.into_iter().for_each(|change| self.object_changed(change));
             }
         }
+    }
+
+    /// Forgets all objects of a custom resource. If it `is_served`, the cache is incomplete until its informer is synced.
+    pub fn reset<K: Object>(&mut self, is_served: bool) {
+        Arc::make_mut(self.snapshot).update(|table: &mut Table<K>| table.reset(is_served));
     }
 
     /// Applies a change that a metadata informer reports.

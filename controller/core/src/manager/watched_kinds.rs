@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use api::registry::ResourceRegistry;
 #[cfg(test)]
 use client_core::reflector::CacheChange;
 
@@ -23,6 +24,10 @@ pub trait InformerStarter {
     /// Watches a kind: all its objects, or those with one name in all namespaces. Each change must be passed to
     /// [`CacheUpdate::apply`].
     fn start<K: Object>(&mut self, name: Option<&'static str>);
+
+    /// Watches all objects of a custom resource whenever it is served. Before an informer starts and after it has
+    /// stopped, [`CacheUpdate::reset`] must be called.
+    fn start_when_served<K: Object>(&mut self);
 }
 
 /// Watches of all controllers.
@@ -236,8 +241,12 @@ impl<S: InformerStarter, C> Watches<C> for InformersOf<'_, '_, S, C> {
 
     fn add_watch<K: Object>(&mut self, _: Option<ChangeHandler<C, K>>) {
         let StartedInformers { kinds, starter, types } = &mut *self.started;
-        if types.insert(TypeId::of::<K>()) {
-            starter.start::<K>(kinds.of::<K>().and_then(KindWatches::only_name));
+        if !types.insert(TypeId::of::<K>()) {
+            return;
+        }
+        match ResourceRegistry::builtin().by_type(K::API_VERSION, K::KIND) {
+            Some(_) => starter.start::<K>(kinds.of::<K>().and_then(KindWatches::only_name)),
+            None => starter.start_when_served::<K>(),
         }
     }
 
