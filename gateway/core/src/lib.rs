@@ -6,6 +6,7 @@
 mod cors;
 pub mod filter;
 pub mod forwarded;
+pub mod fragment;
 mod hostname;
 mod matcher;
 pub mod message;

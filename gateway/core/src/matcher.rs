@@ -34,6 +34,18 @@ enum ValueMatcher {
     Regex(Regex),
 }
 
+// === impl Match ===
+
+impl Match {
+    /// Checks that the gateway can use the match.
+    ///
+    /// # Errors
+    /// The message that says what is invalid.
+    pub fn validate(&self) -> Result<(), String> {
+        Matcher::new(self).map(drop)
+    }
+}
+
 // === impl Matcher ===
 
 impl Matcher {

@@ -1,0 +1,203 @@
+//! Fragments: the parts of the configuration that single API objects contribute, and how a node combines them.
+//!
+//! Controllers translate each Ingress, Gateway, ListenerSet and route into a [`Fragment`], and publish it in a Secret of
+//! its own. Nodes read only these Secrets, and add the endpoints of Services (docs/adr/018-gateway-fragments.md).
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Certificate, Config, Listener, Protocol, Route, Service, StreamRoute, VirtualHost};
+
+/// Namespace of the Secrets with fragments.
+pub const NAMESPACE: &str = "kube-system";
+/// Type of the Secrets with fragments. Nodes may list and watch them.
+pub const SECRET_TYPE: &str = "orlop.dev/gateway";
+/// Key in such a Secret whose value is the fragment, as JSON.
+pub const SECRET_KEY: &str = "fragment.json";
+
+/// Part of the configuration that one API object contributes. It is the same for all nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Fragment {
+    /// Object that was translated.
+    pub source: Source,
+    /// Virtual hosts.
+    pub hosts: Vec<Host>,
+    /// Routes for virtual hosts of any fragment.
+    pub attachments: Vec<Attachment>,
+    /// Services of the routes, by their key in [`Config::services`].
+    pub services: BTreeMap<String, ServicePort>,
+    /// Certificates of the virtual hosts and services, by their key in [`Config::certificates`].
+    pub certificates: BTreeMap<String, Certificate>,
+}
+
+/// Object that a fragment was translated from. The order is that of precedence: by age, then namespace and name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Source {
+    /// Creation time, in seconds since 1970.
+    pub created: i64,
+    /// Namespace.
+    pub namespace: String,
+    /// Name.
+    pub name: String,
+    /// Kind.
+    pub kind: String,
+    /// Group and version.
+    pub api_version: String,
+    /// UID.
+    pub uid: String,
+}
+
+/// Virtual host with the sockets that serve it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// Name that attachments refer to. Hosts with the same one are combined, and have the certificates of all.
+    pub id: String,
+    /// Local address.
+    pub address: Address,
+    /// TCP port.
+    pub port: u16,
+    /// Hostname and protocol, without routes.
+    pub host: VirtualHost,
+}
+
+/// Local address of a virtual host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Address {
+    /// All addresses of each node.
+    All,
+    /// Main address of each node. It also serves those hosts of [`Address::All`] that have a compatible protocol.
+    Node,
+    /// Address that can move between nodes.
+    Floating(IpAddr),
+}
+
+/// Routes with the virtual hosts that get them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attachment {
+    /// Values of [`Host::id`]. Unknown ones are ignored.
+    pub hosts: Vec<String>,
+    /// Routes for HTTP and HTTPS hosts.
+    pub routes: Vec<Route>,
+    /// Routes for TLS and TCP hosts.
+    pub stream_routes: Vec<StreamRoute>,
+    /// Whether the routes come after all others, like the default backend of an Ingress.
+    pub is_fallback: bool,
+}
+
+/// Port of a Service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServicePort {
+    /// Namespace of the Service.
+    pub namespace: String,
+    /// Name of the Service.
+    pub name: String,
+    /// Name of the port, which is also its name in EndpointSlices. Can be empty.
+    pub port_name: String,
+    /// How to connect, without endpoints.
+    pub service: Service,
+}
+
+/// Returns the configuration of the node with the address `node`. `endpoints` returns those of a Service's port.
+pub fn combine<'a>(
+    fragments: impl IntoIterator<Item = &'a Fragment>,
+    node: IpAddr,
+    endpoints: impl Fn(&ServicePort) -> Vec<SocketAddr>,
+) -> Config {
+    let mut fragments: Vec<&Fragment> = fragments.into_iter().collect();
+    fragments.sort_by_key(|fragment| &fragment.source);
+    let mut config = Config { listeners: listeners(virtual_hosts(&fragments), node), ..Config::default() };
+    for fragment in fragments {
+        config.certificates.extend(fragment.certificates.clone());
+        for (key, port) in &fragment.services {
+            let service = || Service { endpoints: endpoints(port), ..port.service.clone() };
+            config.services.entry(key.clone()).or_insert_with(service);
+        }
+    }
+    config
+}
+
+/// Returns the virtual hosts of all fragments, with their routes.
+fn virtual_hosts(fragments: &[&Fragment]) -> Vec<Host> {
+    let mut hosts: BTreeMap<&str, Host> = BTreeMap::new();
+    for host in fragments.iter().flat_map(|fragment| &fragment.hosts) {
+        let Some(first) = hosts.get_mut(&*host.id) else {
+            hosts.insert(&host.id, host.clone());
+            continue;
+        };
+        if let (Protocol::Https(first, _), Protocol::Https(tls, _)) =
+            (&mut first.host.protocol, &host.host.protocol)
+        {
+            let is_new = |key: &&String| !first.certificates.contains(key);
+            let added: Vec<String> = tls.certificates.iter().filter(is_new).cloned().collect();
+            first.certificates.extend(added);
+        }
+    }
+    let mut attachments: Vec<&Attachment> =
+        fragments.iter().flat_map(|fragment| &fragment.attachments).collect();
+    attachments.sort_by_key(|attachment| attachment.is_fallback);
+    for attachment in attachments {
+        for id in &attachment.hosts {
+            match hosts.get_mut(&**id).map(|host| &mut host.host.protocol) {
+                Some(Protocol::Http(routes) | Protocol::Https(_, routes)) => {
+                    routes.extend_from_slice(&attachment.routes);
+                }
+                Some(
+                    Protocol::TlsPassthrough(routes)
+                    | Protocol::TlsTerminate(_, routes)
+                    | Protocol::Tcp(routes),
+                ) => {
+                    routes.extend_from_slice(&attachment.stream_routes);
+                }
+                None => {}
+            }
+        }
+    }
+    hosts.into_values().collect()
+}
+
+/// Groups virtual hosts by socket.
+fn listeners(hosts: Vec<Host>, node: IpAddr) -> Vec<Listener> {
+    let mut sockets: BTreeMap<SocketAddr, Vec<VirtualHost>> = BTreeMap::new();
+    for host in hosts {
+        add_if_compatible(sockets.entry(host.socket(node)).or_default(), host.host);
+    }
+    // A socket with the node's address receives the connections that the one for all addresses would get.
+    let shadowing: Vec<SocketAddr> = sockets.keys().copied().filter(|socket| socket.ip() == node).collect();
+    for socket in shadowing {
+        let all = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), socket.port());
+        for host in sockets.get(&all).cloned().unwrap_or_default() {
+            add_if_compatible(sockets.entry(socket).or_default(), host);
+        }
+    }
+    sockets.into_iter().map(|(address, hosts)| Listener { address, hosts }).collect()
+}
+
+/// Adds a virtual host to those of a socket, unless the socket could not tell their protocols apart.
+fn add_if_compatible(hosts: &mut Vec<VirtualHost>, host: VirtualHost) {
+    let is_compatible = |first: &VirtualHost| match (&first.protocol, &host.protocol) {
+        (Protocol::Http(_), Protocol::Http(_)) => true,
+        (Protocol::Http(_) | Protocol::Tcp(_), _) | (_, Protocol::Http(_) | Protocol::Tcp(_)) => false,
+        _ => true,
+    };
+    if hosts.first().is_none_or(is_compatible) {
+        hosts.push(host);
+    }
+}
+
+// === impl Host ===
+
+impl Host {
+    /// Returns the socket that serves the host on the node with the address `node`.
+    pub fn socket(&self, node: IpAddr) -> SocketAddr {
+        let ip = match self.address {
+            Address::All => Ipv4Addr::UNSPECIFIED.into(),
+            Address::Node => node,
+            Address::Floating(ip) => ip,
+        };
+        SocketAddr::new(ip, self.port)
+    }
+}
