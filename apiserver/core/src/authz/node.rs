@@ -39,6 +39,7 @@ pub fn authorize(state: &ClusterState<'_>, node: &str, attributes: &AuthzAttribu
         ("", "configmaps") | ("resource.k8s.io", "resourceclaims") => {
             authorize_referenced(state, node, attributes)
         }
+        ("", "secrets") if selects_gateway_fragments(attributes) => allow(),
         ("", "secrets") => match authorize_referenced(state, node, attributes) {
             AuthzDecision::NoOpinion(_) if volumes::needs_secret(state, node, attributes) => allow(),
             decision => decision,
@@ -75,6 +76,15 @@ fn no_opinion(why: impl Into<String>) -> AuthzDecision {
 
 fn allow() -> AuthzDecision {
     AuthzDecision::Allow(String::new())
+}
+
+/// Whether a request reads only the Secrets in which controllers publish the configuration of the gateway. These contain
+/// the certificates that are served, so nodes need no access to the Secrets of Ingresses and Gateways.
+fn selects_gateway_fragments(attributes: &AuthzAttributes<'_>) -> bool {
+    matches!(attributes.verb, "list" | "watch")
+        && attributes.namespace == "kube-system"
+        && attributes.name.is_empty()
+        && attributes.field_selector == "type=orlop.dev/gateway"
 }
 
 /// Secrets, ConfigMaps and claims: a node may read single objects that one of its pods refers to.
