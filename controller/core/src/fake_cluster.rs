@@ -8,7 +8,7 @@ use std::time::Duration;
 use client_core::clock::ClockReading;
 use client_core::reflector::CacheChange;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -173,7 +173,9 @@ impl FakeCluster {
 
     /// Updates the cache like the informers: a metadata informer reports objects that have no typed one.
     fn notify(&mut self, plural: &str, object: &Value, is_created: bool, is_deleted: bool) {
-        let Some((resource, only_name)) = self.manager.watched_kind(plural) else {
+        // Of Secrets, controllers watch only the metadata.
+        let secrets = || (plural == "secrets").then(|| (RestMapping::of::<Secret>(), Some("")));
+        let Some((resource, only_name)) = self.manager.watched_kind(plural).or_else(secrets) else {
             panic!("no controller watches {plural}")
         };
         let name = object["metadata"]["name"].as_str();

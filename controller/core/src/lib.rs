@@ -14,6 +14,7 @@ mod endpoint;
 mod endpoint_slice;
 mod ephemeral_volume;
 mod garbage_collector;
+mod gateway;
 mod horizontal_pod_autoscaler;
 mod job;
 mod load_balancer;

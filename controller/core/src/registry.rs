@@ -3,6 +3,7 @@
 use api::rbac::ComponentRole;
 
 use crate::controller::Controller;
+use crate::gateway;
 use crate::settings::ControllerSettings;
 use crate::{
     attach_detach, crd_finalizer, cron_job, daemon_set, deployment, disruption, endpoint, endpoint_slice,
@@ -37,6 +38,9 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| endpoint::EndpointController);
     registry.add(|_| endpoint_slice::EndpointSliceController);
     registry.add(load_balancer::LoadBalancerController::new);
+    registry.add(|_| gateway::classes::ClassController);
+    registry.add(|_| gateway::ingress::IngressController::default());
+    registry.add(|_| gateway::gateway_api::GatewayController::default());
     registry.add(|_| horizontal_pod_autoscaler::HorizontalController::default());
     registry.add(|_| namespace::NamespaceController);
     registry.add(|_| crd_finalizer::CrdFinalizer::default());

@@ -1,0 +1,21 @@
+//! Controllers of Ingress and Gateway API.
+//!
+//! They translate objects into fragments of the gateway's configuration (`gateway_core::fragment`), and publish these
+//! for the nodes. The status of an object is a result of the same translation, so it says what is really served.
+
+pub mod classes;
+pub mod gateway_api;
+pub mod ingress;
+
+mod annotations;
+mod hostname;
+mod kinds;
+mod publisher;
+mod service_port;
+mod tls_cache;
+
+/// Name of Orlop in `spec.controller` of an IngressClass and in `spec.controllerName` of a GatewayClass.
+pub const CONTROLLER_NAME: &str = "orlop.dev/gateway";
+
+#[cfg(test)]
+mod test_cluster;

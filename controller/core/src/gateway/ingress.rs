@@ -1,0 +1,279 @@
+//! Ingress controller: translates the Ingresses of Orlop's classes, and writes the addresses of the nodes to their status.
+//!
+//! All these Ingresses share the ports 80 and 443. Each hostname has one virtual host on each port, with the rules of all
+//! Ingresses for that name.
+
+use std::collections::BTreeSet;
+
+use api::rbac::{READ, Rule};
+use client_core::load_balancer::{is_excluded, node_address};
+use gateway_core::fragment::{Address, Attachment, Fragment, Host};
+use gateway_core::model::{
+    Backend, Filter, Match, PathMatch, Protocol, Redirect, Route, ServerTls, VirtualHost,
+};
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, IngressRule, IngressSpec};
+use serde_json::json;
+
+use super::classes::IS_DEFAULT;
+use super::publisher::{Publication, Publisher, only_key, source};
+use super::service_port::{self, PortRef};
+use super::tls_cache::TlsReader;
+use super::{CONTROLLER_NAME, annotations, hostname};
+use crate::cache::{Cache, Key};
+use crate::controller::{Context, Controller};
+use crate::metadata::{annotation, is_terminating, name, namespace, uid};
+use crate::node::is_node_ready;
+use crate::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::watches::Watches;
+
+/// Deprecated annotation of an Ingress with the name of its class.
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+
+/// Controller of Ingresses.
+pub struct IngressController(Publisher);
+
+/// Translation of one Ingress.
+struct Translation<'a> {
+    ingress: &'a Ingress,
+    spec: &'a IngressSpec,
+    fragment: Fragment,
+    problems: Vec<String>,
+}
+
+/// Ports and hostnames of the virtual hosts of all Ingresses.
+type AllHosts = BTreeSet<(u16, String)>;
+
+// === impl IngressController ===
+
+impl Default for IngressController {
+    fn default() -> Self {
+        Self(Publisher::new("orlop-ingress-"))
+    }
+}
+
+impl Controller for IngressController {
+    const NAME: &'static str = "ingress-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "networking.k8s.io", resources: &["ingressclasses", "ingresses"], verbs: READ },
+        Rule { group: "networking.k8s.io", resources: &["ingresses/status"], verbs: &["patch"] },
+        Rule { group: "", resources: &["nodes", "services"], verbs: READ },
+        Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "list", "patch"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        let if_used = |cache: &Cache| cache.all::<Ingress>().next().map(|_| only_key()).unwrap_or_default();
+        w.all_metadata(|controller, change| controller.0.keys(change))
+            .maps::<Ingress>(|_, _| only_key())
+            .maps::<IngressClass>(move |_, change| if_used(&change.cache))
+            .maps::<Service>(move |_, change| if_used(&change.cache))
+            .when(|change| change.differs(|service| &service.spec))
+            .maps::<Node>(move |_, change| if_used(&change.cache))
+            .when(|change| change.differs(published_address));
+    }
+
+    fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
+        self.0.plan(cx, |tls, publication| translate(cache, tls, publication))
+    }
+}
+
+fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) {
+    let mut translations = Vec::new();
+    for ingress in cache.all::<Ingress>() {
+        match ingress.spec.as_ref().filter(|_| is_served(cache, ingress)) {
+            Some(spec) => translations.push(Translation::new(ingress, spec, tls)),
+            None if publication.was_published(uid(&**ingress)) => publication.write(status(ingress, &[])),
+            None => {}
+        }
+    }
+    let hosts = translations.iter().flat_map(|translation| &translation.fragment.hosts);
+    let hosts: AllHosts = hosts.map(|host| (host.port, host.host.hostname.clone())).collect();
+    let addresses: Vec<String> = cache.all::<Node>().filter_map(|node| published_address(node)).collect();
+    for mut translation in translations {
+        translation.add_routes(cache, &hosts);
+        let Translation { ingress, fragment, problems, .. } = translation;
+        publication.publish(&InvolvedObject::of(ingress), &fragment, problems);
+        publication.write(status(ingress, &addresses));
+    }
+}
+
+/// Whether Orlop serves an Ingress: its class is one of Orlop's, or it names none and only such classes are the default.
+pub fn is_served(cache: &Cache, ingress: &Ingress) -> bool {
+    let is_ours = |class: &IngressClass| {
+        class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER_NAME)
+    };
+    let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    // Admission sets the field of an Ingress that is created without a class; a later annotation overrides that.
+    let has_our_class = match annotation(&ingress.metadata, CLASS_ANNOTATION).or(field) {
+        Some(class) => cache.named::<IngressClass>("", class).is_some_and(|class| is_ours(class)),
+        None => {
+            let classes = cache.all::<IngressClass>();
+            let mut defaults =
+                classes.filter(|class| annotation(&class.metadata, IS_DEFAULT) == Some("true")).peekable();
+            defaults.peek().is_some() && defaults.all(|class| is_ours(class))
+        }
+    };
+    has_our_class && !is_terminating(ingress)
+}
+
+/// Returns the address of a node that clients should use.
+fn published_address(node: &Node) -> Option<String> {
+    node_address(node)
+        .filter(|_| is_node_ready(node) && !is_excluded(node))
+        .map(|address| address.to_string())
+}
+
+/// Returns the write that sets the addresses in the status, unless it has them.
+fn status(ingress: &Ingress, addresses: &[String]) -> Option<PlannedWrite> {
+    let current = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    if current.into_iter().flatten().map(|entry| entry.ip.as_ref()).eq(addresses.iter().map(Some)) {
+        return None;
+    }
+    let entries: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
+    let body = json!({"status": {"loadBalancer": {"ingress": (!entries.is_empty()).then_some(entries)}}});
+    Some(merge_patch_at_revision::<Ingress>(&ingress.metadata, Some("status"), body))
+}
+
+fn host_id(port: u16, hostname: &str) -> String {
+    format!("{hostname}:{port}")
+}
+
+fn rule_host(rule: &IngressRule) -> &str {
+    rule.host.as_deref().unwrap_or_default()
+}
+
+// === impl Translation ===
+
+impl<'a> Translation<'a> {
+    /// Begins a translation with the virtual hosts.
+    fn new(ingress: &'a Ingress, spec: &'a IngressSpec, tls: &TlsReader) -> Self {
+        let fragment = Fragment { source: source(ingress), ..Fragment::default() };
+        let mut translation = Self { ingress, spec, fragment, problems: Vec::new() };
+        let hostnames = translation.hostnames();
+        for hostname in &hostnames {
+            translation.add_host(HTTP_PORT, hostname, Protocol::Http(Vec::new()));
+        }
+        for entry in spec.tls.iter().flatten() {
+            let Some(secret) = entry.secret_name.as_deref().filter(|secret| !secret.is_empty()) else {
+                continue;
+            };
+            let key = Key::new(namespace(ingress), secret);
+            // Without a certificate the host still exists, so that ACME can answer its challenge there.
+            let mut settings = ServerTls::default();
+            match tls.certificate(&key) {
+                Ok(certificate) => {
+                    settings.certificates.push(key.to_string());
+                    translation.fragment.certificates.insert(key.to_string(), certificate);
+                }
+                Err(problem) => translation.report(problem),
+            }
+            let listed: BTreeSet<&str> = entry.hosts.iter().flatten().map(String::as_str).collect();
+            for hostname in if listed.is_empty() { &hostnames } else { &listed } {
+                translation.add_host(HTTPS_PORT, hostname, Protocol::Https(settings.clone(), Vec::new()));
+            }
+        }
+        translation
+    }
+
+    /// Returns the hostnames that the Ingress has routes for. A default backend is for all names.
+    fn hostnames(&self) -> BTreeSet<&'a str> {
+        let all = self.spec.default_backend.as_ref().map(|_| "");
+        self.spec.rules.iter().flatten().map(rule_host).chain(all).collect()
+    }
+
+    fn add_host(&mut self, port: u16, hostname: &str, protocol: Protocol) {
+        let host = VirtualHost { hostname: hostname.to_owned(), protocol };
+        self.fragment.hosts.push(Host { id: host_id(port, hostname), address: Address::All, port, host });
+    }
+
+    fn report(&mut self, problem: String) {
+        if !self.problems.contains(&problem) {
+            self.problems.push(problem);
+        }
+    }
+
+    fn add_routes(&mut self, cache: &Cache, hosts: &AllHosts) {
+        let (spec, meta) = (self.spec, &self.ingress.metadata);
+        let max_body_bytes = annotations::max_body_bytes(meta).map_err(|problem| self.report(problem));
+        let redirects =
+            annotations::ssl_redirect(meta).map_err(|problem| self.report(problem)).unwrap_or(false);
+        let template = Route {
+            name: format!("Ingress/{}/{}", namespace(self.ingress), name(self.ingress)),
+            single_label_wildcard: true,
+            max_body_bytes: max_body_bytes.unwrap_or_default(),
+            ..Route::default()
+        };
+        for rule in spec.rules.iter().flatten() {
+            let routes = rule.http.iter().flat_map(|http| &http.paths).map(|path| {
+                let text =
+                    path.path.clone().filter(|text| !text.is_empty()).unwrap_or_else(|| "/".to_owned());
+                // `ImplementationSpecific` is a prefix too.
+                let matched =
+                    if path.path_type == "Exact" { PathMatch::Exact(text) } else { PathMatch::Prefix(text) };
+                let matches = vec![Match { path: matched, ..Match::default() }];
+                Route { matches, backends: vec![self.backend(cache, &path.backend)], ..template.clone() }
+            });
+            let attachment = Attachment { routes: routes.collect(), ..Attachment::default() };
+            self.attach(attachment, rule_host(rule), redirects, hosts);
+        }
+        if let Some(backend) = &spec.default_backend {
+            let route = Route { backends: vec![self.backend(cache, backend)], ..template };
+            // For its own hostnames, it has precedence over the default backends of older Ingresses.
+            for hostname in self.hostnames() {
+                let attachment =
+                    Attachment { routes: vec![route.clone()], is_fallback: true, ..Attachment::default() };
+                self.attach(attachment, hostname, redirects, hosts);
+            }
+        }
+    }
+
+    /// Restricts routes to a hostname, and attaches them to all virtual hosts that can get requests for it.
+    fn attach(&mut self, mut attachment: Attachment, hostname: &str, redirects: bool, hosts: &AllHosts) {
+        let ids = |port: u16| -> Vec<String> {
+            let matching =
+                hosts.iter().filter(|(each, host)| *each == port && hostname::intersect(host, hostname));
+            matching.map(|(_, host)| host_id(port, host)).collect()
+        };
+        if !hostname.is_empty() {
+            attachment.routes.iter_mut().for_each(|route| route.hostnames = vec![hostname.to_owned()]);
+        }
+        attachment.hosts = ids(HTTPS_PORT);
+        if redirects {
+            let redirect = Redirect {
+                scheme: Some("https".into()),
+                hostname: None,
+                port: None,
+                path: None,
+                status: 308,
+            };
+            let mut plain = Attachment { hosts: ids(HTTP_PORT), ..attachment.clone() };
+            for route in &mut plain.routes {
+                (route.filters, route.backends) = (vec![Filter::Redirect(redirect.clone())], Vec::new());
+            }
+            self.fragment.attachments.push(plain);
+        } else {
+            attachment.hosts.extend(ids(HTTP_PORT));
+        }
+        self.fragment.attachments.push(attachment);
+    }
+
+    fn backend(&mut self, cache: &Cache, backend: &IngressBackend) -> Backend {
+        let port = backend.service.as_ref().and_then(|service| Some((&service.name, service.port.as_ref()?)));
+        let found =
+            port.ok_or_else(|| "only Services can be backends".to_owned()).and_then(|(service, port)| {
+                let port = match port.name.as_deref().filter(|name| !name.is_empty()) {
+                    Some(name) => PortRef::Name(name),
+                    None => PortRef::Number(port.number.unwrap_or_default()),
+                };
+                service_port::find(cache, &Key::new(namespace(self.ingress), service.as_str()), port)
+            });
+        let port = found.map_err(|problem| self.report(problem)).ok();
+        let service = port.map(|port| service_port::add(&mut self.fragment, port));
+        Backend { service, weight: 1, filters: Vec::new() }
+    }
+}
+
+#[cfg(test)]
+mod tests;
