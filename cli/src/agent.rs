@@ -4,6 +4,7 @@
 //! agent writes the file itself when it joins a cluster (`join`).
 
 mod cert_reload;
+mod gateway_args;
 mod host_args;
 mod join;
 mod server_list;
@@ -346,5 +347,6 @@ fn agent_config(
     config.cluster_dns = vec![file.networks.cluster_dns.into()];
     config.cluster_domain = file.networks.cluster_domain.clone();
     config.tunnels = tunnels;
+    config.gateway_metrics = |state_dir| Box::pin(gateway::metrics(state_dir));
     Ok(config)
 }

@@ -28,6 +28,7 @@ mod data_dir;
 mod demo;
 mod demo_server;
 mod doctor;
+mod gateway_process;
 mod help;
 mod host_dns;
 mod image;
@@ -123,6 +124,11 @@ enum InternalCommand {
     Workload(demo_server::DemoServerArgs),
     /// Process of `orlop doctor`.
     ProbeHost,
+    /// Gateway of a node.
+    Gateway {
+        /// Settings from the agent.
+        argument: String,
+    },
 }
 
 fn main() -> ExitCode {
@@ -158,6 +164,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Component(ComponentCommand::Proxy(arguments)) => run_daemon(standalone::proxy(arguments)),
         Command::Internal(InternalCommand::ProbeHost) => Ok(doctor::probe_process::run()),
+        Command::Internal(InternalCommand::Gateway { argument }) => {
+            start_log("warn");
+            gateway_process::run(argument).map(|()| ExitCode::SUCCESS)
+        }
         Command::Internal(InternalCommand::Workload(arguments)) => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(demo_server::run(arguments))?;
@@ -191,8 +201,8 @@ fn run_daemon(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resul
     run_with_log(async { daemon.await.map(|()| true) }, "warn")
 }
 
-/// Runs a task with a log on stderr. The task returns whether it succeeded. `level` is the default log level.
-fn run_with_log(task: impl Future<Output = anyhow::Result<bool>>, level: &str) -> anyhow::Result<ExitCode> {
+/// Starts the log on stderr. `level` is the default log level.
+fn start_log(level: &str) {
     // kube-client also logs errors that it returns, so they would be reported twice.
     let default = || EnvFilter::new(format!("{level},kube_client=off"));
     let filter = EnvFilter::try_from_env("ORLOP_LOG").unwrap_or_else(|_| default());
@@ -203,6 +213,11 @@ fn run_with_log(task: impl Future<Output = anyhow::Result<bool>>, level: &str) -
         // Reports errors of stderr on stderr, which panics when the terminal was closed.
         .log_internal_errors(false)
         .init();
+}
+
+/// Runs a task with a log on stderr. The task returns whether it succeeded. `level` is the default log level.
+fn run_with_log(task: impl Future<Output = anyhow::Result<bool>>, level: &str) -> anyhow::Result<ExitCode> {
+    start_log(level);
     resource_limits::raise();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;

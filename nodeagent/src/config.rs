@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Taint;
 use nodeagent_core::eviction::EvictionConfig;
 use nodeagent_core::lifecycle::NodeStopReason;
@@ -59,7 +60,12 @@ pub struct KubeletConfig {
     pub shutdown_grace_periods: ShutdownGracePeriods,
     /// Servers to which the agent keeps a tunnel. Without one, exec, attach and logs do not work.
     pub tunnels: watch::Receiver<Vec<TunnelConfig>>,
+    /// Source of `/metrics/gateway`.
+    pub gateway_metrics: MetricsSource,
 }
+
+/// Returns metrics in the text format of Prometheus, given the directory of the node's state.
+pub type MetricsSource = fn(PathBuf) -> BoxFuture<'static, String>;
 
 /// Tunnel to one server. The files are read again for each connection, because certificates are renewed while the
 /// agent runs.
@@ -100,6 +106,7 @@ impl KubeletConfig {
             stop: watch::Sender::default().subscribe(),
             shutdown_grace_periods: ShutdownGracePeriods::default(),
             tunnels: watch::Sender::default().subscribe(),
+            gateway_metrics: |_| Box::pin(async { String::new() }),
         }
     }
 

@@ -60,12 +60,16 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
             Ok(text) => respond(StatusCode::OK, PROMETHEUS, text),
             Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
         },
+        "/metrics/gateway" => {
+            let config = &pods.node.config;
+            respond(StatusCode::OK, PROMETHEUS, (config.gateway_metrics)(config.data_dir.clone()).await)
+        }
         "/metrics/probes" => respond(StatusCode::OK, PROMETHEUS, pods.node.probe_metrics().render()),
         "/metrics/slis" => respond(StatusCode::OK, PROMETHEUS, HEALTH_METRICS.into()),
         "/metrics" => respond(StatusCode::OK, PROMETHEUS, metrics(pods).await),
         _ => {
             let endpoints =
-                "/healthz, /metrics, /metrics/{cadvisor,probes,resource,slis}, /pods, /stats/summary";
+                "/healthz, /metrics, /metrics/{cadvisor,gateway,probes,resource,slis}, /pods, /stats/summary";
             respond(
                 StatusCode::NOT_FOUND,
                 TEXT,

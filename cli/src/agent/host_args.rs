@@ -10,6 +10,8 @@ use nodeagent_core::node_shutdown::ShutdownGracePeriods;
 
 use kubectl::duration::parse_duration;
 
+use super::gateway_args::GatewayArgs;
+
 /// Port on which monitoring software expects a kubelet.
 const KUBELET_PORT: u16 = 10250;
 
@@ -39,6 +41,8 @@ pub struct HostArgs {
     /// HTTPS port on which a node serves its metrics to Prometheus and metrics-server; 0: none
     #[arg(long, value_name = "PORT", default_value_t = KUBELET_PORT)]
     kubelet_port: u16,
+    #[command(flatten)]
+    pub gateway: GatewayArgs,
 }
 
 /// Parses a process limit: -1 (none), or a number that the kernel accepts.
@@ -63,6 +67,7 @@ impl Default for HostArgs {
             eviction_hard: None,
             eviction_pressure_transition_period: EvictionConfig::default().transition_period,
             kubelet_port: KUBELET_PORT,
+            gateway: GatewayArgs::default(),
         }
     }
 }
@@ -117,6 +122,7 @@ impl HostArgs {
         if let Some(limit) = self.pod_max_pids {
             arguments.push(format!("--pod-max-pids={limit}").into());
         }
+        arguments.extend(self.gateway.to_arguments());
         arguments
     }
 }
