@@ -145,6 +145,11 @@ impl LocalNode {
     }
 }
 
+/// Returns the backends of a Service's port on a node, for the traffic policy `Cluster`.
+pub fn cluster_backends(port_name: &str, slices: &[&EndpointSlice], node: &LocalNode) -> Vec<Backend> {
+    PortEndpoints::new(port_name, slices, node).all()
+}
+
 /// Computes the frontends of a Service on a node.
 ///
 /// Follows <https://kubernetes.io/docs/reference/networking/virtual-ips/>: traffic goes to ready endpoints; if there
@@ -166,7 +171,7 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
             continue;
         };
         let frontend = |address| Frontend { address, protocol, port: number };
-        let endpoints = PortEndpoints::new(port, slices, node);
+        let endpoints = PortEndpoints::new(port.name.as_deref().unwrap_or_default(), slices, node);
         let external = match has_local_policy(service) {
             true => BackendPool {
                 backends: endpoints.local(),

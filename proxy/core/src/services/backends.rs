@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 
 use super::{Backend, LocalNode, port_number};
@@ -15,10 +14,10 @@ pub struct PortEndpoints<'a> {
 
 impl<'a> PortEndpoints<'a> {
     /// Collects the IPv4 endpoints of a port.
-    pub fn new(port: &ServicePort, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
+    pub fn new(port_name: &str, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
         let mut endpoints = Vec::new();
         for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
-            if let Some(number) = target_port(port, slice) {
+            if let Some(number) = target_port(port_name, slice) {
                 endpoints.extend(slice.endpoints.iter().flatten().map(|endpoint| (endpoint, number)));
             }
         }
@@ -75,8 +74,7 @@ impl<'a> PortEndpoints<'a> {
     }
 }
 
-fn target_port(port: &ServicePort, slice: &EndpointSlice) -> Option<u16> {
-    let port_name = port.name.as_deref().unwrap_or_default();
+fn target_port(port_name: &str, slice: &EndpointSlice) -> Option<u16> {
     let ports = slice.ports.iter().flatten();
     let number =
         ports.filter(|item| item.name.as_deref().unwrap_or_default() == port_name).find_map(|item| item.port);
