@@ -43,10 +43,13 @@ pub struct ListenError {
 /// The gateway process then goes on with its last configuration, and the next call takes it over. So the first value of
 /// `config` must already be complete: an empty one stops that process.
 ///
+/// `applied` receives each configuration after the process has confirmed it, or the attempt has failed.
+///
 /// `report` is called when a listener fails, and again if the reason changes. The listener is retried until it works.
 pub async fn supervise(
     settings: Settings,
     mut config: watch::Receiver<Arc<Config>>,
+    applied: watch::Sender<Arc<Config>>,
     report: impl Fn(ListenError),
     shutdown: CancellationToken,
 ) {
@@ -55,7 +58,8 @@ pub async fn supervise(
         let mut failures = BTreeMap::new();
         loop {
             let desired = config.borrow_and_update().clone();
-            let previous = std::mem::replace(&mut failures, supervisor.reconcile(desired).await);
+            let previous = std::mem::replace(&mut failures, supervisor.reconcile(desired.clone()).await);
+            applied.send_replace(desired);
             for (address, reason) in failures.iter().filter(|(key, reason)| previous.get(key) != Some(reason))
             {
                 let error = ListenError { address: *address, reason: reason.clone() };

@@ -78,8 +78,13 @@ impl Gateway {
             }),
         };
         let (shutdown, report) = (CancellationToken::new(), move |error| errors.lock().unwrap().push(error));
-        let task =
-            AGENT.spawn(gateway::supervise(settings, self.config.subscribe(), report, shutdown.clone()));
+        let task = AGENT.spawn(gateway::supervise(
+            settings,
+            self.config.subscribe(),
+            watch::Sender::default(),
+            report,
+            shutdown.clone(),
+        ));
         self.agent = Some((shutdown, task));
     }
 
