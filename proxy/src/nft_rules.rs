@@ -18,7 +18,7 @@ use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{self, FAMILY_IPV4, Hook, NftExpr, NftTransaction, REGISTER, VERDICT, match_network};
 use proxy_core::ruleset::{Clients, Entry, RulesetChange};
 
-use self::chains::{KEY, MASQUERADE_MARK, VALUE, destination, frontend_key, reject_rules, source};
+use self::chains::{KEY, MASQUERADE_MARK, VALUE, destination, frontend_key, load_id, reject_rules, source};
 use self::elements::{
     CHAINS, FRONTENDS, HAIRPINS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SETS, SOURCE_RANGES,
 };
@@ -156,10 +156,8 @@ fn add_dispatch_chain(
     transaction.add_rule(chain, &dns);
     let restricted = [NftExpr::Lookup { set: RESTRICTED, key: KEY, into: None }, NftExpr::Jump(CHECK_SOURCE)];
     transaction.add_rule(chain, &[&frontend_key(false, Clients::All)[..], &restricted].concat());
-    let dispatch = [
-        NftExpr::Lookup { set: FRONTENDS, key: KEY, into: Some(VALUE) },
-        NftExpr::Lookup { set: CHAINS, key: VALUE, into: Some(VERDICT) },
-    ];
+    let mut dispatch = load_id(FRONTENDS, KEY).to_vec();
+    dispatch.push(NftExpr::Lookup { set: CHAINS, key: VALUE, into: Some(VERDICT) });
     for clients in clients {
         transaction.add_rule(chain, &[&frontend_key(false, *clients)[..], &dispatch].concat());
     }
@@ -264,7 +262,7 @@ fn apply_run(transaction: &mut NftTransaction, run: &[RulesetChange]) {
     let set = elements::set_of(entry(first));
     let elements = run.iter().map(|change| elements::element(entry(change)));
     let chains = run.iter().filter_map(|change| match entry(change) {
-        Entry::Chain(chain) => Some(chain),
+        Entry::Chain(_, chain) => Some(chain),
         _ => None,
     });
     // A chain must exist as long as an element refers to it.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ fn main() {
         let run = move || run_in_namespace(test);
         Trial::test(name, run).with_kind(if root { "" } else { "needs root" }).with_ignored_flag(!root)
     };
+    let has_nft = Command::new("nft").arg("--version").output().is_ok();
     let tests = vec![
         trial("service_ip_balances_over_all_backends", service_ip_balances),
         trial("client_stays_with_its_backend_until_it_is_removed", client_ip_affinity),
@@ -45,6 +47,9 @@ fn main() {
             udp_backend_change(node, true)
         }),
         trial("lost_table_is_rebuilt_after_failed_change", rebuilds_lost_table),
+        trial("nft_lists_the_rules", nft_lists_rules)
+            .with_kind(if root && has_nft { "" } else { "needs root and nft" })
+            .with_ignored_flag(!root || !has_nft),
         trial("check_detects_lost_table", check_detects_lost_table),
         trial("remove_deletes_the_rules", remove_deletes_rules),
         trial("dns_resolves_cluster_names_and_forwards_others", dns_queries),
@@ -221,6 +226,28 @@ fn udp_backend_change(mut node: Node, restart: bool) -> Result<(), Failed> {
     client.send(b"two")?;
     assert!(received(&pods[1], Duration::from_secs(10)), "the flow must move to the new backend");
     assert!(!received(&pods[0], Duration::from_millis(200)));
+    Ok(())
+}
+
+/// Administrators and other firewalls run `nft list ruleset`, which aborts on some valid rules.
+fn nft_lists_rules(mut node: Node) -> Result<(), Failed> {
+    serve(POD_A);
+    let all = [SERVICE_IP, ANY]
+        .map(|address| rules(Protocol::Tcp, address, &[POD_A], SessionAffinity::ClientIp(60)));
+    let mut all: ServiceRules = all.into_iter().flatten().collect();
+    for pool in all.values_mut() {
+        pool.internal_backends.clone_from(&pool.backends);
+        pool.source_ranges = Some(vec![NODE.into()]);
+    }
+    node.apply(all);
+    fetch(SERVICE_IP, 80)?;
+    let output = Command::new("nft").args(["list", "ruleset"]).output()?;
+    assert!(
+        output.status.success() && output.stderr.is_empty(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    assert!(String::from_utf8(output.stdout)?.contains("chain affinity-60s-1-masquerade-node-internal"));
     Ok(())
 }
 

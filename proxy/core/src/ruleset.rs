@@ -48,17 +48,22 @@ pub struct Selector {
     pub clients: Clients,
 }
 
+/// Number that stands for a chain in the maps.
+pub type ChainId = u32;
+
 /// Chain, or element of a set or map. The kernel has it as long as any frontend needs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Entry {
     /// Chain.
-    Chain(Chain),
+    Chain(ChainId, Chain),
     /// Chain of a frontend.
-    Frontend(Frontend, Clients, Chain),
+    Frontend(Frontend, Clients, ChainId),
     /// Backend with this number.
     Backend(Frontend, Clients, u32, Backend),
-    /// Backend that clients with session affinity can stay with.
-    AffinityBackend(Frontend, Clients, Backend),
+    /// ID of the backend with this number, for session affinity. Unlike the number, it never changes.
+    AffinityId(Frontend, Clients, u32, u32),
+    /// Backend with this ID.
+    AffinityBackend(Frontend, Clients, u32, Backend),
     /// Backend address whose connections to itself are masqueraded: a pod can reach itself through a service.
     Hairpin(Ipv4Addr),
     /// Backend address on this node.
@@ -102,6 +107,8 @@ pub struct Ruleset {
     pools: BTreeMap<Frontend, BackendPool>,
     /// Entries in the kernel, with the number of their uses.
     entries: BTreeMap<Entry, usize>,
+    chain_ids: BTreeMap<Chain, ChainId>,
+    last_chain_id: ChainId,
 }
 
 impl Ruleset {
@@ -127,8 +134,8 @@ impl Ruleset {
             let old = self.pools.remove(&frontend);
             let new = self.owner(frontend).map(|pool| with_indices_of(old.as_ref(), pool));
             if old != new {
-                released.extend(old.iter().flat_map(|pool| entries(frontend, pool)));
-                acquired.extend(new.iter().flat_map(|pool| entries(frontend, pool)));
+                released.extend(old.iter().flat_map(|pool| self.entries(frontend, pool)));
+                acquired.extend(new.iter().flat_map(|pool| self.entries(frontend, pool)));
                 if frontend.protocol == Protocol::Udp && may_have_stale_flows(old.as_ref(), new.as_ref()) {
                     update.stale_udp_frontends.push(frontend);
                 }
@@ -181,49 +188,82 @@ impl Ruleset {
     fn drop_reference(&mut self, entry: Entry) -> bool {
         let Some(count) = self.entries.get_mut(&entry) else { return false };
         *count -= 1;
-        *count == 0 && self.entries.remove(&entry).is_some()
+        if *count > 0 {
+            return false;
+        }
+        self.entries.remove(&entry);
+        if let Entry::Chain(_, chain) = entry {
+            self.chain_ids.remove(&chain);
+        }
+        true
+    }
+
+    fn chain_id(&mut self, chain: Chain) -> ChainId {
+        *self.chain_ids.entry(chain).or_insert_with(|| {
+            self.last_chain_id = self.last_chain_id.wrapping_add(1);
+            self.last_chain_id
+        })
+    }
+
+    /// Returns the entries that a frontend needs.
+    fn entries(&mut self, frontend: Frontend, pool: &BackendPool) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        let mut add = |clients, backends: &[Backend], masquerade| {
+            let chain = match u32::try_from(backends.len()).unwrap_or(u32::MAX) {
+                _ if pool.address_use == AddressUse::Gateway => Chain::Accept,
+                0 if pool.internal_backends.is_empty() => Chain::Reject,
+                0 => Chain::Drop,
+                size => {
+                    let is_node_port = frontend.address.is_unspecified();
+                    Chain::Select(Selector {
+                        selection: pool.selection,
+                        size,
+                        masquerade,
+                        is_node_port,
+                        clients,
+                    })
+                }
+            };
+            let id = self.chain_id(chain);
+            entries.extend([Entry::Chain(id, chain), Entry::Frontend(frontend, clients, id)]);
+            for (number, backend) in (0..).zip(backends) {
+                entries.extend([
+                    Entry::Backend(frontend, clients, number, *backend),
+                    Entry::Hairpin(backend.address),
+                ]);
+                if masquerade && backend.is_local {
+                    entries.push(Entry::LocalBackend(backend.address));
+                }
+            }
+            if pool.selection != SessionAffinity::None {
+                entries.extend(affinity_entries(frontend, clients, backends));
+            }
+        };
+        add(Clients::All, &pool.backends, pool.masquerade);
+        if !pool.internal_backends.is_empty() {
+            add(Clients::Internal, &pool.internal_backends, true);
+        }
+        if let Some(ranges) = &pool.source_ranges {
+            entries.push(Entry::Restricted(frontend));
+            entries.extend(ranges.iter().map(|range| Entry::SourceRange(frontend, range.trunc())));
+        }
+        if pool.address_use != AddressUse::Shared {
+            entries.push(Entry::PoolAddress(frontend.address));
+        }
+        entries
     }
 }
 
-/// Returns the entries that a frontend needs.
-fn entries(frontend: Frontend, pool: &BackendPool) -> Vec<Entry> {
-    let mut entries = Vec::new();
-    let mut add = |clients, backends: &[Backend], masquerade| {
-        let chain = match u32::try_from(backends.len()).unwrap_or(u32::MAX) {
-            _ if pool.address_use == AddressUse::Gateway => Chain::Accept,
-            0 if pool.internal_backends.is_empty() => Chain::Reject,
-            0 => Chain::Drop,
-            size => {
-                let is_node_port = frontend.address.is_unspecified();
-                Chain::Select(Selector { selection: pool.selection, size, masquerade, is_node_port, clients })
-            }
-        };
-        entries.extend([Entry::Chain(chain), Entry::Frontend(frontend, clients, chain)]);
-        for (number, backend) in (0..).zip(backends) {
-            entries.extend([
-                Entry::Backend(frontend, clients, number, *backend),
-                Entry::Hairpin(backend.address),
-            ]);
-            if masquerade && backend.is_local {
-                entries.push(Entry::LocalBackend(backend.address));
-            }
-            if pool.selection != SessionAffinity::None {
-                entries.push(Entry::AffinityBackend(frontend, clients, *backend));
-            }
-        }
-    };
-    add(Clients::All, &pool.backends, pool.masquerade);
-    if !pool.internal_backends.is_empty() {
-        add(Clients::Internal, &pool.internal_backends, true);
-    }
-    if let Some(ranges) = &pool.source_ranges {
-        entries.push(Entry::Restricted(frontend));
-        entries.extend(ranges.iter().map(|range| Entry::SourceRange(frontend, range.trunc())));
-    }
-    if pool.address_use != AddressUse::Shared {
-        entries.push(Entry::PoolAddress(frontend.address));
-    }
-    entries
+/// Returns the entries for session affinity. The ID of a backend is made of its address and port. If two backends with
+/// different ports get the same ID, only one of them is used.
+fn affinity_entries(frontend: Frontend, clients: Clients, backends: &[Backend]) -> Vec<Entry> {
+    let id = |backend: &Backend| backend.address.to_bits() ^ (u32::from(backend.port) << 16);
+    let by_id: BTreeMap<u32, Backend> = backends.iter().map(|backend| (id(backend), *backend)).collect();
+    let ids = (0..)
+        .zip(backends)
+        .map(|(number, backend)| Entry::AffinityId(frontend, clients, number, id(backend)));
+    ids.chain(by_id.into_iter().map(|(id, backend)| Entry::AffinityBackend(frontend, clients, id, backend)))
+        .collect()
 }
 
 /// Returns whether flows can go to a destination that they must not reach after a change.

@@ -4,7 +4,7 @@ use hostnet::nftables::{NftExpr, NftTransaction, REGISTER};
 use proxy_core::ruleset::{Chain, Clients, Selector};
 use proxy_core::services::{Protocol, SessionAffinity};
 
-use super::elements::{AFFINITY, AFFINITY_BACKENDS, BACKENDS, chain_name, clients_byte};
+use super::elements::{AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, chain_name, clients_byte};
 use super::{DESTINATION, SOURCE};
 
 /// Packet mark of connections to masquerade, unless their backend is on this node.
@@ -42,6 +42,20 @@ pub fn frontend_key(is_node_port: bool, clients: Clients) -> Vec<NftExpr> {
     key
 }
 
+/// Loads an ID from a map into [`VALUE`], where it can be part of another key.
+///
+/// `nft list ruleset` aborts if a rule uses the result of a lookup as a key. So the ID passes through the packet mark,
+/// which is restored at once.
+pub fn load_id(set: &'static str, key: u32) -> [NftExpr; 5] {
+    [
+        NftExpr::Lookup { set, key, into: Some(VALUE) },
+        NftExpr::LoadMark { register: VALUE + 1 },
+        NftExpr::StoreMark { register: VALUE },
+        NftExpr::LoadMark { register: VALUE },
+        NftExpr::StoreMark { register: VALUE + 1 },
+    ]
+}
+
 /// Returns the rules that refuse a connection.
 pub fn reject_rules() -> [Vec<NftExpr>; 2] {
     let is_tcp = NftExpr::Equal { register: REGISTER, value: vec![Protocol::Tcp.number()] };
@@ -65,11 +79,9 @@ pub fn add(transaction: &mut NftTransaction, chain: &Chain) {
 
 fn selection_rules(selector: &Selector) -> Vec<Vec<NftExpr>> {
     let key = frontend_key(selector.is_node_port, selector.clients);
-    let pick = [
-        NftExpr::Random { register: VALUE, modulus: selector.size },
-        NftExpr::Lookup { set: BACKENDS, key: KEY, into: Some(VALUE) },
-    ];
-    let translate = [NftExpr::DestinationNat { address: VALUE, port: VALUE + 1 }];
+    let pick = [NftExpr::Random { register: VALUE, modulus: selector.size }];
+    let find_in = |set| [NftExpr::Lookup { set, key: KEY, into: Some(VALUE + 1) }];
+    let translate = [NftExpr::DestinationNat { address: VALUE + 1, port: VALUE + 2 }];
     let mut rules = Vec::new();
     if selector.masquerade {
         let (mask, xor) = ((!MASQUERADE_MARK).to_ne_bytes(), MASQUERADE_MARK.to_ne_bytes());
@@ -80,19 +92,14 @@ fn selection_rules(selector: &Selector) -> Vec<Vec<NftExpr>> {
         ]);
     }
     if let SessionAffinity::ClientIp(timeout_seconds) = selector.selection {
-        let client = [source(CLIENT)];
-        let recall = NftExpr::Lookup { set: AFFINITY, key: CLIENT, into: Some(VALUE) };
-        let forget_removed = [
-            recall.clone(),
-            NftExpr::NotInSet { set: AFFINITY_BACKENDS, key: KEY },
-            NftExpr::DeleteElement { set: AFFINITY, key: CLIENT, value: VALUE },
-        ];
-        rules.push([&client[..], &key, &forget_removed].concat());
-        // The picked backend is stored only if the client has none. If the map is full, the last rule applies.
-        let store =
-            [NftExpr::UpdateElement { set: AFFINITY, key: CLIENT, value: VALUE, timeout_seconds }, recall];
-        rules.push([&client[..], &key, &pick, &store, &translate].concat());
+        let key = [&[source(CLIENT)], &key[..]].concat();
+        let remember = NftExpr::UpdateElement { set: AFFINITY, key: CLIENT, value: VALUE, timeout_seconds };
+        let connect = [&find_in(AFFINITY_BACKENDS)[..], &[remember], &translate].concat();
+        rules.push([&key[..], &load_id(AFFINITY, CLIENT), &connect].concat());
+        // The client is new, or its backend was removed. If the map is full, the last rule applies.
+        let forget = [NftExpr::DeleteElement { set: AFFINITY, key: CLIENT, value: VALUE }];
+        rules.push([&key[..], &pick, &load_id(AFFINITY_IDS, KEY), &forget, &connect].concat());
     }
-    rules.push([&key[..], &pick, &translate].concat());
+    rules.push([&key[..], &pick, &find_in(BACKENDS), &translate].concat());
     rules
 }

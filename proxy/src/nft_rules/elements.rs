@@ -3,7 +3,7 @@
 
 use hostnet::nftables::{Element, ElementValue, MapType};
 use proxy_core::ruleset::{Chain, Clients, Entry};
-use proxy_core::services::{Backend, Frontend, SessionAffinity};
+use proxy_core::services::{Frontend, SessionAffinity};
 
 /// Frontend → chain ID.
 pub const FRONTENDS: &str = "frontends";
@@ -11,9 +11,11 @@ pub const FRONTENDS: &str = "frontends";
 pub const CHAINS: &str = "chains";
 /// Frontend and number → backend.
 pub const BACKENDS: &str = "backends";
-/// Client address and frontend → backend. The rules fill it, and its elements expire.
+/// Client address and frontend → backend ID. The rules fill it, and its elements expire.
 pub const AFFINITY: &str = "affinity";
-/// Frontend and backend.
+/// Frontend and number → backend ID.
+pub const AFFINITY_IDS: &str = "affinity-ids";
+/// Frontend and backend ID → backend.
 pub const AFFINITY_BACKENDS: &str = "affinity-backends";
 /// Backend address, twice.
 pub const HAIRPINS: &str = "hairpins";
@@ -27,12 +29,13 @@ pub const SOURCE_RANGES: &str = "source-ranges";
 pub const POOL_ADDRESSES: &str = "pool-addresses";
 
 /// Name, key length and value of each set.
-pub const SETS: [(&str, u32, MapType); 10] = [
-    (FRONTENDS, 12, MapType::Data(12)),
-    (CHAINS, 12, MapType::Verdict),
+pub const SETS: [(&str, u32, MapType); 11] = [
+    (FRONTENDS, 12, MapType::Data(4)),
+    (CHAINS, 4, MapType::Verdict),
     (BACKENDS, 16, MapType::Data(8)),
-    (AFFINITY, 16, MapType::Dynamic(8)),
-    (AFFINITY_BACKENDS, 20, MapType::Set),
+    (AFFINITY, 16, MapType::Dynamic(4)),
+    (AFFINITY_IDS, 16, MapType::Data(4)),
+    (AFFINITY_BACKENDS, 16, MapType::Data(8)),
     (HAIRPINS, 8, MapType::Set),
     (LOCAL_BACKENDS, 4, MapType::Set),
     (RESTRICTED, 12, MapType::Set),
@@ -43,9 +46,10 @@ pub const SETS: [(&str, u32, MapType); 10] = [
 /// Returns the set that has the element of an entry.
 pub fn set_of(entry: &Entry) -> &'static str {
     match entry {
-        Entry::Chain(_) => CHAINS,
+        Entry::Chain(..) => CHAINS,
         Entry::Frontend(..) => FRONTENDS,
         Entry::Backend(..) => BACKENDS,
+        Entry::AffinityId(..) => AFFINITY_IDS,
         Entry::AffinityBackend(..) => AFFINITY_BACKENDS,
         Entry::Hairpin(_) => HAIRPINS,
         Entry::LocalBackend(_) => LOCAL_BACKENDS,
@@ -59,13 +63,17 @@ pub fn set_of(entry: &Entry) -> &'static str {
 pub fn element(entry: &Entry) -> Element {
     use ElementValue::{Data, Goto, Nothing};
     match *entry {
-        Entry::Chain(chain) => (chain_id(&chain), Goto(chain_name(&chain))),
-        Entry::Frontend(frontend, clients, chain) => (key(frontend, clients, &[]), Data(chain_id(&chain))),
-        Entry::Backend(frontend, clients, number, backend) => {
-            (key(frontend, clients, &[number.to_ne_bytes()]), Data(backend_fields(backend).concat()))
+        Entry::Chain(id, chain) => (id.to_ne_bytes().into(), Goto(chain_name(&chain))),
+        Entry::Frontend(frontend, clients, id) => {
+            (key(frontend, clients, &[]), Data(id.to_ne_bytes().into()))
         }
-        Entry::AffinityBackend(frontend, clients, backend) => {
-            (key(frontend, clients, &backend_fields(backend)), Nothing)
+        Entry::Backend(frontend, clients, number, backend)
+        | Entry::AffinityBackend(frontend, clients, number, backend) => {
+            let value = [backend.address.octets(), port_field(backend.port)].concat();
+            (key(frontend, clients, &[number.to_ne_bytes()]), Data(value))
+        }
+        Entry::AffinityId(frontend, clients, number, id) => {
+            (key(frontend, clients, &[number.to_ne_bytes()]), Data(id.to_ne_bytes().into()))
         }
         Entry::Hairpin(address) => (address.octets().repeat(2), Nothing),
         Entry::LocalBackend(address) | Entry::PoolAddress(address) => (address.octets().to_vec(), Nothing),
@@ -87,31 +95,9 @@ fn key(frontend: Frontend, clients: Clients, rest: &[[u8; 4]]) -> Vec<u8> {
     [&[frontend.address.octets(), protocol, port_field(frontend.port)], rest].concat().concat()
 }
 
-fn backend_fields(backend: Backend) -> [[u8; 4]; 2] {
-    [backend.address.octets(), port_field(backend.port)]
-}
-
 fn port_field(port: u16) -> [u8; 4] {
     let [high, low] = port.to_be_bytes();
     [high, low, 0, 0]
-}
-
-/// Returns the ID of a chain. It consists of the chain's properties, so nothing has to allocate it.
-fn chain_id(chain: &Chain) -> Vec<u8> {
-    let (flags, size, affinity_seconds) = match chain {
-        Chain::Accept => ([0; 4], 0, 0),
-        Chain::Drop => ([1, 0, 0, 0], 0, 0),
-        Chain::Reject => ([2, 0, 0, 0], 0, 0),
-        Chain::Select(selector) => {
-            let flags =
-                [3, selector.masquerade.into(), selector.is_node_port.into(), clients_byte(selector.clients)];
-            match selector.selection {
-                SessionAffinity::None => (flags, selector.size, 0),
-                SessionAffinity::ClientIp(seconds) => (flags, selector.size, seconds),
-            }
-        }
-    };
-    [flags, size.to_be_bytes(), affinity_seconds.to_be_bytes()].concat()
 }
 
 /// Returns the name of a chain, such as `random-3-masquerade`.

@@ -30,7 +30,13 @@ impl Kernel {
             Entry::Frontend(key, those, chain) if (key, those) == (frontend, clients) => Some(chain),
             _ => None,
         });
-        assert!(chain.is_none_or(|chain| self.entries.contains(&Entry::Chain(chain))));
+        let chain = chain.map(|id| {
+            let with_id = |entry: &Entry| match *entry {
+                Entry::Chain(other, chain) if other == id => Some(chain),
+                _ => None,
+            };
+            self.entries.iter().find_map(with_id).unwrap()
+        });
         let Some(Chain::Select(selector)) = chain else { return BTreeSet::new() };
         let backend = |number| {
             self.entries.iter().find_map(|entry| match *entry {
@@ -58,14 +64,16 @@ impl Kernel {
                 assert_eq!(self.reachable(*frontend, clients), backends.iter().copied().collect());
             }
         }
+        let mut fresh = Ruleset::default();
         let needed: BTreeSet<_> =
-            pools.iter().flat_map(|(frontend, pool)| entries(*frontend, pool)).collect();
+            pools.iter().flat_map(|(frontend, pool)| fresh.entries(*frontend, pool)).collect();
         assert_eq!(self.entries.len(), needed.len());
     }
 }
 
 fn has_same_key(one: Entry, other: Entry) -> bool {
     match (one, other) {
+        (Entry::Chain(a, b), Entry::Chain(c, d)) => a == c || b == d,
         (Entry::Frontend(a, b, _), Entry::Frontend(c, d, _)) => (a, b) == (c, d),
         (Entry::Backend(a, b, c, _), Entry::Backend(d, e, f, _)) => (a, b, c) == (d, e, f),
         _ => one == other,
