@@ -61,16 +61,16 @@ pub struct AttachArgs {
 #[derive(Args, Debug)]
 pub struct StreamArgs {
     #[arg(short, long, help = flag_help::CONTAINER)]
-    container: Option<String>,
+    pub container: Option<String>,
     /// Connect stdin to the container
     #[arg(short = 'i', long)]
-    stdin: bool,
+    pub stdin: bool,
     /// Allocate a terminal (TTY)
     #[arg(short = 't', long)]
-    tty: bool,
+    pub tty: bool,
     /// Print only the container's output
     #[arg(short, long)]
-    quiet: bool,
+    pub quiet: bool,
 }
 
 /// Runs `exec`.
@@ -97,10 +97,6 @@ pub async fn run(arguments: &ExecArgs) -> Result<()> {
         }
         (None, true) => return message("pod, type/name or --filename must be specified"),
     };
-    let phase = text_at(&pod, "/status/phase");
-    if matches!(phase, "Succeeded" | "Failed") {
-        return message(format!("cannot exec into a container in a completed pod; current phase is {phase}"));
-    }
     connect(&session, &pod, &arguments.streams, Some(&arguments.command)).await
 }
 
@@ -108,10 +104,15 @@ pub async fn run(arguments: &ExecArgs) -> Result<()> {
 pub async fn attach(arguments: &AttachArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     let pod = pod_lookup::one(&session, &arguments.pod).await?;
-    if arguments.streams.stdin && !arguments.streams.quiet {
+    attach_to(&session, &pod, &arguments.streams).await
+}
+
+/// Attaches to a container of a pod, until its process exits.
+pub async fn attach_to(session: &CliSession, pod: &Value, streams: &StreamArgs) -> Result<()> {
+    if streams.stdin && !streams.quiet {
         eprintln!("If you don't see a command prompt, try pressing enter.");
     }
-    connect(&session, &pod, &arguments.streams, None).await
+    connect(session, pod, streams, None).await
 }
 
 async fn connect(
@@ -126,9 +127,29 @@ async fn connect(
         eprintln!("Unable to use a TTY - input is not a terminal or the right kind of file");
         tty = false;
     }
+    let process = open(session, pod, &container, command, streams.stdin, tty).await?;
+    let raw_mode = if tty { RawMode::enter()? } else { None };
+    let status = stream(process, streams.stdin, tty).await;
+    drop(raw_mode);
+    check_exit_status(status?)
+}
+
+/// Starts a command in a container, or attaches to its process if there is no command.
+pub async fn open(
+    session: &CliSession,
+    pod: &Value,
+    container: &str,
+    command: Option<&[String]>,
+    stdin: bool,
+    tty: bool,
+) -> Result<AttachedProcess> {
+    let phase = text_at(pod, "/status/phase");
+    if command.is_some() && matches!(phase, "Succeeded" | "Failed") {
+        return message(format!("cannot exec into a container in a completed pod; current phase is {phase}"));
+    }
     let params = AttachParams {
-        container: Some(container),
-        stdin: streams.stdin,
+        container: Some(container.to_owned()),
+        stdin,
         stdout: true,
         // With a TTY, stderr is part of stdout.
         stderr: !tty,
@@ -142,14 +163,10 @@ async fn connect(
     };
     let api: Api<Pod> = Api::namespaced(client, text_at(pod, "/metadata/namespace"));
     let name = text_at(pod, "/metadata/name");
-    let process = match command {
+    Ok(match command {
         Some(command) => api.exec(name, command.iter().cloned(), &params).await?,
         None => api.attach(name, &params).await?,
-    };
-    let raw_mode = if tty { RawMode::enter()? } else { None };
-    let status = stream(process, streams.stdin, tty).await;
-    drop(raw_mode);
-    check_exit_status(status?)
+    })
 }
 
 /// Copies all streams until the process has exited. Returns its status.
@@ -198,7 +215,8 @@ async fn stream(mut process: AttachedProcess, stdin: bool, tty: bool) -> Result<
     })
 }
 
-async fn copy(
+/// Copies a stream until it ends, without buffering.
+pub async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl tokio::io::AsyncWrite + Unpin,
 ) -> std::io::Result<()> {
@@ -212,7 +230,7 @@ async fn copy(
 }
 
 /// Fails with the exit status of the container's process, if it is not 0.
-fn check_exit_status(status: Option<Status>) -> Result<()> {
+pub fn check_exit_status(status: Option<Status>) -> Result<()> {
     let Some(status) = status else { return Ok(()) };
     if status.status.as_deref() == Some("Success") {
         return Ok(());

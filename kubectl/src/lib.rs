@@ -14,7 +14,9 @@ mod autoscale;
 pub mod client_config;
 mod cluster_info;
 mod config;
+mod cp;
 mod create;
+mod debug;
 mod delete;
 pub mod describe;
 pub mod discovery;
@@ -65,6 +67,8 @@ commands! {
         Create(create::CreateArgs) => create::run,
         Delete(delete::DeleteArgs) => delete::run,
         Exec(exec::ExecArgs) => exec::run,
+        Cp(cp::CpArgs) => cp::run,
+        Debug(debug::DebugArgs) => debug::run,
         PortForward(port_forward::PortForwardArgs) => port_forward::run,
         Rollout(rollout::RolloutArgs) => rollout::run,
         Scale(scale::ScaleArgs) => scale::run,

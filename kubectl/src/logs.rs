@@ -198,7 +198,7 @@ impl LogsArgs {
         Ok(names
             .into_iter()
             .map(|name| {
-                let mut query = format!("{}?container={}", target.path(Some("log")), percent_encode(&name));
+                let mut query = log_path(pod, &name);
                 let mut add = |key: &str, value: Option<String>| {
                     if let Some(value) = value {
                         query.push_str(&format!("&{key}={}", percent_encode(&value)));
@@ -217,6 +217,16 @@ impl LogsArgs {
             })
             .collect())
     }
+}
+
+/// Prints the log that a container has written so far.
+pub async fn print_container(session: &CliSession, pod: &Value, container: &str) -> Result<()> {
+    let path = log_path(pod, container);
+    print(session, &ContainerLog { path, prefix: String::new() }).await
+}
+
+fn log_path(pod: &Value, container: &str) -> String {
+    format!("{}?container={}", pod_lookup::target(pod).path(Some("log")), percent_encode(container))
 }
 
 /// Prints a log while it is received.

@@ -1,4 +1,4 @@
-//! exec, port-forward, proxy subresources and top, with all installed versions of kubectl and with `orlop` itself.
+//! exec, cp, debug, port-forward, proxy subresources and top, with all installed versions of kubectl and with `orlop` itself.
 
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
@@ -16,6 +16,8 @@ use crate::{Test, TestContext};
 
 pub const TESTS: &[Test] = &[
     ("exec_with_every_kubectl", commands),
+    ("cp_with_every_kubectl", copy),
+    ("debug_pod_copy_and_node", debug),
     ("port_forward_with_every_kubectl", forward),
     ("proxy_subresources", proxy),
     ("top_with_every_kubectl", top),
@@ -79,6 +81,61 @@ fn commands(ctx: &TestContext) -> Result<()> {
         let missing = kubectl.run(&["exec", "server", "-c", "main", "--", "/nothing"])?;
         ensure!(missing.code != 0 && missing.stderr.contains("/nothing"), "{version}: {missing:?}");
     }
+    Ok(())
+}
+
+fn copy(ctx: &TestContext) -> Result<()> {
+    server(ctx)?;
+    let contents: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_le_bytes).collect();
+    for (index, (version, kubectl)) in every_kubectl(ctx)?.into_iter().enumerate() {
+        let folder = tempfile::tempdir()?;
+        let local = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
+        std::fs::create_dir_all(local("sent/inner"))?;
+        std::fs::write(local("sent/inner/file"), &contents)?;
+        let remote = format!("server:/tmp/copy-{index}");
+        kubectl.ok(&["cp", &local("sent"), &remote, "-c", "main"])?;
+        kubectl.ok(&["cp", &remote, &local("received"), "-c", "main"])?;
+        ensure!(std::fs::read(local("received/inner/file"))? == contents, "{version}: the copy differs");
+    }
+    // The tar of the test image fails on these without reading its input.
+    let (orlop, file) = (ctx.kubectl.with_program(binary::path()?), NamedTempFile::new()?);
+    std::fs::write(&file, &contents)?;
+    let file = file.path().to_string_lossy();
+    for arguments in
+        [["cp", "server:/nothing", &file, "--retries=1"], ["cp", &file, "server:/tmp/a", "--no-preserve"]]
+    {
+        let output = orlop.run(&arguments)?;
+        ensure!(output.code != 0, "{arguments:?}: {output:?}");
+    }
+    Ok(())
+}
+
+fn debug(ctx: &TestContext) -> Result<()> {
+    server(ctx)?;
+    let orlop = ctx.kubectl.with_program(binary::path()?);
+    let debug = |arguments: &[&str], input: &str| {
+        orlop.ok_with(
+            &[&["debug", "-q", "--image=orlop.dev/e2e-tool:v1", "--arguments-only"], arguments].concat(),
+            input,
+        )
+    };
+    debug(&["server", "-c=inspect", "--target=main", "--", "cat", "/proc/1/cmdline"], "")?;
+    eventually("the ephemeral container has seen the process of its target", || {
+        let log = orlop.ok(&["logs", "server", "-c=inspect"])?;
+        ensure!(log.contains("serve"), "{log:?}");
+        Ok(())
+    })?;
+
+    debug(&["server", "--copy-to=copy", "-c=extra", "--", "serve", "8082"], "")?;
+    orlop.ok(&["wait", "--for=condition=Ready", "pod/copy", "--timeout=60s"])?;
+    ensure!(
+        ctx.kubectl.path("pod/copy", "{.metadata.labels.app}{.spec.containers[*].name}")?
+            == "main inner extra"
+    );
+
+    // The command waits for its input, so its output cannot be missed.
+    let output = debug(&["node/node-1", "-i", "--", "upper"], "typed\n")?;
+    ensure!(output == "TYPED\n", "{output:?}");
     Ok(())
 }
 
