@@ -4,6 +4,7 @@
 //! The rules take plain structs. Adapters create these from API objects: [`json`] from `serde_json` values, and
 //! `client_core::component` from the types of `k8s-openapi`.
 
+pub mod certificate_request;
 pub mod disruption;
 pub mod host_ports;
 pub mod json;

@@ -22,6 +22,7 @@ mod front_proxy;
 mod issue;
 mod key_files;
 pub mod kubeconfig;
+mod requested;
 
 pub use ca_ids::{ids, issuer_of};
 pub use files::write_private;
@@ -112,6 +113,12 @@ pub enum PkiError {
     Request {
         /// Cause of the error.
         source: rcgen::Error,
+    },
+    /// A request has a name that only servers and their administrators may have.
+    #[error("the name {name:?} is reserved for servers and their administrators")]
+    Reserved {
+        /// User, group or host name.
+        name: String,
     },
     /// A certificate cannot be issued.
     #[error("cannot issue a certificate for {subject:?}")]

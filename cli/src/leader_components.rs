@@ -1,16 +1,22 @@
 //! Control plane components that run on one server at a time, the one that holds the Lease: scheduler, controllers, and
 //! the component that applies manifests.
 
+use std::fmt;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Result;
+use api::component::certificate_request::CertificateRequest;
 use apiserver::pki::CertificateAuthority;
 use apiserver::{Identity, InProcessService, User};
 use clap::Args;
 use client::core::leader_election::LeaderTerm;
 use client::{Client, InformerFactory};
-use controller::{CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions, NodeLifecycleOptions};
+use controller::{
+    CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions, NodeLifecycleOptions,
+};
+use jiff::Timestamp;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
@@ -63,6 +69,31 @@ pub struct LeaderComponents {
     pub manifests: PathBuf,
 }
 
+/// The cluster's CA, as the issuer of the built-in signers.
+struct ClusterIssuer(Arc<CertificateAuthority>);
+
+// === impl ClusterIssuer ===
+
+impl CertificateIssuer for ClusterIssuer {
+    fn issue(
+        &self,
+        request: &CertificateRequest,
+        usages: &[String],
+        validity: RangeInclusive<Timestamp>,
+    ) -> Result<String, String> {
+        let period = (*validity.start()).into()..=(*validity.end()).into();
+        self.0
+            .issue_requested(request, usages, period)
+            .map_err(|error| format!("{:#}", anyhow::Error::new(error)))
+    }
+}
+
+impl fmt::Debug for ClusterIssuer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterIssuer").finish_non_exhaustive()
+    }
+}
+
 // === impl LeaderComponents ===
 
 impl LeaderComponents {
@@ -92,6 +123,7 @@ impl LeaderComponents {
             let settings = ControllerSettings {
                 cluster_cidr: Some(node_cidr_set(&self.networks)?),
                 root_ca: self.ca.ca_pem(),
+                certificate_issuer: Some(Arc::new(ClusterIssuer(self.ca.clone()))),
                 node_lifecycle: self.node_lifecycle.clone(),
                 load_balancer: self.load_balancer.clone(),
                 ..ControllerSettings::default()

@@ -15,7 +15,8 @@ use client::{Client, InformerFactory};
 use controller_core::manager::ControllerManager;
 pub use controller_core::registry::roles;
 pub use controller_core::settings::{
-    AddressRange, CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions, NodeLifecycleOptions,
+    AddressRange, CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions,
+    NodeLifecycleOptions,
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -15,6 +15,15 @@ use super::{BACKDATE, CA_LIFETIME, COMPONENT_LIFETIME, CertificateAuthority, Pki
 /// Attribute of a subject with the UID of the user, as in Kubernetes.
 const X509_UID: [u64; 8] = [1, 3, 6, 1, 4, 1, 57683, 2];
 
+/// Host names in the certificate of every API server.
+pub(super) const SERVER_NAMES: [&str; 5] = [
+    "kubernetes",
+    "kubernetes.default",
+    "kubernetes.default.svc",
+    "kubernetes.default.svc.cluster.local",
+    "localhost",
+];
+
 /// Subject of a certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct Subject<'a> {
@@ -49,16 +58,9 @@ pub struct IssuedCert {
 impl CertificateAuthority {
     /// Issues the API server's certificate for `addresses` and the host names that every cluster uses.
     pub fn issue_server(&self, addresses: &[IpAddr], lifetime: Duration) -> Result<IssuedCert, PkiError> {
-        const NAMES: [&str; 5] = [
-            "kubernetes",
-            "kubernetes.default",
-            "kubernetes.default.svc",
-            "kubernetes.default.svc.cluster.local",
-            "localhost",
-        ];
         let subject = "kube-apiserver";
-        let mut params =
-            CertificateParams::new(NAMES.map(String::from)).map_err(|source| issue_error(subject, source))?;
+        let mut params = CertificateParams::new(SERVER_NAMES.map(String::from))
+            .map_err(|source| issue_error(subject, source))?;
         for address in addresses {
             let name = SanType::IpAddress(*address);
             if !params.subject_alt_names.contains(&name) {

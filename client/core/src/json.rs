@@ -106,7 +106,7 @@ impl_json! {
     apps::v1: ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet;
     autoscaling::v2: HorizontalPodAutoscaler;
     batch::v1: CronJob, Job;
-    certificates::v1: ClusterTrustBundle, PodCertificateRequest;
+    certificates::v1: CertificateSigningRequest, ClusterTrustBundle, PodCertificateRequest;
     coordination::v1: Lease;
     core::v1: ConfigMap, Container, Endpoints, Event, Namespace, Node, NodeStatus, PersistentVolume,
         PersistentVolumeClaim, Pod, PodSpec, PodTemplateSpec, ReplicationController, ResourceQuota, Secret,

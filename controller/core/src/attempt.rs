@@ -12,9 +12,11 @@ use client_core::error::ClientError;
 use client_core::list_watch_codec::{JSON, METADATA, METADATA_LIST};
 use client_core::object::PartialObjectMetadata;
 use jiff::Timestamp;
+use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rand::RngCore;
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::cache::Key;
 use crate::controller::Context;
@@ -25,7 +27,7 @@ use crate::plan::{
 use crate::plan_execution::{
     ErrorClass, LiveReadRounds, PlanExecution, ReconcileResult, RetryDecision, WriteRetry,
 };
-use crate::write::{ApiWrite, WriteTarget};
+use crate::write::{ApiWrite, RestMapping, WriteTarget};
 
 /// Maximum number of requests of one attempt that wait for a response.
 const MAX_CONCURRENT_REQUESTS: usize = 32;
@@ -292,6 +294,14 @@ impl<'m> Attempt<'m> {
             LiveRead::GetObject(target) => (target.path(None), JSON),
             LiveRead::GetScale(target) => (target.path(Some("scale")), JSON),
             LiveRead::Path(path) => (path.clone(), JSON),
+            LiveRead::AccessReview(spec) => {
+                let resource = RestMapping::of::<SubjectAccessReview>();
+                let spec = serde_json::from_str::<Value>(spec).unwrap_or_default();
+                let object =
+                    json!({"apiVersion": resource.api_version(), "kind": resource.kind, "spec": spec});
+                let call = ApiCall::Write(ApiWrite::Create { resource, namespace: String::new(), object });
+                return self.request(Duration::ZERO, call, Operation::LiveRead(read, items));
+            }
             LiveRead::List(resource, namespace) => {
                 let path = resource.collection_path(Some(namespace));
                 let next = continue_token.map(|token| format!("&continue={}", escape(token)));
@@ -318,7 +328,7 @@ impl<'m> Attempt<'m> {
                     None => LiveReadResult::Absent,
                 })
             }
-            LiveRead::Path(_) => {
+            LiveRead::Path(_) | LiveRead::AccessReview(_) => {
                 response.and_then(|response| decode(&response)).map(LiveReadResult::Document)
             }
             LiveRead::List(..) => match response.and_then(|response| decode::<Page>(&response)) {

@@ -32,6 +32,8 @@ pub struct FakeCluster {
     pub objects: BTreeMap<(String, Key), Value>,
     /// Responses to [`LiveRead::Path`].
     pub documents: BTreeMap<String, Value>,
+    /// Users and subresources that a [`LiveRead::AccessReview`] allows.
+    pub permissions: Vec<(&'static str, &'static str)>,
     pub now: Timestamp,
     pub rng: StdRng,
     /// Events of the writes, one per line.
@@ -64,6 +66,7 @@ impl FakeCluster {
             manager,
             objects: BTreeMap::new(),
             documents: BTreeMap::new(),
+            permissions: Vec::new(),
             now: Timestamp::from_second(START).unwrap(),
             rng: StdRng::seed_from_u64(seed),
             log: Vec::new(),
@@ -305,7 +308,7 @@ impl FakeCluster {
             for read in plan.live_reads {
                 live_reads.insert(read.clone(), self.live_read(&read));
                 let (verb, resource, subresource) = match &read {
-                    LiveRead::Path(_) => continue,
+                    LiveRead::Path(_) | LiveRead::AccessReview(_) => continue,
                     LiveRead::Get(target) | LiveRead::GetObject(target) => ("get", &target.resource, None),
                     LiveRead::GetScale(target) => ("get", &target.resource, Some("scale")),
                     LiveRead::List(resource, _) => ("list", resource, None),
@@ -323,6 +326,12 @@ impl FakeCluster {
                 Some(document) => LiveReadResult::Document(Box::new(document.clone())),
                 None => LiveReadResult::Failed(format!("{path} not found")),
             },
+            LiveRead::AccessReview(spec) => {
+                let spec: Value = serde_json::from_str(spec).unwrap();
+                let (user, subresource) = (&spec["user"], &spec["resourceAttributes"]["subresource"]);
+                let allowed = self.permissions.iter().any(|each| user == each.0 && subresource == each.1);
+                LiveReadResult::Document(Box::new(json!({"status": {"allowed": allowed}})))
+            }
             LiveRead::Get(target) => {
                 match self.objects.get(&(target.resource.plural.to_string(), target.key.clone())) {
                     Some(object) => LiveReadResult::Found(Box::new(meta(object))),

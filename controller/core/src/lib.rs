@@ -5,6 +5,7 @@ mod fake_cluster;
 
 // Controllers. The compiler warns about those that are not registered in `registry`.
 mod attach_detach;
+mod certificate_signing_request;
 mod crd_finalizer;
 mod cron_job;
 mod daemon_set;

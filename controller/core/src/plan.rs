@@ -38,6 +38,8 @@ pub enum LiveRead {
     List(RestMapping, String),
     /// JSON document at a path with a query, such as a subresource or metrics. A missing one is a failure.
     Path(String),
+    /// SubjectAccessReview with this spec, which is JSON.
+    AccessReview(String),
 }
 
 /// Result of a live read.

@@ -6,11 +6,12 @@ use crate::controller::Controller;
 use crate::gateway;
 use crate::settings::ControllerSettings;
 use crate::{
-    attach_detach, crd_finalizer, cron_job, daemon_set, deployment, disruption, endpoint, endpoint_slice,
-    ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job, load_balancer, local_storage_class,
-    local_volume, namespace, node_ipam, node_lifecycle, persistent_volume, pod_certificate_cleaner, pod_gc,
-    pv_protection, pvc_protection, replica_set, replication_controller, resource_quota, root_ca,
-    service_account, stale_disruption, stateful_set, taint_eviction, ttl_after_finished, vac_protection,
+    attach_detach, certificate_signing_request, crd_finalizer, cron_job, daemon_set, deployment, disruption,
+    endpoint, endpoint_slice, ephemeral_volume, garbage_collector, horizontal_pod_autoscaler, job,
+    load_balancer, local_storage_class, local_volume, namespace, node_ipam, node_lifecycle,
+    persistent_volume, pod_certificate_cleaner, pod_gc, pv_protection, pvc_protection, replica_set,
+    replication_controller, resource_quota, root_ca, service_account, stale_disruption, stateful_set,
+    taint_eviction, ttl_after_finished, vac_protection,
 };
 
 /// Receives the controllers.
@@ -50,6 +51,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| disruption::DisruptionController);
     registry.add(|_| stale_disruption::StaleDisruptionController);
     registry.add(pod_gc::PodGarbageCollector::new);
+    registry.add(certificate_signing_request::CertificateController::new);
     registry.add(|_| pod_certificate_cleaner::PodCertificateCleaner);
     registry.add(|_| service_account::ServiceAccountController);
     registry.add(root_ca::RootCaPublisher::new);

@@ -1,6 +1,11 @@
 //! Settings of the controllers.
 
-use jiff::SignedDuration;
+use std::fmt::Debug;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use api::component::certificate_request::CertificateRequest;
+use jiff::{SignedDuration, Timestamp};
 
 pub use crate::address_pool::{AddressRange, InvalidAddressRange};
 pub use crate::cidr_set::{CidrSet, CidrSetError};
@@ -16,6 +21,8 @@ pub struct ControllerSettings {
     pub cluster_cidr: Option<CidrSet>,
     /// CA certificate (PEM) to publish in every namespace. Empty: do not publish.
     pub root_ca: String,
+    /// CA for the built-in signers of CertificateSigningRequests. `None` if this process has none.
+    pub certificate_issuer: Option<Arc<dyn CertificateIssuer>>,
     /// Maximum number of finished pods.
     pub terminated_pod_gc_threshold: usize,
 }
@@ -27,6 +34,7 @@ impl Default for ControllerSettings {
             load_balancer: LoadBalancerOptions::default(),
             cluster_cidr: None,
             root_ca: String::new(),
+            certificate_issuer: None,
             terminated_pod_gc_threshold: 12_500,
         }
     }
@@ -39,6 +47,20 @@ pub struct LoadBalancerOptions {
     pub pool: Vec<AddressRange>,
     /// Whether Services without a `loadBalancerClass` are left to another controller.
     pub requires_class: bool,
+}
+
+/// CA that issues certificates without revealing its key.
+pub trait CertificateIssuer: Debug + Send + Sync {
+    /// Returns the certificate (PEM) for a request, with the `usages` of a CertificateSigningRequest.
+    ///
+    /// # Errors
+    /// The reason why this request cannot get a certificate.
+    fn issue(
+        &self,
+        request: &CertificateRequest,
+        usages: &[String],
+        validity: RangeInclusive<Timestamp>,
+    ) -> Result<String, String>;
 }
 
 /// Options of the node lifecycle controller, named like those of kube-controller-manager.

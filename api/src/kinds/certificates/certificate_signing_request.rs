@@ -15,7 +15,6 @@ pub const KIND: Kind = Kind {
         categories: &[],
     },
     subresources: &[APPROVAL, CSR_STATUS],
-    no_controller: true,
     prepare_for_update: |request, before| restore_field(request, before, "spec"),
     validate,
     validate_update,

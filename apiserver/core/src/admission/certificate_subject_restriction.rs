@@ -1,6 +1,8 @@
 //! CertificateSubjectRestriction: rejects requests for client certificates with the group `system:masters`.
 
-use super::plugin::certificates::Subject;
+use api::component::certificate_request::CLIENT_SIGNER;
+
+use super::plugin::certificates::parse_request;
 use super::plugin::prelude::*;
 use crate::user::MASTERS;
 
@@ -10,13 +12,11 @@ pub const PLUGIN: Plugin = Plugin {
     ..Plugin::NO_OP
 };
 
-const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-
 fn validate(admission: &mut Admission<'_>, request: &Value) -> PlanResult<()> {
     if request["spec"]["signerName"] != CLIENT_SIGNER {
         return Ok(());
     }
-    let why = match Subject::of(request) {
+    let why = match parse_request(request) {
         Ok(subject) if subject.organizations.iter().all(|group| group != MASTERS) => return Ok(()),
         Ok(_) => format!("use of {CLIENT_SIGNER} signer with {MASTERS} group is not allowed"),
         Err(why) => format!("failed to parse CSR: {why}"),

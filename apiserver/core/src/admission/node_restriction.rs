@@ -1,8 +1,9 @@
 //! NodeRestriction: node agents may write only their own Node and the pods that are bound to it.
 
+use api::component::certificate_request::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER};
 use store_core::Txn;
 
-use super::plugin::certificates::Subject;
+use super::plugin::certificates::parse_request;
 use super::plugin::prelude::*;
 use crate::authz::{self, AuthzAttributes};
 use crate::pod_references::{self, is_mirror};
@@ -28,8 +29,7 @@ const OWN_LABELS: &[&str] = &[
 const OWN_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
 
 /// Signers of the certificates of nodes.
-const NODE_SIGNERS: &[&str] =
-    &["kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"];
+const NODE_SIGNERS: &[&str] = &[NODE_SERVING_SIGNER, NODE_CLIENT_SIGNER];
 
 /// Checks the request as the node has sent it, before other plugins and webhooks change it.
 fn mutate(admission: &mut Admission<'_>, new: &mut Value) -> PlanResult<()> {
@@ -70,7 +70,7 @@ fn create_csr(call: &RequestContext<'_>, request: &Value) -> Result<(), ApiError
         return Ok(());
     }
     let reject = |why: String| call.forbidden(display_name(request), why);
-    let subject = Subject::of(request).map_err(|why| reject(format!("unable to parse csr: {why}")))?;
+    let subject = parse_request(request).map_err(|why| reject(format!("unable to parse csr: {why}")))?;
     match subject.common_name == call.user.name {
         true => Ok(()),
         false => Err(reject(format!("can only create a node CSR with CN={}", call.user.name))),

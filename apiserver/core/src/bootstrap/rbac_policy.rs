@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{admin_api, user};
 
+mod certificates;
 pub(super) mod namespaced;
 
 /// Annotation: with the value `true`, missing rules and subjects are restored at each start.
@@ -119,6 +120,7 @@ const AGGREGATION: ComponentRole = ComponentRole {
 pub(super) fn all(components: &[ComponentRole]) -> Vec<(&'static str, Value)> {
     let mut all = cluster_roles();
     all.extend(bindings());
+    all.extend(certificates::all());
     all.extend(namespaced::all());
     for ComponentRole { service_account, rules } in components.iter().chain([&AGGREGATION]) {
         let role = format!("system:controller:{service_account}");
