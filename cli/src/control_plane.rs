@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster_network::ClusterNetwork;
 use crate::data_dir::DataDir;
-use crate::leader_components::{DisabledComponents, LeaderComponents, in_process_client};
+use crate::leader_components::{DisabledComponents, LeaderComponents, controller_roles, in_process_client};
 use crate::service_args::ServiceArgs;
 
 /// User name of the cluster administrator.
@@ -110,7 +110,7 @@ impl ControlPlane {
         server_options.config.service_cidr = networks.services()?;
         server_options.config.allowed_external_ips = services.allow_external_ips;
         server_options.config.cluster_domain = networks.cluster_domain.clone();
-        server_options.config.component_roles = controller::roles();
+        server_options.config.component_roles = controller_roles();
         server_options.issuers = issuers;
         server_options.audit = audit;
         let server = Server::start(server_options).await?;

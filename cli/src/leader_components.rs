@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use api::component::certificate_request::CertificateRequest;
+use api::rbac::ComponentRole;
 use apiserver::pki::CertificateAuthority;
 use apiserver::{Identity, InProcessService, User};
 use clap::Args;
@@ -181,6 +182,11 @@ pub fn spawn_scheduler(
     });
 }
 
+/// Returns the RBAC roles of everything that [`spawn_controllers`] runs.
+pub fn controller_roles() -> Vec<ComponentRole> {
+    controller::roles().into_iter().chain([acme::ROLE]).collect()
+}
+
 /// Runs the controllers in `running` until `shutdown`. Logs an error if they exit earlier. `service_account_client`
 /// returns the client of the ServiceAccount with this name.
 pub fn spawn_controllers(
@@ -190,6 +196,8 @@ pub fn spawn_controllers(
     informers: InformerFactory,
     shutdown: &CancellationToken,
 ) {
+    let acme_client = service_account_client(acme::ROLE.service_account);
+    running.spawn(acme::run(acme_client, informers.clone(), shutdown.clone()));
     let config = controller::Config { settings, ..controller::Config::default() };
     // Tools such as Argo CD recognize the fields of controllers by this manager name.
     let client = move |name: &str| service_account_client(name).with_user_agent("kube-controller-manager");

@@ -84,7 +84,7 @@ pub async fn controller(arguments: ControllerManagerArgs) -> Result<()> {
         ..ControllerSettings::default()
     };
     let client = connect(&arguments.kubeconfig).await?.with_user_agent("kube-controller-manager");
-    let names = ::controller::roles().into_iter().map(|role| role.service_account);
+    let names = leader_components::controller_roles().into_iter().map(|role| role.service_account);
     let clients = ControllerClients::create(&client, names).await?;
     let token_renewal = tokio::spawn(clients.clone().renew_tokens(client.clone()));
     let start = |term: &LeaderTerm, shutdown: &CancellationToken| {

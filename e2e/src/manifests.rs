@@ -1,5 +1,7 @@
 //! Manifests that several tests use.
 
+use serde_json::json;
+
 /// A workload `web` of the given kind, which runs the demo web server, and a Service for it. `replicas` is `None` for a
 /// DaemonSet.
 pub fn web(kind: &str, replicas: Option<u32>) -> String {
@@ -26,4 +28,17 @@ metadata: {{name: web}}
 spec: {{selector: {{app: web}}, ports: [{{port: 80, targetPort: 8080}}]}}
 "#
     )
+}
+
+/// A CRD with the names of a kind of Gateway API, but without its schema.
+pub fn gateway_api_crd(kind: &str, plural: &str, scope: &str) -> String {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": {"status": {}}});
+    let group = "gateway.networking.k8s.io";
+    let crd = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {"group": group, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [version]},
+    });
+    crd.to_string()
 }

@@ -8,7 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Certificate, Config, Listener, Protocol, Route, Service, StreamRoute, VirtualHost};
+use crate::model::{
+    AcmeChallenges, Certificate, Config, Listener, Protocol, Route, Service, StreamRoute, VirtualHost,
+};
 
 /// Namespace of the Secrets with fragments.
 pub const NAMESPACE: &str = "kube-system";
@@ -31,6 +33,8 @@ pub struct Fragment {
     pub services: BTreeMap<String, ServicePort>,
     /// Certificates of the virtual hosts and services, by their key in [`Config::certificates`].
     pub certificates: BTreeMap<String, Certificate>,
+    /// Responses to the challenges of an ACME order. Each order has a fragment of its own, without a source.
+    pub acme: AcmeChallenges,
 }
 
 /// Object that a fragment was translated from. The order is that of precedence: by age, then namespace and name.
@@ -112,6 +116,10 @@ pub fn combine<'a>(
     let mut config = Config { listeners: listeners(virtual_hosts(&fragments), node), ..Config::default() };
     for fragment in fragments {
         config.certificates.extend(fragment.certificates.clone());
+        config.acme.tls_alpn01.extend(fragment.acme.tls_alpn01.clone());
+        for (hostname, tokens) in &fragment.acme.http01 {
+            config.acme.http01.entry(hostname.clone()).or_default().extend(tokens.clone());
+        }
         for (key, port) in &fragment.services {
             let service = || Service { endpoints: endpoints(port), ..port.service.clone() };
             config.services.entry(key.clone()).or_insert_with(service);

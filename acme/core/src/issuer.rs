@@ -1,0 +1,82 @@
+//! Issuers: the ACME servers that tenants can choose by name. Only administrators can add others.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::json;
+
+use crate::storage;
+
+/// Names and directories of the issuers that need no configuration.
+const BUILT_IN: [(&str, &str); 2] = [
+    ("letsencrypt", "https://acme-v02.api.letsencrypt.org/directory"),
+    ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
+];
+
+/// ACME server, with the settings of the cluster's account there.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Issuer {
+    /// URL of the directory.
+    pub directory: String,
+    /// Contact address of the account.
+    pub email: Option<String>,
+    /// CA certificates (PEM) that verify the server. `None`: those of the host.
+    pub ca_pem: Option<String>,
+    /// Key ID and MAC key of an external account binding (RFC 8555, section 7.3.4).
+    pub external_account: Option<(String, Vec<u8>)>,
+    /// Whether a namespace gets certificates for hostnames that other namespaces use too.
+    pub allows_shared_hostnames: bool,
+}
+
+/// Returns the name of the Secret that configures an issuer.
+pub fn secret_name(issuer: &str) -> String {
+    format!("acme-issuer-{issuer}")
+}
+
+// === impl Issuer ===
+
+impl Issuer {
+    /// Returns the issuer with this name. `secret` is its configuration, if there is one.
+    ///
+    /// # Errors
+    /// Why the issuer cannot be used. Tenants see the message, so it contains nothing of the Secret.
+    pub fn new(name: &str, secret: Option<&Secret>) -> Result<Self, String> {
+        let text = |key: &str| Some(String::from_utf8_lossy(storage::value(secret?, key)?).trim().to_owned());
+        let built_in = BUILT_IN.iter().find(|(known, _)| *known == name).map(|(_, url)| (*url).to_owned());
+        let unusable = |why: &str| {
+            format!("the issuer {name:?} {why} (Secret {}/{})", storage::NAMESPACE, secret_name(name))
+        };
+        let directory = match text("directory").or(built_in) {
+            None => {
+                return Err(unusable(
+                    "does not exist; use letsencrypt, or ask an administrator to configure it",
+                ));
+            }
+            Some(url) if url.is_empty() => return Err(unusable("is disabled")),
+            Some(url) if !url.starts_with("https://") => {
+                return Err(unusable("needs a directory that begins with https://"));
+            }
+            Some(url) => url,
+        };
+        let key = text("eab-hmac-key").map(|key| URL_SAFE_NO_PAD.decode(key.trim_end_matches('=')));
+        let external_account = match (text("eab-key-id"), key) {
+            (None, None) => None,
+            (Some(id), Some(Ok(key))) => Some((id, key)),
+            _ => return Err(unusable("needs both eab-key-id and an eab-hmac-key in base64url")),
+        };
+        let allows_shared_hostnames = text("shared-hostnames").is_some_and(|value| value == "true");
+        Ok(Self {
+            directory,
+            email: text("email"),
+            ca_pem: text("ca.crt"),
+            external_account,
+            allows_shared_hostnames,
+        })
+    }
+
+    /// Returns the name of the Secret with the account. Another server, address or external account needs a new one.
+    pub fn account_name(&self) -> String {
+        let external = self.external_account.as_ref().map(|(id, _)| id);
+        format!("acme-account-{}", storage::digest(&json!([self.directory, self.email, external])))
+    }
+}

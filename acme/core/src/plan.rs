@@ -1,0 +1,224 @@
+//! Decides which certificates to order now, what to report, and which records to delete.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client_core::event_correlator::EventInfo;
+use client_core::object::{Object as _, ObjectKey};
+use client_core::reflector::Indexer;
+use client_core::writes::ApiWrite;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+
+use crate::condition::{self, Condition, Reason};
+use crate::record::{self, Failure, FailureKind, Record};
+use crate::request::{self, Request};
+use crate::source::Source;
+use crate::tls_secret::Contents;
+
+#[cfg(test)]
+mod tests;
+
+/// Maximum number of attempts that run at the same time.
+const MAX_RUNNING: Limit = Limit { namespace: 2, cluster: 8 };
+/// Maximum number of orders within three hours. Let's Encrypt allows 300 per account.
+const MAX_ORDERS: Limit = Limit { namespace: 50, cluster: 250 };
+
+/// Limit for the cluster, and a smaller one so that one tenant cannot use it up.
+struct Limit {
+    namespace: usize,
+    cluster: usize,
+}
+
+/// Everything that a plan depends on.
+pub struct Snapshot<'a> {
+    /// Ingresses and Gateways, also those without an issuer.
+    pub sources: &'a [Source],
+    /// Whether these are all. Otherwise no record is deleted.
+    pub is_complete: bool,
+    /// Secrets of the type [`tls_secret::TYPE`](crate::tls_secret::TYPE).
+    pub tls_secrets: &'a Indexer<Secret>,
+    /// Secrets of the type [`storage::SECRET_TYPE`](crate::storage::SECRET_TYPE).
+    pub storage: &'a Indexer<Secret>,
+    /// TLS Secrets for which an attempt is running.
+    pub running: &'a BTreeSet<ObjectKey>,
+}
+
+/// What to do.
+#[derive(Default)]
+pub struct Plan {
+    /// Requests for which an attempt starts.
+    pub attempts: Vec<Request>,
+    /// Independent writes, each with the event to record after it.
+    pub writes: Vec<(ApiWrite, Option<EventInfo>)>,
+    /// Time of the next plan, if time alone can change the result.
+    pub requeue_at: Option<Timestamp>,
+}
+
+struct Planner<'a> {
+    snapshot: &'a Snapshot<'a>,
+    now: Timestamp,
+    /// Namespaces by the hostnames that they use.
+    namespaces: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    /// Namespace of each recent order, and the time until which it counts.
+    orders: Vec<(String, Timestamp)>,
+    plan: Plan,
+}
+
+/// Returns what to do now.
+pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
+    let secrets = snapshot.storage.iter().filter(|secret| secret.name().starts_with(record::NAME_PREFIX));
+    let mut records: BTreeMap<&str, (&Secret, Record)> =
+        secrets.map(|secret| (secret.name(), (&**secret, Record::decode(secret)))).collect();
+    let mut planner = Planner::new(snapshot, records.values().map(|(_, record)| record), now);
+    let mut conditions = BTreeMap::new();
+    for (secret, request) in request::collect(snapshot.sources, snapshot.storage) {
+        let record =
+            records.remove(&*record::secret_name(&secret)).map(|(_, record)| record).unwrap_or_default();
+        let (reason, message) = match request {
+            Ok(request) => planner.certificate(record.for_request(&request), request),
+            Err(why) => (Reason::InvalidRequest, why),
+        };
+        let message = format!("Secret {}: {message}", secret.name.chars().take(253).collect::<String>());
+        conditions.insert(secret, Condition { reason, message });
+    }
+    for source in snapshot.sources {
+        planner.report(source, &conditions);
+    }
+    for (secret, record) in records.into_values().filter(|_| snapshot.is_complete) {
+        if record.needed_until().is_none_or(|time| planner.is_due(time)) {
+            planner.plan.writes.push((ApiWrite::delete(secret), None));
+        }
+    }
+    planner.plan
+}
+
+// === impl Planner ===
+
+impl<'a> Planner<'a> {
+    fn new<'r>(
+        snapshot: &'a Snapshot<'a>,
+        records: impl Iterator<Item = &'r Record>,
+        now: Timestamp,
+    ) -> Self {
+        let mut planner =
+            Self { snapshot, now, namespaces: BTreeMap::new(), orders: Vec::new(), plan: Plan::default() };
+        for source in snapshot.sources {
+            for hostname in &source.hostnames {
+                planner.namespaces.entry(hostname).or_default().insert(&source.target.key.namespace);
+            }
+        }
+        for record in records {
+            let counted = record.counted_until().filter(|until| now < *until);
+            planner.orders.extend(counted.map(|until| (record.namespace.clone(), until)));
+        }
+        planner
+    }
+
+    /// Starts an attempt for a request if it needs one, and returns the state of its certificate.
+    fn certificate(&mut self, record: Record, request: Request) -> (Reason, String) {
+        let secret = self.snapshot.tls_secrets.get(&request.secret).map(|secret| &**secret);
+        let certificate = match Contents::of(secret, &request) {
+            Contents::Foreign => return (Reason::SecretNotOwned, Failure::not_owned().message),
+            Contents::Missing => return self.order(&record, request),
+            Contents::Certificate(certificate) => certificate,
+        };
+        let valid = format!("the certificate is valid until {}", certificate.not_after);
+        if !self.is_due(certificate.renew_at) {
+            return (Reason::Issued, format!("{valid}, and is renewed at {}", certificate.renew_at));
+        }
+        match (self.order(&record, request), self.is_due(certificate.not_after)) {
+            ((reason, why), true) => (reason, format!("the certificate has expired; {why}")),
+            ((Reason::Pending, why), false) => (Reason::Issued, format!("{valid}; {why}")),
+            ((_, why), false) => (Reason::RenewalFailed, format!("{valid}; {why}")),
+        }
+    }
+
+    /// Starts an attempt unless something prevents it, and returns the state of the order.
+    fn order(&mut self, record: &Record, request: Request) -> (Reason, String) {
+        if let Some(hostname) = self.shared_hostname(record, &request) {
+            let why = format!("an Ingress or Gateway of another namespace uses the hostname {hostname} too");
+            return (Reason::HostnameConflict, why);
+        }
+        if request.addresses.is_empty() {
+            let why = "waiting for an IP address in the status; check that the class is served by Orlop";
+            return (Reason::Pending, why.to_owned());
+        }
+        let is_due = record.failure().is_none_or(|(_, retry_at)| self.is_due(*retry_at));
+        if is_due && !self.snapshot.running.contains(&request.secret) {
+            if let Some(until) =
+                self.limited_until(&request.secret.namespace).filter(|_| record.order.is_none())
+            {
+                self.is_due(until);
+                let Limit { namespace, cluster } = MAX_ORDERS;
+                let limit =
+                    format!("{namespace} orders of the namespace or {cluster} of the cluster in three hours");
+                return (Reason::RateLimited, format!("there were {limit}; next attempt at {until}"));
+            }
+            self.start(request);
+        }
+        let Some((failure, retry_at)) = record.failure() else {
+            return (Reason::Pending, "a certificate is being ordered".to_owned());
+        };
+        let reason = match failure.kind {
+            FailureKind::Interrupted | FailureKind::Rejected => Reason::OrderFailed,
+            FailureKind::NotOwned => Reason::SecretNotOwned,
+            FailureKind::RateLimited => Reason::RateLimited,
+        };
+        (reason, format!("{}; next attempt at {retry_at}", failure.message))
+    }
+
+    /// Returns a hostname that may belong to another tenant. Hostnames of the last certificate are not checked, so that
+    /// nobody can prevent its renewal.
+    fn shared_hostname<'r>(&self, record: &Record, request: &'r Request) -> Option<&'r String> {
+        let is_shared =
+            |hostname: &&String| self.namespaces.get(hostname.as_str()).is_some_and(|all| all.len() > 1);
+        let mut unchecked = request.hostnames.iter().filter(|hostname| !record.issued.contains(*hostname));
+        unchecked.find(is_shared).filter(|_| !request.issuer.allows_shared_hostnames)
+    }
+
+    /// Returns the time at which a namespace can order again, if it cannot now.
+    fn limited_until(&self, namespace: &str) -> Option<Timestamp> {
+        let all = || self.orders.iter();
+        let own = || all().filter(|(each, _)| each == namespace);
+        let own = own().map(|(_, until)| *until).min().filter(|_| own().count() >= MAX_ORDERS.namespace);
+        own.or(all().map(|(_, until)| *until).min().filter(|_| self.orders.len() >= MAX_ORDERS.cluster))
+    }
+
+    /// Starts an attempt, unless too many are running. The end of one causes the next plan.
+    fn start(&mut self, request: Request) {
+        let running =
+            || self.snapshot.running.iter().chain(self.plan.attempts.iter().map(|request| &request.secret));
+        let own = running().filter(|secret| secret.namespace == request.secret.namespace).count();
+        if own < MAX_RUNNING.namespace && running().count() < MAX_RUNNING.cluster {
+            self.plan.attempts.push(request);
+        }
+    }
+
+    /// Updates the condition of a source from those of the certificates.
+    fn report(&mut self, source: &Source, certificates: &BTreeMap<ObjectKey, Condition>) {
+        let condition = source.has_issuer().then(|| {
+            let secrets = source
+                .secrets
+                .keys()
+                .map(|name| ObjectKey::new(source.target.key.namespace.clone(), &**name));
+            let worst = secrets
+                .filter_map(|secret| certificates.get(&secret))
+                .max_by_key(|condition| condition.reason);
+            worst.cloned().unwrap_or_else(|| Condition {
+                reason: Reason::InvalidRequest,
+                message: "the TLS settings name no Secret of this namespace for the certificate".to_owned(),
+            })
+        });
+        if let Some(write) = condition::write(source, condition.as_ref(), self.now) {
+            self.plan.writes.push((write, condition.map(|condition| condition.event(source))));
+        }
+    }
+
+    /// Returns whether a time has come. If not, requests a plan for that time.
+    fn is_due(&mut self, time: Timestamp) -> bool {
+        if time > self.now {
+            self.plan.requeue_at = Some(self.plan.requeue_at.map_or(time, |earlier| earlier.min(time)));
+        }
+        time <= self.now
+    }
+}

@@ -1,0 +1,220 @@
+//! Records: the pending order, the failures and the recent orders of a certificate. They outlast restarts and leaders.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use client_core::backoff::exponential;
+use client_core::object::ObjectKey;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::request::Request;
+use crate::storage;
+
+/// Prefix of the names of the Secrets with records.
+pub(crate) const NAME_PREFIX: &str = "acme-order-";
+/// Key of the record in its Secret.
+const KEY: &str = "record.json";
+
+const HOUR: u64 = 60 * 60;
+/// Time for which an order counts against the limits.
+const ORDER_WINDOW: Duration = Duration::from_secs(3 * HOUR);
+/// First and longest delay after a rejection. Let's Encrypt allows five failed validations of a hostname per hour.
+const REJECTION_BACKOFF: (Duration, Duration) = (Duration::from_secs(2 * 60), Duration::from_secs(12 * HOUR));
+/// First and longest delay after an interruption.
+const INTERRUPTION_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(HOUR));
+/// Longest `Retry-After` that is respected. No limit of Let's Encrypt lasts longer.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 24 * HOUR);
+/// Maximum number of characters of a message that are kept.
+const MAX_MESSAGE_CHARS: usize = 700;
+
+/// State of the orders for one Secret.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Record {
+    /// Namespace of the TLS Secret.
+    pub(crate) namespace: String,
+    /// Name of the TLS Secret.
+    name: String,
+    /// Digest of the request that the order and the failures belong to.
+    request: String,
+    /// Order that the next attempt continues.
+    pub order: Option<PendingOrder>,
+    /// Times of the recent orders.
+    ordered_at: Vec<Timestamp>,
+    /// Hostnames of the last certificate.
+    pub(crate) issued: BTreeSet<String>,
+    /// Number of rejections since the last certificate.
+    rejections: u32,
+    /// Number of interruptions since the last certificate or rejection.
+    interruptions: u32,
+    /// Last failure, with the time of the next attempt.
+    failure: Option<(Failure, Timestamp)>,
+}
+
+/// Order that the issuer has accepted.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PendingOrder {
+    /// URL of the order.
+    pub url: String,
+    /// Private key of the certificate, PEM.
+    pub key_pem: String,
+}
+
+/// Reason why an attempt ended without a certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// Effect on the next attempt.
+    pub kind: FailureKind,
+    /// Message for the owner of the Ingress or Gateway.
+    pub message: String,
+}
+
+/// Effect of a failure on the next attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailureKind {
+    /// A server was unavailable. The order continues soon.
+    Interrupted,
+    /// The TLS Secret belongs to someone else. This is checked again soon.
+    NotOwned,
+    /// A limit of the issuer is reached. The order continues much later.
+    RateLimited,
+    /// The order cannot succeed. A new one starts much later.
+    Rejected,
+}
+
+/// Returns the name of the Secret with the record of a TLS Secret.
+pub fn secret_name(tls_secret: &ObjectKey) -> String {
+    format!("{NAME_PREFIX}{}", storage::digest(&json!(tls_secret.to_string())))
+}
+
+/// Returns `time` plus `delay` in whole seconds, saturating at the maximum timestamp.
+fn after(time: Timestamp, delay: Duration) -> Timestamp {
+    let time = time.saturating_add(delay).and_then(|time| Timestamp::from_second(time.as_second()));
+    time.unwrap_or(Timestamp::MAX)
+}
+
+// === impl Record ===
+
+impl Record {
+    /// Reads a record. A damaged one counts as empty.
+    pub fn decode(secret: &Secret) -> Self {
+        storage::value(secret, KEY).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+    }
+
+    /// Returns the Secret with this record.
+    pub fn encode(&self) -> Secret {
+        let name = secret_name(&ObjectKey::new(&*self.namespace, &*self.name));
+        storage::secret(&name, KEY, json!(self).to_string().into_bytes())
+    }
+
+    /// Returns the record without the order and the failures of other requests.
+    pub fn for_request(self, request: &Request) -> Self {
+        let digest = request.digest();
+        if self.request == digest {
+            return self;
+        }
+        let (namespace, name) = (request.secret.namespace.to_string(), request.secret.name.to_string());
+        Self {
+            namespace,
+            name,
+            request: digest,
+            ordered_at: self.ordered_at,
+            issued: self.issued,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the last failure, with the time of the next attempt.
+    pub fn failure(&self) -> Option<&(Failure, Timestamp)> {
+        self.failure.as_ref()
+    }
+
+    /// Whether the delay after a failure still lasts.
+    pub fn is_backing_off(&self, now: Timestamp) -> bool {
+        self.failure.as_ref().is_some_and(|(_, retry_at)| now < *retry_at)
+    }
+
+    /// Counts an order. Must be stored before the order is sent.
+    pub fn count_order(&mut self, now: Timestamp) {
+        self.ordered_at.retain(|time| now < after(*time, ORDER_WINDOW));
+        self.ordered_at.push(now);
+    }
+
+    /// Notes that the certificate of a request is stored.
+    pub fn succeed(&mut self, request: &Request) {
+        self.issued.clone_from(&request.hostnames);
+        (self.order, self.failure, self.rejections, self.interruptions) = (None, None, 0, 0);
+    }
+
+    /// Notes a failure. `retry_after` is the time that the issuer has asked for; `jitter` is random, from 0 to 1.
+    pub fn fail(
+        &mut self,
+        mut failure: Failure,
+        retry_after: Option<Timestamp>,
+        now: Timestamp,
+        jitter: f64,
+    ) {
+        if failure.kind == FailureKind::Rejected {
+            (self.order, self.interruptions) = (None, 0);
+        }
+        let ((first, longest), count) = match failure.kind {
+            FailureKind::Interrupted | FailureKind::NotOwned => {
+                (INTERRUPTION_BACKOFF, &mut self.interruptions)
+            }
+            FailureKind::RateLimited | FailureKind::Rejected => (REJECTION_BACKOFF, &mut self.rejections),
+        };
+        let delay = exponential(first, longest, *count).mul_f64(1.0 + jitter / 5.0);
+        *count = count.saturating_add(1);
+        let requested = retry_after
+            .map_or(now, |time| after(time, Duration::from_secs(1)).min(after(now, MAX_RETRY_AFTER)));
+        failure.message = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
+        self.failure = Some((failure, after(now, delay).max(requested)));
+    }
+
+    /// Returns the times until which the orders count against the limits.
+    pub(crate) fn counted_until(&self) -> impl Iterator<Item = Timestamp> {
+        self.ordered_at.iter().map(|time| after(*time, ORDER_WINDOW))
+    }
+
+    /// Returns the time until which the record is needed without a request: deleting an Ingress must not reset limits.
+    pub(crate) fn needed_until(&self) -> Option<Timestamp> {
+        let counted = self.counted_until().max()?;
+        Some(self.failure.as_ref().map_or(counted, |(_, retry_at)| counted.max(*retry_at)))
+    }
+}
+
+// === impl Failure ===
+
+impl Failure {
+    /// Returns a failure of the kind [`FailureKind::Interrupted`].
+    pub fn interrupted(message: impl Into<String>) -> Self {
+        Self { kind: FailureKind::Interrupted, message: message.into() }
+    }
+
+    /// Returns a failure of the kind [`FailureKind::NotOwned`].
+    pub fn not_owned() -> Self {
+        let message = "it exists and belongs to someone else; delete it, or choose another name";
+        Self { kind: FailureKind::NotOwned, message: message.to_owned() }
+    }
+
+    /// Returns a failure of the kind [`FailureKind::Rejected`].
+    pub fn rejected(message: impl Into<String>) -> Self {
+        Self { kind: FailureKind::Rejected, message: message.into() }
+    }
+
+    /// Returns the failure for an error response with this type and HTTP status (RFC 8555, section 6.7).
+    pub fn of_problem(problem_type: &str, status: Option<u16>, message: String) -> Self {
+        let kind = match (problem_type.trim_start_matches("urn:ietf:params:acme:error:"), status) {
+            ("rateLimited", _) | (_, Some(429)) => FailureKind::RateLimited,
+            ("badNonce" | "serverInternal" | "orderNotReady", _) | (_, Some(500..)) => {
+                FailureKind::Interrupted
+            }
+            _ => FailureKind::Rejected,
+        };
+        Self { kind, message }
+    }
+}

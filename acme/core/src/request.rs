@@ -1,0 +1,135 @@
+//! Requests: the certificates that sources ask for, one per Secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use client_core::object::ObjectKey;
+use client_core::reflector::Indexer;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::json;
+
+use crate::issuer::{self, Issuer};
+use crate::source::{CHALLENGE_ANNOTATION, Source};
+use crate::storage;
+
+/// Maximum number of hostnames in a certificate, as at Let's Encrypt.
+const MAX_HOSTNAMES: usize = 100;
+/// Maximum number of certificates of a namespace. Each needs a record in `kube-system`.
+const MAX_PER_NAMESPACE: usize = 500;
+
+/// Certificate that a Secret should contain.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Request {
+    /// The Secret.
+    pub secret: ObjectKey,
+    /// DNS names.
+    pub hostnames: BTreeSet<String>,
+    /// Where to order it.
+    pub issuer: Issuer,
+    /// How to prove control of the names.
+    pub challenge: Challenge,
+    /// Addresses at which the sources are served.
+    pub addresses: BTreeSet<IpAddr>,
+}
+
+/// Type of a challenge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Challenge {
+    /// HTTP request to port 80 (RFC 8555, section 8.3).
+    Http01,
+    /// TLS handshake on port 443 (RFC 8737).
+    TlsAlpn01,
+}
+
+/// Returns the request for each Secret that a source with an issuer names, or the reason why it is invalid. `settings` are
+/// the Secrets of [`storage`].
+pub(crate) fn collect(
+    sources: &[Source],
+    settings: &Indexer<Secret>,
+) -> BTreeMap<ObjectKey, Result<Request, String>> {
+    let mut users: BTreeMap<ObjectKey, Vec<&Source>> = BTreeMap::new();
+    for source in sources.iter().filter(|source| source.has_issuer()) {
+        for secret in source.secrets.keys() {
+            users
+                .entry(ObjectKey::new(source.target.key.namespace.clone(), &**secret))
+                .or_default()
+                .push(source);
+        }
+    }
+    let mut counts = BTreeMap::new();
+    let requests = users.into_iter().map(|(secret, users)| {
+        let count = counts.entry(secret.namespace.clone()).or_insert(0);
+        *count += 1;
+        let request = match *count > MAX_PER_NAMESPACE {
+            true => Err(format!("a namespace can have at most {MAX_PER_NAMESPACE} certificates")),
+            false => Request::new(&secret, &users, settings),
+        };
+        (secret, request)
+    });
+    requests.collect()
+}
+
+fn check_hostnames(hostnames: &BTreeSet<String>) -> Result<(), String> {
+    if !(1..=MAX_HOSTNAMES).contains(&hostnames.len()) {
+        return Err(format!("it needs between 1 and {MAX_HOSTNAMES} hostnames, but has {}", hostnames.len()));
+    }
+    match hostnames.iter().find(|name| name.starts_with('*')) {
+        Some(name) => {
+            Err(format!("{name} is a wildcard, which needs a DNS challenge; list the hostnames instead"))
+        }
+        None => Ok(()),
+    }
+}
+
+// === impl Request ===
+
+impl Request {
+    fn new(secret: &ObjectKey, sources: &[&Source], settings: &Indexer<Secret>) -> Result<Self, String> {
+        if !api::names::is_dns1123_subdomain(&secret.name) {
+            return Err("this is not a valid name for a Secret".to_owned());
+        }
+        let mut choices =
+            sources.iter().map(|source| (source.issuer.as_deref(), source.challenge.as_deref()));
+        let (name, challenge) = choices.next().unwrap_or_default();
+        if choices.any(|other| other != (name, challenge)) {
+            return Err("several Ingresses or Gateways use it with different ACME annotations".to_owned());
+        }
+        let name = name.filter(|name| api::names::is_dns1123_label(name));
+        let name = name.ok_or("the annotation must contain the name of an issuer, such as letsencrypt")?;
+        let configuration = settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
+        let challenge = match challenge {
+            Some("http-01") => Challenge::Http01,
+            Some("tls-alpn-01") => Challenge::TlsAlpn01,
+            Some(_) => return Err(format!("{CHALLENGE_ANNOTATION} must be http-01 or tls-alpn-01")),
+            None if sources.iter().all(|source| source.serves_http) => Challenge::Http01,
+            None => Challenge::TlsAlpn01,
+        };
+        let hostnames = sources
+            .iter()
+            .filter_map(|source| source.secrets.get(&*secret.name))
+            .flatten()
+            .cloned()
+            .collect();
+        check_hostnames(&hostnames)?;
+        Ok(Self {
+            secret: secret.clone(),
+            hostnames,
+            issuer: Issuer::new(name, configuration.map(|secret| &**secret))?,
+            challenge,
+            addresses: sources.iter().flat_map(|source| source.addresses.iter().copied()).collect(),
+        })
+    }
+
+    /// Returns a digest of everything that an order depends on. If it changes, earlier failures say nothing any more.
+    pub(crate) fn digest(&self) -> String {
+        let Issuer { ca_pem, external_account, .. } = &self.issuer;
+        let is_http = self.challenge == Challenge::Http01;
+        storage::digest(&json!([
+            self.hostnames,
+            is_http,
+            self.issuer.account_name(),
+            ca_pem,
+            external_account
+        ]))
+    }
+}

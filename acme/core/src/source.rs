@@ -1,0 +1,167 @@
+//! Sources: what Ingresses and Gateways say about their certificates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use client_core::json::{FromJson, ToJson};
+use client_core::object::{Object as _, ObjectRef, TypedObject};
+use client_core::writes::Precondition;
+use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Annotation with the name of the issuer. Without it, nothing is ordered.
+pub const ISSUER_ANNOTATION: &str = "orlop.dev/acme-issuer";
+/// Annotation with the type of the challenge: `http-01` or `tls-alpn-01`.
+pub const CHALLENGE_ANNOTATION: &str = "orlop.dev/acme-challenge";
+/// Type of the condition of a Gateway. An Ingress has no conditions, and gets it as an annotation with this name.
+pub const CONDITION: &str = "orlop.dev/CertificateReady";
+
+/// Gateway of the Gateway API.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Gateway {
+    metadata: ObjectMeta,
+    spec: Value,
+    status: Value,
+}
+
+/// Ingress or Gateway.
+#[derive(Clone, Debug)]
+pub struct Source {
+    pub(crate) target: ObjectRef,
+    /// UID and resource version.
+    pub(crate) version: Precondition,
+    pub(crate) generation: Option<i64>,
+    /// Value of [`ISSUER_ANNOTATION`].
+    pub(crate) issuer: Option<String>,
+    /// Value of [`CHALLENGE_ANNOTATION`].
+    pub(crate) challenge: Option<String>,
+    /// All hostnames, also those without TLS.
+    pub(crate) hostnames: BTreeSet<String>,
+    /// Hostnames by the name of their TLS Secret in the same namespace.
+    pub(crate) secrets: BTreeMap<String, BTreeSet<String>>,
+    /// Whether it serves HTTP on port 80.
+    pub(crate) serves_http: bool,
+    /// Addresses in the status.
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) conditions: Conditions,
+}
+
+/// Conditions of a source.
+#[derive(Clone, Debug)]
+pub(crate) enum Conditions {
+    /// All conditions in the status.
+    Status(Vec<Value>),
+    /// The one in the annotation [`CONDITION`].
+    Annotation(Option<Value>),
+}
+
+// === impl Source ===
+
+impl Source {
+    fn new<K: TypedObject>(object: &K, conditions: Conditions) -> Self {
+        let annotation = |name| object.annotation(name).map(str::to_owned);
+        Self {
+            target: ObjectRef::to(object),
+            version: Precondition::same_version(object),
+            generation: k8s_openapi::Metadata::metadata(object).generation,
+            issuer: annotation(ISSUER_ANNOTATION).filter(|_| !object.is_terminating()),
+            challenge: annotation(CHALLENGE_ANNOTATION),
+            hostnames: BTreeSet::new(),
+            secrets: BTreeMap::new(),
+            serves_http: false,
+            addresses: Vec::new(),
+            conditions,
+        }
+    }
+
+    /// Reads an Ingress.
+    pub fn of_ingress(ingress: &Ingress) -> Self {
+        let condition =
+            ingress.annotation(CONDITION).map(|json| serde_json::from_str(json).unwrap_or_default());
+        let mut source = Self { serves_http: true, ..Self::new(ingress, Conditions::Annotation(condition)) };
+        let Some(spec) = &ingress.spec else { return source };
+        source.hostnames.extend(spec.rules.iter().flatten().filter_map(|rule| rule.host.clone()));
+        for tls in spec.tls.iter().flatten() {
+            let hosts = || tls.hosts.iter().flatten().cloned();
+            source.hostnames.extend(hosts());
+            if let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) {
+                source.secrets.entry(secret).or_default().extend(hosts());
+            }
+        }
+        let points =
+            ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        source.addresses =
+            points.into_iter().flatten().filter_map(|point| point.ip.as_ref()?.parse().ok()).collect();
+        source
+    }
+
+    /// Reads a Gateway. Listeners that refer to a Secret of another namespace get no certificate.
+    pub fn of_gateway(gateway: &Gateway) -> Self {
+        let mut source =
+            Self::new(gateway, Conditions::Status(items(&gateway.status["conditions"]).to_vec()));
+        for listener in items(&gateway.spec["listeners"]) {
+            let hostname = listener["hostname"].as_str().map(str::to_owned);
+            source.hostnames.extend(hostname.clone());
+            source.serves_http |= listener["protocol"] == "HTTP" && listener["port"] == 80;
+            let reference = &listener["tls"]["certificateRefs"][0];
+            let is =
+                |field: &str, expected: &str| reference[field].as_str().is_none_or(|found| found == expected);
+            let is_own_secret =
+                is("group", "") && is("kind", "Secret") && is("namespace", gateway.namespace());
+            let terminates_tls = listener["tls"]["mode"] != "Passthrough";
+            if let Some(secret) = reference["name"].as_str().filter(|_| is_own_secret && terminates_tls) {
+                source.secrets.entry(secret.to_owned()).or_default().extend(hostname);
+            }
+        }
+        let addresses = items(&gateway.status["addresses"]).iter();
+        source.addresses = addresses.filter_map(|address| address["value"].as_str()?.parse().ok()).collect();
+        source
+    }
+
+    /// Whether it asks for certificates.
+    pub fn has_issuer(&self) -> bool {
+        self.issuer.is_some()
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+// === impl Gateway ===
+
+impl k8s_openapi::Resource for Gateway {
+    const API_VERSION: &'static str = "gateway.networking.k8s.io/v1";
+    const GROUP: &'static str = "gateway.networking.k8s.io";
+    const KIND: &'static str = "Gateway";
+    const VERSION: &'static str = "v1";
+    const URL_PATH_SEGMENT: &'static str = "gateways";
+    type Scope = k8s_openapi::NamespaceResourceScope;
+}
+
+impl k8s_openapi::Metadata for Gateway {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl FromJson for Gateway {
+    fn from_json(json: &str) -> Result<Self, serde_json::Error> {
+        serde_json::from_str(json)
+    }
+}
+
+impl ToJson for Gateway {
+    fn to_json(&self) -> Result<Vec<u8>, serde_json::Error> {
+        serde_json::to_vec(self)
+    }
+}

@@ -1,0 +1,141 @@
+//! The TLS Secrets of tenants: who owns them, when their certificates are renewed, and how they are written.
+
+use client_core::object::{Object as _, ObjectRef, RestMapping};
+use client_core::writes::{ApiWrite, PatchType, Precondition};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::json;
+use x509_parser::prelude::{GeneralName, parse_x509_pem};
+
+use crate::request::Request;
+use crate::storage;
+
+/// Type of the Secrets.
+pub const TYPE: &str = "kubernetes.io/tls";
+/// Annotation with the directory of the issuer. Secrets without it are never changed.
+const DIRECTORY_ANNOTATION: &str = "orlop.dev/acme-directory";
+/// Annotation that cert-manager adds when it takes over a Secret.
+const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
+
+/// What a Secret contains, compared with a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Contents {
+    /// Something of another owner.
+    Foreign,
+    /// No certificate of this issuer for all hostnames.
+    Missing,
+    /// The requested certificate, which may have expired.
+    Certificate(Certificate),
+}
+
+/// First certificate of a chain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Certificate {
+    /// End of the validity.
+    pub not_after: Timestamp,
+    /// Time of the renewal: between 60% and two thirds of the lifetime. The jitter depends on the serial number, so that
+    /// all servers compute the same time.
+    pub renew_at: Timestamp,
+    public_key: Vec<u8>,
+}
+
+fn is_owned(secret: &Secret) -> bool {
+    secret.type_.as_deref() == Some(TYPE)
+        && secret.annotation(DIRECTORY_ANNOTATION).is_some()
+        && secret.annotation(CERT_MANAGER_ANNOTATION).is_none()
+}
+
+/// Checks that a chain from the issuer satisfies a request, and is for the key with this SubjectPublicKeyInfo.
+///
+/// # Errors
+/// Why storing it would break TLS, or cause the next order at once.
+pub fn check_issued(
+    request: &Request,
+    chain_pem: &str,
+    public_key: &[u8],
+    now: Timestamp,
+) -> Result<(), &'static str> {
+    match Certificate::parse(chain_pem.as_bytes(), request) {
+        None => Err("the issuer returned no certificate for all hostnames"),
+        // Issuers return the same order for the same hostnames, also if another Secret has started it.
+        Some(issued) if issued.public_key != public_key => {
+            Err("the issuer returned a certificate for another key")
+        }
+        Some(issued) if issued.renew_at <= now => Err(
+            "the issuer returned a certificate that is already due for renewal; check the clock of the server",
+        ),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Returns the write that stores a certificate. It fails if the Secret is no longer `existing`. `None` if the Secret
+/// belongs to someone else.
+pub fn write(
+    request: &Request,
+    existing: Option<&Secret>,
+    chain_pem: &str,
+    key_pem: &str,
+) -> Option<ApiWrite> {
+    let mut body = json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": &*request.secret.name, "annotations": {DIRECTORY_ANNOTATION: request.issuer.directory}},
+        "data": {"tls.crt": ByteString(chain_pem.into()), "tls.key": ByteString(key_pem.into())},
+    });
+    let Some(secret) = existing else {
+        body["type"] = TYPE.into();
+        let namespace = request.secret.namespace.to_string();
+        return Some(ApiWrite::Create { resource: RestMapping::of::<Secret>(), namespace, object: body });
+    };
+    let (target, precondition) = (ObjectRef::to(secret), Precondition::same_version(secret));
+    is_owned(secret).then_some(ApiWrite::Patch {
+        target,
+        subresource: None,
+        precondition,
+        kind: PatchType::Merge,
+        body,
+    })
+}
+
+// === impl Contents ===
+
+impl Contents {
+    /// Compares a Secret, if it exists, with its request.
+    pub fn of(secret: Option<&Secret>, request: &Request) -> Self {
+        let Some(secret) = secret else { return Self::Missing };
+        if !is_owned(secret) {
+            return Self::Foreign;
+        }
+        let is_from_issuer = secret.annotation(DIRECTORY_ANNOTATION) == Some(&request.issuer.directory);
+        let chain = storage::value(secret, "tls.crt").filter(|_| is_from_issuer);
+        chain.and_then(|chain| Certificate::parse(chain, request)).map_or(Self::Missing, Self::Certificate)
+    }
+
+    /// Whether there is a certificate that needs no renewal yet.
+    pub fn is_current(&self, now: Timestamp) -> bool {
+        matches!(self, Self::Certificate(certificate) if now < certificate.renew_at)
+    }
+}
+
+// === impl Certificate ===
+
+impl Certificate {
+    /// Returns `None` if the chain is malformed, or lacks a hostname of the request.
+    fn parse(chain_pem: &[u8], request: &Request) -> Option<Self> {
+        let (_, pem) = parse_x509_pem(chain_pem).ok()?;
+        let certificate = pem.parse_x509().ok()?;
+        let names = &certificate.subject_alternative_name().ok()??.value.general_names;
+        if !request.hostnames.iter().all(|hostname| names.contains(&GeneralName::DNSName(hostname))) {
+            return None;
+        }
+        let (start, end) =
+            (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
+        let jitter = (end - start) / 15 * i64::from(*certificate.raw_serial().last()?) / 255;
+        Some(Self {
+            not_after: Timestamp::from_second(end).unwrap_or(Timestamp::MAX),
+            renew_at: Timestamp::from_second(start + (end - start) * 2 / 3 - jitter).ok()?,
+            public_key: certificate.public_key().raw.to_vec(),
+        })
+    }
+}

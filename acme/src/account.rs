@@ -1,0 +1,71 @@
+//! The cluster's account at an issuer. Its key is kept in a Secret.
+
+use acme_core::issuer::Issuer;
+use acme_core::record::Failure;
+use acme_core::storage;
+use client::Client;
+use client::params::DeleteOptions;
+use instant_acme::{Account, ExternalAccountKey, NewAccount};
+use k8s_openapi::api::core::v1::Secret;
+use tokio::sync::Mutex;
+
+use crate::failure::{self, interrupted};
+use crate::transport::Transport;
+
+/// Key of the account's URL and private key in its Secret.
+const KEY: &str = "account.json";
+/// Type of the problem that an issuer returns for an account that it does not know.
+const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
+
+/// Returns the account, and registers it if there is none. That agrees to the issuer's terms of service.
+pub(crate) async fn load_or_register(
+    client: &Client,
+    issuer: &Issuer,
+    transport: Transport,
+    lock: &Mutex<()>,
+) -> Result<Account, Failure> {
+    let (name, builder) = (issuer.account_name(), Account::builder_with_http(Box::new(transport)));
+    let guard = lock.lock().await;
+    let stored = client.get_opt::<Secret>(Some(storage::NAMESPACE), &name).await;
+    if let Some(secret) = stored.map_err(interrupted("cannot read the account"))? {
+        drop(guard);
+        // The error could quote the key.
+        let damaged = |_| {
+            Failure::interrupted(format!(
+                "the account is damaged; delete the Secret {}/{name}",
+                storage::NAMESPACE
+            ))
+        };
+        let credentials =
+            serde_json::from_slice(storage::value(&secret, KEY).unwrap_or_default()).map_err(damaged)?;
+        return builder.from_credentials(credentials).await.map_err(failure::of_issuer);
+    }
+    let contact = issuer.email.as_ref().map(|email| format!("mailto:{email}"));
+    let contact = contact.as_deref();
+    let new = NewAccount {
+        contact: contact.as_slice(),
+        terms_of_service_agreed: true,
+        only_return_existing: false,
+    };
+    let external = issuer.external_account.as_ref().map(|(id, key)| ExternalAccountKey::new(id.clone(), key));
+    let registered = builder.create(&new, issuer.directory.clone(), external.as_ref()).await;
+    let (account, credentials) = registered.map_err(failure::of_issuer)?;
+    let json = serde_json::to_vec(&credentials).map_err(interrupted("cannot encode the account"))?;
+    client
+        .create(&storage::secret(&name, KEY, json))
+        .await
+        .map_err(interrupted("cannot store the account"))?;
+    Ok(account)
+}
+
+/// Returns the failure for an error of a new order. Deletes the account if the issuer does not know it any more, so that
+/// the next attempt registers another one.
+pub(crate) async fn order_failure(client: &Client, issuer: &Issuer, error: instant_acme::Error) -> Failure {
+    if matches!(&error, instant_acme::Error::Api(problem) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
+    {
+        let (name, options) = (issuer.account_name(), DeleteOptions::default());
+        // After an error, the next attempt tries again.
+        let _ = client.delete::<Secret>(Some(storage::NAMESPACE), &name, &options).await;
+    }
+    failure::of_issuer(error)
+}

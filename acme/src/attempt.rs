@@ -1,0 +1,236 @@
+//! One attempt to get a certificate: starts or continues an order (RFC 8555, section 7.4), and stores the result.
+//!
+//! The order and its key are in the record before the issuer validates anything, so the next leader continues it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use acme_core::record::{self, Failure, PendingOrder, Record};
+use acme_core::request::{Challenge, Request};
+use acme_core::storage;
+use acme_core::tls_secret::{self, Contents};
+use client::event_recorder::EventRecorder;
+use client::{Client, ClientError};
+use gateway_core::model::AcmeChallenges;
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
+};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, PublicKeyData as _};
+use tokio::sync::Mutex;
+use tracing::{debug, warn};
+
+use crate::failure::{self, interrupted};
+use crate::transport::{RetryAfter, Transport};
+use crate::{account, challenges};
+
+/// Maximum duration of an attempt.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// Time between two reads of an order, unless the issuer asks for more.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay of the next attempt if the record cannot be read or written.
+const API_ERROR_DELAY: Duration = Duration::from_secs(30);
+
+/// What all attempts share.
+pub(crate) struct Shared {
+    pub client: Client,
+    pub recorder: EventRecorder,
+    /// Held while an account is registered, so that each issuer gets only one.
+    pub account_lock: Mutex<()>,
+}
+
+struct Attempt<'a> {
+    shared: &'a Shared,
+    request: &'a Request,
+    record: Record,
+    /// Secret of the record, as it was last read or written.
+    stored: Option<Secret>,
+    retry_after: RetryAfter,
+}
+
+/// Tries to get the certificate of a request, and writes the outcome to its record.
+pub(crate) async fn run(shared: Arc<Shared>, request: Request) {
+    if let Err(error) = try_run(&shared, &request).await {
+        warn!(secret = %request.secret, %error, "cannot keep the record of an ACME order, will retry");
+        tokio::time::sleep(API_ERROR_DELAY).await;
+    }
+}
+
+async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> {
+    let stored =
+        shared.client.get_opt(Some(storage::NAMESPACE), &record::secret_name(&request.secret)).await?;
+    let record = stored.as_ref().map(Record::decode).unwrap_or_default().for_request(request);
+    let mut attempt = Attempt { shared, request, record, stored, retry_after: RetryAfter::default() };
+    // The caches of the plan may not have the result of the previous attempt yet.
+    let contents = Contents::of(attempt.tls_secret().await?.as_ref(), request);
+    if contents.is_current(Timestamp::now()) || attempt.record.is_backing_off(Timestamp::now()) {
+        return Ok(());
+    }
+    let outcome = match contents {
+        Contents::Foreign => Err(Failure::not_owned()),
+        _ => tokio::time::timeout(TIMEOUT, attempt.obtain())
+            .await
+            .unwrap_or_else(|_| Err(Failure::interrupted("the issuer has not finished the order yet"))),
+    };
+    match outcome {
+        Ok(()) => attempt.record.succeed(request),
+        Err(failure) => {
+            debug!(secret = %request.secret, ?failure, "ACME order failed");
+            attempt.record.fail(failure, attempt.retry_after.get(), Timestamp::now(), rand::random());
+        }
+    }
+    challenges::withdraw(&shared.client, attempt.save().await?).await
+}
+
+// === impl Attempt ===
+
+impl Attempt<'_> {
+    async fn obtain(&mut self) -> Result<(), Failure> {
+        let Self { shared, request, .. } = *self;
+        let transport = Transport::new(&request.issuer, self.retry_after.clone());
+        let transport = transport.map_err(interrupted("cannot load the CA certificates for the issuer"))?;
+        let account =
+            account::load_or_register(&shared.client, &request.issuer, transport, &shared.account_lock)
+                .await?;
+        let (mut order, key) = self.open_order(&account).await?;
+        let chain = self.complete(&mut order, &key).await?;
+        tls_secret::check_issued(request, &chain, &key.subject_public_key_info(), Timestamp::now())
+            .map_err(Failure::rejected)?;
+        let existing = self.tls_secret().await.map_err(interrupted("cannot read it"))?;
+        let write = tls_secret::write(request, existing.as_ref(), &chain, &key.serialize_pem());
+        let write = write.ok_or_else(Failure::not_owned)?;
+        shared.client.write(write, &shared.recorder).await.map(drop).map_err(interrupted("cannot write it"))
+    }
+
+    /// Returns the pending order or a new one, with the key of its certificate.
+    async fn open_order(&mut self, account: &Account) -> Result<(Order, KeyPair), Failure> {
+        if let Some(PendingOrder { url, key_pem }) = &self.record.order {
+            let key = KeyPair::from_pem(key_pem)
+                .map_err(|_| Failure::rejected("the key of the order is damaged"))?;
+            return Ok((account.order(url.clone()).await.map_err(failure::of_issuer)?, key));
+        }
+        let key = KeyPair::generate().map_err(interrupted("cannot create a key"))?;
+        self.record.count_order(Timestamp::now());
+        self.save().await.map_err(interrupted("cannot record the order"))?;
+        let identifiers: Vec<Identifier> =
+            self.request.hostnames.iter().cloned().map(Identifier::Dns).collect();
+        let order = match account.new_order(&NewOrder::new(&identifiers)).await {
+            Ok(order) => order,
+            Err(error) => {
+                return Err(account::order_failure(&self.shared.client, &self.request.issuer, error).await);
+            }
+        };
+        self.record.order = Some(PendingOrder { url: order.url().to_owned(), key_pem: key.serialize_pem() });
+        self.save().await.map_err(interrupted("cannot record the order"))?;
+        Ok((order, key))
+    }
+
+    /// Brings an order from any state to its end. Returns the certificate chain, PEM.
+    async fn complete(&mut self, order: &mut Order, key: &KeyPair) -> Result<String, Failure> {
+        if order.state().status == OrderStatus::Pending {
+            self.respond_to_challenges(order).await?;
+        }
+        self.poll_while(order, OrderStatus::Pending).await?;
+        if order.state().status == OrderStatus::Ready {
+            let request =
+                signing_request(self.request, key).map_err(interrupted("cannot create the request"))?;
+            order.finalize_csr(request.der()).await.map_err(failure::of_issuer)?;
+        }
+        self.poll_while(order, OrderStatus::Processing).await?;
+        if order.state().status == OrderStatus::Invalid {
+            return Err(Failure::rejected(why_invalid(order).await));
+        }
+        let chain = order.certificate().await.map_err(failure::of_issuer)?;
+        chain.ok_or_else(|| Failure::interrupted("the issuer has not finished the order yet"))
+    }
+
+    /// Makes the gateways serve the responses for all pending authorizations, and then asks the issuer to validate them.
+    async fn respond_to_challenges(&mut self, order: &mut Order) -> Result<(), Failure> {
+        let Self { shared, request, .. } = *self;
+        let (kind, name) = match request.challenge {
+            Challenge::Http01 => (ChallengeType::Http01, "http-01"),
+            Challenge::TlsAlpn01 => (ChallengeType::TlsAlpn01, "tls-alpn-01"),
+        };
+        let (mut responses, mut authorizations) = (AcmeChallenges::default(), order.authorizations());
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization.map_err(failure::of_issuer)?;
+            if authorization.status == AuthorizationStatus::Pending {
+                let challenge = authorization.challenge(kind.clone());
+                let challenge = challenge
+                    .ok_or_else(|| Failure::rejected(format!("the issuer does not offer {name}")))?;
+                let subject = (challenge.identifier().to_string(), challenge.token.clone());
+                challenges::add(&mut responses, request.challenge, subject, &challenge.key_authorization())
+                    .map_err(interrupted("cannot create the response to a challenge"))?;
+            }
+        }
+        let record = self.save().await.map_err(interrupted("cannot record the order"))?;
+        challenges::publish(&shared.client, record, &responses)
+            .await
+            .map_err(interrupted("cannot publish the challenges"))?;
+        challenges::wait_until_served(&responses, &request.addresses).await;
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await {
+            let mut authorization = authorization.map_err(failure::of_issuer)?;
+            if authorization.status == AuthorizationStatus::Pending
+                && let Some(mut challenge) = authorization.challenge(kind.clone())
+                && challenge.status == ChallengeStatus::Pending
+            {
+                challenge.set_ready().await.map_err(failure::of_issuer)?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn poll_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), Failure> {
+        while order.state().status == status {
+            let requested = self.retry_after.get().map(|time| Timestamp::now().duration_until(time));
+            let requested = requested.and_then(|delay| Duration::try_from(delay).ok()).unwrap_or_default();
+            tokio::time::sleep(requested.clamp(POLL_INTERVAL, TIMEOUT)).await;
+            order.refresh().await.map_err(failure::of_issuer)?;
+        }
+        Ok(())
+    }
+
+    async fn tls_secret(&self) -> Result<Option<Secret>, ClientError> {
+        self.shared.client.get_opt(Some(&self.request.secret.namespace), &self.request.secret.name).await
+    }
+
+    /// Writes the record, and returns its Secret. Fails if someone else has changed or deleted it.
+    async fn save(&mut self) -> Result<&Secret, ClientError> {
+        let (client, secret) = (&self.shared.client, self.record.encode());
+        let written = match &self.stored {
+            Some(stored) if stored.data == secret.data => stored.clone(),
+            Some(stored) => client.replace(&Secret { metadata: stored.metadata.clone(), ..secret }).await?,
+            None => client.create(&secret).await?,
+        };
+        Ok(self.stored.insert(written))
+    }
+}
+
+fn signing_request(
+    request: &Request,
+    key: &KeyPair,
+) -> Result<rcgen::CertificateSigningRequest, rcgen::Error> {
+    let mut params = CertificateParams::new(Vec::from_iter(request.hostnames.iter().cloned()))?;
+    params.distinguished_name = DistinguishedName::new();
+    params.serialize_request(key)
+}
+
+/// Returns why an order is invalid. Issuers report a failed validation only in its challenge.
+async fn why_invalid(order: &mut Order) -> String {
+    let mut authorizations = order.authorizations();
+    while let Some(Ok(mut authorization)) = authorizations.next().await {
+        if let Ok(state) = authorization.refresh().await
+            && let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref())
+        {
+            return format!(
+                "the issuer cannot validate {}: {}",
+                state.identifier(),
+                failure::describe(problem)
+            );
+        }
+    }
+    let reason = order.state().error.as_ref().map_or_else(|| "no reason given".to_owned(), failure::describe);
+    format!("the order is invalid: {reason}")
+}

@@ -1,0 +1,109 @@
+//! Publishes the responses to challenges as a fragment of the gateway's configuration, which all nodes watch.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use acme_core::request::Challenge;
+use acme_core::storage;
+use client::core::object::{Object as _, controller_reference};
+use client::params::DeleteOptions;
+use client::{Client, ClientError};
+use futures::StreamExt as _;
+use gateway_core::fragment::{self, Fragment};
+use gateway_core::model::{AcmeChallenges, Certificate};
+use instant_acme::KeyAuthorization;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use rcgen::{CertificateParams, CustomExtension, KeyPair};
+
+use crate::transport::client_builder;
+
+/// Time after which the nodes are assumed to serve the responses, if the server cannot check it.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time between two checks of an address.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of addresses that are checked at the same time.
+const MAX_CONCURRENT_PROBES: usize = 32;
+
+/// Adds the response to a challenge.
+pub(crate) fn add(
+    responses: &mut AcmeChallenges,
+    challenge: Challenge,
+    (hostname, token): (String, String),
+    authorization: &KeyAuthorization,
+) -> Result<(), rcgen::Error> {
+    if challenge == Challenge::TlsAlpn01 {
+        let (mut params, key) = (CertificateParams::new([hostname.clone()])?, KeyPair::generate()?);
+        params.custom_extensions.push(CustomExtension::new_acme_identifier(authorization.digest().as_ref()));
+        let certificate =
+            Certificate { chain_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() };
+        responses.tls_alpn01.insert(hostname.clone(), certificate);
+    }
+    // Also for TLS-ALPN-01, because `wait_until_served` asks for it.
+    responses.http01.entry(hostname).or_default().insert(token, authorization.as_str().to_owned());
+    Ok(())
+}
+
+/// Publishes the responses for an order. `record` is the Secret of its record, and owns them.
+pub(crate) async fn publish(
+    client: &Client,
+    record: &Secret,
+    responses: &AcmeChallenges,
+) -> Result<(), ClientError> {
+    let fragment = Fragment { acme: responses.clone(), ..Fragment::default() };
+    let json = serde_json::to_vec(&fragment).map_err(ClientError::request)?;
+    let mut secret = storage::secret(&secret_name(record), fragment::SECRET_KEY, json);
+    secret.type_ = Some(fragment::SECRET_TYPE.to_owned());
+    let owner = OwnerReference { block_owner_deletion: None, ..controller_reference(record) };
+    secret.metadata.owner_references = Some(vec![owner]);
+    match client.create(&secret).await {
+        // An earlier leader has published them.
+        Err(error) if error.is_already_exists() => client.replace(&secret).await.map(drop),
+        created => created.map(drop),
+    }
+}
+
+/// Deletes the responses for an order, if there are any.
+pub(crate) async fn withdraw(client: &Client, record: &Secret) -> Result<(), ClientError> {
+    let deleted = client
+        .delete::<Secret>(Some(fragment::NAMESPACE), &secret_name(record), &DeleteOptions::default())
+        .await;
+    deleted.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
+}
+
+fn secret_name(record: &Secret) -> String {
+    format!("{}-challenges", record.name())
+}
+
+/// Waits until port 80 of all addresses serves the responses, or until [`PROPAGATION_TIMEOUT`].
+///
+/// Hostnames are not resolved: tenants choose them, and could make the server connect to any address.
+pub(crate) async fn wait_until_served(responses: &AcmeChallenges, addresses: &BTreeSet<IpAddr>) {
+    let first =
+        responses.http01.iter().find_map(|(hostname, tokens)| Some((hostname, tokens.first_key_value()?)));
+    let Some((hostname, (token, expected))) = first else { return };
+    let Ok(client) = client_builder().no_proxy().tls_certs_only([]).build() else {
+        return tokio::time::sleep(PROPAGATION_TIMEOUT).await;
+    };
+    let client = &client;
+    let probes = futures::stream::iter(addresses.clone()).for_each_concurrent(
+        MAX_CONCURRENT_PROBES,
+        |address| async move {
+            let url = format!("http://{}/.well-known/acme-challenge/{token}", SocketAddr::new(address, 80));
+            while probe(client.get(&url).header(http::header::HOST, hostname), expected).await.is_none() {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+        },
+    );
+    // The issuer may reach addresses that this server does not, and a Gateway need not have port 80.
+    let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, probes).await;
+}
+
+/// Returns `None` unless the response is the expected one.
+async fn probe(request: reqwest::RequestBuilder, expected: &str) -> Option<()> {
+    let response = request.send().await.ok()?;
+    // Until the challenge is served, the response comes from a tenant's pod, and can have any size.
+    response.content_length().filter(|length| *length == expected.len() as u64)?;
+    (response.bytes().await.ok()? == expected).then_some(())
+}

@@ -1,0 +1,101 @@
+//! Orders the certificates of Ingresses and Gateways from ACME issuers, as `acme-core` decides.
+//!
+//! It runs with the controllers, so on one server at a time. Each change of the watched objects causes a new plan, and
+//! each attempt of a plan runs in a task of its own.
+
+mod account;
+mod attempt;
+mod challenges;
+mod failure;
+mod transport;
+mod watches;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use acme_core::plan::{Snapshot, plan};
+use api::rbac::{ComponentRole, Rule};
+use client::core::object::ObjectKey;
+use client::event_recorder::EventRecorder;
+use client::{Client, InformerFactory};
+use jiff::Timestamp;
+use tokio::task::{self, JoinSet};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::attempt::Shared;
+use crate::watches::Watches;
+
+/// ServiceAccount and permissions. The shared informers have their own.
+pub const ROLE: ComponentRole = ComponentRole {
+    service_account: "acme-controller",
+    rules: &[
+        Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "patch", "update"] },
+        Rule { group: "networking.k8s.io", resources: &["ingresses"], verbs: &["patch"] },
+        Rule { group: "gateway.networking.k8s.io", resources: &["gateways/status"], verbs: &["patch"] },
+    ],
+};
+
+/// Minimum time between two plans, so that changes are combined.
+const MIN_INTERVAL: Duration = Duration::from_millis(200);
+/// Time until the next plan after a failed write.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum time until a requested plan, because timers do not follow the wall clock.
+const MAX_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Orders certificates until `shutdown`. `client` has the identity of [`ROLE`]. The caller must hold the leader election
+/// lease.
+pub async fn run(client: Client, informers: InformerFactory, shutdown: CancellationToken) {
+    shutdown.run_until_cancelled(reconcile_forever(client, informers)).await;
+}
+
+async fn reconcile_forever(client: Client, informers: InformerFactory) {
+    let recorder = EventRecorder::new(&client, ROLE.service_account, None);
+    let shared = Arc::new(Shared { client, recorder, account_lock: tokio::sync::Mutex::default() });
+    let mut watches = Watches::start(informers).await;
+    let mut attempts = JoinSet::new();
+    let mut running: HashMap<task::Id, ObjectKey> = HashMap::new();
+    loop {
+        let (sources, is_complete) = watches.sources().await;
+        let plan = {
+            let (tls_secrets, storage) = (&watches.tls_secrets(&sources).await, &watches.storage());
+            let running = &running.values().cloned().collect::<BTreeSet<_>>();
+            plan(
+                &Snapshot { sources: &sources, is_complete, tls_secrets, storage, running },
+                Timestamp::now(),
+            )
+        };
+        drop(sources);
+        for request in plan.attempts {
+            let secret = request.secret.clone();
+            running.insert(attempts.spawn(attempt::run(shared.clone(), request)).id(), secret);
+        }
+        let mut delay = plan.requeue_at.map(|time| time_until(time).min(MAX_INTERVAL));
+        for (write, event) in plan.writes {
+            let object = write.key();
+            match shared.client.write(write, &shared.recorder).await {
+                Ok(_) => event.into_iter().for_each(|event| shared.recorder.record(event)),
+                // The cache is stale, and its update causes the next plan.
+                Err(error) if error.is_conflict() || error.is_not_found() => {}
+                Err(error) => {
+                    warn!(%object, %error, "cannot update the state of a certificate, will retry");
+                    delay = Some(delay.map_or(RETRY_INTERVAL, |delay| delay.min(RETRY_INTERVAL)));
+                }
+            }
+        }
+        tokio::select! {
+            () = watches.changed() => {}
+            () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => {}
+            Some(ended) = attempts.join_next_with_id() => {
+                running.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+            }
+        }
+        tokio::time::sleep(MIN_INTERVAL).await;
+    }
+}
+
+/// Returns the time that is left; zero if `time` has passed.
+fn time_until(time: Timestamp) -> Duration {
+    Timestamp::now().duration_until(time).try_into().unwrap_or_default()
+}

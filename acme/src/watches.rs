@@ -1,0 +1,118 @@
+//! Informers for the plans. Those of Gateways and TLS Secrets start only when they are needed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use acme_core::source::{Gateway, Source};
+use acme_core::{storage, tls_secret};
+use client::core::compact_meta::CompactMeta;
+use client::core::object::{ObjectKey, RestMapping};
+use client::core::reflector::{CacheObject, Indexer};
+use client::{InformerFactory, ListScope, SharedInformer};
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::networking::v1::Ingress;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+/// Name of the CRD of Gateways.
+const GATEWAY_DEFINITION: &str = "gateways.gateway.networking.k8s.io";
+/// Time to wait for the first list of Gateways. It never comes if their CRD has only other versions.
+const GATEWAY_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Informers for the plans.
+pub(crate) struct Watches {
+    informers: InformerFactory,
+    changed: Arc<Notify>,
+    ingresses: Watch<Ingress>,
+    storage: Watch<Secret>,
+    definitions: Watch<CompactMeta>,
+    /// With a factory of its own, so that the informer stops when the CRD is deleted.
+    gateways: Option<(Watch<Gateway>, InformerFactory)>,
+    tls_secrets: Option<Watch<Secret>>,
+}
+
+/// Informer whose changes are reported until this is dropped.
+struct Watch<T: 'static> {
+    informer: SharedInformer<T>,
+    _task: JoinSet<()>,
+}
+
+// === impl Watches ===
+
+impl Watches {
+    /// Starts the informers that are always needed, and waits until they are synced.
+    pub async fn start(informers: InformerFactory) -> Self {
+        let changed = Arc::new(Notify::new());
+        let stored =
+            ListScope { namespace: Some(storage::NAMESPACE.to_owned()), ..of_type(storage::SECRET_TYPE) };
+        let crds = RestMapping::new(
+            "apiextensions.k8s.io",
+            "v1",
+            "CustomResourceDefinition",
+            "customresourcedefinitions",
+            false,
+        );
+        let ingresses = Watch::new(informers.get(ListScope::all()), &changed);
+        let storage = Watch::new(informers.get(stored), &changed);
+        let definitions = Watch::new(informers.metadata(crds, ListScope::all()), &changed);
+        tokio::join!(ingresses.informer.synced(), storage.informer.synced(), definitions.informer.synced());
+        Self { informers, changed, ingresses, storage, definitions, gateways: None, tls_secrets: None }
+    }
+
+    /// Waits until an object has changed since the last call.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Returns the Ingresses and Gateways, and whether these are all.
+    pub async fn sources(&mut self) -> (Vec<Source>, bool) {
+        if self.definitions.informer.find(&ObjectKey::cluster(GATEWAY_DEFINITION)).is_none() {
+            self.gateways = None;
+        } else if self.gateways.is_none() {
+            let informers = InformerFactory::new(self.informers.client().clone());
+            let watch = Watch::new(informers.get(ListScope::all()), &self.changed);
+            // After a timeout, the sources are reported as incomplete.
+            let _ = tokio::time::timeout(GATEWAY_SYNC_TIMEOUT, watch.informer.synced()).await;
+            self.gateways = Some((watch, informers));
+        }
+        let mut sources: Vec<Source> =
+            self.ingresses.informer.store().iter().map(|it| Source::of_ingress(it)).collect();
+        let Some((gateways, _)) = &self.gateways else { return (sources, true) };
+        let is_complete = gateways.informer.is_synced();
+        sources.extend(gateways.informer.store().iter().map(|it| Source::of_gateway(it)));
+        (sources, is_complete)
+    }
+
+    /// Returns the TLS Secrets; none until a source has asked for a certificate.
+    pub async fn tls_secrets(&mut self, sources: &[Source]) -> Indexer<Secret> {
+        if self.tls_secrets.is_none() && sources.iter().any(Source::has_issuer) {
+            let watch = Watch::new(self.informers.get(of_type(tls_secret::TYPE)), &self.changed);
+            watch.informer.synced().await;
+            self.tls_secrets = Some(watch);
+        }
+        self.tls_secrets.as_ref().map(|watch| watch.informer.store()).unwrap_or_default()
+    }
+
+    /// Returns the Secrets with issuers, accounts and records.
+    pub fn storage(&self) -> Indexer<Secret> {
+        self.storage.informer.store()
+    }
+}
+
+fn of_type(secret_type: &str) -> ListScope {
+    ListScope::fields(format!("type={secret_type}"))
+}
+
+// === impl Watch ===
+
+impl<T: CacheObject> Watch<T> {
+    fn new(informer: SharedInformer<T>, changed: &Arc<Notify>) -> Self {
+        let (mut changes, changed, mut task) = (informer.subscribe(), changed.clone(), JoinSet::new());
+        task.spawn(async move {
+            while changes.next().await.is_some() {
+                changed.notify_one();
+            }
+        });
+        Self { informer, _task: task }
+    }
+}

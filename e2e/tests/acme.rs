@@ -1,0 +1,209 @@
+//! Certificates from Pebble, the ACME server for tests. Its random failures are on: it rejects valid nonces, and delays
+//! validations.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use e2e::cluster::ClusterDir;
+use e2e::kubectl::Kubectl;
+use e2e::wait::{eventually, eventually_within};
+use e2e::{harness, manifests};
+use libtest_mimic::Arguments;
+use nix::sys::signal::Signal;
+use serde_json::json;
+use tempfile::TempDir;
+
+const ANNOTATION: &str = "orlop.dev/acme-issuer=pebble";
+/// Timeout of an order.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Names that Pebble can resolve, in the domain `example`: that of an Ingress, and that of a Gateway.
+const NAMES: [&str; 2] = ["shop", "blog"];
+
+/// Without a listener on port 80, the challenge is TLS-ALPN-01.
+const GATEWAY: &str = r#"
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: blog}
+spec:
+  gatewayClassName: orlop
+  listeners:
+    - name: https
+      protocol: HTTPS
+      port: 443
+      hostname: blog.example
+      tls: {mode: Terminate, certificateRefs: [{group: '', kind: Secret, name: blog}]}
+"#;
+
+/// Running Pebble.
+struct Pebble {
+    process: Child,
+    folder: TempDir,
+}
+
+fn main() -> ExitCode {
+    let absent = || (!pebble_program().exists()).then(|| "needs Pebble from e2e/clients/prepare".to_owned());
+    let missing = harness::missing(true).or_else(absent);
+    if missing.is_none()
+        && let Err(error) = harness::isolate()
+    {
+        eprintln!("{error:#}");
+        return ExitCode::FAILURE;
+    }
+    let trial = harness::test_or_ignore("one_order_is_served_by_all_nodes", missing.as_deref(), test);
+    libtest_mimic::run(&Arguments::from_args(), vec![trial]).exit_code()
+}
+
+fn pebble_program() -> PathBuf {
+    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/clients");
+    std::env::var_os("ORLOP_TEST_CLIENTS").map_or(default, PathBuf::from).join("pebble/pebble")
+}
+
+fn test() -> Result<()> {
+    let dir = ClusterDir::new(3)?;
+    let mut up = dir.up()?;
+    up.env("NO_PROXY", "localhost");
+    let cluster = dir.start_command(up)?;
+    let kubectl = cluster.kubectl()?.create_namespace("shop")?;
+    let addresses = kubectl.path("nodes", "{.items[*].status.addresses[?(@.type=='InternalIP')].address}")?;
+    let addresses: Vec<&str> = addresses.split(' ').collect();
+    ensure!(addresses.len() == 3, "{addresses:?}");
+    let pebble = Pebble::start(&addresses)?;
+    let result = check(&kubectl, &pebble, &addresses).map_err(|error| {
+        let events = kubectl.ok(&["get", "events"]).unwrap_or_default();
+        error.context(format!("{events}\n{}\n{}", pebble.log(), cluster.stderr()))
+    });
+    cluster.stop(Signal::SIGTERM)?;
+    result
+}
+
+fn check(kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
+    let settings = json!({"directory": "https://localhost:14000/dir", "ca.crt": fs::read_to_string(pebble.file("cert"))?});
+    let issuer = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "acme-issuer-pebble"},
+        "type": "orlop.dev/acme", "stringData": settings});
+    kubectl.namespaced("kube-system").apply(&issuer.to_string())?;
+    kubectl.ok(&["create", "secret", "generic", "foreign", "--from-literal=key=value"])?;
+    for name in ["shop", "unknown", "foreign"] {
+        let host = format!("{name}.example");
+        let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+            "metadata": {"name": name},
+            "spec": {"tls": [{"hosts": [host], "secretName": name}], "rules": [{"host": host}]}});
+        kubectl.apply(&ingress.to_string())?;
+    }
+    kubectl.apply(&manifests::gateway_api_crd("GatewayClass", "gatewayclasses", "Cluster"))?;
+    kubectl.apply(&manifests::gateway_api_crd("Gateway", "gateways", "Namespaced"))?;
+    eventually("Gateways are served", || kubectl.apply(GATEWAY))?;
+    // A slow start of the gateways must not fail the first validation.
+    for address in addresses {
+        eventually_within(TIMEOUT, "the gateway runs", || curl(&[&format!("http://{address}")]))?;
+    }
+    kubectl.ok(&["annotate", "ingress/shop", "gateway/blog", ANNOTATION])?;
+
+    for name in NAMES {
+        for address in addresses {
+            let (resolve, url) = (format!("{name}.example:443:{address}"), format!("https://{name}.example"));
+            eventually_within(TIMEOUT, "the node serves the certificate", || {
+                curl(&["--cacert", &pebble.file("root"), "--resolve", &resolve, &url])
+            })?;
+        }
+    }
+    let orders = pebble.log().matches("Added order").count();
+    ensure!(orders == NAMES.len(), "{orders} orders");
+    kubectl.until(
+        "gateway/blog",
+        "{.status.conditions[?(@.type=='orlop.dev/CertificateReady')].reason}",
+        "Issued",
+    )?;
+    check_failures(kubectl)
+}
+
+fn check_failures(kubectl: &Kubectl) -> Result<()> {
+    kubectl.ok(&["annotate", "ingress", "unknown", "foreign", ANNOTATION])?;
+    for (name, reason, text) in [
+        ("shop", "Issued", "the certificate is valid until"),
+        ("unknown", "OrderFailed", "the issuer cannot validate unknown.example"),
+        ("foreign", "SecretNotOwned", "belongs to someone else"),
+    ] {
+        eventually_within(TIMEOUT, "condition and event have the reason", || {
+            let condition = kubectl.path(&format!("ingress/{name}"), "{.metadata.annotations}")?;
+            let selector = format!("--field-selector=involvedObject.name={name},reason=Certificate{reason}");
+            let events = kubectl.ok(&["get", "events", &selector])?;
+            ensure!(condition.contains(text) && events.contains(text), "{condition}\n{events}");
+            Ok(())
+        })?;
+    }
+    ensure!(kubectl.path("secret/foreign", "{.data.*}")? == "dmFsdWU=");
+    eventually("the responses to the challenges are deleted", || {
+        let secrets = kubectl.namespaced("kube-system").ok(&["get", "secrets", "-o=name"])?;
+        ensure!(
+            !secrets.contains("-challenges") && secrets.matches("acme-account-").count() == 1,
+            "{secrets}"
+        );
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// Fails unless there is a response, with any status.
+fn curl(arguments: &[&str]) -> Result<()> {
+    let output =
+        Command::new("curl").args(["-sS", "--noproxy", "*", "--max-time", "10"]).args(arguments).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+// === impl Pebble ===
+
+impl Pebble {
+    /// Starts Pebble with a hosts file in which each name of [`NAMES`] has another of the addresses.
+    fn start(addresses: &[&str]) -> Result<Pebble> {
+        let folder = tempfile::tempdir()?;
+        let write = |name: &str, text: String| fs::write(folder.path().join(name), text);
+        let own = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+        write("cert", own.cert.pem())?;
+        write("key", own.signing_key.serialize_pem())?;
+        let hosts = NAMES.iter().zip(addresses).map(|(name, address)| format!("{address} {name}.example\n"));
+        write("hosts", hosts.collect())?;
+        let config = json!({"listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000",
+            "certificate": "cert", "privateKey": "key", "httpPort": 80, "tlsPort": 443, "keyAlgorithm": "ecdsa",
+            "retryAfter": {"authz": 1, "order": 1}});
+        write("config", json!({"pebble": config}).to_string())?;
+        let log = File::create(folder.path().join("log"))?;
+        let process = Command::new("unshare")
+            .args([
+                "--mount",
+                "sh",
+                "-c",
+                "mount --bind hosts /etc/hosts && exec \"$0\" -strict -config config",
+            ])
+            .arg(pebble_program())
+            .current_dir(&folder)
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
+        let pebble = Pebble { process, folder };
+        let (own, root) = (pebble.file("cert"), pebble.file("root"));
+        eventually("Pebble runs", || {
+            curl(&["--cacert", &own, "-o", &root, "https://localhost:15000/roots/0"])
+        })
+        .map_err(|error| error.context(pebble.log()))?;
+        Ok(pebble)
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.folder.path().join(name).to_string_lossy().into_owned()
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.file("log")).unwrap_or_default()
+    }
+}
+
+impl Drop for Pebble {
+    fn drop(&mut self) {
+        // An error means that it has exited already.
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
