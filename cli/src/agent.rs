@@ -5,6 +5,7 @@
 
 mod cert_reload;
 mod gateway_args;
+mod gateway_config;
 mod host_args;
 mod join;
 mod server_list;
@@ -30,6 +31,7 @@ use tracing::{error, warn};
 use crate::cluster_network::ClusterNetwork;
 use crate::join::SERVER_NAME;
 use crate::{data_dir, host_dns, lock_file, pod_routes, standalone};
+use gateway_config::NodeGateway;
 pub use host_args::HostArgs;
 use stop::{StopMode, StopRequests};
 
@@ -241,10 +243,14 @@ impl NodeProcess {
         let nodes = informers.get(client::ListScope::all());
         node.spawn("pod network", pod_routes::follow(network, nodes, node.runtime.clone()));
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
+        let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
+        let gateway_revision =
+            node.spawn_gateway(NodeGateway::new(name, *address, settings), informers.clone());
         if !disable_proxy {
             let (name, upstream) = (name.clone(), dns.upstream);
             let config =
                 standalone::proxy_config(name, &file.networks, Some(*address), netns.clone(), upstream)?;
+            let config = proxy::ProxyConfig { gateway_revision, ..config };
             let client = client.with_user_agent("kube-proxy");
             let proxy = proxy::run(config, client, informers.clone(), node.shutdown.clone());
             node.spawn("service proxy", async move { Ok(proxy.await?) });
@@ -270,6 +276,13 @@ impl NodeProcess {
             Ok(agent.await?)
         });
         Ok(node)
+    }
+
+    /// Starts the gateway. Returns the resource version of EndpointSlices that is in effect in it.
+    fn spawn_gateway(&mut self, gateway: NodeGateway, informers: InformerFactory) -> watch::Receiver<u64> {
+        let (revision, receiver) = watch::channel(0);
+        self.tasks.spawn(gateway.run(informers, revision, self.shutdown.clone()));
+        receiver
     }
 
     fn spawn(&mut self, component: &'static str, task: impl Future<Output = Result<()>> + Send + 'static) {

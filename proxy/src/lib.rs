@@ -46,7 +46,8 @@ pub use crate::proxier::Proxier;
 
 /// Label with the name of an EndpointSlice's Service.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-const BY_SERVICE: &str = "service";
+/// Name of the index of EndpointSlices by [`service_of`].
+pub const BY_SERVICE: &str = "service";
 /// Delay before a failed update is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check that the kernel still has the service rules.
@@ -71,6 +72,8 @@ pub struct ProxyConfig {
     pub domain: String,
     /// DNS servers for names outside the cluster. Can change at any time.
     pub upstream: tokio::sync::watch::Receiver<Vec<SocketAddr>>,
+    /// Resource version of EndpointSlices that is in effect in the node's gateway; `u64::MAX` if this process has none.
+    pub gateway_revision: tokio::sync::watch::Receiver<u64>,
 }
 
 /// Error of the service proxy.
@@ -118,7 +121,8 @@ pub async fn run(
         dns::serve(config.cluster_dns, config.netns.as_deref(), zone.clone(), config.upstream.clone())
             .map_err(|source| Error::Open { socket: "the DNS port", source })?;
     let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
-    let synced_revision = sync_status::publish(client, config.node_name.clone());
+    let synced_revision =
+        sync_status::publish(client, config.node_name.clone(), config.gateway_revision.clone());
     let mut proxy = ProxyServer {
         services: informers.get(ListScope::all()),
         slices: informers.get(ListScope::all()),
@@ -330,7 +334,8 @@ fn slice_key(slice: &EndpointSlice) -> Option<Key> {
     Some((slice.namespace().to_owned(), slice.label(SERVICE_LABEL)?.to_owned()))
 }
 
-fn service_of(slice: &EndpointSlice) -> Vec<Arc<str>> {
+/// Returns the Service of an EndpointSlice as `NAMESPACE/NAME`, if it has one.
+pub fn service_of(slice: &EndpointSlice) -> Vec<Arc<str>> {
     slice_key(slice).map(|(namespace, name)| format!("{namespace}/{name}").into()).into_iter().collect()
 }
 
@@ -371,7 +376,7 @@ impl ChangeTracker {
 }
 
 /// Returns the old and the new version of a changed object.
-fn affected_objects<T>(change: &CacheChange<T>) -> impl Iterator<Item = &T> {
+pub fn affected_objects<T>(change: &CacheChange<T>) -> impl Iterator<Item = &T> {
     let objects = match change {
         CacheChange::Applied { new, old } => [Some(new), old.as_ref()],
         CacheChange::Deleted { last } => [Some(last), None],

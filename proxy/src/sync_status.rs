@@ -17,25 +17,28 @@ pub const PROXY_SYNCED_ANNOTATION: &str = "orlop.dev/proxy-synced-revision";
 const NAMESPACE: &str = "kube-node-lease";
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts a task that publishes each revision sent to the returned sender. It exits when the sender is dropped.
-pub fn publish(client: Client, node_name: String) -> watch::Sender<u64> {
+/// Starts a task that publishes each revision sent to the returned sender, as soon as the `gateway` has reached it too.
+/// It exits when the sender is dropped.
+pub fn publish(client: Client, node_name: String, mut gateway: watch::Receiver<u64>) -> watch::Sender<u64> {
     let (sender, mut receiver) = watch::channel(0u64);
     tokio::spawn(async move {
-        while receiver.changed().await.is_ok() {
-            loop {
-                let revision = *receiver.borrow_and_update();
+        let mut published = 0;
+        loop {
+            let revision = u64::min(*receiver.borrow_and_update(), *gateway.borrow_and_update());
+            if revision != published {
                 let body =
                     json!({"metadata": {"annotations": {PROXY_SYNCED_ANNOTATION: revision.to_string()}}});
                 let patch = Patch::new(PatchType::Merge, body);
                 match client.patch::<Lease>(Some(NAMESPACE), &node_name, &patch).await {
-                    Ok(_) => break,
+                    Ok(_) => published = revision,
                     // After the first start, the Lease may not exist yet.
                     Err(error) => debug!(%error, "cannot publish the synced revision, will retry"),
                 }
-                tokio::select! {
-                    () = tokio::time::sleep(RETRY_INTERVAL) => {}
-                    changed = receiver.changed() => if changed.is_err() { return },
-                }
+            }
+            tokio::select! {
+                () = tokio::time::sleep(RETRY_INTERVAL), if revision != published => {}
+                changed = receiver.changed() => if changed.is_err() { return },
+                Ok(()) = gateway.changed() => {}
             }
         }
     });

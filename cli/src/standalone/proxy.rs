@@ -79,5 +79,6 @@ pub fn config(
         cluster_dns: networks.cluster_dns,
         domain: networks.cluster_domain.clone(),
         upstream,
+        gateway_revision: watch::channel(u64::MAX).1,
     })
 }

@@ -1,0 +1,218 @@
+//! Keeps the configuration of the node's gateway up to date, from the published fragments and the EndpointSlices.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use client::core::event_correlator::{EventInfo, EventType};
+use client::core::object::{Object, ObjectKey};
+use client::core::reflector::CacheChange;
+use client::event_recorder::EventRecorder;
+use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
+use gateway::ListenError;
+use gateway_core::fragment::{self, Fragment, ServicePort, Source};
+use gateway_core::model::Config;
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Secret};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use proxy_core::services::{LocalNode, cluster_backends};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+/// Gateway of this node.
+pub struct NodeGateway {
+    node_name: String,
+    address: IpAddr,
+    settings: gateway::Settings,
+}
+
+/// What the configuration is made of.
+struct Inputs {
+    node_name: String,
+    address: IpAddr,
+    nodes: SharedInformer<Node>,
+    slices: SharedInformer<EndpointSlice>,
+    secret_changes: ChangeStream<Secret>,
+    slice_changes: ChangeStream<EndpointSlice>,
+    /// Fragments by the key of their Secret.
+    fragments: BTreeMap<ObjectKey, Fragment>,
+    /// Services that the configuration uses, as `NAMESPACE/NAME`.
+    services: BTreeSet<Arc<str>>,
+    /// Highest resource version of the EndpointSlices so far.
+    revision: u64,
+    /// Whether the configuration lacks a change.
+    is_outdated: bool,
+}
+
+// === impl NodeGateway ===
+
+impl NodeGateway {
+    /// Describes the gateway of the node with this name and main address.
+    pub fn new(node_name: &str, address: impl Into<IpAddr>, settings: gateway::Settings) -> Self {
+        Self { node_name: node_name.to_owned(), address: address.into(), settings }
+    }
+
+    /// Runs the gateway until `shutdown`. Its process exists only while a fragment has a virtual host. `synced_revision`
+    /// receives the highest resource version of EndpointSlices that is in effect.
+    pub async fn run(
+        self,
+        informers: InformerFactory,
+        synced_revision: watch::Sender<u64>,
+        shutdown: CancellationToken,
+    ) {
+        let Self { node_name, address, settings } = self;
+        let events = EventRecorder::new(informers.client(), "gateway", Some(&node_name));
+        // Until then, the process of the previous agent goes on with its configuration.
+        let mut inputs = Inputs::synced(node_name.clone(), address, &informers).await;
+        let (desired, config) = watch::channel(inputs.build());
+        let sources = watch::Sender::new(inputs.sources());
+        let (applied, mut in_effect) = watch::channel(Arc::<Config>::default());
+        let report = |error: ListenError| {
+            for source in sources.borrow().get(&error.address).into_iter().flatten() {
+                events.record(listen_event(source, format!("node {node_name} {error}")));
+            }
+        };
+        let follow = async {
+            loop {
+                let config = desired.borrow().clone();
+                if in_effect.wait_for(|applied| Arc::ptr_eq(applied, &config)).await.is_err() {
+                    return;
+                }
+                synced_revision
+                    .send_if_modified(|synced| std::mem::replace(synced, inputs.revision) != inputs.revision);
+                if inputs.changed().await.is_none() {
+                    return;
+                }
+                if inputs.is_outdated {
+                    sources.send_replace(inputs.sources());
+                    desired.send_replace(inputs.build());
+                }
+            }
+        };
+        tokio::select! {
+            () = gateway::supervise(settings, config, applied, report, shutdown) => {}
+            () = follow => {}
+        }
+    }
+}
+
+fn listen_event(source: &Source, message: String) -> EventInfo {
+    let Source { api_version, kind, namespace, name, uid, .. } = source.clone();
+    let regarding = ObjectReference {
+        api_version: Some(api_version),
+        kind: Some(kind),
+        namespace: Some(namespace),
+        name: Some(name),
+        uid: Some(uid),
+        ..ObjectReference::default()
+    };
+    EventInfo {
+        regarding,
+        kind: EventType::Warning,
+        reason: "FailedListen".into(),
+        action: String::new(),
+        message,
+    }
+}
+
+// === impl Inputs ===
+
+impl Inputs {
+    /// Waits until the informers have listed all objects.
+    async fn synced(node_name: String, address: IpAddr, informers: &InformerFactory) -> Self {
+        let secrets = informers.get::<Secret>(ListScope {
+            field_selector: Some(format!("type={}", fragment::SECRET_TYPE)),
+            ..ListScope::namespace(fragment::NAMESPACE)
+        });
+        let (nodes, slices) =
+            (informers.get::<Node>(ListScope::all()), informers.get::<EndpointSlice>(ListScope::all()));
+        slices.add_index(proxy::BY_SERVICE, proxy::service_of);
+        tokio::join!(secrets.synced(), nodes.synced(), slices.synced());
+        let mut inputs = Self {
+            node_name,
+            address,
+            secret_changes: secrets.subscribe(),
+            slice_changes: slices.subscribe(),
+            nodes,
+            slices,
+            fragments: BTreeMap::new(),
+            services: BTreeSet::new(),
+            revision: 0,
+            is_outdated: true,
+        };
+        inputs.apply_waiting();
+        inputs
+    }
+
+    /// Waits for changes, and applies them. Returns `None` if the informers have stopped.
+    async fn changed(&mut self) -> Option<()> {
+        tokio::select! {
+            change = self.secret_changes.next() => self.apply_secret(change?),
+            change = self.slice_changes.next() => self.apply_slice(change?),
+        }
+        self.apply_waiting();
+        Some(())
+    }
+
+    fn apply_waiting(&mut self) {
+        while let Some(change) = self.secret_changes.try_next() {
+            self.apply_secret(change);
+        }
+        while let Some(change) = self.slice_changes.try_next() {
+            self.apply_slice(change);
+        }
+    }
+
+    fn apply_secret(&mut self, change: CacheChange<Secret>) {
+        match change {
+            CacheChange::Applied { new, .. } => {
+                let json = new.data.as_ref().and_then(|data| data.get(fragment::SECRET_KEY));
+                match serde_json::from_slice(json.map(|json| json.0.as_slice()).unwrap_or_default()) {
+                    Ok(fragment) => drop(self.fragments.insert(new.key(), fragment)),
+                    // The message of the error could quote a private key.
+                    Err(_) => {
+                        warn!(secret = %new.key(), "ignoring an invalid gateway configuration; upgrade this node")
+                    }
+                }
+            }
+            CacheChange::Deleted { last } => drop(self.fragments.remove(&last.key())),
+            CacheChange::Synced | CacheChange::Relisted { .. } => return,
+        }
+        self.is_outdated = true;
+    }
+
+    fn apply_slice(&mut self, change: CacheChange<EndpointSlice>) {
+        for slice in proxy::affected_objects(&change) {
+            self.revision = self.revision.max(slice.resource_version().parse().unwrap_or(0));
+            self.is_outdated |=
+                proxy::service_of(slice).iter().any(|service| self.services.contains(service));
+        }
+    }
+
+    fn build(&mut self) -> Arc<Config> {
+        let key = |port: &ServicePort| format!("{}/{}", port.namespace, port.name);
+        let ports = self.fragments.values().flat_map(|fragment| fragment.services.values());
+        self.services = ports.map(|port| key(port).into()).collect();
+        self.is_outdated = false;
+        let node = self.nodes.find(&ObjectKey::cluster(self.node_name.as_str()));
+        let (node, store) = (LocalNode::new(&self.node_name, node.as_deref()), self.slices.store());
+        Arc::new(fragment::combine(self.fragments.values(), self.address, |port| {
+            let service = key(port);
+            let slices: Vec<&EndpointSlice> =
+                store.by_index(proxy::BY_SERVICE, &service).map(AsRef::as_ref).collect();
+            let backends = cluster_backends(&port.port_name, &slices, &node);
+            backends.iter().map(|backend| SocketAddr::from((backend.address, backend.port))).collect()
+        }))
+    }
+
+    /// Returns the objects that need each socket.
+    fn sources(&self) -> BTreeMap<SocketAddr, BTreeSet<Source>> {
+        let mut sources: BTreeMap<_, BTreeSet<Source>> = BTreeMap::new();
+        for fragment in self.fragments.values() {
+            for host in &fragment.hosts {
+                sources.entry(host.socket(self.address)).or_default().insert(fragment.source.clone());
+            }
+        }
+        sources
+    }
+}
