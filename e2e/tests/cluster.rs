@@ -17,6 +17,8 @@ mod bad_input;
 mod custom_resources;
 #[path = "cluster/deletion.rs"]
 mod deletion;
+#[path = "cluster/ingress.rs"]
+mod ingress;
 #[path = "cluster/network.rs"]
 mod network;
 #[path = "cluster/objects.rs"]
@@ -82,6 +84,7 @@ fn main() -> ExitCode {
         workloads::TESTS,
         network::TESTS,
         streams::TESTS,
+        ingress::TESTS,
         access::TESTS,
         admission::TESTS,
         bad_input::TESTS,
