@@ -8,6 +8,7 @@ mod csi;
 pub(crate) mod driver;
 mod host_path;
 mod local_path;
+mod loop_volume;
 pub(crate) mod mount;
 mod nfs;
 mod ownership;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use client::core::local_volume;
 use client::core::object::ObjectKey;
 use nodeagent_core::volume::mount_table::MountTable;
 use nodeagent_core::volume::policy::DriverPolicy;
@@ -120,6 +122,10 @@ fn built_in_drivers(config: &KubeletConfig) -> BTreeMap<&'static str, Arc<dyn No
     drivers.insert(HOST_PATH_DRIVER, Arc::new(host_path::HostPathDriver(config.clone())));
     drivers.insert(LOCAL_DRIVER, Arc::new(local_path::LocalPathDriver));
     drivers.insert(NFS_DRIVER, Arc::new(nfs::NfsDriver { netns: config.netns.clone() }));
+    drivers.insert(
+        local_volume::DRIVER,
+        Arc::new(loop_volume::LoopVolumeDriver { node_dir: config.data_dir.clone() }),
+    );
     drivers
 }
 

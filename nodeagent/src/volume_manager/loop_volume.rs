@@ -1,0 +1,89 @@
+//! Driver of the volumes that [`crate::local_provisioner`] creates: attaches their files to loop devices.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use hostfs::loop_volume::{Content, LoopVolume};
+use hostfs::mounts::is_mount_point;
+
+use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking};
+use super::mount;
+
+/// Driver `local.orlop.dev`.
+pub(super) struct LoopVolumeDriver {
+    /// State directory of the node.
+    pub(super) node_dir: PathBuf,
+}
+
+impl LoopVolumeDriver {
+    /// Runs blocking work on the volume of a request. It also gets the request and its staging directory.
+    fn with_volume(
+        &self,
+        request: &Request,
+        work: fn(&LoopVolume, &Request, &Path) -> io::Result<()>,
+    ) -> DriverFuture<'static, ()> {
+        let content = if request.volume.is_block { Content::Block } else { Content::Ext4 };
+        let volume = LoopVolume::new(&self.node_dir, &request.volume.handle, content);
+        let (request, staging) = (request.clone(), request.staging.clone().unwrap_or_default());
+        blocking(&staging.clone(), move || {
+            let volume = volume?;
+            if volume.size()?.is_none() {
+                let message =
+                    format!("{} does not exist; restore it, or delete the claim", volume.path().display());
+                return Err(io::Error::other(message).into());
+            }
+            Ok(work(&volume, &request, &staging)?)
+        })
+    }
+}
+
+impl NodeDriver for LoopVolumeDriver {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { stage: true, ..Capabilities::default() }
+    }
+
+    fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
+        self.with_volume(request, |volume, request, staging| {
+            if request.volume.is_block {
+                return volume.attach_block().map(drop);
+            }
+            let (flags, options) = mount::parse_options(&request.volume.mount_options);
+            volume.mount(staging, flags, &options)
+        })
+    }
+
+    fn unstage<'a>(&'a self, handle: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
+        // A volume with an invalid handle was never staged.
+        let volumes = Content::ALL.map(|content| LoopVolume::new(&self.node_dir, handle, content).ok());
+        let path = staging.to_owned();
+        blocking(staging, move || {
+            Ok(volumes.iter().flatten().try_for_each(|volume| volume.release(Some(&path)))?)
+        })
+    }
+
+    fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
+        self.with_volume(request, |volume, request, staging| {
+            let source = match request.volume.is_block {
+                true => volume.attach_block()?,
+                false if is_mount_point(staging)? => staging.to_owned(),
+                // The pod would write to the disk of the host.
+                false => {
+                    return Err(io::Error::other("the volume is not mounted any more; recreate its pods"));
+                }
+            };
+            mount::bind(&source, &request.target, &[], request.volume.read_only)
+        })
+    }
+
+    fn expand<'a>(&'a self, request: &'a Request, _bytes: i64) -> DriverFuture<'a, ()> {
+        self.with_volume(request, |volume, _, staging| {
+            volume.expand(staging).map_err(|error| match error.kind() {
+                io::ErrorKind::PermissionDenied => io::Error::other(
+                    "the kernel does not let this agent grow a mounted file system, which needs CAP_SYS_RESOURCE; \
+                     recreate the pod to grow it",
+                ),
+                _ => error,
+            })
+        })
+    }
+}
