@@ -13,8 +13,8 @@ use nix::sys::socket::{
 /// Resources that a cluster could leave behind: one line of text for each.
 ///
 /// Links, routes, nf_tables tables and the forwarding setting are all those of the test's own network namespace.
-/// Mounts, processes, cgroups and folders are shared with the rest of the host, so only those that belong to the
-/// cluster are listed.
+/// Mounts, loop devices, processes, cgroups and folders are shared with the rest of the host, so only those that
+/// belong to the cluster are listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostResources(BTreeSet<String>);
 
@@ -29,6 +29,12 @@ impl HostResources {
         let marked = |text: &str| marks.iter().any(|mark| !mark.is_empty() && text.contains(mark));
         for line in std::fs::read_to_string("/proc/self/mounts")?.lines().filter(|line| marked(line)) {
             seen.insert(format!("mount {line}"));
+        }
+        for device in std::fs::read_dir("/sys/block")?.flatten() {
+            let file = std::fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
+            if marked(&file) {
+                seen.insert(format!("loop device {}", file.trim()));
+            }
         }
         for process in std::fs::read_dir("/proc")?.flatten() {
             processes(&process.path(), &marked, &mut seen);

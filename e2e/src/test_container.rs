@@ -1,6 +1,6 @@
 //! Program of the test containers: a web server and small commands, for an image without a shell.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read, Seek, Write};
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -61,6 +61,7 @@ fn run(words: &[&str]) -> Result<u8> {
                 println!("{error}");
             }
         }
+        ["exhaust", path] => println!("{}", exhaust(path)? >> 20),
         ["has", path] => return Ok(u8::from(!std::path::Path::new(path).exists())),
         ["await", path] => eventually(path, || {
             ensure!(std::fs::metadata(path)?.len() > 0, "the file is empty");
@@ -109,6 +110,15 @@ fn run(words: &[&str]) -> Result<u8> {
         other => bail!("unknown command {other:?}"),
     }
     Ok(0)
+}
+
+/// Writes to a file until there is no space left, at most 1 GiB. Returns the number of bytes.
+fn exhaust(path: &str) -> Result<u64> {
+    let mut file = std::fs::File::create(path)?;
+    match std::io::copy(&mut std::io::repeat(1).take(1 << 30), &mut file) {
+        Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(file.stream_position()?),
+        other => bail!("{path} did not become full: {other:?}"),
+    }
 }
 
 /// Writes a tar archive of a file or folder to standard output.

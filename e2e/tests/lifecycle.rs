@@ -7,6 +7,9 @@
     reason = "a test without the usual harness"
 )]
 
+#[path = "lifecycle/local_volumes.rs"]
+mod local_volumes;
+
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -36,6 +39,12 @@ fn main() -> ExitCode {
         ("killed_cluster_resumes", true, killed),
         ("containers_keep_running_if_agent_is_killed", true, agent_killed),
         ("containers_stop_with_their_grace_period", true, stopped_gracefully),
+        ("local_volume_survives_kills", true, local_volumes::data_survives_kills),
+        (
+            "local_volume_is_limited_expanded_copied_and_deleted",
+            true,
+            local_volumes::limited_expanded_copied_and_deleted,
+        ),
         ("first_process_of_a_container_reaps_orphans", false, first_process),
         ("several_servers_on_one_host", true, several_servers),
         ("no_acknowledged_write_is_lost", false, killed_under_writes),
