@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api::component::storage::{BIND_COMPLETED, NO_PROVISIONER, SELECTED_NODE};
 use client_core::json::FromJson;
+use client_core::local_volume::{DRIVER, PLACEMENT, Placement, encode};
 use client_core::object::ObjectKey;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -211,6 +212,26 @@ fn volume_is_provisioned_where_most_capacity_is_free() {
     cluster.check_waits(1, "");
     cluster.volume("v", "2Gi", "a");
     cluster.check_waits(1, "p ready");
+}
+
+#[test]
+fn local_volume_is_not_provisioned_where_that_has_failed() {
+    for (failed, required, expected) in [
+        (&["a"][..], None, "b waits d/c"),
+        (&["b"], None, "a waits d/c"),
+        (&["a"], Some("a"), "2 node(s) could not provision a volume (see the events of its claim)."),
+    ] {
+        let mut cluster = Cluster::new(DRIVER);
+        let failed = failed.iter().map(ToString::to_string).collect();
+        let placement = Placement { failed, required: required.map(str::to_owned), ..Placement::default() };
+        let metadata = json!({"namespace": "d", "annotations": {PLACEMENT: encode(&placement)}});
+        cluster.set(
+            StorageObject::Claim,
+            "c",
+            json!({"metadata": metadata, "spec": {"storageClassName": "late"}}),
+        );
+        cluster.check("p", &["c"], expected);
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! `WaitForFirstConsumer`, the node needs a matching volume, or a provisioner with enough capacity.
 //! <https://kubernetes.io/docs/concepts/storage/storage-classes/#volume-binding-mode>
 
+use client_core::local_volume::Placement;
 use client_core::object::{Object, is_controlled_by};
 use client_core::storage::{
     bound_volume_name, capacity_bytes, check_match, claim_phase, foreign_claim_message, is_available, match_rank,
@@ -27,6 +28,7 @@ static MISSING_VOLUME: Rule = rule("node(s) unavailable due to one or more pvc(s
 static NODE_AFFINITY: Rule = rule("node(s) didn't match PersistentVolume's node affinity");
 static NO_VOLUME: Rule = rule("node(s) didn't find available persistent volumes to bind");
 static NO_CAPACITY: Rule = rule("node(s) did not have enough free storage");
+static PROVISIONING_FAILED: Rule = rule("node(s) could not provision a volume (see the events of its claim)");
 
 /// The plugin.
 pub(crate) struct VolumeBinding;
@@ -47,6 +49,8 @@ struct UnboundClaim<'a> {
     volumes: Vec<&'a VolumeInfo>,
     /// Class with which a volume can be provisioned.
     class: Option<&'a StorageClass>,
+    /// Nodes on which the built-in provisioner can create its volume; `None` if it has not failed yet.
+    placement: Option<Placement>,
     /// Capacities that are sufficient for the claim; `None` if its driver reports none.
     capacities: Option<Vec<&'a Capacity>>,
 }
@@ -169,12 +173,12 @@ impl<'a> UnboundClaim<'a> {
         let satisfies = |volume: &&VolumeInfo| check_match(&volume.object, claim).is_ok();
         // The binder takes the first reserved volume, whatever the scheduler does.
         if let Some(reserved) = storage.reserved_for(claim).find(satisfies) {
-            return Self { claim, volumes: vec![reserved], class: None, capacities: None };
+            return Self { claim, volumes: vec![reserved], class: None, placement: None, capacities: None };
         }
         let class = storage.class_of(claim).filter(|class| !class.provisioner.starts_with("kubernetes.io/"));
         // Provisioning has begun, and has taken its part of the capacity.
         if selected_node(claim).is_some() {
-            return Self { claim, volumes: Vec::new(), class, capacities: None };
+            return Self { claim, volumes: Vec::new(), class, placement: None, capacities: None };
         }
         let available = storage.with_claim_ref(None).filter(|volume| is_available(&volume.object));
         let mut volumes: Vec<&VolumeInfo> = available.filter(satisfies).collect();
@@ -186,7 +190,7 @@ impl<'a> UnboundClaim<'a> {
         let capacities = class.filter(reports_capacity).map(|class| {
             storage.capacities.values().filter(|it| it.class == class.name() && it.max_volume >= size).collect()
         });
-        Self { claim, volumes, class, capacities }
+        Self { claim, volumes, class, placement: Placement::of(claim), capacities }
     }
 
     /// Checks that a volume can be provisioned for a node. Returns the free bytes there, if the driver reports them.
@@ -196,6 +200,9 @@ impl<'a> UnboundClaim<'a> {
             || !(topologies.is_empty() || topologies.iter().any(|term| is_in_topology(node, term)))
         {
             return Err(&NO_VOLUME);
+        }
+        if self.placement.as_ref().is_some_and(|placement| !placement.allows(&node.name)) {
+            return Err(&PROVISIONING_FAILED);
         }
         let Some(capacities) = &self.capacities else { return Ok(None) };
         let capacity = capacities.iter().find(|capacity| capacity.nodes.matches(&node.labels));
