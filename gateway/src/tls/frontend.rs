@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use gateway_core::model::{Certificate, ClientValidation};
-use rustls::ServerConfig;
+use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
 use rustls::crypto::ring::Ticketer;
-use rustls::pki_types::ServerName;
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{
     ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
 };
 use rustls::sign::CertifiedKey;
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 
 use super::{PROVIDER, load_certificate, load_roots};
 use crate::BoxError;
@@ -31,6 +34,10 @@ pub(crate) struct Terminator {
 #[derive(Debug)]
 struct Certificates(Vec<Arc<CertifiedKey>>);
 
+/// Asks clients for a certificate of these issuers, but also accepts any other, or none.
+#[derive(Debug)]
+struct InsecureFallback(Vec<DistinguishedName>);
+
 // === impl Terminator ===
 
 impl Terminator {
@@ -38,8 +45,7 @@ impl Terminator {
         keys: Vec<Arc<CertifiedKey>>,
         validation: Option<&ClientValidation>,
     ) -> Result<Terminator, BoxError> {
-        // With the fallback, no certificate changes the result, so none is requested.
-        let mut stream = server_config(keys, validation.filter(|validation| !validation.insecure_fallback))?;
+        let mut stream = server_config(keys, validation)?;
         // With a key of its own, a session cannot be resumed on a host that validates clients differently.
         stream.ticketer = Ticketer::new()?;
         let mut http = stream.clone();
@@ -60,7 +66,10 @@ fn server_config(
     keys: Vec<Arc<CertifiedKey>>,
     validation: Option<&ClientValidation>,
 ) -> Result<ServerConfig, BoxError> {
-    let verifier = match validation {
+    let verifier: Arc<dyn ClientCertVerifier> = match validation {
+        Some(validation) if validation.insecure_fallback => {
+            Arc::new(InsecureFallback(load_roots(&validation.ca_pem)?.subjects()))
+        }
         Some(validation) => {
             WebPkiClientVerifier::builder_with_provider(load_roots(&validation.ca_pem)?, PROVIDER.clone())
                 .build()?
@@ -86,5 +95,48 @@ impl ResolvesServerCert for Certificates {
         };
         let valid = name.and_then(|name| self.0.iter().find(|key| is_valid(key, &name).is_ok()));
         valid.or(self.0.first()).cloned()
+    }
+}
+
+// === impl InsecureFallback ===
+
+impl ClientCertVerifier for InsecureFallback {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.0
+    }
+
+    fn verify_client_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
     }
 }
