@@ -69,9 +69,18 @@ struct ServiceRecords {
     addresses: BTreeSet<IpAddr>,
     /// Endpoint addresses of a headless service, by host name.
     hosts: BTreeMap<String, BTreeSet<IpAddr>>,
-    /// (`_port`, `_protocol`, port number, host). `None` as host means the service itself.
+    /// (`_port`, `_protocol`, port number, host). `None` as host means the service itself. A port without a name has an
+    /// empty label, so only a query for the service itself finds it.
     ports: BTreeSet<(String, String, u16, Option<String>)>,
     headless: bool,
+}
+
+/// Name of an address.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ReverseName {
+    /// Whether it is made of the address, because the endpoint has no `hostname`.
+    is_generated: bool,
+    name: String,
 }
 
 /// All DNS names of the cluster.
@@ -80,7 +89,8 @@ pub struct ClusterZone {
     domain: String,
     /// Each change clones the zone, so clones share their memory.
     services: OrdMap<(String, String), ServiceRecords>,
-    addresses: OrdMap<IpAddr, String>,
+    /// Names of each address. An endpoint can belong to several services.
+    addresses: OrdMap<IpAddr, BTreeSet<ReverseName>>,
     /// Whether services may be missing.
     is_partial: bool,
 }
@@ -116,17 +126,18 @@ impl ClusterZone {
         service: Option<(&Service, &mut dyn Iterator<Item = &EndpointSlice>)>,
     ) {
         let key = (namespace.to_owned(), name.to_owned());
-        if let Some(old) = self.services.remove(&key) {
-            reverse_records(&old).for_each(|(address, _)| {
+        let base = format!("{name}.{namespace}.svc.{}.", self.domain);
+        for (address, name) in reverse_records(&self.services.remove(&key).unwrap_or_default(), &base) {
+            let Some(names) = self.addresses.get_mut(&address) else { continue };
+            names.remove(&name);
+            if names.is_empty() {
                 self.addresses.remove(&address);
-            });
+            }
         }
         let Some((service, slices)) = service else { return };
         let names = names(service, slices);
-        let base = format!("{name}.{namespace}.svc.{}.", self.domain);
-        for (address, host) in reverse_records(&names) {
-            let name = host.map_or_else(|| base.clone(), |host| format!("{host}.{base}"));
-            self.addresses.insert(address, name);
+        for (address, name) in reverse_records(&names, &base) {
+            self.addresses.entry(address).or_default().insert(name);
         }
         self.services.insert(key, names);
     }
@@ -136,9 +147,7 @@ impl ClusterZone {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         if let Some(address) = parse_reverse_name(&name) {
             return match self.addresses.get(&address) {
-                Some(name) if query_type == QueryType::Ptr => {
-                    LookupResult::Records(vec![Record::Ptr(name.clone())])
-                }
+                Some(names) if query_type == QueryType::Ptr => LookupResult::Records(ptr(names)),
                 Some(_) => LookupResult::Records(Vec::new()),
                 None => LookupResult::NotAuthoritative,
             };
@@ -182,10 +191,9 @@ impl ClusterZone {
         let Some(names) = self.services.get(&key) else { return LookupResult::NxDomain };
         let base = format!("{service}.{namespace}.svc.{}.", self.domain);
         match prefix {
+            _ if names.headless && names.addresses.is_empty() => LookupResult::NxDomain,
             [] => LookupResult::Records(match (&names.external, query_type) {
-                (Some(name), QueryType::A | QueryType::Aaaa | QueryType::Other) => {
-                    vec![Record::Cname(format!("{name}."))]
-                }
+                (Some(name), _) => vec![Record::Cname(format!("{name}."))],
                 (None, QueryType::Srv) => srv(names, None, &base),
                 _ => addresses(&names.addresses, query_type),
             }),
@@ -196,6 +204,10 @@ impl ClusterZone {
                     (false, QueryType::Srv) => LookupResult::Records(records),
                     (false, _) => LookupResult::Records(Vec::new()),
                 }
+            }
+            // NXDOMAIN would say that the names below it do not exist either (RFC 8020).
+            [protocol] if names.ports.iter().any(|(_, label, ..)| label == protocol) => {
+                LookupResult::Records(Vec::new())
             }
             [host] => match names.hosts.get(*host) {
                 Some(host_addresses) => LookupResult::Records(addresses(host_addresses, query_type)),
@@ -223,9 +235,9 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
             .filter_map(|ip| ip.parse().ok())
             .collect();
         for port in spec.ports.iter().flatten() {
-            if let (Some(name), Ok(number)) = (&port.name, u16::try_from(port.port)) {
+            if let Ok(number) = u16::try_from(port.port) {
                 names.ports.insert((
-                    format!("_{name}"),
+                    port_label(port.name.as_deref()),
                     protocol_label(port.protocol.as_deref()),
                     number,
                     None,
@@ -245,19 +257,29 @@ fn names(service: &Service, slices: &mut dyn Iterator<Item = &EndpointSlice>) ->
                 let host = endpoint.hostname.clone().unwrap_or_else(|| address_host_name(address));
                 names.addresses.insert(address);
                 for port in slice.ports.iter().flatten() {
-                    let number = port.port.and_then(|port| u16::try_from(port).ok());
-                    if let (Some(name), Some(number)) =
-                        (port.name.as_ref().filter(|name| !name.is_empty()), number)
-                    {
+                    if let Some(number) = port.port.and_then(|port| u16::try_from(port).ok()) {
                         let protocol = protocol_label(port.protocol.as_deref());
-                        names.ports.insert((format!("_{name}"), protocol, number, Some(host.clone())));
+                        names.ports.insert((
+                            port_label(port.name.as_deref()),
+                            protocol,
+                            number,
+                            Some(host.clone()),
+                        ));
                     }
+                }
+                // The members of a StatefulSet find each other by SRV records, also if the service has no ports.
+                if slice.ports.as_ref().is_none_or(Vec::is_empty) {
+                    names.ports.insert((String::new(), String::new(), 0, Some(host.clone())));
                 }
                 names.hosts.entry(host).or_default().insert(address);
             }
         }
     }
     names
+}
+
+fn port_label(name: Option<&str>) -> String {
+    name.filter(|name| !name.is_empty()).map(|name| format!("_{name}")).unwrap_or_default()
 }
 
 fn protocol_label(protocol: Option<&str>) -> String {
@@ -269,14 +291,17 @@ fn address_host_name(address: IpAddr) -> String {
     address.to_string().replace(['.', ':'], "-")
 }
 
-fn reverse_records(names: &ServiceRecords) -> impl Iterator<Item = (IpAddr, Option<&str>)> {
-    let hosts = names
-        .hosts
-        .iter()
-        .flat_map(|(host, all)| all.iter().map(move |address| (*address, Some(host.as_str()))));
-    let service_addresses =
-        names.addresses.iter().filter(|_| !names.headless).map(|address| (*address, None));
-    hosts.chain(service_addresses)
+/// Returns the addresses of a service with their names. `base` is the name of the service.
+fn reverse_records(names: &ServiceRecords, base: &str) -> Vec<(IpAddr, ReverseName)> {
+    let hosts = names.hosts.iter().flat_map(|(host, addresses)| {
+        addresses.iter().map(move |address| {
+            let is_generated = *host == address_host_name(*address);
+            (*address, ReverseName { is_generated, name: format!("{host}.{base}") })
+        })
+    });
+    let own_name = || ReverseName { is_generated: false, name: base.to_owned() };
+    let service_addresses = names.addresses.iter().filter(|_| !names.headless);
+    hosts.chain(service_addresses.map(|address| (*address, own_name()))).collect()
 }
 
 fn addresses(all: &BTreeSet<IpAddr>, query_type: QueryType) -> Vec<Record> {
@@ -296,7 +321,18 @@ fn srv(names: &ServiceRecords, filter: Option<(&str, &str)>, base: &str) -> Vec<
         let target = host.as_ref().map_or_else(|| base.to_owned(), |host| format!("{host}.{base}"));
         Record::Srv { port: *port, target }
     });
-    records.collect()
+    // The same port can be listed for several protocols.
+    Vec::from_iter(records.collect::<BTreeSet<_>>())
+}
+
+/// Most resolvers use only one of the records, so generated names are left out if the address has another one.
+fn ptr(names: &BTreeSet<ReverseName>) -> Vec<Record> {
+    let only_generated = names.iter().all(|name| name.is_generated);
+    names
+        .iter()
+        .filter(|name| only_generated || !name.is_generated)
+        .map(|name| Record::Ptr(name.name.clone()))
+        .collect()
 }
 
 fn pod(label: &str, query_type: QueryType) -> LookupResult {
@@ -310,6 +346,13 @@ fn pod(label: &str, query_type: QueryType) -> LookupResult {
 }
 
 fn parse_reverse_name(name: &str) -> Option<IpAddr> {
+    if let Some(labels) = name.strip_suffix(".ip6.arpa") {
+        let digit = |label: &str| u8::from_str_radix(label, 16).ok().filter(|_| label.len() == 1);
+        let digits: [u8; 32] = labels.rsplit('.').map(digit).collect::<Option<Vec<_>>>()?.try_into().ok()?;
+        return Some(
+            Ipv6Addr::from_bits(digits.iter().fold(0, |bits, digit| bits << 4 | u128::from(*digit))).into(),
+        );
+    }
     let labels = name.strip_suffix(".in-addr.arpa")?;
     let mut bytes: Vec<u8> = labels.split('.').map(|label| label.parse().ok()).collect::<Option<_>>()?;
     bytes.reverse();
@@ -318,106 +361,4 @@ fn parse_reverse_name(name: &str) -> Option<IpAddr> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn zone() -> ClusterZone {
-        let mut zone = ClusterZone::new("cluster.local");
-        let service = |text: &str| -> Service { serde_json::from_str(text).unwrap() };
-        let web = service(
-            r#"{"spec":{"clusterIP":"10.96.0.7","ports":[{"name":"http","port":80,"protocol":"TCP"}]}}"#,
-        );
-        zone.set("default", "web", Some((&web, &mut std::iter::empty())));
-        let external = service(r#"{"spec":{"type":"ExternalName","externalName":"example.org"}}"#);
-        zone.set("default", "out", Some((&external, &mut std::iter::empty())));
-        let headless = service(r#"{"spec":{"clusterIP":"None","ports":[{"name":"db","port":5432}]}}"#);
-        let slice: EndpointSlice = serde_json::from_str(
-            r#"{"addressType":"IPv4","ports":[{"name":"db","port":5432,"protocol":"TCP"}],"endpoints":[
-                {"addresses":["10.244.0.2"],"hostname":"db-0","conditions":{"ready":true}},
-                {"addresses":["10.244.0.3"],"conditions":{"ready":true}},
-                {"addresses":["10.244.0.4"],"conditions":{"ready":false}}]}"#,
-        )
-        .unwrap();
-        zone.set("prod", "db", Some((&headless, &mut std::iter::once(&slice))));
-        zone
-    }
-
-    fn check(name: &str, query_type: QueryType, expected: &str) {
-        let shown = match zone().answer(name, query_type) {
-            LookupResult::NotAuthoritative => "not authoritative".to_owned(),
-            LookupResult::NotSynced => "not synced".to_owned(),
-            LookupResult::NxDomain => "NXDOMAIN".to_owned(),
-            LookupResult::Records(records) => {
-                let records: Vec<String> = records
-                    .into_iter()
-                    .map(|record| match record {
-                        Record::A(address) => address.to_string(),
-                        Record::Aaaa(address) => address.to_string(),
-                        Record::Srv { port, target } => format!("{target}:{port}"),
-                        Record::Cname(text) | Record::Ptr(text) | Record::Txt(text) => text,
-                    })
-                    .collect();
-                format!("[{}]", records.join(" "))
-            }
-        };
-        assert_eq!(shown, expected, "{name} {query_type:?}");
-    }
-
-    #[test]
-    fn services() {
-        check("web.default.svc.cluster.local.", QueryType::A, "[10.96.0.7]");
-        check("WEB.default.SVC.cluster.local", QueryType::A, "[10.96.0.7]");
-        check("web.default.svc.cluster.local.", QueryType::Aaaa, "[]");
-        check("web.other.svc.cluster.local.", QueryType::A, "NXDOMAIN");
-        check("out.default.svc.cluster.local.", QueryType::A, "[example.org.]");
-        check(
-            "_http._tcp.web.default.svc.cluster.local.",
-            QueryType::Srv,
-            "[web.default.svc.cluster.local.:80]",
-        );
-        check("_https._tcp.web.default.svc.cluster.local.", QueryType::Srv, "NXDOMAIN");
-    }
-
-    #[test]
-    fn headless_services() {
-        check("db.prod.svc.cluster.local.", QueryType::A, "[10.244.0.2 10.244.0.3]");
-        check("db-0.db.prod.svc.cluster.local.", QueryType::A, "[10.244.0.2]");
-        check("10-244-0-3.db.prod.svc.cluster.local.", QueryType::A, "[10.244.0.3]");
-        check("db-9.db.prod.svc.cluster.local.", QueryType::A, "NXDOMAIN");
-        check(
-            "_db._tcp.db.prod.svc.cluster.local.",
-            QueryType::Srv,
-            "[10-244-0-3.db.prod.svc.cluster.local.:5432 db-0.db.prod.svc.cluster.local.:5432]",
-        );
-    }
-
-    #[test]
-    fn pod_reverse_and_outside_names() {
-        check("10-244-0-9.default.pod.cluster.local.", QueryType::A, "[10.244.0.9]");
-        check("nonsense.default.pod.cluster.local.", QueryType::A, "NXDOMAIN");
-        check("2.0.244.10.in-addr.arpa.", QueryType::Ptr, "[db-0.db.prod.svc.cluster.local.]");
-        check("7.0.96.10.in-addr.arpa.", QueryType::Ptr, "[web.default.svc.cluster.local.]");
-        check("1.1.1.1.in-addr.arpa.", QueryType::Ptr, "not authoritative");
-        check("dns-version.cluster.local.", QueryType::Txt, "[1.1.0]");
-        check("default.svc.cluster.local.", QueryType::A, "[]");
-        check("example.org.", QueryType::A, "not authoritative");
-        check("notcluster.local.", QueryType::A, "not authoritative");
-    }
-
-    #[test]
-    fn cluster_names_are_not_synced_until_all_services_are_known() {
-        let mut zone = ClusterZone::new_unsynced("cluster.local");
-        assert_eq!(zone.answer("web.default.svc.cluster.local", QueryType::A), LookupResult::NotSynced);
-        assert_eq!(zone.answer("example.org", QueryType::A), LookupResult::NotAuthoritative);
-        zone.mark_synced();
-        assert_eq!(zone.answer("web.default.svc.cluster.local", QueryType::A), LookupResult::NxDomain);
-    }
-
-    #[test]
-    fn removed_service_has_no_names() {
-        let mut zone = zone();
-        zone.set("default", "web", None);
-        assert_eq!(zone.answer("web.default.svc.cluster.local", QueryType::A), LookupResult::NxDomain);
-        assert_eq!(zone.answer("7.0.96.10.in-addr.arpa", QueryType::Ptr), LookupResult::NotAuthoritative);
-    }
-}
+mod tests;
