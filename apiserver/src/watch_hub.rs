@@ -95,14 +95,14 @@ struct Subscriptions {
 struct EncodedEvent {
     event: Arc<KvEvent>,
     /// Lines by [`SharedEncoding`], then by [`WatchEventType`].
-    lines: [[OnceLock<Bytes>; 3]; 2],
+    lines: [[OnceLock<Bytes>; 3]; 3],
 }
 
 /// Events of one topic that were applied together.
 struct EventBatch {
     events: Vec<Arc<EncodedEvent>>,
     /// All lines for watches without selectors, concatenated, by [`SharedEncoding`].
-    whole: [OnceLock<Bytes>; 2],
+    whole: [OnceLock<Bytes>; 3],
     bytes: usize,
 }
 
@@ -310,6 +310,7 @@ fn encoding_index(encoding: SharedEncoding) -> usize {
     match encoding {
         SharedEncoding::Json => 0,
         SharedEncoding::Protobuf => 1,
+        SharedEncoding::PodIdentity => 2,
     }
 }
 

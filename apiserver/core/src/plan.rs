@@ -14,9 +14,9 @@ use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::plan_types::deletion_batch::DeletionCursor;
 use crate::plan_types::{PlanError, PlanResult, RequestPlan};
-use crate::request::{ParsedRequest, RequestVerb, option_validation};
+use crate::request::{ParsedRequest, RequestInfo, RequestVerb, option_validation};
 use crate::request_context::RequestContext;
-use crate::response::negotiation::{self, Encoding, NegotiatedOutput};
+use crate::response::negotiation::{self, Encoding, NegotiatedOutput, OutputForm};
 use crate::subresources::{
     binding, eviction, namespace_finalize, pod_connect, proxy_request, scale, token_request,
 };
@@ -24,7 +24,7 @@ use crate::unstored_resources::{access_review, component_status, resource_metric
 use crate::user::User;
 use crate::verbs::{create, delete, patch, read, update, watch};
 use crate::webhook_calls::WebhookResponses;
-use crate::{discovery, fencing};
+use crate::{discovery, fencing, pod_identity};
 
 /// Intermediate results of a request that is planned again.
 #[derive(Clone, Debug, Default)]
@@ -119,8 +119,11 @@ fn plan(
     if !info.is_resource {
         return Ok(discovery::respond(state, request).map(RequestPlan::Respond)?);
     }
-    let served =
-        state.resource(&info.group, &info.version, &info.resource).ok_or_else(errors::no_such_path)?;
+    let served = match reads_pod_identities(info) {
+        true => state.resource(kinds::POD.names.group, kinds::POD.names.version, kinds::POD.names.plural),
+        false => state.resource(&info.group, &info.version, &info.resource),
+    };
+    let served = served.ok_or_else(errors::no_such_path)?;
     let resource: &Resource = &served;
     if !scope_matches(resource, request) {
         return Err(errors::no_such_path().into());
@@ -130,6 +133,9 @@ fn plan(
     }
     let accepted = match is_stream(resource, &info.subresource) {
         true => NegotiatedOutput::default(),
+        false if reads_pod_identities(info) => {
+            NegotiatedOutput { form: OutputForm::PodIdentity, ..NegotiatedOutput::default() }
+        }
         false => negotiation::accept_for(&request.headers, resource, &info.subresource)?,
     };
     let deletion_cursor = progress.deletion_cursor.as_ref();
@@ -151,6 +157,15 @@ fn plan(
         Some(warning) => planned.map(|prepared| prepared.warn(&[warning])),
         None => planned,
     }
+}
+
+/// Whether the request lists or watches PodIdentities. It is authorized for these, and then served from the pods.
+fn reads_pod_identities(info: &RequestInfo) -> bool {
+    info.group == pod_identity::GROUP
+        && info.version == pod_identity::VERSION
+        && info.resource == pod_identity::RESOURCE
+        && info.subresource.is_empty()
+        && matches!(info.verb, RequestVerb::List | RequestVerb::Watch)
 }
 
 /// Whether the path matches the scope of the resource.

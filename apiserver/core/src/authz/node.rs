@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{AuthzAttributes, AuthzDecision};
 use crate::cluster_state::ClusterState;
-use crate::{json_scan, pod_references, storage_keys};
+use crate::{json_scan, pod_identity, pod_references, storage_keys};
 
 mod volumes;
 
@@ -26,6 +26,8 @@ const ALWAYS: &[(&[&str], &str, &str)] = &[
     (&["create"], "certificates.k8s.io", "certificatesigningrequests"),
     (&["get", "list", "watch"], "certificates.k8s.io", "certificatesigningrequests"),
     (&["get", "list", "watch"], "certificates.k8s.io", "clustertrustbundles"),
+    (&["list", "watch"], "networking.k8s.io", "networkpolicies"),
+    (&["list", "watch"], pod_identity::GROUP, pod_identity::RESOURCE),
     (&["get", "list", "watch"], "node.k8s.io", "runtimeclasses"),
     (&["get", "list", "watch"], "storage.k8s.io", "csidrivers"),
 ];

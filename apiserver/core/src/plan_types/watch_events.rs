@@ -9,7 +9,7 @@ use crate::request::selectors::ObjectSelector;
 use crate::response::Response;
 use crate::response::encoder::{self, ResponseEncoder, SharedEncoding, frame};
 use crate::served_resource::ConvertedObjects;
-use crate::{json_scan, storage_keys};
+use crate::{json_scan, pod_identity, storage_keys};
 
 /// Parameters of a watch.
 pub struct WatchPlan {
@@ -179,6 +179,7 @@ pub fn shared_line(event: &KvEvent, kind: WatchEventType, common: SharedEncoding
     let object = object(event, kind, &ConvertedObjects::new());
     match common {
         SharedEncoding::Json => frame(kind.as_str(), &object),
+        SharedEncoding::PodIdentity => frame(kind.as_str(), &pod_identity::of(&object)),
         SharedEncoding::Protobuf => encoder::protobuf_frame(kind.as_str(), &object),
     }
 }

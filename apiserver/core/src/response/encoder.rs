@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::response::negotiation::{Encoding, NegotiatedOutput, OutputForm};
 use crate::response::{BodyChunks, JSON, Response, table};
 use crate::served_resource::{self, ServedResource};
-use crate::{json_scan, object};
+use crate::{json_scan, object, pod_identity};
 
 /// Content type of a watch in protobuf.
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
@@ -42,6 +42,8 @@ pub enum SharedEncoding {
     Json,
     /// A frame of protobuf.
     Protobuf,
+    /// A line of JSON with the identity of a pod.
+    PodIdentity,
 }
 
 /// Metadata of a list.
@@ -97,6 +99,7 @@ impl ResponseEncoder {
             return None;
         }
         Some(match self.encoding {
+            _ if self.form == OutputForm::PodIdentity => SharedEncoding::PodIdentity,
             Encoding::Protobuf => SharedEncoding::Protobuf,
             Encoding::Json | Encoding::Yaml => SharedEncoding::Json,
         })
@@ -106,7 +109,7 @@ impl ResponseEncoder {
     pub fn is_plain(&self) -> bool {
         !self.converted
             && self.encoding != Encoding::Protobuf
-            && !matches!(self.form, OutputForm::Table | OutputForm::Partial)
+            && !matches!(self.form, OutputForm::Table | OutputForm::Partial | OutputForm::PodIdentity)
     }
 
     /// Whether a webhook may have to convert objects before they are encoded.
@@ -202,6 +205,9 @@ impl ResponseEncoder {
             OutputForm::Partial => {
                 json!({"kind": "PartialObjectMetadata", "apiVersion": self.meta_version, "metadata": meta})
             }
+            OutputForm::PodIdentity => {
+                json!({"kind": pod_identity::KIND, "apiVersion": pod_identity::API_VERSION, "metadata": meta})
+            }
             _ => {
                 json!({"kind": self.resource.kind, "apiVersion": self.resource.api_version(), "metadata": meta})
             }
@@ -212,6 +218,7 @@ impl ResponseEncoder {
     fn item(&self, stored: &Bytes) -> Bytes {
         match self.form {
             OutputForm::Partial => to_partial_metadata(stored, self.meta_version).into(),
+            OutputForm::PodIdentity => pod_identity::of(stored).into(),
             _ => self.current(stored),
         }
     }
@@ -238,6 +245,7 @@ impl ResponseEncoder {
     fn list_kind(&self) -> (Cow<'_, str>, Cow<'_, str>) {
         match self.form {
             OutputForm::Partial => ("PartialObjectMetadataList".into(), self.meta_version.into()),
+            OutputForm::PodIdentity => ("PodIdentityList".into(), pod_identity::API_VERSION.into()),
             _ => ((&*self.resource.list_kind).into(), self.resource.api_version()),
         }
     }

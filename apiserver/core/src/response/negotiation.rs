@@ -16,6 +16,8 @@ pub enum OutputForm {
     Table,
     /// Metadata only.
     Partial,
+    /// Identities of pods. The path selects this form, not the `Accept` header.
+    PodIdentity,
     /// Aggregated discovery, version 2.
     DiscoveryV2,
     /// Aggregated discovery, version 2beta1.
