@@ -32,6 +32,8 @@ const RULES_CHECK_DELAY: Duration = Duration::from_millis(500);
 pub struct NodeNetwork {
     /// Name of the node.
     name: String,
+    /// IP address of the node.
+    address: Ipv4Addr,
     /// Network namespace of the node. `None`: that of this process.
     netns: Option<PathBuf>,
     /// Pod CIDR of the cluster.
@@ -59,7 +61,7 @@ impl NodeNetwork {
         let servers = servers.iter().filter_map(|server| server.parse::<SocketAddrV4>().ok());
         let on_this_node = servers.filter(|server| *server.ip() == address);
         let exceptions = firewall_exceptions(pods, cluster.cluster_dns, on_this_node);
-        Ok(NodeNetwork { name: name.to_owned(), netns, pods, services, exceptions })
+        Ok(NodeNetwork { name: name.to_owned(), address, netns, pods, services, exceptions })
     }
 }
 
@@ -125,7 +127,7 @@ async fn follow_nodes(network: &NodeNetwork, nodes: SharedInformer<Node>, runtim
             warn!(%error, "cannot set up the pod network, will retry");
             continue;
         }
-        match runtime.network().set_routes(&desired.routes).await {
+        match runtime.network().set_routes(network.address, &desired.routes).await {
             Ok(()) => applied = Some(desired),
             Err(error) => warn!(%error, "cannot set the routes to the pods of other nodes, will retry"),
         }

@@ -1,6 +1,7 @@
 //! Links, addresses, neighbours and routes of one network namespace, over rtnetlink.
 
 mod floating_address;
+mod vxlan;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,9 +11,9 @@ use std::path::Path;
 use futures::TryStreamExt;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::AddressAttribute;
-use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkLayerType};
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
@@ -31,6 +32,23 @@ pub struct Link {
     pub index: u32,
     /// Index of the bridge that the device is a port of.
     pub bridge: Option<u32>,
+    /// MAC address. `None` if it is no Ethernet device.
+    pub mac: Option<Mac>,
+    /// Maximum size of an IP packet in bytes.
+    pub mtu: u32,
+}
+
+/// IPv4 route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Route {
+    /// Destination.
+    pub to: Ipv4Net,
+    /// Next hop. `None` if the destination is reached directly through the link.
+    pub gateway: Option<Ipv4Addr>,
+    /// Index of the outgoing link.
+    pub link: Option<u32>,
+    /// Maximum size of an IP packet in bytes, if it is not that of the link.
+    pub mtu: Option<u32>,
 }
 
 /// One end of a new veth pair.
@@ -82,15 +100,20 @@ impl Netlink {
         Ok(messages
             .iter()
             .filter_map(|message| {
-                let (mut name, mut bridge) = (None, None);
+                let (mut name, mut bridge, mut mac, mut mtu) = (None, None, None, 0);
+                let is_ethernet = message.header.link_layer_type == LinkLayerType::Ether;
                 for attribute in &message.attributes {
                     match attribute {
                         LinkAttribute::IfName(text) => name = Some(text.clone()),
                         LinkAttribute::Controller(index) => bridge = Some(*index),
+                        LinkAttribute::Address(bytes) if is_ethernet => {
+                            mac = bytes.as_slice().try_into().ok()
+                        }
+                        LinkAttribute::Mtu(bytes) => mtu = *bytes,
                         _ => {}
                     }
                 }
-                Some(Link { name: name?, index: message.header.index, bridge })
+                Some(Link { name: name?, index: message.header.index, bridge, mac, mtu })
             })
             .collect())
     }
@@ -152,6 +175,12 @@ impl Netlink {
     pub async fn up(&self, index: u32) -> Result<(), NetError> {
         let message = LinkUnspec::new_with_index(index).up().build();
         self.handle.link().set(message).execute().await.map_err(NetError::of("set a network device up"))
+    }
+
+    /// Sets the MTU of a link, in bytes.
+    pub async fn set_mtu(&self, index: u32, mtu: u32) -> Result<(), NetError> {
+        let request = self.handle.link().set(LinkUnspec::new_with_index(index).mtu(mtu).build());
+        request.execute().await.map_err(NetError::of(format!("set the MTU of a network device to {mtu}")))
     }
 
     /// Sets a link down.
@@ -240,6 +269,19 @@ impl Netlink {
         request.execute().await.map_err(NetError::of("set the default route"))
     }
 
+    /// Sets the route to a network. `gateway` needs no route of its own: it is reached directly through the link.
+    pub async fn set_onlink_route(
+        &self,
+        index: u32,
+        to: Ipv4Net,
+        gateway: Ipv4Addr,
+        protocol: u8,
+    ) -> Result<(), NetError> {
+        let route = gateway_route(to, gateway, protocol).output_interface(index).onlink();
+        let request = self.handle.route().add(route.build()).replace();
+        request.execute().await.map_err(NetError::of(format!("set the route to {to}")))
+    }
+
     /// Sets the route to an address that is reached directly through a link.
     pub async fn set_host_route(&self, index: u32, ip: Ipv4Addr, protocol: u8) -> Result<(), NetError> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
@@ -281,29 +323,34 @@ impl Netlink {
 
     /// Adds a route through a gateway.
     pub async fn add_route(&self, to: Ipv4Net, gateway: Ipv4Addr, protocol: u8) -> Result<(), NetError> {
-        let route = gateway_route(to, gateway, protocol);
+        let route = gateway_route(to, gateway, protocol).build();
         self.add(route, &format!("add the route to {to}")).await.map(|_| ())
     }
 
     /// Deletes a route through a gateway.
     pub async fn delete_route(&self, to: Ipv4Net, gateway: Ipv4Addr, protocol: u8) -> Result<(), NetError> {
-        self.remove(gateway_route(to, gateway, protocol)).await
+        self.remove(gateway_route(to, gateway, protocol).build()).await
     }
 
-    /// Returns destination and gateway of the IPv4 routes with a routing protocol number. Routes without a gateway
-    /// lead directly through a link.
-    pub async fn routes(&self, protocol: u8) -> Result<Vec<(Ipv4Net, Option<Ipv4Addr>)>, NetError> {
+    /// Returns the IPv4 routes with a routing protocol number.
+    pub async fn routes(&self, protocol: u8) -> Result<Vec<Route>, NetError> {
         let routes = self.all_routes().await?;
         let own = routes.iter().filter(|message| message.header.protocol == RouteProtocol::from(protocol));
-        Ok(own
-            .filter_map(|message| {
-                let gateway = message.attributes.iter().find_map(|attribute| match attribute {
-                    RouteAttribute::Gateway(RouteAddress::Inet(ip)) => Some(*ip),
-                    _ => None,
-                });
-                Some((destination(message)?, gateway))
-            })
-            .collect())
+        Ok(own.filter_map(route).collect())
+    }
+
+    /// Returns the route that the kernel chooses for another host. `None` if it has none, or if the address is not
+    /// that of a single other host.
+    pub async fn route_to(&self, host: Ipv4Addr) -> Result<Option<Route>, NetError> {
+        let request = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(host, 32).build();
+        match self.handle.route().get(request).execute().try_next().await {
+            Ok(found) => {
+                Ok(found.filter(|message| message.header.kind == RouteType::Unicast).as_ref().and_then(route))
+            }
+            // The code depends on why there is no route: none at all, `unreachable`, `blackhole` or `prohibit`.
+            Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
+            Err(error) => Err(NetError::of(format!("find the route to {host}"))(error)),
+        }
     }
 
     /// Returns the IPv4 destinations in all routing tables, without default routes.
@@ -334,6 +381,25 @@ impl Netlink {
     }
 }
 
+/// Converts a route. `None` for a default route.
+fn route(message: &RouteMessage) -> Option<Route> {
+    let mut route = Route { to: destination(message)?, gateway: None, link: None, mtu: None };
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Gateway(RouteAddress::Inet(ip)) => route.gateway = Some(*ip),
+            RouteAttribute::Oif(index) => route.link = Some(*index),
+            RouteAttribute::Metrics(metrics) => {
+                route.mtu = metrics.iter().find_map(|metric| match metric {
+                    RouteMetric::Mtu(bytes) => Some(*bytes),
+                    _ => None,
+                });
+            }
+            _ => {}
+        }
+    }
+    Some(route)
+}
+
 /// Returns the destination of a route. `None` for a default route.
 fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
     message.attributes.iter().find_map(|attribute| match attribute {
@@ -344,12 +410,11 @@ fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
     })
 }
 
-fn gateway_route(to: Ipv4Net, gateway: Ipv4Addr, protocol: u8) -> RouteMessage {
+fn gateway_route(to: Ipv4Net, gateway: Ipv4Addr, protocol: u8) -> RouteMessageBuilder<Ipv4Addr> {
     RouteMessageBuilder::<Ipv4Addr>::new()
         .destination_prefix(to.network(), to.prefix_len())
         .gateway(gateway)
         .protocol(RouteProtocol::from(protocol))
-        .build()
 }
 
 fn unreachable(network: Ipv4Net, metric: u32) -> RouteMessage {

@@ -2,11 +2,15 @@
 //!
 //! Constants are from the kernel's `include/uapi/linux/netfilter/nf_tables.h`.
 
+mod filter;
+
 use crate::Ipv4Net;
 use crate::nfnetlink::{
     NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket,
     attribute, number, text,
 };
+
+pub use filter::{accept_established, match_ports, replace_owned_table};
 
 const SUBSYSTEM: u16 = 10;
 /// Family of tables for IPv4 and IPv6.
@@ -32,6 +36,7 @@ const DELETE_ELEMENTS: u16 = 14;
 const LIST_ELEMENT: u16 = 1;
 const DATA_VALUE: u16 = 1;
 const DATA_VERDICT: u16 = 2;
+const ELEMENT_INTERVAL_END: u32 = 1;
 const VERDICT_JUMP: i32 = -3;
 const VERDICT_GOTO: i32 = -4;
 const VERDICT_RETURN: i32 = -5;
@@ -76,6 +81,8 @@ pub enum MapType {
 pub enum ElementValue {
     /// No value, in a plain set.
     Nothing,
+    /// No value. The key is the first one after an interval, in a set of intervals.
+    IntervalEnd,
     /// `goto` a chain.
     Goto(String),
     /// Bytes.
@@ -105,6 +112,14 @@ pub enum NftExpr {
     LoadMark { register: u32 },
     /// Set the packet mark.
     StoreMark { register: u32 },
+    /// Load the conntrack state of the packet (`NF_CT_STATE_BIT`).
+    ConntrackState { register: u32 },
+    /// Continue only if the value is between two numbers in network byte order, inclusive.
+    InRange { register: u32, first: Vec<u8>, last: Vec<u8> },
+    /// Continue only if a set, whose name is known only at run time, contains the key.
+    InSet { set: String, key: u32 },
+    /// Evaluate a chain whose name is known only at run time, then return.
+    JumpTo(String),
     /// Continue only if equal.
     Equal { register: u32, value: Vec<u8> },
     /// Continue only if different.
@@ -339,6 +354,7 @@ impl NftTransaction {
             let element = NlAttributes::default().nested(1, NlAttributes::default().bytes(DATA_VALUE, &key));
             let element = match value {
                 ElementValue::Nothing => element,
+                ElementValue::IntervalEnd => element.number(3, ELEMENT_INTERVAL_END),
                 ElementValue::Data(bytes) => {
                     element.nested(2, NlAttributes::default().bytes(DATA_VALUE, &bytes))
                 }
@@ -456,6 +472,15 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
         NftExpr::Family { register } => ("meta", attributes.number(1, *register).number(2, 15)),
         NftExpr::LoadMark { register } => ("meta", attributes.number(1, *register).number(2, 3)),
         NftExpr::StoreMark { register } => ("meta", attributes.number(2, 3).number(3, *register)),
+        NftExpr::ConntrackState { register } => ("ct", attributes.number(1, *register).number(2, 0)),
+        NftExpr::InRange { register, first, last } => (
+            "range",
+            attributes.number(1, *register).number(2, 0).nested(3, value(first)).nested(4, value(last)),
+        ),
+        NftExpr::InSet { set, key } => ("lookup", attributes.text(1, set).number(2, *key)),
+        NftExpr::JumpTo(chain) => {
+            ("immediate", attributes.number(1, VERDICT).nested(2, verdict(VERDICT_JUMP, Some(chain))))
+        }
         NftExpr::Equal { register, value: bytes } => {
             ("cmp", attributes.number(1, *register).number(2, 0).nested(3, value(bytes)))
         }

@@ -7,6 +7,7 @@ mod cleanup;
 mod container;
 mod metadata;
 mod metrics;
+mod network_hook;
 mod oci_spec;
 mod sandbox;
 mod seccomp;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use cri::{
@@ -38,6 +39,7 @@ use crate::images::{ImageError, ImageStore};
 use crate::pod_network::{ExistingPod, NetworkError, PodNetwork};
 pub use cleanup::{PurgeError, purge};
 use metadata::{ContainerPhase, ContainerRecord, RuntimePaths, SandboxRecord};
+pub use network_hook::NetworkHook;
 
 /// Configuration of a node's runtime.
 #[derive(Clone)]
@@ -96,6 +98,7 @@ pub struct EmbeddedRuntime {
     default_pids_limit: Option<i64>,
     zygote: shim_client::ZygoteClient,
     network: PodNetwork,
+    network_hook: OnceLock<Box<dyn NetworkHook>>,
     state: Mutex<RuntimeState>,
     events: broadcast::Sender<RuntimeEvent>,
     /// Whether containers that cannot react to their stop signal are killed without waiting for the grace period.
@@ -175,6 +178,7 @@ impl EmbeddedRuntime {
             cgroups,
             default_pids_limit,
             network,
+            network_hook: OnceLock::new(),
             config,
             state: Mutex::default(),
             events: broadcast::channel(1024).0,

@@ -9,7 +9,7 @@ pub mod images;
 pub mod pod_network;
 pub mod shim;
 
-pub use embedded::{EmbeddedRuntime, EmbeddedRuntimeConfig, OpenError, PurgeError, purge};
+pub use embedded::{EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, OpenError, PurgeError, purge};
 
 /// Environment variable and value that make jemalloc use little memory: one arena, small thread caches, and free pages
 /// returned to the kernel at once (see jemalloc(3)). For small processes such as shims.

@@ -4,9 +4,12 @@
 //! The pod's default route leads to a link-local gateway. Both ends know each other's MAC address, so there is no ARP.
 //! Because packets between two pods of a node are routed and not bridged, they pass the service rules on every host; a
 //! bridge would need the kernel module `br_netfilter` for that.
+//!
+//! Pods of other nodes are reached through a route to their node if that is a neighbour, and otherwise through VXLAN.
 
 pub mod local_network;
 mod source_filter;
+mod vxlan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -20,6 +23,7 @@ use hostnet::{Ipv4Net, NetError, ipv4};
 use tokio::sync::{Mutex, RwLock};
 
 use source_filter::{PodAddress, SourceFilter};
+use vxlan::{Tunnel, TunnelConfig};
 
 /// Bridge that connected the pods of earlier versions.
 const FORMER_BRIDGE: &str = "orlop-pods";
@@ -34,6 +38,9 @@ const GATEWAY_MAC: Mac = [0x0a, 0x58, 169, 254, 1, 1];
 
 /// Owner of the node's accept rules in other firewalls.
 const FIREWALL_OWNER: &str = "pods";
+
+/// Default MTU of a veth device.
+const VETH_MTU: u32 = 1500;
 
 const DNS_PORT: u16 = 53;
 
@@ -84,7 +91,8 @@ pub struct PodNetwork {
     /// Locked while the addresses are read from `ipam` and written to the kernel.
     source_filter: Mutex<SourceFilter>,
     firewall: RwLock<Option<FirewallExceptions>>,
-    routes: Mutex<()>,
+    /// Locked while the routes to other nodes change.
+    tunnel: Mutex<Tunnel>,
 }
 
 /// IP address allocation for one node, like the CNI plugin host-local.
@@ -94,25 +102,38 @@ struct HostLocalIpam {
     used: BTreeMap<Ipv4Addr, String>,
     /// Last allocated address.
     last: Option<Ipv4Addr>,
+    /// Number of releases so far.
+    releases: u64,
+    /// Addresses that were used before, with the number of their last release.
+    released: BTreeMap<Ipv4Addr, u64>,
 }
 
 // === impl HostLocalIpam ===
 
 impl HostLocalIpam {
-    /// Allocates the next free address after the last allocated one, so that released addresses are reused as late as
-    /// possible.
-    fn allocate(&mut self, cidr: Ipv4Net, sandbox: &str) -> Option<Ipv4Addr> {
+    /// Allocates the address that has been free for the longest time, because other nodes may still attribute a released
+    /// address to its former pod. Of those that were never used, it takes the next one after the last allocated one.
+    fn allocate(&mut self, cidr: Ipv4Net, sandbox: &str, reserved: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
         // The network, node and broadcast addresses are reserved.
         let count = ipv4::size(cidr).checked_sub(3).filter(|count| *count > 0)?;
         let start =
             self.last.and_then(|last| ipv4::offset(cidr, last)).map_or(0, |offset| offset.saturating_sub(1));
-        let free = (0..count).map(|step| (start + step) % count + 2).find_map(|offset| {
-            let ip = ipv4::nth(cidr, offset)?;
-            (!self.used.contains_key(&ip)).then_some(ip)
-        })?;
+        let free = (0..count)
+            .filter_map(|step| ipv4::nth(cidr, (start + step) % count + 2))
+            .filter(|ip| !self.used.contains_key(ip) && !reserved.contains(ip))
+            .min_by_key(|ip| self.released.get(ip))?;
         self.used.insert(free, sandbox.to_owned());
         self.last = Some(free);
         Some(free)
+    }
+
+    /// Releases the addresses of a sandbox, and returns them.
+    fn release(&mut self, sandbox: &str) -> Vec<Ipv4Addr> {
+        let ips: Vec<Ipv4Addr> =
+            self.used.extract_if(.., |_, owner| owner == sandbox).map(|(ip, _)| ip).collect();
+        self.releases += 1;
+        self.released.extend(ips.iter().map(|ip| (*ip, self.releases)));
+        ips
     }
 }
 
@@ -127,11 +148,11 @@ impl PodNetwork {
             netns: netns.map(Path::to_owned),
             netlink: Netlink::open(netns)?,
             pod_cidr: RwLock::new(None),
-            ipam: std::sync::Mutex::new(HostLocalIpam { used, last }),
+            ipam: std::sync::Mutex::new(HostLocalIpam { used, last, ..HostLocalIpam::default() }),
             existing: std::sync::Mutex::new(existing),
             source_filter: Mutex::new(SourceFilter::open(netns)?),
             firewall: RwLock::new(None),
-            routes: Mutex::new(()),
+            tunnel: Mutex::new(Tunnel::open(netns)?),
         })
     }
 
@@ -159,10 +180,14 @@ impl PodNetwork {
         *self.pod_cidr.read().await
     }
 
-    /// Allocates a pod IP for a sandbox.
-    pub async fn allocate_ip(&self, sandbox: &str) -> Result<Ipv4Addr, NetworkError> {
+    /// Allocates a pod IP for a sandbox. It is none of `reserved`.
+    pub async fn allocate_ip(
+        &self,
+        sandbox: &str,
+        reserved: &BTreeSet<Ipv4Addr>,
+    ) -> Result<Ipv4Addr, NetworkError> {
         let cidr = self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?;
-        lock(&self.ipam).allocate(cidr, sandbox).ok_or(NetworkError::Exhausted(cidr))
+        lock(&self.ipam).allocate(cidr, sandbox, reserved).ok_or(NetworkError::Exhausted(cidr))
     }
 
     /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace.
@@ -182,7 +207,17 @@ impl PodNetwork {
         let pod_end = VethEnd { name: "eth0", mac: Some(mac(ip)) };
         self.netlink.add_veth(node_end, None, pod_end, file.as_raw_fd()).await?;
         self.connect_node_end(cidr, &link, ip).await?;
-        Ok(connect_pod_end(&inside.0, ip).await?)
+        connect_pod_end(&inside.0, ip).await?;
+        let mtu = self.tunnel.lock().await.mtu().filter(|mtu| *mtu < VETH_MTU);
+        if let Some(mtu) = mtu {
+            // Both ends: a veth device silently drops packets that exceed the MTU of its peer.
+            for (netlink, name) in [(&self.netlink, link.as_str()), (&inside.0, "eth0")] {
+                if let Some(index) = netlink.index_of(name).await? {
+                    netlink.set_mtu(index, mtu).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Configures the node's end of a pod's veth pair. Idempotent. Does nothing if the device does not exist.
@@ -233,12 +268,7 @@ impl PodNetwork {
         let link = link_name(sandbox);
         self.netlink.delete_link(&link).await?;
         let mut filter = self.source_filter.lock().await;
-        let ips: Vec<Ipv4Addr> = {
-            let mut ipam = lock(&self.ipam);
-            let ips = ipam.used.iter().filter(|(_, owner)| *owner == sandbox).map(|(ip, _)| *ip).collect();
-            ipam.used.retain(|_, owner| owner != sandbox);
-            ips
-        };
+        let ips = lock(&self.ipam).release(sandbox);
         for ip in ips {
             filter.delete(&(link.clone(), ip)).await?;
         }
@@ -262,36 +292,51 @@ impl PodNetwork {
         if let Some(firewall) = &*self.firewall.read().await {
             firewall.restore().await;
         }
+        self.tunnel.lock().await.restore().await?;
         enable_forwarding(self.netns.as_deref())?;
         let routes = self.netlink.routes(ROUTE_PROTOCOL).await?;
         for (link, ip) in self.pod_addresses() {
-            if !routes.contains(&(Ipv4Net::from(ip), None)) {
+            if !routes.iter().any(|route| route.to == Ipv4Net::from(ip) && route.gateway.is_none()) {
                 self.connect_node_end(cidr, &link, ip).await?;
             }
         }
         Ok(remove_former_bridge(&self.netlink).await?)
     }
 
-    /// Replaces the routes to other nodes' pods.
-    pub async fn set_routes(&self, wanted: &[PodRoute]) -> Result<(), NetworkError> {
-        let _guard = self.routes.lock().await;
-        let wanted: BTreeSet<PodRoute> = wanted.iter().copied().collect();
+    /// Replaces the routes to other nodes' pods. `address` is the IP address of this node. A route that cannot be set
+    /// does not affect the others.
+    pub async fn set_routes(&self, address: Ipv4Addr, wanted: &[PodRoute]) -> Result<(), NetworkError> {
+        let cidr = self.pod_cidr().await;
+        let mut tunnel = self.tunnel.lock().await;
         let present = routes_to_nodes(&self.netlink).await?;
+        let peers = vxlan::peers(&self.netlink, wanted).await?;
+        let device = self.netlink.index_of(vxlan::DEVICE).await?;
         let mut outcome = Ok(());
-        for route in present.difference(&wanted) {
-            outcome = outcome.and(self.netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
+        let mut neighbours: BTreeSet<&PodRoute> =
+            wanted.iter().filter(|route| !peers.contains_key(route)).collect();
+        for (route, link) in &present {
+            let is_current = match *link == device {
+                true => peers.contains_key(route),
+                false => neighbours.remove(route),
+            };
+            if !is_current {
+                outcome = outcome.and(self.netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
+            }
         }
-        for route in wanted.difference(&present) {
+        for route in neighbours {
             outcome = outcome.and(self.netlink.add_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
         }
-        Ok(outcome?)
+        let config = cidr.and_then(|cidr| TunnelConfig::new(address, cidr, &peers));
+        Ok(outcome.and(tunnel.set(&self.netlink, config).await)?)
     }
 
     /// Removes everything but the pods' devices.
     pub async fn remove(&self) -> Result<(), NetworkError> {
         *self.pod_cidr.write().await = None;
         *self.firewall.write().await = None;
-        remove_rules_and_routes(self.netns.as_deref(), &self.netlink).await
+        self.tunnel.lock().await.remove(&self.netlink).await?;
+        self.source_filter.lock().await.remove().await?;
+        remove_exceptions_and_routes(self.netns.as_deref(), &self.netlink).await
     }
 }
 
@@ -340,23 +385,27 @@ pub async fn remove_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> 
             netlink.delete_link(&link.name).await?;
         }
     }
-    remove_rules_and_routes(netns, &netlink).await
+    Tunnel::open(netns)?.remove(&netlink).await?;
+    SourceFilter::open(netns)?.remove().await?;
+    remove_exceptions_and_routes(netns, &netlink).await
 }
 
-async fn remove_rules_and_routes(netns: Option<&Path>, netlink: &Netlink) -> Result<(), NetworkError> {
-    for route in routes_to_nodes(netlink).await? {
+async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -> Result<(), NetworkError> {
+    for (route, _) in routes_to_nodes(netlink).await? {
         netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await?;
     }
     netlink.delete_link(FORMER_BRIDGE).await?;
-    SourceFilter::open(netns)?.remove().await?;
     let firewall = FirewallExceptions::new(netns, FIREWALL_OWNER, Vec::new());
     let removed = tokio::task::spawn_blocking(move || firewall.remove()).await;
     Ok(removed.map_err(NetError::of("remove the rules in other firewalls"))??)
 }
 
-async fn routes_to_nodes(netlink: &Netlink) -> Result<BTreeSet<PodRoute>, NetError> {
-    let routes = netlink.routes(ROUTE_PROTOCOL).await?;
-    Ok(routes.into_iter().filter_map(|(cidr, via)| Some(PodRoute { cidr, via: via? })).collect())
+/// Returns the routes to the pods of other nodes, each with the index of its link.
+async fn routes_to_nodes(netlink: &Netlink) -> Result<BTreeMap<PodRoute, Option<u32>>, NetError> {
+    let routes = netlink.routes(ROUTE_PROTOCOL).await?.into_iter();
+    Ok(routes
+        .filter_map(|route| Some((PodRoute { cidr: route.to, via: route.gateway? }, route.link)))
+        .collect())
 }
 
 /// Removes the bridge of earlier versions, unless pods are still connected to it.
@@ -440,13 +489,17 @@ mod tests {
     fn released_address_is_reused_last() {
         let cidr: Ipv4Net = "10.244.1.0/29".parse().unwrap();
         let mut ipam = HostLocalIpam::default();
-        let taken: Vec<_> = (0..5).map(|i| ipam.allocate(cidr, &i.to_string()).unwrap()).collect();
+        let none = BTreeSet::new();
+        let taken: Vec<_> = (0..5).map(|i| ipam.allocate(cidr, &i.to_string(), &none).unwrap()).collect();
         let expected: Vec<Ipv4Addr> = (2..=6).map(|d| Ipv4Addr::new(10, 244, 1, d)).collect();
         assert_eq!(taken, expected);
-        assert_eq!(ipam.allocate(cidr, "x"), None);
-        ipam.used.retain(|_, owner| owner != "0" && owner != "3");
-        assert_eq!(ipam.allocate(cidr, "a"), Some(expected[0]));
-        assert_eq!(ipam.allocate(cidr, "b"), Some(expected[3]));
+        assert_eq!(ipam.allocate(cidr, "x", &none), None);
+        for sandbox in ["3", "0", "1"] {
+            ipam.release(sandbox);
+        }
+        assert_eq!(ipam.allocate(cidr, "a", &none), Some(expected[3]));
+        assert_eq!(ipam.allocate(cidr, "b", &BTreeSet::from([expected[0]])), Some(expected[1]));
+        assert_eq!(ipam.allocate(cidr, "c", &none), Some(expected[0]));
     }
 
     #[test]

@@ -107,7 +107,7 @@ impl TestNodes {
         let pod_network = self.runtime.block_on(async {
             let pod_network = PodNetwork::open(Some(self.netns(node)), Vec::new()).await?;
             pod_network.set_pod_cidr(pod_cidr(node)).await?;
-            pod_network.set_routes(&[route]).await?;
+            pod_network.set_routes(self.address(node), &[route]).await?;
             Ok::<_, runtime::pod_network::NetworkError>(pod_network)
         })?;
         self.pod_networks.push(pod_network);
@@ -121,7 +121,7 @@ impl TestNodes {
         let sandbox = sandbox(number);
         let pod_network = &self.pod_networks[node];
         let ip = self.runtime.block_on(async {
-            let ip = pod_network.allocate_ip(&sandbox).await?;
+            let ip = pod_network.allocate_ip(&sandbox, &Default::default()).await?;
             pod_network.add_pod(&sandbox, &pin, &inside, ip).await?;
             Ok::<_, runtime::pod_network::NetworkError>(ip)
         })?;
@@ -236,10 +236,7 @@ impl TestNodes {
             (pod.netns.as_path(), "ip route replace default via 10.244.0.1".to_owned()),
         ];
         for (space, command) in commands {
-            let status = netns::run_in(Some(space), || Command::new("sh").args(["-c", &command]).status())??;
-            if !status.success() {
-                return Err(format!("{command}: {status}").into());
-            }
+            shell(space, &command)?;
         }
         let existing = self.pods[..2].iter().enumerate().map(|(number, pod)| ExistingPod {
             sandbox: sandbox(number),
@@ -278,7 +275,7 @@ impl Drop for TestNodes {
 
 /// Starts a TCP server that responds to each connection with `response`, and returns its port. It runs until this
 /// program exits.
-fn serve(space: Option<&Path>, address: Ipv4Addr, port: u16, response: &str) -> Result<u16, Failed> {
+pub fn serve(space: Option<&Path>, address: Ipv4Addr, port: u16, response: &str) -> Result<u16, Failed> {
     let listener = netns::run_in(space, || TcpListener::bind((address, port)))??;
     let port = listener.local_addr()?.port();
     let response = response.to_owned();
@@ -289,6 +286,15 @@ fn serve(space: Option<&Path>, address: Ipv4Addr, port: u16, response: &str) -> 
         }
     });
     Ok(port)
+}
+
+/// Runs shell commands in a network namespace, and returns their output.
+pub fn shell(space: &Path, commands: &str) -> Result<String, Failed> {
+    let output = netns::run_in(Some(space), || Command::new("sh").args(["-ec", commands]).output())??;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => Err(format!("{commands}: {}", String::from_utf8_lossy(&output.stderr)).into()),
+    }
 }
 
 /// Connects from a network namespace and returns the response.

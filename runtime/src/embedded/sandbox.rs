@@ -60,7 +60,7 @@ impl EmbeddedRuntime {
         if record.host_network {
             record.netns = self.config.netns.clone();
         } else {
-            let ip = self.network.allocate_ip(&record.id).await?;
+            let ip = self.allocate_ip(&record).await?;
             record.ips = vec![IpAddr::V4(ip)];
         }
         match self.create_sandbox(record.clone(), options).await {
@@ -94,6 +94,9 @@ impl EmbeddedRuntime {
         record.pause = pause;
         if let Some(socket) = socket {
             if let Some(IpAddr::V4(ip)) = record.ips.first() {
+                if let Some(hook) = self.network_hook.get() {
+                    hook.add(&(&record).into()).await.map_err(RuntimeError::Internal)?;
+                }
                 let pin = self.paths.sandbox(&record.id).join("ns/net");
                 self.network.add_pod(&record.id, &pin, &socket, *ip).await?;
             } else {
@@ -182,6 +185,9 @@ impl EmbeddedRuntime {
         }
         if !record.host_network {
             self.network.delete_pod(id).await?;
+            if let Some(hook) = self.network_hook.get() {
+                hook.remove(&(&record).into());
+            }
         }
         let (dir, pins) = (self.paths.sandbox(id), self.paths.namespaces_dir(id));
         let (pause, pod_uid) = (record.pause, record.pod_uid.clone());

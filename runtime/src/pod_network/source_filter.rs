@@ -4,7 +4,7 @@
 //! conntrack, so forged packets cannot even create entries there. It also drops IPv6, because pods have no IPv6
 //! address; ARP is off on the devices themselves. Without the pair, everything from a pod is dropped.
 //!
-//! Further rules for pods belong into chains of their own in [`SourceFilter::replace`], which creates the whole table
+//! Further rules for pods belong into chains of their own in [`SourceFilter::fill`], which creates the whole table
 //! in one transaction.
 
 use std::net::Ipv4Addr;
@@ -47,12 +47,16 @@ impl SourceFilter {
         Ok(SourceFilter { socket: Arc::new(Mutex::new(socket)) })
     }
 
-    /// Creates or replaces the table in one transaction, so that the filter is never off.
+    /// Creates or replaces the table in one transaction, so that the filter is never off. Other programs cannot remove
+    /// it while this filter exists.
     pub async fn replace(&mut self, pods: Vec<PodAddress>) -> Result<(), NetError> {
-        let mut transaction = NftTransaction::with_family(FAMILY_INET, TABLE);
-        transaction.add_table();
-        transaction.delete_table();
-        transaction.add_table();
+        self.blocking(move |socket| {
+            nftables::replace_owned_table(socket, FAMILY_INET, TABLE, |table| Self::fill(table, &pods))
+        })
+        .await
+    }
+
+    fn fill(transaction: &mut NftTransaction, pods: &[PodAddress]) {
         transaction.add_set(ADDRESSES, (LINK_NAME_BYTES + ADDRESS_BYTES) as u32, MapType::Set);
         transaction.add_elements(ADDRESSES, pods.iter().map(element));
         transaction.add_chain(CHAIN, Some(Hook { kind: "filter", number: 0, priority: PRIORITY_RAW }));
@@ -75,7 +79,6 @@ impl SourceFilter {
         transaction.add_rule(CHAIN, &[from_pod.as_slice(), &to_loopback, &[NftExpr::Drop]].concat());
         transaction.add_rule(CHAIN, &[from_pod.as_slice(), own_address.as_slice()].concat());
         transaction.add_rule(CHAIN, &[from_pod.as_slice(), &[NftExpr::Drop]].concat());
-        self.blocking(|socket| transaction.commit(socket)).await
     }
 
     /// Lets a pod send from its address. Fails if the table does not exist.
@@ -96,7 +99,7 @@ impl SourceFilter {
         .await
     }
 
-    /// Returns whether the table exists: `nft flush ruleset` removes it too.
+    /// Returns whether the table exists: before Linux 6.9, `nft flush ruleset` removes it too.
     pub async fn exists(&mut self) -> Result<bool, NetError> {
         self.blocking(|socket| nftables::has_table(socket, FAMILY_INET, TABLE)).await
     }

@@ -186,7 +186,11 @@ impl RuntimeFixture {
         runtime.network().set_pod_cidr(cidr(index)?).await.map_err(|error| text(&error))?;
         let other = 1 - index;
         let route = PodRoute { cidr: cidr(other)?, via: self.network.nodes[other].ip };
-        runtime.network().set_routes(&[route]).await.map_err(|error| text(&error))?;
+        runtime
+            .network()
+            .set_routes(self.network.nodes[index].ip, &[route])
+            .await
+            .map_err(|error| text(&error))?;
         Ok(runtime)
     }
 
