@@ -8,6 +8,7 @@ mod gateway_args;
 mod gateway_config;
 mod host_args;
 mod join;
+mod network_policy;
 mod server_list;
 pub mod stop;
 
@@ -242,6 +243,10 @@ impl NodeProcess {
             pod_routes::NodeNetwork::new(name, *address, netns.clone(), &file.networks, &file.servers)?;
         let nodes = informers.get(client::ListScope::all());
         node.spawn("pod network", pod_routes::follow(network, nodes, node.runtime.clone()));
+        let policies =
+            network_policy::enforce(name.clone(), netns.clone(), &file.networks, &informers, &node.runtime);
+        let policies = policies.await?;
+        node.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
         let gateway_revision =

@@ -1,4 +1,5 @@
-//! Deletes conntrack entries of UDP flows whose backend was removed: the kernel would keep sending packets there.
+//! Deletes conntrack entries: of UDP flows whose backend was removed, because the kernel would keep sending packets
+//! there, and of addresses that go to another pod.
 //!
 //! Constants are from the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`.
 
@@ -30,18 +31,36 @@ pub fn delete_stale_udp_entries(
     stale: &BTreeSet<Frontend>,
     backends: &BTreeMap<Frontend, Vec<Backend>>,
 ) -> Result<(), NetlinkError> {
+    delete_entries(socket, |original, reply| {
+        tuple(original)
+            .zip(tuple(reply))
+            .is_some_and(|(original, reply)| is_stale(stale, backends, &original, &reply))
+    })
+}
+
+/// Deletes the entries of all flows from or to these addresses.
+pub fn delete_entries_of(socket: &Socket, addresses: &BTreeSet<Ipv4Addr>) -> Result<(), NetlinkError> {
+    // With NAT, only the source of each direction is the real address of a host.
+    let is_listed = |tuple: &[u8]| {
+        let source =
+            attribute(tuple, 1).and_then(|addresses| <[u8; 4]>::try_from(attribute(addresses, 1)?).ok());
+        source.is_some_and(|source| addresses.contains(&source.into()))
+    };
+    delete_entries(socket, |original, reply| is_listed(original) || is_listed(reply))
+}
+
+/// Deletes the entries for which `select` returns true. It gets the encoded tuples of both directions.
+fn delete_entries(socket: &Socket, select: impl Fn(&[u8], &[u8]) -> bool) -> Result<(), NetlinkError> {
     let mut request = NlBatch::default();
     let description = "listing of conntrack entries".to_owned();
     request.message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, FAMILY_IPV4, 0, &NlAttributes::default(), description);
     let mut entries = Vec::new();
     socket.dump(&request, |payload| {
-        let original = attribute(payload, TUPLE_ORIGINAL);
-        let reply = attribute(payload, TUPLE_REPLY).and_then(tuple);
-        if let (Some(bytes), Some(reply)) = (original, reply)
-            && let Some(original) = tuple(bytes)
-            && is_stale(stale, backends, &original, &reply)
+        if let Some((original, reply)) =
+            attribute(payload, TUPLE_ORIGINAL).zip(attribute(payload, TUPLE_REPLY))
+            && select(original, reply)
         {
-            entries.push(bytes.to_vec());
+            entries.push(original.to_vec());
         }
     })?;
     for original in entries {

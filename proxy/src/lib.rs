@@ -6,6 +6,7 @@
 
 pub mod dns;
 pub mod masquerade;
+pub mod network_policy;
 pub mod sync_status;
 
 mod announcer;
@@ -144,12 +145,13 @@ pub async fn run(
     result
 }
 
-/// Removes the service rules and the service device in the network namespace at `netns`.
+/// Removes the service rules, the rules of NetworkPolicies and the service device in the network namespace at `netns`.
 ///
 /// # Errors
 /// If the namespace cannot be entered or the kernel rejects the change.
 pub async fn remove(netns: Option<&Path>) -> Result<(), Error> {
     proxier::remove(netns)?;
+    network_policy::remove(&proxier::open_socket(netns)?).map_err(Error::Install)?;
     service_device::remove_device(&open_links(netns)?).await.map_err(Error::ServiceDevice)
 }
 

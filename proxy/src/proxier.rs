@@ -28,7 +28,7 @@ pub(crate) fn remove(netns: Option<&Path>) -> Result<(), Error> {
     nft_rules::remove(&open_socket(netns)?).map_err(Error::Install)
 }
 
-fn open_socket(netns: Option<&Path>) -> Result<Socket, Error> {
+pub(crate) fn open_socket(netns: Option<&Path>) -> Result<Socket, Error> {
     let opened = netns::run_in(netns, || Socket::open().map_err(std::io::Error::other)).flatten();
     opened.map_err(|source| Error::Open { socket: "a netfilter netlink socket", source })
 }

@@ -112,7 +112,7 @@ impl_json! {
         PersistentVolumeClaim, Pod, PodSpec, PodTemplateSpec, ReplicationController, ResourceQuota, Secret,
         Service, ServiceAccount;
     discovery::v1: EndpointSlice;
-    networking::v1: Ingress, IngressClass;
+    networking::v1: Ingress, IngressClass, NetworkPolicy;
     node::v1: RuntimeClass;
     policy::v1: PodDisruptionBudget;
     storage::v1: CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass;

@@ -11,7 +11,6 @@ pub const KIND: Kind = Kind {
         short: &["netpol"],
         categories: &[],
     },
-    no_controller: true,
     set_defaults,
     validate,
     columns: COLUMNS,

@@ -1,0 +1,228 @@
+//! Compiles NetworkPolicies to the packet filter of one node.
+//!
+//! The filter sees the first packet of each connection, after DNAT and before masquerading. It has a chain for each
+//! isolated pod and direction, a chain for each policy that selects such a pod, and sets with the peers of each rule.
+//! So the number of rules does not depend on the number of pods in the cluster.
+//!
+//! The semantics are those of <https://kubernetes.io/docs/concepts/services-networking/network-policies/>.
+
+mod freshness;
+mod identity;
+mod ip_blocks;
+mod rules;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use client_core::component::label_selector;
+use client_core::object::{Object, ObjectKey};
+use client_core::reflector::Indexer;
+use ipnet::Ipv4Net;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+
+use crate::services::Protocol;
+pub use freshness::{has_listed_policies, has_seen};
+pub use identity::{NamedPort, PodIdentity};
+
+/// Direction of a connection, as the pod that a policy selects sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    /// The pod is the destination, and the peer is the source.
+    Ingress,
+    /// The pod is the source, and the peer is the destination.
+    Egress,
+}
+
+/// Pod of this node, as the container runtime knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalPod {
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// UID of the pod.
+    pub uid: String,
+}
+
+/// Everything that the filter of a node depends on.
+#[derive(Clone)]
+pub struct PolicyInput {
+    /// Policies of all namespaces.
+    pub policies: Indexer<NetworkPolicy>,
+    /// All namespaces.
+    pub namespaces: Indexer<Namespace>,
+    /// Pods of all nodes.
+    pub pods: Indexer<PodIdentity>,
+    /// Pods of this node by address. Their status may not have this address yet.
+    pub local: BTreeMap<Ipv4Addr, LocalPod>,
+    /// Pod CIDR of the cluster.
+    pub pod_cidr: Ipv4Net,
+    /// Address of the cluster DNS.
+    pub dns: Ipv4Addr,
+}
+
+/// Packet filter of a node. A connection must be allowed as egress of its source and as ingress of its destination.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PolicyRuleset {
+    /// Isolated pods, with the names of their chains. A pod may connect to itself; any other connection needs a rule
+    /// in one of the chains. Pods that are not listed for a direction have no restrictions in it.
+    pub isolated: BTreeMap<(Direction, Ipv4Addr), Vec<String>>,
+    /// Chains by name: one for each policy and direction.
+    pub chains: BTreeMap<String, Vec<AllowRule>>,
+    /// Sets by name.
+    pub sets: BTreeMap<String, Set>,
+}
+
+/// Rule that allows the connections which meet both conditions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AllowRule {
+    /// Says whether the peer is the source or the destination.
+    pub direction: Direction,
+    /// Condition for the address of the peer.
+    pub peer: PeerMatch,
+    /// Condition for the destination port.
+    pub port: PortMatch,
+}
+
+/// Condition for the address of a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PeerMatch {
+    /// Any address.
+    Any,
+    /// This address.
+    Address(Ipv4Addr),
+    /// The addresses in the [`Set::Pods`] or [`Set::Ranges`] with this name.
+    Set(String),
+}
+
+/// Condition for the destination port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PortMatch {
+    /// Any port, and protocols without ports.
+    Any,
+    /// These ports of a protocol.
+    Range(Protocol, RangeInclusive<u16>),
+    /// The ports that the [`Set::Ports`] with this name has for the destination address.
+    Set(String),
+}
+
+/// Set that rules refer to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Set {
+    /// Addresses of pods.
+    Pods(BTreeSet<Ipv4Addr>),
+    /// Sorted address ranges that neither overlap nor touch. They never change: other ranges get another name.
+    Ranges(Vec<RangeInclusive<Ipv4Addr>>),
+    /// Named ports of pods, resolved to numbers.
+    Ports(BTreeSet<(Ipv4Addr, Protocol, u16)>),
+}
+
+/// Pod with the address that it has.
+type AddressedPod<'a> = (Ipv4Addr, &'a PodIdentity);
+
+/// Returns the packet filter of the node. It is empty if no policy selects a pod of the node.
+pub fn compile(input: &PolicyInput) -> PolicyRuleset {
+    let mut ruleset = PolicyRuleset::default();
+    let mut selected: BTreeMap<(ObjectKey, Direction), Vec<AddressedPod<'_>>> = BTreeMap::new();
+    for (address, local) in &input.local {
+        let pod = input.identity(local);
+        for policy in input.policies.in_namespace(&local.key.namespace) {
+            for direction in directions(policy) {
+                match pod {
+                    Some(pod) if selects(policy, pod) => {
+                        let chain = chain_name(policy, direction);
+                        ruleset.isolated.entry((direction, *address)).or_default().push(chain);
+                        selected.entry((policy.key(), direction)).or_default().push((*address, pod));
+                    }
+                    Some(_) => {}
+                    // Without its labels, the policy may select the pod, but cannot be assumed to allow anything.
+                    None => ruleset.isolated.entry((direction, *address)).or_default().clear(),
+                }
+            }
+        }
+    }
+    if selected.is_empty() {
+        return ruleset;
+    }
+    let compiler = rules::RuleCompiler::new(input);
+    for ((key, direction), pods) in &selected {
+        if let Some(policy) = input.policies.get(key) {
+            compiler.add_chain(&mut ruleset, chain_name(policy, *direction), policy, *direction, pods);
+        }
+    }
+    ruleset
+}
+
+/// Returns the peers in `previous` whose pod is gone. Their connections must be forgotten, or the next pod with one of
+/// these addresses could continue them.
+pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<Ipv4Addr> {
+    let mut departed = BTreeSet::new();
+    for set in previous.sets.values() {
+        if let Set::Pods(addresses) = set {
+            departed.extend(addresses);
+        }
+    }
+    for (address, _) in input.addressed_pods() {
+        departed.remove(&address);
+    }
+    departed.retain(|address| !input.local.contains_key(address));
+    departed
+}
+
+/// Returns the addresses that a new sandbox of the pod `uid` on `node` must not get: other nodes attribute them to other
+/// pods, whose status is not up to date.
+pub fn reserved_addresses(pods: &Indexer<PodIdentity>, node: &str, uid: &str) -> BTreeSet<Ipv4Addr> {
+    let others = pods.iter().filter(|pod| pod.node_name.as_deref() == Some(node) && pod.uid() != uid);
+    others.filter_map(|pod| pod.address()).collect()
+}
+
+fn directions(policy: &NetworkPolicy) -> impl Iterator<Item = Direction> {
+    let types = policy.spec.as_ref().and_then(|spec| spec.policy_types.as_deref()).unwrap_or_default();
+    let all = [Direction::Ingress, Direction::Egress].into_iter();
+    all.filter(|direction| types.iter().any(|name| name.eq_ignore_ascii_case(direction.name())))
+}
+
+fn selects(policy: &NetworkPolicy, pod: &PodIdentity) -> bool {
+    let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
+    selector.is_none_or(|selector| label_selector(Some(selector)).matches(&pod.metadata.labels))
+}
+
+/// Namespace and name together can exceed the 255 bytes of a name in nf_tables.
+fn chain_name(policy: &NetworkPolicy, direction: Direction) -> String {
+    format!("{}-policy-{}", direction.name(), policy.uid())
+}
+
+// === impl Direction ===
+
+impl Direction {
+    /// Returns `ingress` or `egress`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Direction::Ingress => "ingress",
+            Direction::Egress => "egress",
+        }
+    }
+}
+
+// === impl PolicyInput ===
+
+impl PolicyInput {
+    /// Returns `None` if the pod is not in the cache yet, or was deleted while it still runs.
+    fn identity(&self, local: &LocalPod) -> Option<&PodIdentity> {
+        self.pods.get(&local.key).map(AsRef::as_ref).filter(|pod| pod.uid() == local.uid)
+    }
+
+    /// Returns the pods that can be peers. A status is only a claim of the pod's node: it does not count for the
+    /// addresses of local pods, nor for addresses that no pod can have.
+    fn addressed_pods(&self) -> impl Iterator<Item = AddressedPod<'_>> {
+        let local = self.local.iter().filter_map(|(address, local)| Some((*address, self.identity(local)?)));
+        let claimed = self.pods.iter().filter_map(|pod| Some((pod.address()?, pod.as_ref())));
+        local.chain(
+            claimed
+                .filter(|(address, _)| self.pod_cidr.contains(address) && !self.local.contains_key(address)),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests;

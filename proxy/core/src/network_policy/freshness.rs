@@ -1,0 +1,62 @@
+//! Decides whether caches are recent enough to start a pod.
+//!
+//! Pods and policies arrive through different watches, so a node can learn of a pod before it learns of a policy that
+//! was created earlier. It therefore reads them from the API server, and waits until its caches have caught up.
+
+use client_core::object::Object;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+
+/// Returns whether a cache at `cache_version` has received this version of `object`, or a later change of it.
+pub fn has_seen(cache_version: &str, object: &impl Object) -> bool {
+    revision(cache_version) >= revision(object.resource_version())
+}
+
+/// Returns whether the `cached` policies of a namespace are at least as recent as the `listed` ones. Each comes with the
+/// resource version of its collection.
+///
+/// These two versions cannot be compared: that of a list grows with every write in the cluster, that of a cache only with
+/// the changes of policies.
+pub fn has_listed_policies<'a>(
+    (cache_version, mut cached): (&str, impl Iterator<Item = &'a NetworkPolicy>),
+    (list_version, listed): (&str, &[NetworkPolicy]),
+) -> bool {
+    let was_deleted = |policy: &NetworkPolicy| {
+        has_seen(list_version, policy) && !listed.iter().any(|listed| listed.uid() == policy.uid())
+    };
+    listed.iter().all(|policy| has_seen(cache_version, policy)) && !cached.any(was_deleted)
+}
+
+fn revision(resource_version: &str) -> u64 {
+    resource_version.parse().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Policies are given by UID and resource version. The list has the version 20.
+    fn check(cache_version: &str, cached: &[(&str, u64)], listed: &[(&str, u64)], expected: bool) {
+        let [cached, listed] = [cached, listed].map(|policies| {
+            let policy = |(uid, version): &(&str, u64)| json!({"metadata": {"uid": uid, "resourceVersion": version.to_string()}});
+            serde_json::from_value::<Vec<NetworkPolicy>>(policies.iter().map(policy).collect()).unwrap()
+        });
+        assert_eq!(has_listed_policies((cache_version, cached.iter()), ("20", &listed)), expected);
+    }
+
+    #[test]
+    fn cache_that_misses_an_earlier_change_is_not_recent() {
+        check("5", &[], &[("created", 10)], false);
+        check("5", &[("changed", 5)], &[("changed", 10)], false);
+        check("5", &[("deleted", 5)], &[], false);
+    }
+
+    #[test]
+    fn cache_with_the_same_or_later_changes_is_recent() {
+        check("5", &[], &[], true);
+        check("10", &[("same", 10)], &[("same", 10)], true);
+        check("25", &[("created", 25)], &[], true);
+        check("25", &[], &[("deleted", 10)], true);
+    }
+}

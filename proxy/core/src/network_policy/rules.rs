@@ -1,0 +1,215 @@
+//! Compiles the rules of one policy: resolves selectors to addresses, and named ports to numbers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client_core::component::label_selector;
+use client_core::object::Object;
+use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::{
+    AddressedPod, AllowRule, Direction, NamedPort, PeerMatch, PodIdentity, PolicyInput, PolicyRuleset,
+    PortMatch, Set, ip_blocks,
+};
+use crate::services::Protocol;
+
+const DNS_NAMESPACE: &str = "kube-system";
+const DNS_PORT: u16 = 53;
+
+/// Pods by namespace.
+type PodsByNamespace<'a> = BTreeMap<&'a str, Vec<AddressedPod<'a>>>;
+
+/// Rule of a policy, in either direction. An empty list has no restriction.
+struct PolicyRule<'a> {
+    /// Namespace of the policy.
+    namespace: &'a str,
+    peers: &'a [NetworkPolicyPeer],
+    ports: &'a [NetworkPolicyPort],
+}
+
+/// Compiler of the policies of one [`PolicyInput`].
+pub struct RuleCompiler<'a> {
+    input: &'a PolicyInput,
+    pods: PodsByNamespace<'a>,
+    dns_pod: PodIdentity,
+}
+
+// === impl RuleCompiler ===
+
+impl<'a> RuleCompiler<'a> {
+    pub fn new(input: &'a PolicyInput) -> RuleCompiler<'a> {
+        let mut pods = PodsByNamespace::new();
+        for (address, pod) in input.addressed_pods() {
+            pods.entry(pod.namespace()).or_default().push((address, pod));
+        }
+        RuleCompiler { input, pods, dns_pod: dns_pod() }
+    }
+
+    /// Adds the chain of a policy with its sets. `selected` are the pods of this node that the policy selects.
+    pub fn add_chain(
+        &self,
+        ruleset: &mut PolicyRuleset,
+        name: String,
+        policy: &NetworkPolicy,
+        direction: Direction,
+        selected: &[AddressedPod<'a>],
+    ) {
+        let mut chain = Vec::new();
+        for (index, rule) in rules(policy, direction).iter().enumerate() {
+            let mut add_set = |kind: &str, set: Set| {
+                let set_name = format!("{name}-{}-{index}-{kind}", policy.resource_version());
+                ruleset.sets.insert(set_name.clone(), set);
+                set_name
+            };
+            let peer_pods = self.select(rule, &self.pods);
+            let mut peers = Vec::new();
+            if rule.peers.is_empty() {
+                peers.push(PeerMatch::Any);
+            }
+            if rule.peers.iter().any(|peer| peer.ip_block.is_none()) {
+                let addresses = peer_pods.iter().map(|(address, _)| *address).collect();
+                peers.push(PeerMatch::Set(add_set("pods", Set::Pods(addresses))));
+            }
+            let ranges = ip_blocks::ranges(rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref()));
+            let has_only_pods = !rule.peers.is_empty() && ranges.is_empty();
+            if !ranges.is_empty() {
+                peers.push(PeerMatch::Set(add_set("blocks", Set::Ranges(ranges))));
+            }
+
+            let mut ports: Vec<PortMatch> = rule.ports.iter().filter_map(numbered_ports).collect();
+            if rule.ports.is_empty() {
+                ports.push(PortMatch::Any);
+            }
+            if rule.ports.iter().any(|port| matches!(port.port, Some(IntOrString::String(_)))) {
+                // A name refers to a port of the destination.
+                let named = match direction {
+                    Direction::Ingress => rule.resolve_names(selected.iter()),
+                    Direction::Egress if has_only_pods => rule.resolve_names(peer_pods.iter()),
+                    Direction::Egress => rule.resolve_names(self.pods.values().flatten()),
+                };
+                ports.push(PortMatch::Set(add_set("ports", Set::Ports(named))));
+            }
+
+            for peer in &peers {
+                chain.extend(ports.iter().map(|port| AllowRule {
+                    direction,
+                    peer: peer.clone(),
+                    port: port.clone(),
+                }));
+            }
+            if direction == Direction::Egress {
+                chain.extend(self.dns_rules(rule));
+            }
+        }
+        ruleset.chains.insert(name, chain);
+    }
+
+    /// Returns those of `pods` that the selectors of a rule's peers select.
+    fn select<'p>(&self, rule: &PolicyRule<'_>, pods: &PodsByNamespace<'p>) -> Vec<AddressedPod<'p>> {
+        let mut found = Vec::new();
+        for peer in rule.peers.iter().filter(|peer| peer.ip_block.is_none()) {
+            let [namespace_selector, pod_selector] = [&peer.namespace_selector, &peer.pod_selector]
+                .map(|selector| selector.as_ref().map(|selector| label_selector(Some(selector))));
+            let is_selected = |name: &str| match &namespace_selector {
+                None => name == rule.namespace,
+                Some(selector) => {
+                    let namespace = self.input.namespaces.get_by_name("", name);
+                    namespace.is_some_and(|namespace| selector.matches(&namespace.metadata.labels))
+                }
+            };
+            let candidates = pods.iter().filter(|(name, _)| is_selected(name)).flat_map(|(_, pods)| pods);
+            found.extend(candidates.filter(|(_, pod)| {
+                pod_selector.as_ref().is_none_or(|selector| selector.matches(&pod.metadata.labels))
+            }));
+        }
+        found
+    }
+
+    /// Returns rules for the cluster DNS, if an egress rule would allow queries to [`dns_pod`]. The address is not put
+    /// into the set of the peers: it belongs to the node, whose other ports must not become reachable.
+    fn dns_rules(&self, rule: &PolicyRule<'_>) -> Vec<AllowRule> {
+        let dns = PodsByNamespace::from([(DNS_NAMESPACE, vec![(self.input.dns, &self.dns_pod)])]);
+        if !rule.peers.is_empty() && self.select(rule, &dns).is_empty() {
+            return Vec::new();
+        }
+        let named = rule.resolve_names(dns.values().flatten());
+        let allows = |protocol: &Protocol| {
+            let mut numbered = rule.ports.iter().filter_map(numbered_ports);
+            rule.ports.is_empty()
+                || named.contains(&(self.input.dns, *protocol, DNS_PORT))
+                || numbered.any(|ports| {
+                    matches!(ports, PortMatch::Range(listed, range) if listed == *protocol && range.contains(&DNS_PORT))
+                })
+        };
+        let rule = |protocol| AllowRule {
+            direction: Direction::Egress,
+            peer: PeerMatch::Address(self.input.dns),
+            port: PortMatch::Range(protocol, DNS_PORT..=DNS_PORT),
+        };
+        [Protocol::Udp, Protocol::Tcp].into_iter().filter(allows).map(rule).collect()
+    }
+}
+
+// === impl PolicyRule ===
+
+impl PolicyRule<'_> {
+    /// Returns the ports of `pods` that this rule has by name.
+    fn resolve_names<'p>(
+        &self,
+        pods: impl Iterator<Item = &'p AddressedPod<'p>>,
+    ) -> BTreeSet<(std::net::Ipv4Addr, Protocol, u16)> {
+        let resolve = |address, declared: &NamedPort| {
+            let protocol = Protocol::parse(declared.protocol.as_deref())?;
+            let is_listed = self.ports.iter().any(|port| {
+                matches!(&port.port, Some(IntOrString::String(name)) if *name == declared.name)
+                    && Protocol::parse(port.protocol.as_deref()) == Some(protocol)
+            });
+            is_listed.then_some((address, protocol, declared.port))
+        };
+        pods.flat_map(|(address, pod)| pod.ports.iter().filter_map(move |port| resolve(*address, port)))
+            .collect()
+    }
+}
+
+fn rules(policy: &NetworkPolicy, direction: Direction) -> Vec<PolicyRule<'_>> {
+    let Some(spec) = &policy.spec else { return Vec::new() };
+    let lists: Vec<_> = match direction {
+        Direction::Ingress => spec.ingress.iter().flatten().map(|rule| (&rule.from, &rule.ports)).collect(),
+        Direction::Egress => spec.egress.iter().flatten().map(|rule| (&rule.to, &rule.ports)).collect(),
+    };
+    let rules = lists.into_iter().map(|(peers, ports)| PolicyRule {
+        namespace: policy.namespace(),
+        peers: peers.as_deref().unwrap_or_default(),
+        ports: ports.as_deref().unwrap_or_default(),
+    });
+    rules.collect()
+}
+
+/// Returns the condition for an entry of `ports`. `None` if it has a name or is invalid.
+fn numbered_ports(port: &NetworkPolicyPort) -> Option<PortMatch> {
+    let range = match &port.port {
+        None => 0..=u16::MAX,
+        Some(IntOrString::Int(first)) => {
+            u16::try_from(*first).ok()?..=u16::try_from(port.end_port.unwrap_or(*first)).ok()?
+        }
+        Some(IntOrString::String(_)) => return None,
+    };
+    Some(PortMatch::Range(Protocol::parse(port.protocol.as_deref())?, range))
+}
+
+/// Returns the pod that the cluster DNS counts as. It runs on the node itself, but policies that were written for other
+/// clusters allow it by the labels and port names of CoreDNS.
+fn dns_pod() -> PodIdentity {
+    let port = |name: &str, protocol: &str| NamedPort {
+        name: name.to_owned(),
+        protocol: Some(protocol.to_owned()),
+        port: DNS_PORT,
+    };
+    let labels = Some([("k8s-app".to_owned(), "kube-dns".to_owned())].into());
+    PodIdentity {
+        metadata: ObjectMeta { labels, ..ObjectMeta::default() },
+        ports: vec![port("dns", "UDP"), port("dns-tcp", "TCP")],
+        ..PodIdentity::default()
+    }
+}

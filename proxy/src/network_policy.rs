@@ -1,0 +1,299 @@
+//! Enforces NetworkPolicies for the pods of one node.
+//!
+//! The container runtime calls [`PolicyEnforcer::prepare`] and [`PolicyEnforcer::add`] before a pod gets its network
+//! device, so the rules are in force before its first packet. [`PolicyEnforcer::run`] follows all later changes. Pods and
+//! namespaces are watched only while the cluster has a policy.
+
+mod filter;
+mod nft_rules;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client::params::ListParams;
+use client::{Client, ClientError, InformerFactory, ListScope, SharedInformer};
+use client_core::reflector::{CacheChange, Indexer};
+use futures::stream::{BoxStream, select_all};
+use futures::{FutureExt, StreamExt};
+use hostnet::Ipv4Net;
+use hostnet::nfnetlink::NetlinkError;
+use hostnet::ruleset_monitor::RulesetMonitor;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use proxy_core::network_policy::{
+    PodIdentity, PolicyInput, has_listed_policies, has_seen, reserved_addresses,
+};
+use tokio::sync::Notify;
+use tracing::warn;
+
+pub use filter::PolicyFilter;
+pub(crate) use nft_rules::remove;
+pub use proxy_core::network_policy::LocalPod;
+
+/// Maximum time for one step of a pod's start. The node agent then reports the error and tries again.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// Interval in which a starting pod checks whether the caches have caught up.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Delay before a failed update is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Configuration of a node's [`PolicyEnforcer`].
+#[derive(Clone, Debug)]
+pub struct PolicyConfig {
+    /// Name of the Node object.
+    pub node_name: String,
+    /// Network namespace of the node. `None`: that of this process.
+    pub netns: Option<PathBuf>,
+    /// Pod CIDR of the cluster.
+    pub cluster_cidr: Ipv4Net,
+    /// Service IP of the cluster DNS.
+    pub cluster_dns: Ipv4Addr,
+}
+
+/// Reason why the policies are not in force.
+#[derive(Debug, thiserror::Error)]
+pub enum PolicyError {
+    /// A socket could not be opened.
+    #[error("cannot open a netfilter netlink socket in the node's network namespace")]
+    Open(#[source] std::io::Error),
+    /// A request failed.
+    #[error("cannot read the pod and its NetworkPolicies")]
+    Read(#[source] ClientError),
+    /// The caches have not caught up.
+    #[error("timed out waiting for the NetworkPolicies; check the node's connection to the API server")]
+    Timeout,
+    /// The kernel rejected the rules.
+    #[error("cannot change the rules of the NetworkPolicies")]
+    Install(#[source] NetlinkError),
+}
+
+/// Keeps the packet filter of a node in line with the NetworkPolicies.
+pub struct PolicyEnforcer {
+    config: PolicyConfig,
+    client: Client,
+    policies: SharedInformer<NetworkPolicy>,
+    peers: Mutex<Option<Arc<PeerCaches>>>,
+    /// Pods of this node by the id of their sandbox.
+    sandboxes: Mutex<BTreeMap<String, (Ipv4Addr, LocalPod)>>,
+    /// Locked from reading the caches to writing the rules, so that older rules never replace newer ones.
+    filter: Arc<tokio::sync::Mutex<PolicyFilter>>,
+    /// Tells [`PolicyEnforcer::run`] to update the rules.
+    outdated: Notify,
+}
+
+/// Caches of what policies select. Dropping them ends their watches.
+struct PeerCaches {
+    pods: SharedInformer<PodIdentity>,
+    namespaces: SharedInformer<Namespace>,
+    _informers: InformerFactory,
+}
+
+// === impl PolicyEnforcer ===
+
+impl PolicyEnforcer {
+    /// Creates the enforcer of a node that already has `sandboxes`, by id. The rules of a previous process stay until
+    /// the caches are synced.
+    ///
+    /// # Errors
+    /// If the node's network namespace cannot be entered.
+    pub fn new(
+        config: PolicyConfig,
+        informers: &InformerFactory,
+        sandboxes: BTreeMap<String, (Ipv4Addr, LocalPod)>,
+    ) -> Result<PolicyEnforcer, PolicyError> {
+        let filter = PolicyFilter::open(config.netns.as_deref()).map_err(PolicyError::Open)?;
+        Ok(PolicyEnforcer {
+            config,
+            client: informers.client().clone(),
+            policies: informers.get(ListScope::all()),
+            peers: Mutex::default(),
+            sandboxes: Mutex::new(sandboxes),
+            filter: Arc::new(tokio::sync::Mutex::new(filter)),
+            outdated: Notify::new(),
+        })
+    }
+
+    /// Waits until the caches have all changes of the pod and its policies that were made before this call. Returns the
+    /// addresses that the pod must not get.
+    ///
+    /// # Errors
+    /// If the API server cannot be reached.
+    pub async fn prepare(&self, pod: &LocalPod) -> Result<BTreeSet<Ipv4Addr>, PolicyError> {
+        let namespace = &*pod.key.namespace;
+        with_timeout(async {
+            let listed =
+                self.client.list(Some(namespace), &ListParams::all()).await.map_err(PolicyError::Read)?;
+            self.policies.synced().await;
+            wait_until(&self.policies, |cache| {
+                let cached = cache.in_namespace(namespace).map(AsRef::as_ref);
+                has_listed_policies(
+                    (cache.resource_version(), cached),
+                    (&listed.resource_version, &listed.items),
+                )
+            })
+            .await;
+            let Some(peers) = self.peers().await else { return Ok(BTreeSet::new()) };
+            if !listed.items.is_empty() {
+                let latest: Pod =
+                    self.client.get(Some(namespace), &pod.key.name).await.map_err(PolicyError::Read)?;
+                wait_until(&peers.pods, |cache| has_seen(cache.resource_version(), &latest)).await;
+            }
+            Ok(reserved_addresses(&peers.pods.store(), &self.config.node_name, &pod.uid))
+        })
+        .await
+    }
+
+    /// Puts the rules for a new sandbox in force. Call it after [`PolicyEnforcer::prepare`].
+    ///
+    /// # Errors
+    /// If the rules are not in force. The sandbox must then be removed.
+    pub async fn add(&self, sandbox: &str, address: Ipv4Addr, pod: LocalPod) -> Result<(), PolicyError> {
+        {
+            let mut sandboxes = lock(&self.sandboxes);
+            // The address is released a moment before its former sandbox is removed here.
+            sandboxes.retain(|_, (used, _)| *used != address);
+            sandboxes.insert(sandbox.to_owned(), (address, pod));
+        }
+        with_timeout(self.sync(Some(address))).await.inspect_err(|_| self.outdated.notify_one())
+    }
+
+    /// Removes the rules for a sandbox that has no network device any more.
+    pub fn remove(&self, sandbox: &str) {
+        if lock(&self.sandboxes).remove(sandbox).is_some() {
+            self.outdated.notify_one();
+        }
+    }
+
+    /// Applies all changes, and restores the rules if another program removes them. The rules stay in the kernel when
+    /// the future is dropped.
+    ///
+    /// # Errors
+    /// If the start fails. Later failures are logged and retried.
+    pub async fn run(&self) -> Result<(), PolicyError> {
+        let mut monitor = RulesetMonitor::open(self.config.netns.as_deref()).map_err(PolicyError::Open)?;
+        // The stream is replaced together with the caches that it follows.
+        let mut peers = self.peers().await;
+        let mut changes = self.changes(peers.as_deref());
+        loop {
+            while let Some(Some(())) = changes.next().now_or_never() {}
+            let current = self.peers().await;
+            if current.as_ref().map(Arc::as_ptr) != peers.as_ref().map(Arc::as_ptr) {
+                peers = current;
+                changes = self.changes(peers.as_deref());
+                continue;
+            }
+            if let Err(error) = self.sync(None).await {
+                warn!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot enforce the NetworkPolicies, will retry"
+                );
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+            tokio::select! {
+                Some(()) = changes.next() => {}
+                () = self.outdated.notified() => {}
+                () = self.removed_by_others(&mut monitor) => {
+                    warn!("the rules of the NetworkPolicies were removed by another program, restoring them");
+                }
+            }
+        }
+    }
+
+    /// Returns a stream with an item for each change that can affect the rules.
+    fn changes(&self, peers: Option<&PeerCaches>) -> BoxStream<'static, ()> {
+        let mut streams = vec![self.policies.subscribe().map(drop).boxed()];
+        if let Some(peers) = peers {
+            let pods = peers.pods.subscribe().filter(|change| {
+                ready(
+                    !matches!(change, CacheChange::Applied { new, old: Some(old) } if new.is_equivalent(old)),
+                )
+            });
+            streams.extend([pods.map(drop).boxed(), peers.namespaces.subscribe().map(drop).boxed()]);
+        }
+        select_all(streams).boxed()
+    }
+
+    async fn removed_by_others(&self, monitor: &mut RulesetMonitor) {
+        loop {
+            if monitor.changed().await.is_err() {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            let mut filter = self.filter.clone().lock_owned().await;
+            if blocking(move || filter.check()).await.is_ok_and(|is_intact| !is_intact) {
+                return;
+            }
+        }
+    }
+
+    /// Returns the synced caches of the peers. Starts them for the first policy, and stops them after the last one.
+    async fn peers(&self) -> Option<Arc<PeerCaches>> {
+        self.policies.synced().await;
+        let peers = self.policies_and_peers().1?;
+        tokio::join!(peers.pods.synced(), peers.namespaces.synced());
+        Some(peers)
+    }
+
+    /// Returns the cached policies, and caches of the peers if there is a policy. These may not be synced yet.
+    fn policies_and_peers(&self) -> (Indexer<NetworkPolicy>, Option<Arc<PeerCaches>>) {
+        let mut peers = lock(&self.peers);
+        let policies = self.policies.store();
+        if policies.is_empty() {
+            *peers = None;
+        } else if peers.is_none() {
+            let informers = InformerFactory::new(self.client.clone());
+            let (pods, namespaces) = (informers.get(ListScope::all()), informers.get(ListScope::all()));
+            *peers = Some(Arc::new(PeerCaches { pods, namespaces, _informers: informers }));
+        }
+        (policies, peers.clone())
+    }
+
+    /// Writes the rules for the current caches. `added` is the address of a new sandbox.
+    async fn sync(&self, added: Option<Ipv4Addr>) -> Result<(), PolicyError> {
+        let mut filter = self.filter.clone().lock_owned().await;
+        self.policies.synced().await;
+        let (policies, peers) = self.policies_and_peers();
+        let mut input = PolicyInput {
+            policies,
+            namespaces: Indexer::default(),
+            pods: Indexer::default(),
+            local: lock(&self.sandboxes).values().cloned().collect(),
+            pod_cidr: self.config.cluster_cidr,
+            dns: self.config.cluster_dns,
+        };
+        if let Some(peers) = peers {
+            tokio::join!(peers.pods.synced(), peers.namespaces.synced());
+            (input.pods, input.namespaces) = (peers.pods.store(), peers.namespaces.store());
+        }
+        blocking(move || filter.apply(&input, added)).await
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, NetlinkError> + Send + 'static,
+) -> Result<T, PolicyError> {
+    // `work` does not panic, but a runtime that is shutting down drops it.
+    let cancelled = Err(NetlinkError::Socket(nix::errno::Errno::ECANCELED));
+    tokio::task::spawn_blocking(work).await.unwrap_or(cancelled).map_err(PolicyError::Install)
+}
+
+async fn with_timeout<T>(step: impl Future<Output = Result<T, PolicyError>>) -> Result<T, PolicyError> {
+    tokio::time::timeout(START_TIMEOUT, step).await.unwrap_or(Err(PolicyError::Timeout))
+}
+
+async fn wait_until<T: client_core::reflector::CacheObject>(
+    informer: &SharedInformer<T>,
+    is_recent: impl Fn(&Indexer<T>) -> bool,
+) {
+    while !is_recent(&informer.store()) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

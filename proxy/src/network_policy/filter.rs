@@ -1,0 +1,78 @@
+//! Keeps the policy rules of the kernel in sync with the compiled ones.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use hostnet::netns;
+use hostnet::nfnetlink::{NetlinkError, Socket};
+use proxy_core::network_policy::{PolicyInput, PolicyRuleset, compile, departed_peers};
+
+use super::nft_rules;
+use crate::conntrack;
+
+/// Packet filter of a node. Its methods block.
+pub struct PolicyFilter {
+    socket: Socket,
+    /// Rules in the kernel. `None` if they are unknown: at first, and after a failure.
+    installed: Option<PolicyRuleset>,
+    /// Addresses whose conntrack entries still have to be deleted.
+    stale_addresses: BTreeSet<Ipv4Addr>,
+}
+
+impl PolicyFilter {
+    /// Opens a socket in the network namespace at `netns` (`None`: the current one). The kernel's rules do not change
+    /// before the first [`PolicyFilter::apply`].
+    ///
+    /// # Errors
+    /// If the namespace cannot be entered.
+    pub fn open(netns: Option<&Path>) -> io::Result<PolicyFilter> {
+        let socket = netns::run_in(netns, Socket::open)?.map_err(io::Error::other)?;
+        Ok(PolicyFilter { socket, installed: None, stale_addresses: BTreeSet::new() })
+    }
+
+    /// Puts the policies in force. `added` is the address of a new pod, which must not inherit the connections of a
+    /// former one.
+    ///
+    /// # Errors
+    /// If the kernel rejects a change. The next call then writes all rules again.
+    pub fn apply(&mut self, input: &PolicyInput, added: Option<Ipv4Addr>) -> Result<(), NetlinkError> {
+        let wanted = compile(input);
+        if !input.policies.is_empty() {
+            self.stale_addresses
+                .extend(self.installed.iter().flat_map(|installed| departed_peers(installed, input)));
+            self.stale_addresses.extend(added);
+        }
+        if added.is_some() {
+            // The rules of a new pod can be the same as those of its predecessor. Then no change would show the loss.
+            self.check()?;
+        }
+        match self.installed.take() {
+            Some(installed) if installed == wanted => {}
+            _ if wanted.isolated.is_empty() => nft_rules::remove(&self.socket)?,
+            Some(installed) if !installed.isolated.is_empty() => {
+                nft_rules::update(&self.socket, &installed, &wanted)?
+            }
+            _ => nft_rules::replace(&self.socket, &wanted)?,
+        }
+        self.installed = Some(wanted);
+        if !self.stale_addresses.is_empty() {
+            conntrack::delete_entries_of(&self.socket, &self.stale_addresses)?;
+            self.stale_addresses.clear();
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the rules are gone: before Linux 6.9, `nft flush ruleset` removes them too. The next
+    /// [`PolicyFilter::apply`] restores them.
+    ///
+    /// # Errors
+    /// If the kernel rejects the request.
+    pub fn check(&mut self) -> Result<bool, NetlinkError> {
+        let has_rules = self.installed.as_ref().is_some_and(|installed| !installed.isolated.is_empty());
+        let is_intact = !has_rules || nft_rules::is_installed(&self.socket)?;
+        self.installed.take_if(|_| !is_intact);
+        Ok(is_intact)
+    }
+}

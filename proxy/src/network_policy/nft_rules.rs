@@ -1,0 +1,200 @@
+//! NetworkPolicies in nftables: the table `orlop-policy`, which exists only while a pod of the node is isolated.
+//!
+//! The maps `ingress` and `egress` map the address of an isolated pod to its chain. That chain jumps to the chains of
+//! the pod's policies, and drops what none of them accepts. Each direction has base chains of its own, because an accept
+//! ends only one base chain. There is none for the output hook: a node always reaches its pods, for probes.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use hostnet::nfnetlink::{NetlinkError, Socket};
+use hostnet::nftables::{
+    self, Element, ElementValue, FAMILY_IPV4, Hook, MapType, NftExpr, NftTransaction, REGISTER, VERDICT,
+};
+use proxy_core::network_policy::{AllowRule, Direction, PeerMatch, PolicyRuleset, PortMatch, Set};
+
+const TABLE: &str = "orlop-policy";
+/// Copy of the table that filters while the table is replaced.
+const STANDBY_TABLE: &str = "orlop-policy-standby";
+/// Base chains with their hook numbers. The input hook gets the packets of pods to their own node.
+const BASE_CHAINS: [(&str, u32, Direction); 3] = [
+    ("input-egress", 1, Direction::Egress),
+    ("forward-egress", 2, Direction::Egress),
+    ("forward-ingress", 2, Direction::Ingress),
+];
+/// Offsets in the IPv4 header.
+const SOURCE: u32 = 12;
+const DESTINATION: u32 = 16;
+/// Size of the keys of a [`Set::Ports`]: address, protocol and port, each padded to a register of 4 bytes.
+const PORT_KEY_BYTES: u32 = 12;
+
+/// Creates the table, or replaces one with unknown contents.
+pub fn replace(socket: &Socket, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
+    let write = |table| {
+        nftables::replace_owned_table(socket, FAMILY_IPV4, table, |transaction| {
+            add_base_chains(transaction);
+            add_changes(transaction, &PolicyRuleset::default(), ruleset);
+        })
+    };
+    // The kernel has the hooks of both the old and the new table for a moment. A packet could pass the new ones before
+    // they have rules, and the old ones after they have lost theirs.
+    if is_installed(socket)? {
+        write(STANDBY_TABLE)?;
+    }
+    write(TABLE)?;
+    remove_table(socket, STANDBY_TABLE)
+}
+
+/// Changes the table from the rules `installed` to the rules `wanted`, in one transaction.
+pub fn update(
+    socket: &Socket,
+    installed: &PolicyRuleset,
+    wanted: &PolicyRuleset,
+) -> Result<(), NetlinkError> {
+    let mut transaction = NftTransaction::new(TABLE);
+    add_changes(&mut transaction, installed, wanted);
+    transaction.commit_rules(socket)
+}
+
+/// Removes all rules. Succeeds if there are none.
+pub fn remove(socket: &Socket) -> Result<(), NetlinkError> {
+    remove_table(socket, STANDBY_TABLE)?;
+    remove_table(socket, TABLE)
+}
+
+/// Returns whether the table exists.
+pub fn is_installed(socket: &Socket) -> Result<bool, NetlinkError> {
+    nftables::has_table(socket, FAMILY_IPV4, TABLE)
+}
+
+/// Asks first, because a transaction takes milliseconds and wakes everything that follows the ruleset.
+fn remove_table(socket: &Socket, table: &str) -> Result<(), NetlinkError> {
+    match nftables::has_table(socket, FAMILY_IPV4, table)? {
+        true => nftables::remove_table(socket, FAMILY_IPV4, table),
+        false => Ok(()),
+    }
+}
+
+fn add_base_chains(transaction: &mut NftTransaction) {
+    for direction in [Direction::Ingress, Direction::Egress] {
+        transaction.add_set(direction.name(), 4, MapType::Verdict);
+    }
+    for (name, number, direction) in BASE_CHAINS {
+        transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
+        transaction.add_rule(name, &nftables::accept_established());
+        let pod = address(if direction == Direction::Ingress { DESTINATION } else { SOURCE });
+        transaction.add_rule(
+            name,
+            &[pod, NftExpr::Lookup { set: direction.name(), key: REGISTER, into: Some(VERDICT) }],
+        );
+    }
+}
+
+/// Adds objects before their first use, and deletes them after their last use.
+fn add_changes(transaction: &mut NftTransaction, old: &PolicyRuleset, new: &PolicyRuleset) {
+    for (name, set) in new.sets.iter().filter(|(name, set)| old.sets.get(*name) != Some(set)) {
+        write_set(transaction, name, old.sets.get(name), set);
+    }
+    for (name, rules) in new.chains.iter().filter(|(name, rules)| old.chains.get(*name) != Some(rules)) {
+        reset_chain(transaction, name, old.chains.contains_key(name));
+        rules.iter().for_each(|rule| transaction.add_rule(name, &expressions(rule)));
+    }
+    for (pod, policies) in
+        new.isolated.iter().filter(|(pod, policies)| old.isolated.get(pod) != Some(policies))
+    {
+        let ((direction, ip), name) = (*pod, pod_chain(pod));
+        // The element of an isolated pod is never replaced: a packet that finds none would pass.
+        let is_isolated = old.isolated.contains_key(pod);
+        reset_chain(transaction, &name, is_isolated);
+        transaction.add_rule(
+            &name,
+            &expressions(&AllowRule { direction, peer: PeerMatch::Address(ip), port: PortMatch::Any }),
+        );
+        policies.iter().for_each(|policy| transaction.add_rule(&name, &[NftExpr::JumpTo(policy.clone())]));
+        transaction.add_rule(&name, &[NftExpr::Drop]);
+        if !is_isolated {
+            transaction.add_elements(direction.name(), std::iter::once(pod_element(pod)));
+        }
+    }
+    for pod in old.isolated.keys().filter(|pod| !new.isolated.contains_key(pod)) {
+        transaction.delete_elements(pod.0.name(), std::iter::once(pod_element(pod)));
+        transaction.delete_chain(&pod_chain(pod));
+    }
+    old.chains
+        .keys()
+        .filter(|name| !new.chains.contains_key(*name))
+        .for_each(|name| transaction.delete_chain(name));
+    old.sets
+        .keys()
+        .filter(|name| !new.sets.contains_key(*name))
+        .for_each(|name| transaction.delete_set(name));
+}
+
+fn reset_chain(transaction: &mut NftTransaction, name: &str, exists: bool) {
+    if exists { transaction.flush_chain(name) } else { transaction.add_chain(name, None) }
+}
+
+fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, new: &Set) {
+    match (old, new) {
+        (Some(_), _) => {}
+        (None, Set::Pods(_)) => transaction.add_address_set(name),
+        (None, Set::Ranges(ranges)) => transaction.add_range_set(name, ranges),
+        (None, Set::Ports(_)) => transaction.add_set(name, PORT_KEY_BYTES, MapType::Set),
+    }
+    let (old, new) = (old.map(keys).unwrap_or_default(), keys(new));
+    let element = |key: &Vec<u8>| (key.clone(), ElementValue::Nothing);
+    transaction.delete_elements(name, old.difference(&new).map(element));
+    transaction.add_elements(name, new.difference(&old).map(element));
+}
+
+/// Returns the keys of the elements that can change.
+fn keys(set: &Set) -> BTreeSet<Vec<u8>> {
+    match set {
+        Set::Pods(addresses) => addresses.iter().map(|address| address.octets().to_vec()).collect(),
+        Set::Ranges(_) => BTreeSet::new(),
+        Set::Ports(ports) => ports
+            .iter()
+            .map(|(address, protocol, port)| {
+                let [high, low] = port.to_be_bytes();
+                [address.octets(), [protocol.number(), 0, 0, 0], [high, low, 0, 0]].concat()
+            })
+            .collect(),
+    }
+}
+
+fn pod_chain((direction, address): &(Direction, Ipv4Addr)) -> String {
+    format!("{}-pod-{address}", direction.name())
+}
+
+fn pod_element(pod: &(Direction, Ipv4Addr)) -> Element {
+    (pod.1.octets().to_vec(), ElementValue::Goto(pod_chain(pod)))
+}
+
+fn expressions(rule: &AllowRule) -> Vec<NftExpr> {
+    let peer = address(if rule.direction == Direction::Ingress { SOURCE } else { DESTINATION });
+    let mut list = match &rule.peer {
+        PeerMatch::Any => Vec::new(),
+        PeerMatch::Address(ip) => {
+            vec![peer, NftExpr::Equal { register: REGISTER, value: ip.octets().to_vec() }]
+        }
+        PeerMatch::Set(set) => vec![peer, NftExpr::InSet { set: set.clone(), key: REGISTER }],
+    };
+    match &rule.port {
+        PortMatch::Any => {}
+        PortMatch::Range(protocol, ports) => {
+            list.extend(nftables::match_ports(protocol.number(), ports.clone()))
+        }
+        PortMatch::Set(set) => list.extend([
+            address(DESTINATION),
+            NftExpr::Protocol { register: REGISTER + 1 },
+            NftExpr::TransportHeader { register: REGISTER + 2, offset: 2, length: 2 },
+            NftExpr::InSet { set: set.clone(), key: REGISTER },
+        ]),
+    }
+    list.push(NftExpr::Accept);
+    list
+}
+
+fn address(offset: u32) -> NftExpr {
+    NftExpr::NetworkHeader { register: REGISTER, offset, length: 4 }
+}
