@@ -1,7 +1,7 @@
 //! Program of the test containers: a web server and small commands, for an image without a shell.
 
 use std::io::{BufRead, BufReader, Read, Seek, Write};
-use std::net::{TcpListener, TcpStream, ToSocketAddrs};
+use std::net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -93,6 +93,14 @@ fn run(words: &[&str]) -> Result<u8> {
             found.sort();
             found.dedup();
             println!("{}", found.join(" "));
+        }
+        ["send", address, text] => drop(UdpSocket::bind("0.0.0.0:0")?.send_to(text.as_bytes(), address)?),
+        ["connect", address, seconds] => {
+            let address =
+                address.to_socket_addrs()?.next().with_context(|| format!("{address} has no address"))?;
+            return Ok(u8::from(
+                TcpStream::connect_timeout(&address, Duration::from_secs(seconds.parse()?)).is_err(),
+            ));
         }
         ["fetch", url] => print!("{}", fetch(url)?),
         ["api", host, path] => {

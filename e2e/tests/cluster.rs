@@ -21,6 +21,8 @@ mod deletion;
 mod ingress;
 #[path = "cluster/network.rs"]
 mod network;
+#[path = "cluster/network_policy.rs"]
+mod network_policy;
 #[path = "cluster/objects.rs"]
 mod objects;
 #[path = "cluster/output.rs"]
@@ -83,6 +85,7 @@ fn main() -> ExitCode {
         pods::TESTS,
         workloads::TESTS,
         network::TESTS,
+        network_policy::TESTS,
         streams::TESTS,
         ingress::TESTS,
         access::TESTS,

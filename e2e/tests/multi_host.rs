@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use e2e::harness;
@@ -24,6 +25,7 @@ fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("hosts_become_nodes", true, join_nodes),
         ("host_shutdown_ends_the_pods", true, host_shutdown),
+        ("network_policy_survives_the_agent", true, network_policy),
         ("invalid_joins_are_rejected", false, invalid_joins),
         ("backup_is_restored_to_a_new_cluster", true, backup),
         ("key_rotation_interrupts_no_client", true, keys),
@@ -104,6 +106,48 @@ fn join_nodes() -> Result<()> {
     kubectl.until("node/n2", ready, "True")?;
     drop((agent, server, agents));
     Ok(())
+}
+
+fn network_policy() -> Result<()> {
+    let hosts = TestHosts::connect(3)?;
+    let _server = hosts.server(1, "s1", None)?;
+    let token = hosts.token(1, "s1", false)?;
+    let agent = hosts.agent(2, "n2", &server_address(&hosts, 1), &token)?;
+    let _other = hosts.agent(3, "n3", &server_address(&hosts, 1), &token)?;
+    let kubectl = hosts.kubectl(1, "s1")?;
+    kubectl.apply(
+        r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: web}
+spec: {nodeName: n2, containers: [{name: main, image: "orlop.dev/demo:v1"}]}
+"#,
+    )?;
+    kubectl.until("pod/web", "{.status.phase}", "Running")?;
+    let pod = std::net::SocketAddr::new(kubectl.path("pod/web", "{.status.podIP}")?.parse()?, 8080);
+    let check_reachable = |expected: bool| {
+        let connect = move || Ok(std::net::TcpStream::connect_timeout(&pod, Duration::from_secs(1)).is_ok());
+        ensure!(e2e::netns::within(hosts.netns(3), connect)? == expected, "reachable: {}", !expected);
+        Ok(())
+    };
+    let allow = |cidr: &str| {
+        kubectl.apply(&format!(
+            r#"{{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {{"name": "web"}},
+                "spec": {{"podSelector": {{}}, "ingress": [{{"from": [{{"ipBlock": {{"cidr": "{cidr}"}}}}]}}]}}}}"#
+        ))
+    };
+    eventually("the other node reaches the pod", || check_reachable(true))?;
+    allow("192.0.2.0/24")?;
+    eventually("the policy isolates the pod", || check_reachable(false))?;
+
+    agent.kill()?;
+    allow(&format!("{}/32", hosts.address(3)))?;
+    check_reachable(false)?;
+    let dir = hosts.data_dir("n2").to_string_lossy().into_owned();
+    let _agent = hosts.start(2, "n2", &["agent", "--data-dir", &dir])?;
+    eventually("the next agent applies the change", || check_reachable(true))?;
+    allow("192.0.2.0/24")?;
+    eventually("the next agent knows the running pod", || check_reachable(false))
 }
 
 fn host_shutdown() -> Result<()> {

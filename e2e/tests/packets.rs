@@ -5,6 +5,10 @@
 
 #[path = "packets/nodes.rs"]
 mod nodes;
+#[path = "packets/policies.rs"]
+mod policies;
+#[path = "packets/vxlan.rs"]
+mod vxlan;
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -19,6 +23,9 @@ use nodes::{DNS, TestNodes, exchange, fetch};
 /// Setting that sends the frames of bridges through the chains for IP packets. It is missing without the module
 /// `br_netfilter`.
 const BRIDGE_SETTING: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
+
+/// Name and function of a test.
+type Test = (&'static str, fn() -> Result<(), Failed>);
 
 /// Another firewall, loaded from a file.
 #[derive(Clone, Copy)]
@@ -53,7 +60,7 @@ fn main() {
         Trial::test(name, test).with_ignored_flag(missing.is_some()).with_kind(missing.unwrap_or_default())
     };
     let kind = if root { "" } else { "needs root" };
-    let tests = vec![
+    let mut tests = vec![
         Trial::test("packets_pass_without_other_firewalls", || {
             set_bridged_frames(false)?;
             check_all(&TestNodes::create()?)
@@ -72,6 +79,11 @@ fn main() {
         firewall("packets_pass_beside_ufw", IPTABLES, UFW, true),
         firewall("packets_pass_beside_firewalld", NFT, FIREWALLD, true),
     ];
+    let missing = if root { (!is_installed("nft")).then_some("nft") } else { Some("root") };
+    let kind = missing.map(|missing| format!("needs {missing}")).unwrap_or_default();
+    for (name, test) in [policies::TESTS, vxlan::TESTS].concat() {
+        tests.push(Trial::test(name, test).with_kind(&kind).with_ignored_flag(missing.is_some()));
+    }
     libtest_mimic::run(&arguments, tests).exit();
 }
 

@@ -1,0 +1,220 @@
+//! NetworkPolicies in the kernel. The first node filters for its pods `one` and `neighbour`.
+
+use std::net::{Ipv4Addr, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use client_core::object::ObjectKey;
+use hostnet::netns;
+use libtest_mimic::Failed;
+use proxy::network_policy::{LocalPod, PolicyFilter};
+use proxy_core::network_policy::PolicyInput;
+use serde_json::{Value, from_value, json};
+
+use crate::Test;
+use crate::nodes::{DNS, TestNodes, TestPod, fetch, serve, shell};
+
+pub const TESTS: &[Test] = &[
+    ("ingress_policies_filter_packets", ingress),
+    ("egress_policies_filter_packets", egress),
+    ("policies_survive_restart_and_flush", restart_and_flush),
+    ("pod_does_not_inherit_connections_with_its_address", reused_address),
+];
+
+/// The only policy, which selects the pod `one`. Each pod has the label `name`, and the port `web`.
+struct TestPolicy<'a> {
+    nodes: &'a TestNodes,
+    filter: PolicyFilter,
+    input: PolicyInput,
+    version: u32,
+}
+
+impl TestPolicy<'_> {
+    fn open(nodes: &TestNodes) -> Result<TestPolicy<'_>, Failed> {
+        let identity = |pod: &TestPod| {
+            let metadata =
+                json!({"namespace": "x", "name": pod.name, "uid": pod.name, "labels": {"name": pod.name}});
+            from_value(json!({"metadata": metadata, "ip": pod.ip, "ports": [{"name": "web", "port": 8080}]}))
+                .unwrap()
+        };
+        let local = |pod: &&TestPod| {
+            (pod.ip, LocalPod { key: ObjectKey::new("x", &*pod.name), uid: pod.name.clone() })
+        };
+        let namespace = |name| from_value(json!({"metadata": {"name": name}})).unwrap();
+        let input = PolicyInput {
+            policies: Default::default(),
+            namespaces: ["x", "kube-system"].map(namespace).into_iter().collect(),
+            pods: nodes.pods().map(identity).into_iter().collect(),
+            local: nodes.pods()[..2].iter().map(local).collect(),
+            pod_cidr: "10.244.0.0/16".parse()?,
+            dns: DNS,
+        };
+        Ok(TestPolicy { nodes, filter: PolicyFilter::open(Some(nodes.netns(0)))?, input, version: 0 })
+    }
+
+    /// Sets the rules for one direction: `Ingress` or `Egress`.
+    fn set(&mut self, direction: &str, rules: Value) -> Result<(), Failed> {
+        self.version += 1;
+        let metadata =
+            json!({"namespace": "x", "name": "p", "uid": "p", "resourceVersion": self.version.to_string()});
+        let spec = json!({"podSelector": named(self.nodes.pods()[0]), "policyTypes": [direction], direction.to_lowercase(): rules});
+        self.input.policies =
+            [from_value(json!({"metadata": metadata, "spec": spec}))?].into_iter().collect();
+        self.apply(None)
+    }
+
+    fn apply(&mut self, added: Option<Ipv4Addr>) -> Result<(), Failed> {
+        self.filter.apply(&self.input, added).map_err(|error| format!("{error:?}").into())
+    }
+}
+
+fn named(pod: &TestPod) -> Value {
+    json!({"matchLabels": {"name": pod.name}})
+}
+
+/// A slow host cannot make either check fail.
+fn timeout(is_expected: bool) -> Duration {
+    if is_expected { Duration::from_secs(30) } else { Duration::from_millis(100) }
+}
+
+#[track_caller]
+fn check(client: &Path, address: Ipv4Addr, port: u16, is_allowed: bool) {
+    let response = fetch(client, address, port, timeout(is_allowed));
+    let is_dropped = response.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::TimedOut);
+    assert!(if is_allowed { response.is_ok() } else { is_dropped }, "{address}:{port}: {response:?}");
+}
+
+#[track_caller]
+fn check_datagram(from: &UdpSocket, to: &UdpSocket, is_allowed: bool) {
+    from.send_to(b"datagram", to.local_addr().unwrap()).unwrap();
+    to.set_read_timeout(Some(timeout(is_allowed))).unwrap();
+    assert_eq!(to.recv(&mut [0; 16]).is_ok(), is_allowed);
+}
+
+fn udp_socket(pod: &TestPod, port: u16) -> Result<UdpSocket, Failed> {
+    Ok(netns::run_in(Some(&pod.netns), || UdpSocket::bind((pod.ip, port)))??)
+}
+
+fn ingress() -> Result<(), Failed> {
+    let nodes = TestNodes::create()?;
+    let [one, neighbour, remote] = nodes.pods();
+    serve(Some(&one.netns), one.ip, 8081, "other port")?;
+    let mut policy = TestPolicy::open(&nodes)?;
+
+    policy.set("Ingress", json!([]))?;
+    check(&neighbour.netns, one.ip, 8080, false);
+    check(&remote.netns, one.service, 80, false);
+    check(nodes.netns(1), one.ip, 8080, false);
+    check(nodes.host_netns(), nodes.address(0), one.node_port, false);
+    check(nodes.netns(0), one.ip, 8080, true);
+    check(&one.netns, one.service, 80, true);
+    check(&one.netns, remote.ip, 8080, true);
+
+    policy.set("Ingress", json!([{"from": [{"podSelector": named(remote)}], "ports": [{"port": "web"}]}]))?;
+    check(&remote.netns, one.service, 80, true);
+    check(&remote.netns, one.ip, 8081, false);
+    check(&neighbour.netns, one.ip, 8080, false);
+
+    // Only the elements of a set change.
+    for (pod, label) in [(neighbour, &remote.name), (remote, &neighbour.name)] {
+        let key = ObjectKey::new("x", &*pod.name);
+        let mut identity = (**policy.input.pods.get(&key).unwrap()).clone();
+        identity.metadata.labels = Some([("name".to_owned(), label.clone())].into());
+        policy.input.pods.insert(key, identity.into());
+    }
+    policy.apply(None)?;
+    check(&remote.netns, one.ip, 8080, false);
+    check(&neighbour.netns, one.ip, 8080, true);
+
+    let block = json!({"cidr": "0.0.0.0/0", "except": [format!("{}/32", neighbour.ip)]});
+    let ports =
+        json!([{"port": 8081, "endPort": 8083}, {"protocol": "UDP", "port": 8080}, {"protocol": "SCTP"}]);
+    policy.set("Ingress", json!([{"from": [{"ipBlock": block}], "ports": ports}]))?;
+    check(&remote.netns, one.ip, 8081, true);
+    check(nodes.netns(1), one.ip, 8081, true);
+    check(&remote.netns, one.ip, 8080, false);
+    check(&remote.netns, one.ip, 8084, false);
+    check(&neighbour.netns, one.ip, 8081, false);
+    check_datagram(&udp_socket(remote, 0)?, &udp_socket(one, 8080)?, true);
+    check_datagram(&udp_socket(remote, 0)?, &udp_socket(one, 8081)?, false);
+    // An administrator must be able to read the rules.
+    assert!(shell(nodes.netns(0), "nft list ruleset")?.contains("8081-8083"));
+
+    policy.input.policies = Default::default();
+    policy.apply(None)?;
+    check(&neighbour.netns, one.ip, 8080, true);
+    assert!(!shell(nodes.netns(0), "nft list tables")?.contains("orlop-policy"));
+    Ok(())
+}
+
+fn egress() -> Result<(), Failed> {
+    let nodes = TestNodes::create()?;
+    let [one, neighbour, remote] = nodes.pods();
+    let node_port = serve(Some(nodes.netns(0)), Ipv4Addr::UNSPECIFIED, 0, "node")?;
+    let (api_server, api_port) = nodes.api_server();
+    let mut policy = TestPolicy::open(&nodes)?;
+
+    policy.set("Ingress", json!([]))?;
+    policy.set("Egress", json!([]))?;
+    check(&one.netns, neighbour.service, 80, false);
+    check(&one.netns, api_server, api_port, false);
+    check(&one.netns, nodes.address(0), node_port, false);
+    check(&one.netns, DNS, 53, false);
+    check(&remote.netns, one.ip, 8080, true);
+    check(nodes.netns(0), one.ip, 8080, true);
+
+    let dns = json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}}});
+    let to_pod = json!({"to": [{"podSelector": named(remote)}], "ports": [{"port": "web"}]});
+    let to_host = json!({"to": [{"ipBlock": {"cidr": format!("{api_server}/32")}}]});
+    policy.set("Egress", json!([{"to": [dns]}, to_pod, to_host]))?;
+    check(&one.netns, DNS, 53, true);
+    check(&one.netns, DNS, node_port, false);
+    check(&one.netns, remote.service, 80, true);
+    check(&one.netns, neighbour.service, 80, false);
+    check(&one.netns, api_server, api_port, true);
+    Ok(())
+}
+
+fn restart_and_flush() -> Result<(), Failed> {
+    let nodes = TestNodes::create()?;
+    let [one, neighbour, remote] = nodes.pods();
+    let from = |pod| json!([{"from": [{"podSelector": named(pod)}]}]);
+    TestPolicy::open(&nodes)?.set("Ingress", from(remote))?;
+    check(&neighbour.netns, one.ip, 8080, false);
+
+    let mut policy = TestPolicy::open(&nodes)?;
+    policy.set("Ingress", from(neighbour))?;
+    check(&neighbour.netns, one.ip, 8080, true);
+    check(&remote.netns, one.ip, 8080, false);
+
+    shell(nodes.netns(0), "nft flush ruleset")?;
+    if !policy.filter.check()? {
+        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
+        let version: Vec<u32> = release.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
+        assert!(version < vec![6, 9], "Linux {release} can protect the table");
+        policy.apply(None)?;
+    }
+    check(&neighbour.netns, one.ip, 8080, true);
+    check(&remote.netns, one.ip, 8080, false);
+    Ok(())
+}
+
+fn reused_address() -> Result<(), Failed> {
+    let nodes = TestNodes::create()?;
+    let [one, _, remote] = nodes.pods();
+    let (local, peer) = (udp_socket(one, 9000)?, udp_socket(remote, 9000)?);
+    let establish = |from, to| [(from, to), (to, from)].map(|(from, to)| check_datagram(from, to, true));
+    let mut policy = TestPolicy::open(&nodes)?;
+
+    establish(&local, &peer);
+    policy.set("Egress", json!([]))?;
+    policy.apply(Some(one.ip))?;
+    check_datagram(&local, &peer, false);
+
+    policy.set("Ingress", json!([{"from": [{"podSelector": named(remote)}]}]))?;
+    establish(&peer, &local);
+    policy.input.pods.remove(&ObjectKey::new("x", &*remote.name));
+    policy.apply(None)?;
+    check_datagram(&peer, &local, false);
+    Ok(())
+}
