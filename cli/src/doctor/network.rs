@@ -58,7 +58,7 @@ async fn connect_pod(pod: &File) -> Result<Ipv4Addr, NetworkError> {
     let netns = PathBuf::from(format!("/proc/self/fd/{}", pod.as_raw_fd()));
     let network = PodNetwork::open(None, Vec::new()).await?;
     network.set_pod_cidr(PODS).await?;
-    let ip = network.allocate_ip(SANDBOX).await?;
+    let ip = network.allocate_ip(SANDBOX, &Default::default()).await?;
     let runtime = tokio::runtime::Handle::current();
     let inside = hostnet::netns::run_in(Some(&netns), || PodNetlink::open(&runtime)).flatten();
     let inside = inside.map_err(NetError::of("open a netlink socket"))?;
