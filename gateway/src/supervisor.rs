@@ -53,8 +53,9 @@ pub async fn supervise(
     report: impl Fn(ListenError),
     shutdown: CancellationToken,
 ) {
+    let stopped = shutdown.clone();
     let run = async move {
-        let mut supervisor = Supervisor::adopt(settings).await;
+        let mut supervisor = Supervisor::adopt(settings, stopped).await;
         let mut failures = BTreeMap::new();
         loop {
             let desired = config.borrow_and_update().clone();
@@ -78,6 +79,7 @@ pub async fn supervise(
 
 struct Supervisor {
     settings: Settings,
+    shutdown: CancellationToken,
     sockets: Sockets,
     /// Process that gets the configuration.
     process: Option<Process>,
@@ -92,7 +94,7 @@ struct Supervisor {
 
 impl Supervisor {
     /// Takes over the processes of previous agents, with their sockets.
-    async fn adopt(settings: Settings) -> Supervisor {
+    async fn adopt(settings: Settings, shutdown: CancellationToken) -> Supervisor {
         let mut sockets = Sockets::new(settings.netns.clone());
         let (mut process, mut obsolete) = (None, Vec::new());
         for adopted in Process::adopt_all(&settings).await {
@@ -102,7 +104,15 @@ impl Supervisor {
                 false => obsolete.push(adopted.process),
             }
         }
-        Supervisor { settings, sockets, process, applied: None, obsolete, earliest_start: Instant::now() }
+        Supervisor {
+            settings,
+            shutdown,
+            sockets,
+            process,
+            applied: None,
+            obsolete,
+            earliest_start: Instant::now(),
+        }
     }
 
     /// Applies a configuration. Returns the listeners that are not served, each with the reason.
@@ -145,7 +155,8 @@ impl Supervisor {
         }
         tokio::time::sleep_until(self.earliest_start).await;
         self.earliest_start = Instant::now() + START_INTERVAL;
-        self.process = Some(Process::start(&self.settings).await?.configure(config, &sockets).await?);
+        let process = Process::start(&self.settings, self.shutdown.clone()).await?;
+        self.process = Some(process.configure(config, &sockets).await?);
         Ok(())
     }
 

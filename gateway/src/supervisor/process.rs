@@ -12,6 +12,7 @@ use std::time::Duration;
 use gateway_core::model::Config;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::net::UnixStream;
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::control::{Channel, Command, Launch, SocketDir};
@@ -43,8 +44,9 @@ impl Process {
         Ok(Process { pid, pidfd: pidfd_open(id, PidfdFlags::empty())?, channel, dir })
     }
 
-    /// Starts a process. It exits if this handle is dropped before the first configuration.
-    pub(super) async fn start(settings: &Settings) -> io::Result<Process> {
+    /// Starts a process. It exits if this handle is dropped before the first configuration. A failure is logged,
+    /// except after `shutdown`: a node that stops kills the process together with its containers.
+    pub(super) async fn start(settings: &Settings, shutdown: CancellationToken) -> io::Result<Process> {
         DirBuilder::new().recursive(true).mode(0o700).create(SocketDir::path(&settings.state_dir))?;
         let dir = Arc::new(SocketDir::open(&settings.state_dir)?);
         let (ours, theirs) = UnixStream::pair()?;
@@ -60,6 +62,7 @@ impl Process {
         tokio::spawn(async move {
             if let Ok(status) = child.wait().await
                 && !status.success()
+                && !shutdown.is_cancelled()
             {
                 warn!("the gateway process has failed with {status}");
             }
