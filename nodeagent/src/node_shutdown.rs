@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cri::ContainerState;
 use nodeagent_core::lifecycle::{NodeStopReason, PodEvent, PodStateMachine};
-use nodeagent_core::node_shutdown::{priority, shutdown_groups};
+use nodeagent_core::node_shutdown::{shutdown_groups, shutdown_priority};
 use nodeagent_core::pod;
 
 use crate::node_status;
@@ -27,7 +27,8 @@ impl PodManager {
         let periods = self.node.config.shutdown_grace_periods;
         let orphans = self.stop_orphans(periods.total.saturating_sub(periods.critical));
         let pods = async {
-            for (grace, group) in shutdown_groups(workers.clone(), |it| priority(&it.pod()), periods) {
+            for (grace, group) in shutdown_groups(workers.clone(), |it| shutdown_priority(&it.pod()), periods)
+            {
                 group.iter().for_each(|it| it.send(PodEvent::NodeStopping { reason, grace }));
                 let stopped = || group.iter().all(|it| is_done(&it.state_machine()));
                 if !wait_until(stopped, grace + KILL_TIMEOUT).await {

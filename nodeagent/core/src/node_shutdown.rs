@@ -41,6 +41,15 @@ pub fn shutdown_groups<T>(
     groups.into_iter().filter(|(_, pods)| !pods.is_empty()).collect()
 }
 
+/// Returns the priority by which a pod is stopped. A pod that registers a plugin stops with the critical ones, because
+/// the others need it to release their volumes.
+pub fn shutdown_priority(pod: &Pod) -> i32 {
+    let mut host_paths =
+        pod::spec(pod).volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
+    let is_plugin = host_paths.any(|it| it.path.trim_end_matches('/') == "/var/lib/kubelet/plugins_registry");
+    if is_plugin { SYSTEM_CRITICAL_PRIORITY } else { priority(pod) }
+}
+
 /// Returns whether a pod is critical. Such a pod is never evicted, and is admitted under node pressure.
 pub fn is_critical(pod: &Pod) -> bool {
     priority(pod) >= SYSTEM_CRITICAL_PRIORITY
