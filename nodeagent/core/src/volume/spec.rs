@@ -68,8 +68,8 @@ pub struct VolumePaths {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
     /// The claim of an ephemeral volume belongs to something else.
-    #[error("PVC {0} was not created for this pod (pod is not owner)")]
-    NotOwned(ObjectKey),
+    #[error("{}", storage::foreign_claim_message(.0, .1))]
+    NotOwned(ObjectKey, String),
     /// The claim has no volume.
     #[error("PVC {0} is not bound")]
     NotBound(ObjectKey),
@@ -91,7 +91,7 @@ pub fn bound_volume<'a>(
     claim: &'a PersistentVolumeClaim,
 ) -> Result<&'a str, ClaimError> {
     if reference.is_ephemeral && !is_controlled_by(&claim.metadata, pod.uid()) {
-        return Err(ClaimError::NotOwned(claim.key()));
+        return Err(ClaimError::NotOwned(pod.key(), claim.name().to_owned()));
     }
     let name = storage::volume_name(claim).filter(|_| storage::claim_phase(claim) == "Bound");
     name.ok_or_else(|| ClaimError::NotBound(claim.key()))
