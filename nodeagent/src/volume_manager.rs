@@ -30,6 +30,7 @@ use nodeagent_core::volume::policy::DriverPolicy;
 use nodeagent_core::volume::spec::{ClaimError, HOST_PATH_DRIVER, LOCAL_DRIVER, NFS_DRIVER};
 use nodeagent_core::volume::usage::{self, VolumeUsage};
 use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio_util::task::TaskTracker;
 
 use self::driver::{DriverError, NodeDriver, Request};
 use crate::config::KubeletConfig;
@@ -44,6 +45,8 @@ pub use self::unpublish::unmount_volumes;
 const TABLE_FILE: &str = "volume-mounts.json";
 /// Maximum duration of a call to a driver, as in the kubelet.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum time to wait for a driver that may be registering.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 
 /// Drivers and volumes of one node.
 pub(crate) struct VolumeManager {
@@ -59,6 +62,8 @@ pub(crate) struct VolumeManager {
     pub(crate) became_available: Notify,
     /// Notified when `volumesInUse` of the node may be outdated.
     released: Notify,
+    /// First attempts of plugins to register. It is closed when the plugin registry has been read.
+    registering: TaskTracker,
 }
 
 #[derive(Default)]
@@ -149,6 +154,7 @@ impl VolumeManager {
             node_update: tokio::sync::Mutex::default(),
             became_available: Notify::new(),
             released: Notify::new(),
+            registering: TaskTracker::new(),
         }
     }
 
@@ -182,10 +188,17 @@ impl VolumeManager {
         lock(&self.state)
     }
 
-    fn driver(&self, name: &str) -> Result<Arc<dyn NodeDriver>, MountError> {
-        let state = self.state();
-        let plugin = || state.plugins.iter().rfind(|it| it.name == name).map(|it| it.driver.clone());
-        state.built_in.get(name).cloned().or_else(plugin).ok_or_else(|| MountError::NoDriver(name.to_owned()))
+    async fn driver(&self, name: &str) -> Result<Arc<dyn NodeDriver>, MountError> {
+        let find = || {
+            let state = self.state();
+            let plugin = || state.plugins.iter().rfind(|it| it.name == name).map(|it| it.driver.clone());
+            state.built_in.get(name).cloned().or_else(plugin)
+        };
+        if find().is_none() {
+            // A restarted agent may know its pods before their drivers. After the timeout, the driver is missing.
+            let _ = tokio::time::timeout(REGISTRATION_WAIT, self.registering.wait()).await;
+        }
+        find().ok_or_else(|| MountError::NoDriver(name.to_owned()))
     }
 
     /// Changes the table and saves it. The change stays in memory even if it cannot be saved.

@@ -66,7 +66,7 @@ impl VolumeManager {
         let uid = pod::uid(at.pod);
         if let Some(published) = self.published(uid, at.name) {
             if published.policy.republish {
-                let driver = self.driver(&volume.driver)?;
+                let driver = self.driver(&volume.driver).await?;
                 let request = publish_request(at, &published.request, &published.policy).await?;
                 let _lock = self.lock_volume(volume.unique_name()).await?;
                 with_timeout(driver.publish(&request)).await?;
@@ -74,7 +74,7 @@ impl VolumeManager {
             return Ok(published);
         }
         self.dir.prepare()?;
-        let driver = self.driver(&volume.driver)?;
+        let driver = self.driver(&volume.driver).await?;
         let policy = match driver.policy() {
             Some(policy) => policy,
             None => DriverPolicy::of(self.client.get_opt::<CSIDriver>(None, &volume.driver).await?.as_ref()),

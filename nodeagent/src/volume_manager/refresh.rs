@@ -49,7 +49,7 @@ impl VolumeManager {
             }
         }
         let measure = async {
-            let driver = self.driver(&published.request.volume.driver)?;
+            let driver = self.driver(&published.request.volume.driver).await?;
             let _lock = self.lock_volume(published.request.volume.unique_name()).await?;
             Ok::<_, MountError>(driver.usage(&published.request).await?)
         };
@@ -74,7 +74,7 @@ impl VolumeManager {
         volume: &PersistentVolume,
         reason: Expansion,
     ) -> Result<(), MountError> {
-        let driver = self.driver(&request.volume.driver)?;
+        let driver = self.driver(&request.volume.driver).await?;
         let request =
             Request { secrets: secret(at, request.volume.expand_secret.as_ref()).await?, ..request.clone() };
         let _lock = self.lock_volume(request.volume.unique_name()).await?;

@@ -37,7 +37,7 @@ impl VolumeManager {
         let Some(record) = self.state().table.get(&record.paths.target).cloned() else { return Ok(()) };
         let (root, target) = (self.dir.path(), &record.paths.target);
         if record.phase >= Phase::Published {
-            let driver = self.driver(&record.driver)?;
+            let driver = self.driver(&record.driver).await?;
             with_timeout(driver.unpublish(&record.handle, &root.join(target))).await?;
             self.revert(|table| table.set_phase(target, Phase::Staged));
         }
@@ -45,7 +45,7 @@ impl VolumeManager {
         let staging = self.state().table.unshared_staging(&record);
         if let Some(staging) = staging {
             if record.phase >= Phase::Staged {
-                let (driver, path) = (self.driver(&record.driver)?, root.join(staging));
+                let (driver, path) = (self.driver(&record.driver).await?, root.join(staging));
                 self.state().staged.remove(&path);
                 with_timeout(driver.unstage(&record.handle, &path)).await?;
                 self.revert(|table| table.set_phase(target, Phase::InUse));

@@ -15,6 +15,7 @@ use futures::future::{AbortHandle, abortable};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Plugin;
 use super::messages::{PluginInfo, RegistrationStatus};
@@ -52,11 +53,13 @@ impl VolumeManager {
             }
             for socket in found {
                 known.entry(socket).or_insert_with_key(|(path, ..)| {
-                    let (registration, handle) = abortable(self.register_until_done(path.clone()));
+                    let (registration, handle) =
+                        abortable(self.register_until_done(path.clone(), self.registering.token()));
                     registrations.push(registration);
                     handle
                 });
             }
+            self.registering.close();
             let next_change = async {
                 if is_outdated {
                     is_outdated = self.update_csi_node().await.is_err();
@@ -77,14 +80,17 @@ impl VolumeManager {
         }
     }
 
-    async fn register_until_done(&self, socket: PathBuf) {
+    async fn register_until_done(&self, socket: PathBuf, first_attempt: TaskTrackerToken) {
+        let mut outcome = self.register(&socket).await;
+        drop(first_attempt);
         let mut delay = RETRY_DELAY;
-        while let Err(error) = self.register(&socket).await {
+        while let Err(error) = outcome {
             if delay > POLL_INTERVAL && delay < MAX_RETRY_DELAY {
                 tracing::warn!(?socket, error, "cannot register a plugin, will retry");
             }
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(MAX_RETRY_DELAY);
+            outcome = self.register(&socket).await;
         }
     }
 
