@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use e2e::raw_client::RawClient;
 use e2e::wait::eventually;
+use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{SigSet, Signal};
 
 const TOKEN_FILE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
@@ -68,6 +69,10 @@ fn run(words: &[&str]) -> Result<u8> {
             Ok(())
         })?,
         ["remove", path] => std::fs::remove_file(path)?,
+        ["bind", source, target] => {
+            std::fs::create_dir_all(target)?;
+            mount(Some(*source), *target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+        }
         ["maps"] => print!("{}", std::fs::read_to_string("/proc/self/maps")?),
         ["exit", code] => return Ok(code.parse()?),
         ["sleep", seconds] => std::thread::sleep(Duration::from_secs_f64(seconds.parse()?)),

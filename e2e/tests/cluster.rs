@@ -31,6 +31,8 @@ mod output;
 mod pods;
 #[path = "cluster/streams.rs"]
 mod streams;
+#[path = "cluster/volume_mounts.rs"]
+mod volume_mounts;
 #[path = "cluster/workloads.rs"]
 mod workloads;
 
@@ -83,6 +85,7 @@ fn main() -> ExitCode {
         output::TESTS,
         deletion::TESTS,
         pods::TESTS,
+        volume_mounts::TESTS,
         workloads::TESTS,
         network::TESTS,
         network_policy::TESTS,
