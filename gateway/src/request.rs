@@ -10,7 +10,7 @@ use gateway_core::plan::{Action, Context, Plan, plan_request};
 use gateway_core::retry::{Outcome, Retries};
 use gateway_core::router::Route;
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, StatusCode, Version, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
@@ -52,6 +52,9 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     };
     let may_pause = upstream.is_some_and(|upstream| upstream.protocol() == BackendProtocol::Http2);
     let body = RequestBody::new(incoming, route.and_then(|route| route.max_body_bytes), may_pause);
+    // With HTTP/2, hyper would send a body even in the response to a HEAD request.
+    let local =
+        |body| Source::Gateway(if head.method == Method::HEAD { Full::default() } else { Full::new(body) });
     let result = match (action, upstream) {
         (Ok(Action::Forward(service, route)), Some(upstream)) => {
             for (service, head) in effects.mirrors.drain(..) {
@@ -61,13 +64,13 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             forward.run(upgrade, &mut exchange).await
         }
         (Ok(Action::Forward(..)), None) => Err(Failure::NoEndpoints),
-        (Ok(Action::Respond(response)), _) => Ok(response.map(|body| Source::Gateway(Full::new(body)))),
+        (Ok(Action::Respond(response)), _) => Ok(response.map(local)),
         (Err(failure), _) => Err(failure),
     };
     let must_close = matches!(result, Err(Failure::BadRequest(_) | Failure::Misdirected | Failure::Connect));
     let mut response = result.unwrap_or_else(|failure| {
         exchange.error.get_or_insert_with(|| failure.to_string());
-        failure.response(is_grpc).map(|body| Source::Gateway(Full::new(body)))
+        failure.response(is_grpc).map(local)
     });
     effects.apply_to_response(response.headers_mut());
     if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {

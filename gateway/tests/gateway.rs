@@ -37,6 +37,7 @@ fn main() -> ExitCode {
     let trials = trials![
         requests::keep_alive_reuses_the_connection_to_the_backend,
         requests::grpc_streams_with_trailers,
+        requests::responses_to_head_have_no_body,
         requests::retry_sends_the_body_again,
         requests::timeouts_cover_head_and_body,
         requests::streamed_body_is_limited,

@@ -55,6 +55,21 @@ pub async fn grpc_streams_with_trailers() {
     assert_eq!(Client::http1(connect().await).await.post("/", "body").await.body(), "POST / body");
 }
 
+pub async fn responses_to_head_have_no_body() {
+    let backend = Backend::start().await;
+    let hosts = vec![("a.test", Protocol::Http(vec![route("web")]))];
+    let _gateway = Gateway::start(config(hosts, service(&[backend.address]))).await;
+    let (mut client, connection) = h2::client::handshake(connect().await).await.unwrap();
+    tokio::spawn(connection);
+    for (uri, status) in [("http://a.test/", 200), ("http://b.test/", 404)] {
+        client = client.ready().await.unwrap();
+        let (response, _) = client.send_request(Request::head(uri).body(()).unwrap(), true).unwrap();
+        let response = response.await.unwrap();
+        assert_eq!(response.status(), status);
+        assert!(response.into_body().data().await.is_none());
+    }
+}
+
 pub async fn retry_sends_the_body_again() {
     let backend = Backend::start().await;
     let retry = Some(Retry { attempts: 1, codes: vec![500], backoff: Duration::ZERO });
