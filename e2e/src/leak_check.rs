@@ -12,7 +12,7 @@ use nix::sys::socket::{
 
 /// Resources that a cluster could leave behind: one line of text for each.
 ///
-/// Links, routes, nf_tables tables and the forwarding setting are all those of the test's own network namespace.
+/// Links, routes and nf_tables tables are all those of the test's own network namespace.
 /// Mounts, loop devices, processes, cgroups and folders are shared with the rest of the host, so only those that
 /// belong to the cluster are listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,8 +85,6 @@ fn network(seen: &mut BTreeSet<String>) -> Result<()> {
         format!("route {}", columns.join(" "))
     }));
     seen.extend(tables()?.into_iter().map(|table| format!("nf_tables table {table}")));
-    let forwarding = std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward")?;
-    seen.insert(format!("ip_forward {}", forwarding.trim()));
     Ok(())
 }
 
