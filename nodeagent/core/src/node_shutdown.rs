@@ -65,6 +65,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn drivers_stop_after_regular_pods() {
+        let priority_with = |path: &str| {
+            let spec =
+                serde_json::json!({"containers": [], "volumes": [{"name": "v", "hostPath": {"path": path}}]});
+            shutdown_priority(&Pod { spec: serde_json::from_value(spec).unwrap(), ..Pod::default() })
+        };
+        assert_eq!(
+            ["/var/lib/kubelet/plugins_registry/", "/var/log"].map(priority_with),
+            [SYSTEM_CRITICAL_PRIORITY, 0]
+        );
+    }
+
+    #[test]
     fn critical_pods_are_stopped_last() {
         let seconds = Duration::from_secs;
         let check = |pods: &[i32], total: u64, critical: u64, expected: &[(u64, &[i32])]| {

@@ -54,9 +54,8 @@ impl TestNode {
         self.manager.dir.path().join("plugins_registry/s")
     }
 
-    async fn restart(&mut self) {
+    fn restart(&mut self) {
         (self.manager, self.running) = start(&self.api, self.folder.path());
-        self.manager.became_available.notified().await;
     }
 
     async fn remove_driver(&self) {
@@ -138,7 +137,7 @@ async fn pods_share_one_staging_also_after_a_restart() {
     assert_eq!(target, "/var/lib/kubelet/pods/b/volumes/kubernetes.io~csi/pv/mount");
     assert_eq!(node.driver.take_log(), "Stage, Publish, Publish");
     assert!(node.manager.metrics().ends_with("persistentvolumeclaim=\"data\"} 90\n"));
-    node.restart().await;
+    node.restart();
     node.set_up("b").await.unwrap();
     node.manager.release("a").await.unwrap();
     assert_eq!(node.driver.take_log(), "Stage, Publish, Unpublish");
@@ -162,7 +161,7 @@ async fn agent_that_is_killed_during_any_call_cleans_up_afterwards() {
         interrupt(life, || node.driver.last::<crate::unix_grpc::Empty>(method).is_some()).await;
         node.driver.set_fault(None);
         node.driver.take_log();
-        node.restart().await;
+        node.restart();
         assert_eq!(Vec::from_iter(node.manager.pod_uids()), ["a"]);
         node.manager.release("a").await.unwrap();
         assert_eq!(node.driver.take_log(), expected, "{method}");
