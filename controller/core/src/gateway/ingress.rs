@@ -3,7 +3,7 @@
 //! All these Ingresses share the ports 80 and 443. Each hostname has one virtual host on each port, with the rules of all
 //! Ingresses for that name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::rbac::{READ, Rule};
 use client_core::load_balancer::{is_excluded, node_address};
@@ -31,6 +31,10 @@ use crate::watches::Watches;
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
+/// Ports of the nodes on which Ingresses are served.
+pub const PORTS: [u16; 2] = [HTTP_PORT, HTTPS_PORT];
+/// Maximum size of the Ingresses of a namespace. Servers and nodes need memory for the product of both numbers.
+const MAX_PER_NAMESPACE: Size = Size { hosts: 1000, shared_routes: 100 };
 
 /// Controller of Ingresses.
 pub struct IngressController(Publisher);
@@ -41,6 +45,15 @@ struct Translation<'a> {
     spec: &'a IngressSpec,
     fragment: Fragment,
     problems: Vec<String>,
+}
+
+/// Size of Ingresses.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    /// Number of hostnames in `rules` and `tls`.
+    hosts: usize,
+    /// Number of routes without an exact hostname. They are copied to other virtual hosts.
+    shared_routes: usize,
 }
 
 /// Ports and hostnames of the virtual hosts of all Ingresses.
@@ -81,9 +94,21 @@ impl Controller for IngressController {
 
 fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) {
     let mut translations = Vec::new();
+    let mut sizes = BTreeMap::<&str, Size>::new();
     for ingress in cache.all::<Ingress>() {
         match ingress.spec.as_ref().filter(|_| is_served(cache, ingress)) {
-            Some(spec) => translations.push(Translation::new(ingress, spec, tls)),
+            Some(spec) if sizes.entry(namespace(&**ingress)).or_default().try_add(spec) => {
+                translations.push(Translation::new(ingress, spec, tls));
+            }
+            Some(_) => {
+                let Size { hosts, shared_routes } = MAX_PER_NAMESPACE;
+                let problem = format!(
+                    "not served: the Ingresses of a namespace can have {hosts} hostnames, and {shared_routes} paths \
+                     without an exact hostname"
+                );
+                publication.publish(&InvolvedObject::of(&**ingress), &Fragment::default(), vec![problem]);
+                publication.write(status(ingress, &[]));
+            }
             None if publication.was_published(uid(&**ingress)) => publication.write(status(ingress, &[])),
             None => {}
         }
@@ -142,6 +167,30 @@ fn host_id(port: u16, hostname: &str) -> String {
 
 fn rule_host(rule: &IngressRule) -> &str {
     rule.host.as_deref().unwrap_or_default()
+}
+
+// === impl Size ===
+
+impl Size {
+    /// Adds an Ingress, unless the sum would exceed [`MAX_PER_NAMESPACE`]. Returns whether it was added.
+    fn try_add(&mut self, spec: &IngressSpec) -> bool {
+        let rules = spec.rules.as_deref().unwrap_or_default();
+        let default = usize::from(spec.default_backend.is_some());
+        let names = rules.len() + default;
+        // An entry without hosts applies to all hostnames of the Ingress.
+        let tls = spec.tls.iter().flatten().map(|it| it.hosts.as_ref().map_or(0, Vec::len));
+        let tls: usize = tls.map(|count| if count == 0 { names } else { count }).sum();
+        let shared = rules.iter().filter(|it| rule_host(it).is_empty() || rule_host(it).starts_with('*'));
+        let shared: usize = shared.map(|it| it.http.as_ref().map_or(1, |http| http.paths.len())).sum();
+        let sum =
+            Self { hosts: self.hosts + names + tls, shared_routes: self.shared_routes + default + shared };
+        let fits =
+            sum.hosts <= MAX_PER_NAMESPACE.hosts && sum.shared_routes <= MAX_PER_NAMESPACE.shared_routes;
+        if fits {
+            *self = sum;
+        }
+        fits
+    }
 }
 
 // === impl Translation ===

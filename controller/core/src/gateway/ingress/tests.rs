@@ -188,3 +188,15 @@ fn annotations_limit_bodies_and_redirect_to_https() {
     assert_eq!(routes[0].max_body_bytes, Some(2048));
     assert_eq!(served(&mut cluster)[1], "0.0.0.0:443 'a.example' [] shop>default/web:http");
 }
+
+#[test]
+fn oversized_ingress_does_not_affect_others() {
+    let mut cluster = cluster();
+    let rules: Vec<_> = (0..40).map(|number| json!({"host": format!("h{number}.example")})).collect();
+    let spec =
+        json!({"ingressClassName": "orlop", "rules": rules, "tls": vec![json!({"secretName": "a"}); 40]});
+    cluster.put("ingresses", json!({"metadata": {"name": "large"}, "spec": spec}));
+    put_ingress(&mut cluster, "shop", "a.example", "web");
+    assert_eq!(served(&mut cluster), ["0.0.0.0:80 'a.example' shop>default/web:http"]);
+    assert_eq!(addresses(&cluster, "large"), Value::Null);
+}
