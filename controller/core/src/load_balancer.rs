@@ -17,6 +17,7 @@ use client_core::load_balancer::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 
@@ -54,6 +55,7 @@ impl Controller for LoadBalancerController {
         Rule { group: "", resources: &["nodes", "services"], verbs: READ },
         Rule { group: "", resources: &["services/status"], verbs: &["patch"] },
         Rule { group: "discovery.k8s.io", resources: &["endpointslices"], verbs: READ },
+        Rule { group: "networking.k8s.io", resources: &["ingressclasses", "ingresses"], verbs: READ },
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -65,6 +67,8 @@ impl Controller for LoadBalancerController {
             .when(|change| {
                 change.differs(|node| (is_node_ready(node), is_excluded(node), node_address(node)))
             })
+            .reads::<Ingress>()
+            .reads::<IngressClass>()
             .maps::<EndpointSlice>(|_, change| {
                 let name = label(&change.object.metadata, SERVICE_NAME);
                 let service =

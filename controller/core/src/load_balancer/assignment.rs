@@ -9,16 +9,19 @@ use client_core::load_balancer::{
 };
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::Ingress;
 
 use super::allocations::{Allocations, Claim, Port};
 use crate::address_pool::AddressRange;
 use crate::cache::{Cache, Key};
 use crate::endpoint_slice::SERVICE_NAME;
+use crate::gateway::ingress::{PORTS as INGRESS_PORTS, is_served};
 use crate::metadata::name;
 use crate::node::is_node_ready;
 
 /// Ports of the nodes that no Service gets, even while nothing listens on them.
-const RESERVED_PORTS: [(i32, &str); 3] = [(22, "SSH"), (6443, "the API server"), (10250, "the kubelet")];
+const RESERVED_PORTS: [(i32, &str); 4] =
+    [(22, "SSH"), (6443, "the API server"), (8472, "VXLAN"), (10250, "the kubelet")];
 /// Range that the API server allocates node ports from.
 const NODE_PORTS: RangeInclusive<i32> = 30000..=32767;
 /// Maximum number of ports of a Service on the addresses of the nodes. Each needs a socket on every node.
@@ -168,9 +171,19 @@ impl Request<'_> {
             format!("exceeds the limit of {MAX_PORTS} ports")
         } else if let Some(holder) = self.allocations.conflict(self.key, &claim) {
             format!("is used by Service {holder}")
+        } else if self.is_used_by_ingresses(port) && !self.allocations.held_by(self.key).contains(&claim) {
+            "is used by Ingresses".to_owned()
         } else {
             return Ok(());
         };
         Err(format!("{why}; choose another port, or use an address pool"))
+    }
+
+    /// Whether the gateway needs a port for Ingresses. Otherwise the Service could bind it first after a reboot.
+    fn is_used_by_ingresses(&self, (protocol, number): &Port) -> bool {
+        protocol == "TCP"
+            && INGRESS_PORTS.map(i32::from).contains(number)
+            && !is_gateway(self.service)
+            && self.cache.all::<Ingress>().any(|it| is_served(self.cache, it))
     }
 }

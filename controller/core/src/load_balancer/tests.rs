@@ -99,7 +99,9 @@ fn port_stays_with_its_service_until_it_is_released() {
 #[test]
 fn ports_of_the_nodes_are_reserved() {
     let mut cluster = cluster(&["192.0.2.1-192.0.2.9"], false);
-    for (port, problem) in [(22, "SSH"), (6443, "API server"), (10250, "kubelet"), (30080, "node ports")] {
+    for (port, problem) in
+        [(22, "SSH"), (6443, "API server"), (8472, "VXLAN"), (10250, "kubelet"), (30080, "node ports")]
+    {
         add(&mut cluster, service("web", &[port], json!({"loadBalancerClass": NODES_CLASS})));
         check(&mut cluster, "web", "", problem);
     }
@@ -176,4 +178,18 @@ fn class_can_be_required() {
     check(&mut cluster, "web", "10.0.0.1 10.0.0.2 :80", "");
     add(&mut cluster, service("vip", &[80], json!({"loadBalancerClass": POOL_CLASS})));
     check(&mut cluster, "vip", "", "--load-balancer-pool");
+}
+
+#[test]
+fn ports_of_ingresses_are_not_assigned() {
+    let mut cluster = cluster(&[], false);
+    add(&mut cluster, service("earlier", &[80], json!({})));
+    let class =
+        json!({"metadata": {"name": "orlop"}, "spec": {"controller": crate::gateway::CONTROLLER_NAME}});
+    cluster.put("ingressclasses", class);
+    cluster.put("ingresses", json!({"metadata": {"name": "shop"}, "spec": {"ingressClassName": "orlop"}}));
+    add(&mut cluster, service("later", &[443], json!({})));
+    check(&mut cluster, "later", "", "used by Ingresses");
+    cluster.restart();
+    check(&mut cluster, "earlier", "10.0.0.1 10.0.0.2 :80", "");
 }
