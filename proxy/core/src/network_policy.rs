@@ -23,6 +23,10 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 use crate::services::Protocol;
+
+/// Maximum number of rules, selectors and ports in the policies of a namespace that select pods of one node. The pods of
+/// all namespaces wait for the compilation before they start.
+const MAX_SIZE_PER_NAMESPACE: usize = 3000;
 pub use freshness::{has_listed_policies, has_seen};
 pub use identity::{NamedPort, PodIdentity};
 
@@ -145,9 +149,17 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
         return ruleset;
     }
     let compiler = rules::RuleCompiler::new(input);
+    let mut sizes = BTreeMap::<&str, usize>::new();
     for ((key, direction), pods) in &selected {
-        if let Some(policy) = input.policies.get(key) {
-            compiler.add_chain(&mut ruleset, chain_name(policy, *direction), policy, *direction, pods);
+        let Some(policy) = input.policies.get(key) else { continue };
+        let (name, total) = (chain_name(policy, *direction), sizes.entry(policy.namespace()).or_default());
+        let sum = *total + rules::size(policy, *direction);
+        if sum <= MAX_SIZE_PER_NAMESPACE {
+            *total = sum;
+            compiler.add_chain(&mut ruleset, name, policy, *direction, pods);
+        } else {
+            // The policy still isolates its pods, but allows nothing.
+            ruleset.chains.insert(name, Vec::new());
         }
     }
     ruleset

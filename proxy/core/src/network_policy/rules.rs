@@ -172,6 +172,12 @@ impl PolicyRule<'_> {
     }
 }
 
+/// Returns the number of rules, selectors and ports of a policy. IP blocks are cheap, and not counted.
+pub fn size(policy: &NetworkPolicy, direction: Direction) -> usize {
+    let selectors = |rule: &PolicyRule<'_>| rule.peers.iter().filter(|peer| peer.ip_block.is_none()).count();
+    rules(policy, direction).iter().map(|rule| 1 + selectors(rule) + rule.ports.len()).sum()
+}
+
 fn rules(policy: &NetworkPolicy, direction: Direction) -> Vec<PolicyRule<'_>> {
     let Some(spec) = &policy.spec else { return Vec::new() };
     let lists: Vec<_> = match direction {

@@ -360,3 +360,13 @@ fn addresses_of_other_pods_of_the_node_are_reserved() {
     let input = clients_only(&["a", "b", "c"]).input();
     assert_eq!(reserved_addresses(&input.pods, "here", "n0"), BTreeSet::from([address(2)]));
 }
+
+#[test]
+fn oversized_policy_allows_nothing() {
+    for (rules, is_allowed) in [(MAX_SIZE_PER_NAMESPACE, true), (MAX_SIZE_PER_NAMESPACE + 1, false)] {
+        let mut cluster = clients_only(&["server", "client"]);
+        cluster.policies[0]["spec"] =
+            json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": vec![json!({}); rules]});
+        assert_eq!(reaches_first_pod(&cluster.input(), address(1)), is_allowed);
+    }
+}
