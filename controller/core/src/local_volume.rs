@@ -79,6 +79,7 @@ impl Controller for LocalVolumeController {
         for volume in cache.all::<PersistentVolume>().filter(|volume| node_of(volume) == Some(&key.name)) {
             match bound_claim(cache, volume) {
                 Some(claim) => expand::expand(volume, claim, &mut work),
+                None if is_being_bound(cache, volume) => {}
                 None => delete::reclaim(volume, &mut work),
             }
         }
@@ -94,6 +95,13 @@ fn keys_of(cache: &Cache, claim: &PersistentVolumeClaim) -> Vec<Key> {
     let node = volume.and_then(|volume| node_of(volume)).or(selected);
     let is_relevant = provision::is_waiting(claim) || claim.annotation(PLACEMENT).is_some();
     node.map(Key::cluster).into_iter().chain(is_relevant.then(|| claim.key())).collect()
+}
+
+/// Whether the binder has reserved a volume for a claim, but has not updated the claim yet.
+fn is_being_bound(cache: &Cache, volume: &PersistentVolume) -> bool {
+    let claim = storage::claim_key(volume).and_then(|key| cache.get::<PersistentVolumeClaim>(&key));
+    claim
+        .is_some_and(|claim| storage::is_reserved_for(volume, claim) && storage::volume_name(claim).is_none())
 }
 
 fn bound_claim<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a PersistentVolumeClaim> {

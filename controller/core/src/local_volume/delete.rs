@@ -15,8 +15,8 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
     // Only the binder decides that a claim is gone: the cache may be stale.
     let is_unclaimed = storage::claim_ref(volume).is_none();
     let is_released = match storage::volume_phase(volume) {
-        // An administrator who removes the reference wants to use the volume again.
-        "Released" | "Failed" if !is_unclaimed => true,
+        // An administrator who removes the reference, or its uid, wants to use the volume again.
+        "Released" | "Failed" if storage::claim_uid(volume).is_some() => true,
         _ => volume.is_terminating() && is_unclaimed,
     };
     if !is_released {
