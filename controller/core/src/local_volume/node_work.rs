@@ -97,8 +97,17 @@ impl<'a> NodeWork<'a> {
         let volumes: BTreeSet<&String> =
             stored.requests.keys().chain(stored.responses.keys()).chain(wanted.keys()).collect();
         let is_new = |volume: &&String| !stored.requests.contains_key(*volume);
-        let room = MAX_REQUESTS.saturating_sub(stored.requests.len());
-        let postponed: BTreeSet<&String> = wanted.keys().filter(is_new).skip(room).collect();
+        let (mut count, mut postponed) = (stored.requests.len(), BTreeSet::new());
+        for volume in wanted.keys().filter(is_new) {
+            // An expansion that does not fit keeps its request. These must leave room for creation and deletion.
+            let is_expansion = matches!(wanted.get(volume), Some(Request::Expand { .. }));
+            let limit = if is_expansion { MAX_REQUESTS / 2 } else { MAX_REQUESTS };
+            if count < limit {
+                count += 1;
+            } else {
+                postponed.insert(volume);
+            }
+        }
         for &volume in volumes.difference(&postponed) {
             let request = wanted.get(volume);
             if request.is_none() || request != stored.requests.get(volume) {
