@@ -1,6 +1,7 @@
 //! Creates, enlarges and deletes the files of local volumes, as the controller requests in annotations of the Node.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,7 +130,11 @@ fn extend(config: &KubeletConfig, volume: &LoopVolume, bytes: u64) -> io::Result
 fn require_space(config: &KubeletConfig, bytes: u64) -> io::Result<()> {
     let disk =
         machine::disk(config).ok_or_else(|| io::Error::other("the free space of the disk is unknown"))?;
-    check_fit(bytes, disk.capacity, disk.available).map_err(io::Error::other)
+    // A pod can punch holes into its block volume. They are filled again later, so their space is not free.
+    let volumes = loop_volume::list(&config.data_dir)?;
+    let files = volumes.iter().filter_map(|volume| volume.path().metadata().ok());
+    let holes: u64 = files.map(|file| file.len().saturating_sub(file.blocks() * 512)).sum();
+    check_fit(bytes, disk.capacity, disk.available.saturating_sub(holes)).map_err(io::Error::other)
 }
 
 fn new_identity() -> Identity {
