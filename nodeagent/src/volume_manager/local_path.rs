@@ -70,7 +70,8 @@ fn format_if_empty(volume: &VolumeSpec) -> io::Result<String> {
     io::Read::read_exact(&mut fs::File::open(device)?, &mut [0; 4096])?;
     let content =
         mount::run(Command::new("blkid").args(["-p", "-o", "export", "--", device]), NOTHING_FOUND)?;
-    if content.lines().any(|line| line.starts_with("TYPE=") || line.starts_with("PTTYPE=")) {
+    // All other output counts as content: the blkid of BusyBox has another format.
+    if !content.lines().all(|line| line.starts_with("DEVNAME=") || line.starts_with("PART_ENTRY_")) {
         return Ok(if wanted.is_empty() { "auto" } else { wanted }.to_owned());
     }
     let fs_type = if wanted.is_empty() { "ext4" } else { wanted };
