@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -36,6 +37,11 @@ pub(crate) fn parse_options(options: &[String]) -> (MsFlags, String) {
 /// Creates `target` and bind-mounts a directory or device there, unless that was done before. Applies the flags among
 /// the `options`.
 pub(crate) fn bind(source: &Path, target: &Path, options: &[String], read_only: bool) -> io::Result<()> {
+    // A loop device may have got another number since the target was mounted.
+    if hostfs::mounts::is_mount_point(target)? && fs::metadata(target)?.rdev() != fs::metadata(source)?.rdev()
+    {
+        hostfs::mounts::unmount(target)?;
+    }
     if !hostfs::mounts::is_mount_point(target)? {
         if fs::metadata(source)?.is_dir() {
             fs::create_dir_all(target)?;
