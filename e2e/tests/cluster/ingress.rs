@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use e2e::manifests::gateway_api_crd;
 use e2e::wait::{DEFAULT_TIMEOUT, eventually};
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -45,7 +46,7 @@ spec:
   ports: [{port: 80, targetPort: 8080}]
 "#;
 
-/// The CRDs of [`install_crd`] have no defaults, so the references are complete.
+/// The CRDs of [`gateway_api_crd`] have no defaults, so the references are complete.
 const GATEWAY: &str = r#"
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
@@ -187,24 +188,11 @@ fn roll_out_under_requests(
     })
 }
 
-/// Installs a CRD with the names of a kind of Gateway API, but without its schema.
-fn install_crd(ctx: &TestContext, kind: &str, plural: &str, scope: &str) -> Result<()> {
-    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-    let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": {"status": {}}});
-    let group = "gateway.networking.k8s.io";
-    let crd = json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": {"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
-        "spec": {"group": group, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [version]},
-    });
-    ctx.kubectl.apply(&crd.to_string()).map(drop)
-}
-
 fn gateway_api(ctx: &TestContext) -> Result<()> {
     start_shop(ctx)?;
-    install_crd(ctx, "GatewayClass", "gatewayclasses", "Cluster")?;
-    install_crd(ctx, "Gateway", "gateways", "Namespaced")?;
-    install_crd(ctx, "HTTPRoute", "httproutes", "Namespaced")?;
+    ctx.kubectl.apply(&gateway_api_crd("GatewayClass", "gatewayclasses", "Cluster"))?;
+    ctx.kubectl.apply(&gateway_api_crd("Gateway", "gateways", "Namespaced"))?;
+    ctx.kubectl.apply(&gateway_api_crd("HTTPRoute", "httproutes", "Namespaced"))?;
     eventually("the kinds are served", || ctx.kubectl.apply(GATEWAY))?;
     let nodes = addresses(ctx, "gateway/edge", "{.status.addresses[*].value}")?;
     let wait_until_served = || {
@@ -217,7 +205,7 @@ fn gateway_api(ctx: &TestContext) -> Result<()> {
 
     ctx.kubectl.ok(&["delete", "crd", "httproutes.gateway.networking.k8s.io"])?;
     ctx.kubectl.until("gateway/edge", "{.status.listeners[0].attachedRoutes}", "0")?;
-    install_crd(ctx, "HTTPRoute", "httproutes", "Namespaced")?;
+    ctx.kubectl.apply(&gateway_api_crd("HTTPRoute", "httproutes", "Namespaced"))?;
     eventually("the kind is served again", || ctx.kubectl.apply(GATEWAY))?;
     ctx.kubectl.until("gateway/edge", "{.status.listeners[0].attachedRoutes}", "1")?;
     wait_until_served()?;
