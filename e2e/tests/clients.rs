@@ -55,7 +55,7 @@ spec:
 "#;
 
 /// Versions of kubectl that the transcripts do not support: their output is a mix of that of older and newer versions.
-const UNSUPPORTED_VERSIONS: RangeInclusive<Version> = (1, 21)..=(1, 32);
+const UNSUPPORTED_VERSIONS: [RangeInclusive<Version>; 2] = [(1, 21)..=(1, 32), (1, 34)..=(1, 36)];
 
 struct Shared {
     dir: ClusterDir,
@@ -123,7 +123,7 @@ fn kubectl_trials(missing: Option<&str>) -> Vec<Trial> {
         Some(_) => Vec::new(),
         None => kubectl::oldest_and_newest(&[clients_dir().join("bin/kubectl")]),
     };
-    kubectls.retain(|(version, _)| !UNSUPPORTED_VERSIONS.contains(version));
+    kubectls.retain(|(version, _)| !UNSUPPORTED_VERSIONS.iter().any(|range| range.contains(version)));
     let mut trials = Vec::new();
     for file in transcripts("kubectl") {
         for (version, program) in kubectls.clone() {
@@ -134,7 +134,7 @@ fn kubectl_trials(missing: Option<&str>) -> Vec<Trial> {
             }));
         }
         if kubectls.is_empty() {
-            let reason = missing.unwrap_or("needs a kubectl of 1.20 or older, or of 1.33 or newer");
+            let reason = missing.unwrap_or("needs kubectl 1.20 or older, 1.33, or 1.37 or newer");
             trials.push(harness::test_or_ignore(
                 &format!("kubectl_{}", name_of(&file)),
                 Some(reason),
