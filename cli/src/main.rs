@@ -93,7 +93,7 @@ enum ClusterCommand {
     Server(Box<server::ServerArgs>),
     /// Run this host as a worker node (kubelet, container runtime, proxy)
     Agent(Box<agent::AgentArgs>),
-    /// Remove this host from its cluster: containers, mounts, network rules. Images and logs are kept
+    /// Remove this host from its cluster: containers, mounts, network rules. Images and volumes are kept
     Reset(reset::ResetArgs),
     /// Check the host's requirements (preflight checks)
     Doctor(doctor::DoctorArgs),
