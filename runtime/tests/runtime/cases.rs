@@ -515,9 +515,8 @@ async fn purge(fixture: &mut RuntimeFixture) -> Outcome {
     pod.share_process_namespace = true;
     start(&fixture.nodes[0], pod, fixture.container(&["sleep"])).await?;
     start(&fixture.nodes[0], fixture.pod(), fixture.container(&["sleep"])).await?;
-    // Simulate kill -9 of the agent: skip all cleanup code.
-    let killed_agent = fixture.nodes.remove(0);
-    std::mem::forget(killed_agent);
+    // Simulate kill -9 of the agent: no shutdown, but its sockets are closed. One of them owns an nf_tables table.
+    drop(fixture.nodes.remove(0));
     let dir = fixture.state_dir(0);
     let purged = tokio::task::spawn_blocking(move || runtime::purge(&dir)).await;
     purged.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
