@@ -22,7 +22,7 @@ use crate::{BoxError, error_chain};
 /// Status in logs and metrics if the client leaves before there is a response, as in nginx.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// What is known about a request. Dropping it records the request in the metrics and the access log.
+/// State of one request. Dropping it records the request in the metrics and the access log.
 pub(crate) struct Exchange {
     client: Arc<Client>,
     pub(crate) started: Instant,

@@ -66,9 +66,9 @@ pub(crate) struct Scheduler {
 
 /// Result of a request in flight.
 enum BindingResult {
-    /// Of the binding of a pod.
+    /// Result of binding a pod to a node.
     Pod { pod: Arc<PodInfo>, node: Arc<str>, result: Result<(), client::ClientError> },
-    /// Of a patch that binds a claim of a pod.
+    /// Result of a patch that binds a claim of a pod.
     Volume { pod: Arc<PodInfo>, patch: Box<VolumePatch>, result: Result<(), client::ClientError> },
 }
 

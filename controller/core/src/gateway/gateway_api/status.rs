@@ -41,7 +41,7 @@ const OWN_TYPES: [&str; 7] = [
 pub struct Problem {
     /// Reason, as the specification names it.
     pub reason: &'static str,
-    /// What is wrong, and what to do.
+    /// Message that names the problem and its fix.
     pub message: String,
 }
 
