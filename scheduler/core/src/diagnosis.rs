@@ -36,7 +36,7 @@ pub struct ClusterEvents(u16);
 pub struct Diagnosis {
     /// Number of nodes.
     pub nodes: usize,
-    /// Number of nodes that fit.
+    /// Number of nodes that fit, among those that were checked. In a large cluster, the search ends early.
     pub feasible: usize,
     /// Number of rejected nodes by reason. A node can have several reasons.
     pub reasons: BTreeMap<Reason, u32>,

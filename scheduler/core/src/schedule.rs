@@ -11,6 +11,13 @@ use crate::plugins::{self, Candidate, NodeFit, PluginStates, SchedulingCycle};
 use crate::pod::PodInfo;
 use crate::score;
 
+/// The search for nodes ends when this many were checked and [`MIN_FEASIBLE_NODES`] of them fit. This keeps decisions
+/// fast in large clusters, like `percentageOfNodesToScore` of kube-scheduler.
+/// <https://kubernetes.io/docs/concepts/scheduling-eviction/scheduler-perf-tuning/>
+const MIN_NODES_TO_CHECK: usize = 750;
+/// Number of nodes that fit which is enough to choose from. The same as in kube-scheduler.
+const MIN_FEASIBLE_NODES: usize = 100;
+
 /// Result of a scheduling decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScheduleResult {
@@ -37,27 +44,15 @@ impl SchedulerCache {
         let reserved = self.reserved_nodes(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
-        let mut feasible = Vec::with_capacity(cycle.nodes.len());
-        for (index, (node, fit)) in cycle.nodes.iter().zip(cycle.node_fits).enumerate() {
-            let candidate = Candidate { index, node, cached: &fit.cached };
-            match &fit.reason {
-                _ if !node.live => {}
-                Some(reason) => diagnosis.count(reason),
-                None if plugins.filter(pod, &candidate, |reason| diagnosis.count(reason)) => {
-                    feasible.push(candidate);
-                }
-                None => {}
-            }
-        }
-        for (index, reasons) in &reserved {
-            if let Ok(position) = feasible.binary_search_by_key(index, |candidate| candidate.index) {
-                feasible.remove(position);
-                reasons.iter().for_each(|reason| diagnosis.count(reason));
-            }
-        }
+        let nominated = self.nominated_node(&pod.key).and_then(|name| self.names.get(name)).copied();
+        let first = match nominated {
+            _ if cycle.nodes.len() <= MIN_NODES_TO_CHECK => 0,
+            Some(index) => index,
+            None => rng.random_range(0..cycle.nodes.len()),
+        };
+        let feasible = find_feasible_nodes(&cycle, &plugins, first, &reserved, &mut diagnosis);
         diagnosis.feasible = feasible.len();
-        let nominated = self.nominated_node(&pod.key);
-        let nominated = nominated.and_then(|name| feasible.iter().find(|each| each.node.info.name == *name));
+        let nominated = nominated.and_then(|index| feasible.iter().find(|each| each.index == index));
         let chosen = match feasible.as_slice() {
             _ if nominated.is_some() => nominated,
             [] | [_] => feasible.first(),
@@ -143,4 +138,33 @@ impl SchedulerCache {
             fit.reason.is_none() && (PluginStates::default().filter(pod, &candidate, |_| {}) || has_victims())
         })
     }
+}
+
+/// Returns nodes on which the pod fits, and counts the reasons against the others that it checks. Begins at the index
+/// `first`. If no node fits, all were checked.
+fn find_feasible_nodes<'a>(
+    cycle: &SchedulingCycle<'a>,
+    plugins: &PluginStates<'_>,
+    first: usize,
+    reserved: &BTreeMap<usize, Vec<Reason>>,
+    diagnosis: &mut Diagnosis,
+) -> Vec<Candidate<'a>> {
+    let mut feasible = Vec::with_capacity(cycle.nodes.len().min(MIN_NODES_TO_CHECK));
+    let indexes = (first..cycle.nodes.len()).chain(0..first).filter(|index| cycle.nodes[*index].live);
+    for (checked, index) in indexes.enumerate() {
+        if checked >= MIN_NODES_TO_CHECK && feasible.len() >= MIN_FEASIBLE_NODES {
+            break;
+        }
+        let fit = &cycle.node_fits[index];
+        let candidate = Candidate { index, node: &cycle.nodes[index], cached: &fit.cached };
+        if let Some(reason) = &fit.reason {
+            diagnosis.count(reason);
+        } else if plugins.filter(cycle.pod, &candidate, |reason| diagnosis.count(reason)) {
+            match reserved.get(&index) {
+                Some(reasons) => reasons.iter().for_each(|reason| diagnosis.count(reason)),
+                None => feasible.push(candidate),
+            }
+        }
+    }
+    feasible
 }

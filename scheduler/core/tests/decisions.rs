@@ -485,3 +485,46 @@ fn nominated_node_is_reserved_against_pods_of_lower_priority() {
          b -> n",
     );
 }
+
+/// Script for a cluster in which a decision does not check all nodes.
+fn large_cluster(fields: &str) -> String {
+    (0..3000).map(|number| format!("node n{number} {fields}\n")).collect()
+}
+
+#[test]
+fn large_cluster_is_searched_until_a_node_fits() {
+    let small_nodes = large_cluster("cpu=1");
+    check(
+        &format!(
+            "node big cpu=12
+             {small_nodes}
+             pod a cpu=4
+             pod b cpu=4
+             pod c cpu=4
+             pod d cpu=4"
+        ),
+        "a -> big
+         b -> big
+         c -> big
+         d: 0/3001 nodes are available: 3001 Insufficient cpu.",
+    );
+}
+
+#[test]
+fn large_cluster_is_used_evenly() {
+    let mut cluster = SchedulerCache::new();
+    for number in 0..3000 {
+        cluster.set_node(&serde_json::from_value(node(&format!("n{number}"), &Map::new())).expect("a node"));
+    }
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let mut used = std::collections::BTreeSet::new();
+    for number in 0..1500 {
+        let pod = Arc::new(pod(&format!("p{number}"), &fields(&["cpu=1"])));
+        let (ScheduleResult::Bind { node }, diagnosis) = cluster.schedule(&pod, &mut rng) else {
+            panic!("pod {number} was not scheduled");
+        };
+        assert!(diagnosis.feasible < 1000, "checked {} nodes", diagnosis.feasible);
+        cluster.assume(&pod, &node);
+        assert!(used.insert(node), "pod {number} shares a node");
+    }
+}

@@ -40,8 +40,8 @@ fn pods(count: usize, spec: &Value) -> Vec<Arc<PodInfo>> {
         .collect()
 }
 
-fn measure(name: &str, spec: &Value) {
-    let mut cluster = cluster(1000);
+fn measure(nodes: usize, name: &str, spec: &Value) {
+    let mut cluster = cluster(nodes);
     let pods = pods(5000, spec);
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let started = Instant::now();
@@ -53,15 +53,25 @@ fn measure(name: &str, spec: &Value) {
         }
     }
     let seconds = started.elapsed().as_secs_f64();
-    println!("{name}: {placed} of {} placed, {:.0} decisions/s", pods.len(), pods.len() as f64 / seconds);
+    println!(
+        "{nodes} nodes, {name}: {placed} of {} placed, {:.0} decisions/s",
+        pods.len(),
+        pods.len() as f64 / seconds
+    );
 }
 
 #[test]
 #[ignore = "a measurement, for release builds"]
 fn decisions_per_second() {
+    measure_all(1000);
+    measure_all(5000);
+}
+
+fn measure_all(nodes: usize) {
     let selector = json!({"matchLabels": {"app": "web"}});
-    measure("plain", &json!({}));
+    measure(nodes, "plain", &json!({}));
     measure(
+        nodes,
         "spread over zones (required) and nodes (preferred)",
         &json!({"topologySpreadConstraints": [
             {"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector},
@@ -69,16 +79,19 @@ fn decisions_per_second() {
         ]}),
     );
     measure(
+        nodes,
         "preferred anti-affinity by node",
         &json!({"affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
             {"weight": 100, "podAffinityTerm": {"topologyKey": "kubernetes.io/hostname", "labelSelector": selector}}]}}}),
     );
     measure(
-        "required anti-affinity by node (1,000 fit)",
+        nodes,
+        "required anti-affinity by node",
         &json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
             {"topologyKey": "kubernetes.io/hostname", "labelSelector": selector}]}}}),
     );
     measure(
+        nodes,
         "required affinity by zone",
         &json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
             {"topologyKey": "zone", "labelSelector": selector}]}}}),

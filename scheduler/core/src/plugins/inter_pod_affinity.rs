@@ -8,7 +8,7 @@ use client_core::component;
 use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cache::{NO_DOMAIN, SchedulerCache, TermEffect, TopologyDomains, domain_of};
+use crate::cache::{NO_DOMAIN, SchedulerCache, TermEffect, TopologyDomains};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 use crate::score::add_relative_to_range;
@@ -186,11 +186,7 @@ fn add<'a>(
         sums: vec![0; topology.size()],
         reason: EXISTING_ANTI_AFFINITY.violated_for(Arc::clone(&term.topology)),
     });
-    for (index, count) in per_slot.iter().enumerate().filter(|(_, count)| **count != 0) {
-        if let Some(sum) = domain_of(&mut domains.sums, topology.domain(index)) {
-            *sum += i64::from(*count) * factor;
-        }
-    }
+    topology.add_to(&mut domains.sums, per_slot, factor);
 }
 
 // === impl DomainSums ===

@@ -12,6 +12,7 @@ use super::{Candidate, Plugin, SchedulingCycle};
 use crate::cache::{NO_DOMAIN, SchedulerCache, TopologyDomains, domain_of};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
+use crate::score::percent;
 use crate::selector::{AffinityTerm, Labels, NamespaceSelector, PodSelector, with_label_keys};
 
 const NAME: &str = "PodTopologySpread";
@@ -143,7 +144,7 @@ impl Plugin for PodTopologySpread {
                 * match score {
                     None => 0,
                     Some(_) if max == 0 => 100,
-                    Some(score) => 100 * (max + min - score) / max,
+                    Some(score) => percent(max + min - score, max),
                 };
         }
     }
@@ -159,28 +160,20 @@ fn count<'a>(cycle: &SchedulingCycle<'a>, required: bool) -> Vec<DomainCounts<'a
             Some(DomainCounts { spread, topology, counts: vec![0; size], present: vec![false; size] })
         })
         .collect();
-    if constraints.is_empty() {
-        return constraints;
-    }
-    let has_all_labels: Vec<bool> = (0..cycle.nodes.len())
-        .map(|index| constraints.iter().all(|constraint| constraint.topology.domain(index) != NO_DOMAIN))
-        .collect();
-    for constraint in &mut constraints {
-        let pods = cycle.cluster.counts.matching(&constraint.spread.term.pods);
-        for (index, (node, fit)) in cycle.nodes.iter().zip(cycle.node_fits).enumerate() {
-            let counts = node.live
-                && has_all_labels.get(index).copied().unwrap_or(false)
-                && (fit.cached.node_affinity.is_selected || !constraint.spread.honor_affinity)
-                && (!fit.cached.taint_toleration.forbid || !constraint.spread.honor_taints);
-            if !counts {
-                continue;
-            }
-            let domain = constraint.topology.domain(index);
-            if let Some(present) = domain_of(&mut constraint.present, domain) {
+    let topologies: Vec<&TopologyDomains> = constraints.iter().map(|constraint| constraint.topology).collect();
+    for DomainCounts { spread, topology, counts, present } in &mut constraints {
+        let pods = cycle.cluster.counts.matching(&spread.term.pods);
+        let other_topologies: Vec<_> = topologies.iter().filter(|it| !std::ptr::eq(**it, *topology)).collect();
+        // A deleted node has no domain.
+        for (index, (domain, fit)) in topology.domains().iter().zip(cycle.node_fits).enumerate() {
+            let is_eligible = other_topologies.iter().all(|topology| topology.domain(index) != NO_DOMAIN)
+                && (!spread.honor_affinity || fit.cached.node_affinity.is_selected)
+                && (!spread.honor_taints || !fit.cached.taint_toleration.forbid);
+            if is_eligible
+                && let (Some(sum), Some(present)) = (domain_of(counts, *domain), domain_of(present, *domain))
+            {
+                *sum += i64::from(pods.get(index).copied().unwrap_or(0));
                 *present = true;
-            }
-            if let (Some(sum), Some(count)) = (domain_of(&mut constraint.counts, domain), pods.get(index)) {
-                *sum += i64::from(*count);
             }
         }
     }
