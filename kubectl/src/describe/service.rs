@@ -20,29 +20,38 @@ pub fn write(text: &mut PrefixWriter, service: &Value, slices: &[Value]) {
         let words: Vec<String> = list.into_iter().flatten().map(plain).collect();
         words.join(",")
     };
-    if let policy @ [_, ..] = text_at(service, "/spec/ipFamilyPolicy").as_bytes() {
-        text.field(0, "IP Family Policy", String::from_utf8_lossy(policy));
-    }
+    let field = |pointer: &str| service.pointer(pointer).map(plain).and_then(non_empty);
+    text.optional(0, "IP Family Policy", field("/spec/ipFamilyPolicy"));
     text.field_or_none(0, "IP Families", &words("/spec/ipFamilies"));
     text.field(0, "IP", text_at(service, "/spec/clusterIP"));
     text.field_or_none(0, "IPs", &words("/spec/clusterIPs"));
-    for (title, pointer) in
-        [("External Name", "/spec/externalName"), ("Desired LoadBalancer IP", "/spec/loadBalancerIP")]
-    {
-        if let value @ [_, ..] = text_at(service, pointer).as_bytes() {
-            text.field(0, title, String::from_utf8_lossy(value));
-        }
-    }
+    text.optional(0, "External IPs", non_empty(words("/spec/externalIPs")));
+    text.optional(0, "Desired LoadBalancer IP", field("/spec/loadBalancerIP"));
+    text.optional(0, "External Name", field("/spec/externalName"));
+    text.optional(0, "LoadBalancer Ingress", non_empty(load_balancer_addresses(service)));
     for port in service.pointer("/spec/ports").and_then(Value::as_array).into_iter().flatten() {
         port_lines(text, port, slices);
     }
     text.field(0, "Session Affinity", text_at(service, "/spec/sessionAffinity"));
-    if let policy @ [_, ..] = text_at(service, "/spec/externalTrafficPolicy").as_bytes() {
-        text.field(0, "External Traffic Policy", String::from_utf8_lossy(policy));
-    }
-    if let policy @ [_, ..] = text_at(service, "/spec/internalTrafficPolicy").as_bytes() {
-        text.field(0, "Internal Traffic Policy", String::from_utf8_lossy(policy));
-    }
+    text.optional(0, "External Traffic Policy", field("/spec/externalTrafficPolicy"));
+    text.optional(0, "Internal Traffic Policy", field("/spec/internalTrafficPolicy"));
+    text.optional(0, "HealthCheck NodePort", field("/spec/healthCheckNodePort"));
+    text.optional(0, "LoadBalancer Source Ranges", non_empty(words("/spec/loadBalancerSourceRanges")));
+    text.optional(0, "Traffic Distribution", field("/spec/trafficDistribution"));
+}
+
+fn non_empty(text: String) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+fn load_balancer_addresses(service: &Value) -> String {
+    let entries = service.pointer("/status/loadBalancer/ingress").and_then(Value::as_array);
+    let address = |entry| match (text_at(entry, "/ip"), text_at(entry, "/ipMode")) {
+        ("", _) => text_at(entry, "/hostname").to_owned(),
+        (ip, "") => ip.to_owned(),
+        (ip, mode) => format!("{ip} ({mode})"),
+    };
+    entries.into_iter().flatten().map(address).collect::<Vec<_>>().join(", ")
 }
 
 fn port_lines(text: &mut PrefixWriter, port: &Value, slices: &[Value]) {
@@ -55,6 +64,7 @@ fn port_lines(text: &mut PrefixWriter, port: &Value, slices: &[Value]) {
         0,
         format!("TargetPort:\t{}/{protocol}", target.unwrap_or_else(|| number(port, "/port").to_string())),
     );
+    text.optional(0, "AppProtocol", port.get("appProtocol").map(plain));
     if let node_port @ 1.. = number(port, "/nodePort") {
         text.line(0, format!("NodePort:\t{name_or_unset}\t{node_port}/{protocol}"));
     }
@@ -85,5 +95,29 @@ fn endpoints(port_name: &str, slices: &[Value]) -> String {
     match more {
         0 => found.join(","),
         more => format!("{} + {more} more...", found.join(",")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn load_balancer_shows_its_addresses_and_source_ranges() {
+        let addresses = json!([{"ip": "192.0.2.1", "ipMode": "VIP"}, {"hostname": "lb.example"}]);
+        let service = json!({
+            "spec": {"healthCheckNodePort": 30100, "loadBalancerSourceRanges": ["10.0.0.0/8", "192.0.2.0/24"]},
+            "status": {"loadBalancer": {"ingress": addresses}},
+        });
+        let mut text = PrefixWriter::default();
+        write(&mut text, &service, &[]);
+        let text = text.finish().split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(text.contains("LoadBalancer Ingress: 192.0.2.1 (VIP), lb.example Session"), "{text}");
+        assert!(
+            text.ends_with("NodePort: 30100 LoadBalancer Source Ranges: 10.0.0.0/8,192.0.2.0/24"),
+            "{text}"
+        );
     }
 }
