@@ -116,10 +116,6 @@ pub enum NftExpr {
     ConntrackState { register: u32 },
     /// Continue only if the value is between two numbers in network byte order, inclusive.
     InRange { register: u32, first: Vec<u8>, last: Vec<u8> },
-    /// Continue only if a set, whose name is known only at run time, contains the key.
-    InSet { set: String, key: u32 },
-    /// Evaluate a chain whose name is known only at run time, then return.
-    JumpTo(String),
     /// Continue only if equal.
     Equal { register: u32, value: Vec<u8> },
     /// Continue only if different.
@@ -133,7 +129,7 @@ pub enum NftExpr {
     /// Load a random number below `modulus`.
     Random { register: u32, modulus: u32 },
     /// Continue only if the set contains the key. For a map, load the value into `into`.
-    Lookup { set: &'static str, key: u32, into: Option<u32> },
+    Lookup { set: String, key: u32, into: Option<u32> },
     /// Continue only if the set does not contain the key.
     NotInSet { set: &'static str, key: u32 },
     /// Add an element that expires to a dynamic map. An existing element keeps its value, and expires later. Continue
@@ -152,7 +148,7 @@ pub enum NftExpr {
     /// Reject with ICMP port unreachable.
     RejectIcmp,
     /// Evaluate another chain, then return.
-    Jump(&'static str),
+    Jump(String),
     /// Accept the packet in this base chain.
     Accept,
     /// Drop the packet.
@@ -477,10 +473,6 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
             "range",
             attributes.number(1, *register).number(2, 0).nested(3, value(first)).nested(4, value(last)),
         ),
-        NftExpr::InSet { set, key } => ("lookup", attributes.text(1, set).number(2, *key)),
-        NftExpr::JumpTo(chain) => {
-            ("immediate", attributes.number(1, VERDICT).nested(2, verdict(VERDICT_JUMP, Some(chain))))
-        }
         NftExpr::Equal { register, value: bytes } => {
             ("cmp", attributes.number(1, *register).number(2, 0).nested(3, value(bytes)))
         }

@@ -100,11 +100,11 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
         // Only the node itself may use ports on its loopback addresses.
         let mut dispatch = match_network(LOOPBACK, REGISTER, DESTINATION, false).to_vec();
         dispatch.extend(match_network(cidrs.pods, REGISTER, SOURCE, from_pods));
-        dispatch.push(NftExpr::Jump(chain));
+        dispatch.push(NftExpr::Jump(chain.to_owned()));
         transaction.add_rule("prerouting", &dispatch);
     }
     transaction.add_chain("output", Some(Hook { kind: "nat", number: 3, priority: PRIORITY_DNAT }));
-    transaction.add_rule("output", &[NftExpr::Jump(INTERNAL_SERVICES)]);
+    transaction.add_rule("output", &[NftExpr::Jump(INTERNAL_SERVICES.to_owned())]);
     transaction.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: PRIORITY_SNAT }));
     add_masquerade(transaction, cidrs);
     for (name, number) in [("forward-refused", 2), ("output-refused", 3)] {
@@ -154,15 +154,21 @@ fn add_dispatch_chain(
         NftExpr::Accept,
     ]);
     transaction.add_rule(chain, &dns);
-    let restricted = [NftExpr::Lookup { set: RESTRICTED, key: KEY, into: None }, NftExpr::Jump(CHECK_SOURCE)];
+    let restricted = [
+        NftExpr::Lookup { set: RESTRICTED.to_owned(), key: KEY, into: None },
+        NftExpr::Jump(CHECK_SOURCE.to_owned()),
+    ];
     transaction.add_rule(chain, &[&frontend_key(false, Clients::All)[..], &restricted].concat());
     let mut dispatch = load_id(FRONTENDS, KEY).to_vec();
-    dispatch.push(NftExpr::Lookup { set: CHAINS, key: VALUE, into: Some(VERDICT) });
+    dispatch.push(NftExpr::Lookup { set: CHAINS.to_owned(), key: VALUE, into: Some(VERDICT) });
     for clients in clients {
         transaction.add_rule(chain, &[&frontend_key(false, *clients)[..], &dispatch].concat());
     }
     // An address of the pool is a local address of the node that announces it, but only has the ports of its Service.
-    let in_pool = [destination(REGISTER), NftExpr::Lookup { set: POOL_ADDRESSES, key: REGISTER, into: None }];
+    let in_pool = [
+        destination(REGISTER),
+        NftExpr::Lookup { set: POOL_ADDRESSES.to_owned(), key: REGISTER, into: None },
+    ];
     let ping = vec![
         NftExpr::Protocol { register: REGISTER },
         NftExpr::Equal { register: REGISTER, value: vec![ICMP] },
@@ -193,7 +199,7 @@ fn add_source_check(transaction: &mut NftTransaction) {
             source(VALUE),
             NftExpr::Bitwise { register: VALUE, mask, xor: [0; 4] },
             NftExpr::Constant { register: VALUE + 1, value: mask.to_vec() },
-            NftExpr::Lookup { set: SOURCE_RANGES, key: KEY, into: None },
+            NftExpr::Lookup { set: SOURCE_RANGES.to_owned(), key: KEY, into: None },
             NftExpr::Return,
         ]);
         transaction.add_rule(CHECK_SOURCE, &rule);
@@ -205,7 +211,7 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     let hairpin = [
         source(REGISTER),
         destination(REGISTER + 1),
-        NftExpr::Lookup { set: HAIRPINS, key: REGISTER, into: None },
+        NftExpr::Lookup { set: HAIRPINS.to_owned(), key: REGISTER, into: None },
         NftExpr::Masquerade,
     ];
     transaction.add_rule("postrouting", &hairpin);

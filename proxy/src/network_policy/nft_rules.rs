@@ -85,7 +85,7 @@ fn add_base_chains(transaction: &mut NftTransaction) {
         let pod = address(if direction == Direction::Ingress { DESTINATION } else { SOURCE });
         transaction.add_rule(
             name,
-            &[pod, NftExpr::Lookup { set: direction.name(), key: REGISTER, into: Some(VERDICT) }],
+            &[pod, NftExpr::Lookup { set: direction.name().to_owned(), key: REGISTER, into: Some(VERDICT) }],
         );
     }
 }
@@ -110,7 +110,7 @@ fn add_changes(transaction: &mut NftTransaction, old: &PolicyRuleset, new: &Poli
             &name,
             &expressions(&AllowRule { direction, peer: PeerMatch::Address(ip), port: PortMatch::Any }),
         );
-        policies.iter().for_each(|policy| transaction.add_rule(&name, &[NftExpr::JumpTo(policy.clone())]));
+        policies.iter().for_each(|policy| transaction.add_rule(&name, &[NftExpr::Jump(policy.clone())]));
         transaction.add_rule(&name, &[NftExpr::Drop]);
         if !is_isolated {
             transaction.add_elements(direction.name(), std::iter::once(pod_element(pod)));
@@ -177,7 +177,7 @@ fn expressions(rule: &AllowRule) -> Vec<NftExpr> {
         PeerMatch::Address(ip) => {
             vec![peer, NftExpr::Equal { register: REGISTER, value: ip.octets().to_vec() }]
         }
-        PeerMatch::Set(set) => vec![peer, NftExpr::InSet { set: set.clone(), key: REGISTER }],
+        PeerMatch::Set(set) => vec![peer, NftExpr::Lookup { set: set.clone(), key: REGISTER, into: None }],
     };
     match &rule.port {
         PortMatch::Any => {}
@@ -188,7 +188,7 @@ fn expressions(rule: &AllowRule) -> Vec<NftExpr> {
             address(DESTINATION),
             NftExpr::Protocol { register: REGISTER + 1 },
             NftExpr::TransportHeader { register: REGISTER + 2, offset: 2, length: 2 },
-            NftExpr::InSet { set: set.clone(), key: REGISTER },
+            NftExpr::Lookup { set: set.clone(), key: REGISTER, into: None },
         ]),
     }
     list.push(NftExpr::Accept);

@@ -48,7 +48,7 @@ pub fn frontend_key(is_node_port: bool, clients: Clients) -> Vec<NftExpr> {
 /// which is restored at once.
 pub fn load_id(set: &'static str, key: u32) -> [NftExpr; 5] {
     [
-        NftExpr::Lookup { set, key, into: Some(VALUE) },
+        NftExpr::Lookup { set: set.to_owned(), key, into: Some(VALUE) },
         NftExpr::LoadMark { register: VALUE + 1 },
         NftExpr::StoreMark { register: VALUE },
         NftExpr::LoadMark { register: VALUE },
@@ -80,7 +80,7 @@ pub fn add(transaction: &mut NftTransaction, chain: &Chain) {
 fn selection_rules(selector: &Selector) -> Vec<Vec<NftExpr>> {
     let key = frontend_key(selector.is_node_port, selector.clients);
     let pick = [NftExpr::Random { register: VALUE, modulus: selector.size }];
-    let find_in = |set| [NftExpr::Lookup { set, key: KEY, into: Some(VALUE + 1) }];
+    let find_in = |set: &str| [NftExpr::Lookup { set: set.to_owned(), key: KEY, into: Some(VALUE + 1) }];
     let translate = [NftExpr::DestinationNat { address: VALUE + 1, port: VALUE + 2 }];
     let mut rules = Vec::new();
     if selector.masquerade {

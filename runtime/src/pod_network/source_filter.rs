@@ -71,7 +71,7 @@ impl SourceFilter {
             NftExpr::Family { register: address },
             NftExpr::Equal { register: address, value: vec![NFPROTO_IPV4] },
             NftExpr::NetworkHeader { register: address, offset: SOURCE, length: ADDRESS_BYTES as u32 },
-            NftExpr::Lookup { set: ADDRESSES, key: REGISTER, into: None },
+            NftExpr::Lookup { set: ADDRESSES.to_owned(), key: REGISTER, into: None },
             NftExpr::Accept,
         ];
         // With `route_localnet`, a pod could otherwise reach servers on the node's loopback (CVE-2020-8558).

@@ -87,7 +87,7 @@ impl TunnelConfig {
 
     fn fill_table(&self, table: &mut NftTransaction) {
         let address = |offset| NftExpr::NetworkHeader { register: REGISTER, offset, length: 4 };
-        let is_peer = || NftExpr::InSet { set: PEERS.to_owned(), key: REGISTER };
+        let is_peer = || NftExpr::Lookup { set: PEERS.to_owned(), key: REGISTER, into: None };
         let vxlan = |rest: &[NftExpr]| [&match_ports(UDP, PORT..=PORT), rest].concat();
         table.add_address_set(PEERS);
         let peers = self.routes.iter().map(|route| (route.via.octets().to_vec(), ElementValue::Nothing));
