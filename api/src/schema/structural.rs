@@ -161,24 +161,30 @@ impl RegexPattern {
     /// Whether the text contains a match. An invalid expression matches nothing.
     pub fn matches(&self, text: &str) -> bool {
         work::charge(text.len() * 4);
-        RECENT.with_borrow_mut(|recent| {
-            match recent.iter().position(|(known, _)| *known == self.text) {
-                Some(at) => recent.swap(0, at),
-                None => {
-                    work::charge(COMPILATION_WORK);
-                    let Ok(compiled) = compile_regex(&self.text) else { return false };
-                    recent.truncate(MAX_CACHED - 1);
-                    recent.insert(0, (self.text.clone(), compiled));
-                }
-            }
-            recent.first().is_some_and(|(_, compiled)| compiled.is_match(text))
-        })
+        with_cached_regex(&self.text, |regex| regex.is_match(text)).unwrap_or(false)
     }
 }
 
 /// Returns the error of an invalid regular expression.
 pub(crate) fn regex_error(text: &str) -> Option<String> {
-    compile_regex(text).err().map(|error| error.to_string())
+    with_cached_regex(text, |_| ()).err().map(|error| error.to_string())
+}
+
+/// Calls `apply` with a regular expression, which is compiled unless this thread has used it recently.
+fn with_cached_regex<T>(text: &str, apply: impl FnOnce(&Regex) -> T) -> Result<T, regex::Error> {
+    RECENT.with_borrow_mut(|recent| -> Result<T, regex::Error> {
+        let entry: (Box<str>, Regex) = match recent.iter().position(|(known, _)| &**known == text) {
+            Some(at) => recent.remove(at),
+            None => {
+                work::charge(COMPILATION_WORK);
+                (text.into(), compile_regex(text)?)
+            }
+        };
+        let result = apply(&entry.1);
+        recent.truncate(MAX_CACHED - 1);
+        recent.insert(0, entry);
+        Ok(result)
+    })
 }
 
 /// Compiles a regular expression with Go's syntax.

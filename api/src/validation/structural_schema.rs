@@ -146,7 +146,7 @@ fn check_forbidden(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList)
 }
 
 fn check_pattern(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let pattern = text(&schema["pattern"]);
+    let Some(pattern) = schema["pattern"].as_str() else { return };
     if let Some(error) = regex_error(pattern) {
         let detail = format!("must be a valid regular expression, but isn't: {error}");
         errors.invalid(&path.field("pattern"), pattern, detail);
@@ -227,5 +227,31 @@ fn check_constraint(schema: &Value, path: &FieldPath<'_>, allow_type: bool, erro
     }
     if schema["items"].is_object() {
         check_constraint(&schema["items"], &path.field("items"), false, errors);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Map, json};
+
+    use super::*;
+    use crate::work::{self, LimitExceeded};
+
+    /// Checks a schema with 100 properties within a limit that allows for only a few compilations. Returns the number
+    /// of errors.
+    fn check_with_limit(property: impl Fn(usize) -> Value) -> Result<usize, LimitExceeded> {
+        let properties: Map<String, Value> = (0..100).map(|at| (format!("p{at}"), property(at))).collect();
+        let schema = json!({"type": "object", "properties": properties});
+        let mut errors = ErrorList::default();
+        work::limited(200_000, || check(&schema, &FieldPath::root("schema"), &mut errors))?;
+        Ok(errors.0.len())
+    }
+
+    #[test]
+    fn compiles_only_distinct_patterns() {
+        let with_pattern = |number: usize| json!({"type": "string", "pattern": format!("^a{number}$")});
+        assert_eq!(check_with_limit(|_| json!({"type": "string"})), Ok(0));
+        assert_eq!(check_with_limit(|at| with_pattern(at % 3)), Ok(0));
+        assert_eq!(check_with_limit(with_pattern), Err(LimitExceeded));
     }
 }
