@@ -69,20 +69,35 @@ struct Relay {
     is_decrypted: bool,
 }
 
-/// Serves a connection that was accepted on `listener`, until it ends.
+/// Serves a connection that was accepted on `listener`, until it ends or is evicted.
 pub(crate) async fn serve(
     guard: ConnectionGuard,
     stream: std::net::TcpStream,
     listener: SocketAddr,
     peer: IpAddr,
 ) {
+    let evicted = guard.usage.evicted.clone();
+    tokio::select! {
+        biased;
+        () = establish_and_serve(guard, stream, listener, peer) => {}
+        () = evicted.cancelled() => {}
+    }
+}
+
+async fn establish_and_serve(
+    mut guard: ConnectionGuard,
+    stream: std::net::TcpStream,
+    listener: SocketAddr,
+    peer: IpAddr,
+) {
     // On the heap, so that an idle connection does not keep the memory of its handshake.
-    let establish = Box::pin(establish(&guard.state, stream, listener, peer));
+    let establish = Box::pin(establish(&mut guard, stream, listener, peer));
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, establish).await.unwrap_or_else(|it| Err(it.into())) {
         Ok(Some(Established { stream, connection, relay: None })) => {
             serve_http(Arc::new(Client::new(guard, connection)), stream).await;
         }
         Ok(Some(Established { stream, connection, relay: Some(relay) })) => {
+            guard.usage.requests.started.add(1);
             Box::pin(relay.run(&guard.state, &connection, stream)).await;
         }
         Ok(None) => {}
@@ -93,20 +108,25 @@ pub(crate) async fn serve(
     }
 }
 
-/// Makes the handshakes that the listener requires. Returns `None` if the connection was for an ACME challenge.
+/// Makes the handshakes that the listener requires. Returns `None` if the connection is refused, or was for an ACME
+/// challenge.
 async fn establish(
-    state: &State,
+    guard: &mut ConnectionGuard,
     stream: std::net::TcpStream,
     address: SocketAddr,
     mut peer: IpAddr,
 ) -> Result<Option<Established>, BoxError> {
     stream.set_nonblocking(true)?;
     let mut stream = TcpStream::from_std(stream)?;
-    if state.trusted_proxies.sends_proxy_protocol(peer) {
+    if guard.state.trusted_proxies.sends_proxy_protocol(peer) {
         peer = read_proxy_header(&mut stream).await?.unwrap_or(peer);
     }
     let mut connection = Connection { listener: address, peer: peer.into(), tls: None };
-    let snapshot = state.snapshot.load_full();
+    if !guard.admit(connection.peer.address) {
+        guard.state.metrics.refused_connections.add(1);
+        return Ok(None);
+    }
+    let snapshot = guard.state.snapshot.load_full();
     let listener = snapshot.router.listener(address).ok_or("the listener was removed")?;
     if !listener.uses_tls {
         let host = listener.host("").filter(|host| !host.is_http);
@@ -198,7 +218,7 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
         let has_listener =
             client.guard.state.snapshot.load().router.listener(client.connection.listener).is_some();
         match watchdog.check(
-            client.requests.progress(),
+            client.guard.usage.requests.progress(),
             client.writes.progress(),
             is_draining || !has_listener,
         ) {

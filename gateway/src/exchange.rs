@@ -61,7 +61,7 @@ pub(crate) enum Source {
 
 impl Exchange {
     pub(crate) fn begin(client: Arc<Client>, request: &Parts) -> Exchange {
-        client.requests.started.add(1);
+        client.guard.usage.requests.started.add(1);
         Exchange {
             started: Instant::now(),
             request: client.guard.state.access_log.as_ref().map(|_| Box::new(RequestLine::new(request))),
@@ -101,7 +101,7 @@ impl Drop for Exchange {
         self.set_writing(false);
         let (state, route, duration) =
             (&self.client.guard.state, self.route_metrics(), self.started.elapsed());
-        self.client.requests.finished.add(1);
+        self.client.guard.usage.requests.finished.add(1);
         route.record(self.status, self.response_bytes, duration);
         let Some(log) = &state.access_log else { return };
         let entry = Entry {

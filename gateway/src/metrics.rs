@@ -17,6 +17,7 @@ pub(crate) struct Metrics {
     pub(crate) connections: Counter,
     pub(crate) open_connections: Counter,
     pub(crate) refused_connections: Counter,
+    pub(crate) evicted_connections: Counter,
     pub(crate) failed_handshakes: Counter,
     pub(crate) dropped_log_lines: Counter,
     /// Requests that match no route.
@@ -109,8 +110,13 @@ impl Metrics {
             ("open_connections", "Open connections of clients", self.open_connections.get()),
             (
                 "refused_connections_total",
-                "Connections refused for lack of memory",
+                "Connections refused for lack of memory or file descriptors",
                 self.refused_connections.get(),
+            ),
+            (
+                "evicted_connections_total",
+                "Connections closed because their client exceeded its share",
+                self.evicted_connections.get(),
             ),
             (
                 "failed_handshakes_total",

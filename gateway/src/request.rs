@@ -200,13 +200,15 @@ fn timer(deadline: Instant) -> Pin<Box<Sleep>> {
     Box::pin(tokio::time::sleep_until(deadline))
 }
 
-/// Copies bytes between the upgraded connections of a client and a backend. `_client` keeps a draining process running.
-async fn relay_websocket(_client: Arc<Client>, (downstream, upstream): (OnUpgrade, OnUpgrade)) {
+/// Copies bytes between the upgraded connections of a client and a backend. `client` keeps a draining process running.
+async fn relay_websocket(client: Arc<Client>, (downstream, upstream): (OnUpgrade, OnUpgrade)) {
+    let usage = &client.guard.usage;
+    usage.requests.started.add(1);
     let relay = async {
         let (mut downstream, mut upstream) = (TokioIo::new(downstream.await?), TokioIo::new(upstream.await?));
         Ok::<_, BoxError>(tokio::io::copy_bidirectional(&mut downstream, &mut upstream).await?)
     };
-    if let Err(error) = relay.await {
+    if let Some(Err(error)) = usage.evicted.run_until_cancelled(relay).await {
         debug!(%error, "a WebSocket connection has failed");
     }
 }

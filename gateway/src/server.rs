@@ -6,20 +6,22 @@ mod memory;
 mod sandbox;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::os::unix::net;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use gateway_core::client_share::Limits;
+use rustix::process::{Resource, getrlimit};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Mutex;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::access_log::AccessLog;
 use crate::connection;
@@ -27,7 +29,7 @@ use crate::control::{Channel, Command, Launch, SocketDir};
 use crate::snapshot::Snapshot;
 use crate::state::{ConnectionGuard, State};
 use crate::upstream::SWEEP_INTERVAL;
-use memory::MemoryLimit;
+use memory::{MemoryLimit, Pressure};
 
 /// Maximum number of worker threads. With more, connections to backends are reused less often.
 const MAX_WORKERS: usize = 16;
@@ -35,6 +37,10 @@ const MAX_WORKERS: usize = 16;
 const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// Time between checks whether a draining process has connections left.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time between checks whether connections must be evicted. Open connections can grow at the speed of the network.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum time between two warnings about evictions.
+const EVICTION_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Failure to start the gateway process.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +71,8 @@ pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
     let memory = MemoryLimit::new(launch.options.memory_limit, release_memory);
     let memory = memory.map_err(failed("read its memory usage"))?;
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_WORKERS);
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let limits = Limits { memory: memory.limit, descriptors };
     sandbox::enter(&launch)?;
 
     let access_log = launch.options.access_log.map(|_| AccessLog::start()).transpose();
@@ -72,7 +80,7 @@ pub fn serve(argument: String, release_memory: fn()) -> Result<(), ServeError> {
     let workers = (0..threads).map(|_| start_worker()).collect::<Result<_, _>>();
     let server = Arc::new(Server {
         argument,
-        state: Arc::new(State::new(launch.options.trusted_proxies, access_log)),
+        state: Arc::new(State::new(launch.options.trusted_proxies, limits, access_log)),
         workers: workers.map_err(failed("start its threads"))?,
         next_worker: AtomicUsize::new(0),
         memory,
@@ -122,6 +130,7 @@ impl Server {
                 server.state.draining.cancel();
             }
         });
+        tokio::spawn(self.clone().evict_under_pressure());
         let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
         loop {
             tokio::select! {
@@ -144,6 +153,26 @@ impl Server {
         // Leaves time to write the reply to the agent, and the last lines of the access log.
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         Ok(())
+    }
+
+    async fn evict_under_pressure(self: Arc<Self>) {
+        let mut warned_at: Option<Instant> = None;
+        loop {
+            tokio::time::sleep(EVICTION_INTERVAL).await;
+            let evicted = self.state.clients.evict_surplus(self.memory.pressure() != Pressure::None);
+            self.state.metrics.evicted_connections.add(evicted.len() as u64);
+            if let Some(client) = evicted.first()
+                && warned_at.is_none_or(|time| time.elapsed() >= EVICTION_WARNING_INTERVAL)
+            {
+                warned_at = Some(Instant::now());
+                warn!(
+                    "the gateway is short of memory or file descriptors, and limits {} to {} connections and requests; \
+                     if this is a proxy, name it in --gateway-forwarded-headers-from or --gateway-proxy-protocol-from",
+                    client.0,
+                    self.state.clients.limits.share()
+                );
+            }
+        }
     }
 
     async fn execute_commands(self: Arc<Self>, mut channel: Channel) {
@@ -197,12 +226,7 @@ impl Server {
     async fn accept(self: Arc<Self>, socket: Arc<AsyncFd<TcpListener>>, address: SocketAddr) {
         loop {
             match socket.async_io(Interest::READABLE, TcpListener::accept).await {
-                Ok(_) if self.memory.is_nearly_reached() => self.state.metrics.refused_connections.add(1),
-                Ok((stream, peer)) => {
-                    let worker = self.next_worker.fetch_add(1, Ordering::Relaxed) % self.workers.len();
-                    let guard = ConnectionGuard::new(self.state.clone(), worker);
-                    self.workers[worker].spawn(connection::serve(guard, stream, address, peer.ip()));
-                }
+                Ok((stream, peer)) => self.dispatch(stream, address, peer.ip()),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     debug!(%error, %address, "cannot accept a connection");
@@ -211,5 +235,17 @@ impl Server {
             }
             tokio::task::coop::consume_budget().await;
         }
+    }
+
+    /// Passes a new connection to a worker, or closes it for lack of memory.
+    fn dispatch(&self, stream: TcpStream, listener: SocketAddr, peer: IpAddr) {
+        match self.memory.pressure() {
+            Pressure::None => {}
+            Pressure::High => self.state.clients.report_pressure(),
+            Pressure::Critical => return self.state.metrics.refused_connections.add(1),
+        }
+        let worker = self.next_worker.fetch_add(1, Ordering::Relaxed) % self.workers.len();
+        let guard = ConnectionGuard::new(self.state.clone(), worker);
+        self.workers[worker].spawn(connection::serve(guard, stream, listener, peer));
     }
 }

@@ -1,15 +1,17 @@
 //! State that all connections of the gateway process share, and that of one client.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use gateway_core::client_share::{ClientKey, Limits};
 use gateway_core::forwarded::TrustedProxies;
 use gateway_core::plan::Connection;
-use gateway_core::watchdog::Progress;
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
-use crate::metrics::{Counter, Metrics};
+use crate::clients::{Clients, ConnectionId, Operations, Usage};
+use crate::metrics::Metrics;
 use crate::request_body::MirrorBudget;
 use crate::snapshot::Snapshot;
 
@@ -17,6 +19,7 @@ use crate::snapshot::Snapshot;
 pub(crate) struct State {
     pub(crate) snapshot: ArcSwap<Snapshot>,
     pub(crate) trusted_proxies: TrustedProxies,
+    pub(crate) clients: Clients,
     pub(crate) metrics: Metrics,
     pub(crate) access_log: Option<AccessLog>,
     pub(crate) mirror_budget: MirrorBudget,
@@ -29,6 +32,9 @@ pub(crate) struct ConnectionGuard {
     pub(crate) state: Arc<State>,
     /// Index of the thread that serves the connection.
     pub(crate) worker: usize,
+    pub(crate) usage: Arc<Usage>,
+    /// Entry in [`State::clients`], once the client is known.
+    id: Option<ConnectionId>,
 }
 
 /// Connection on which a client sends HTTP requests.
@@ -37,26 +43,23 @@ pub(crate) struct Client {
     pub(crate) connection: Connection,
     /// Child of [`State::draining`]. Checking it takes no lock that other threads use.
     pub(crate) draining: CancellationToken,
-    pub(crate) requests: Operations,
     /// Parts of responses. Each is finished when hyper asks for the next.
     pub(crate) writes: Operations,
-}
-
-/// Counters of a [`Progress`].
-#[derive(Default)]
-pub(crate) struct Operations {
-    pub(crate) started: Counter,
-    pub(crate) finished: Counter,
 }
 
 // === impl State ===
 
 impl State {
     /// Creates the state of a process that has no configuration yet.
-    pub(crate) fn new(trusted_proxies: TrustedProxies, access_log: Option<AccessLog>) -> State {
+    pub(crate) fn new(
+        trusted_proxies: TrustedProxies,
+        limits: Limits,
+        access_log: Option<AccessLog>,
+    ) -> State {
         State {
             snapshot: ArcSwap::default(),
             trusted_proxies,
+            clients: Clients::new(limits),
             metrics: Metrics::default(),
             access_log,
             mirror_budget: MirrorBudget::default(),
@@ -71,12 +74,22 @@ impl ConnectionGuard {
     pub(crate) fn new(state: Arc<State>, worker: usize) -> ConnectionGuard {
         state.metrics.connections.add(1);
         state.metrics.open_connections.add(1);
-        ConnectionGuard { state, worker }
+        ConnectionGuard { state, worker, usage: Arc::default(), id: None }
+    }
+
+    /// Counts the connection towards the share of the client with this address. Returns `false` if it is refused.
+    pub(crate) fn admit(&mut self, address: IpAddr) -> bool {
+        let client = ClientKey::new(address, &self.state.trusted_proxies);
+        self.id = self.state.clients.admit(client, &self.usage);
+        self.id.is_some()
     }
 }
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
+        if let Some(id) = self.id {
+            self.state.clients.remove(id);
+        }
         self.state.metrics.open_connections.subtract(1);
     }
 }
@@ -86,14 +99,6 @@ impl Drop for ConnectionGuard {
 impl Client {
     pub(crate) fn new(guard: ConnectionGuard, connection: Connection) -> Client {
         let draining = guard.state.draining.child_token();
-        Client { guard, connection, draining, requests: Operations::default(), writes: Operations::default() }
-    }
-}
-
-// === impl Operations ===
-
-impl Operations {
-    pub(crate) fn progress(&self) -> Progress {
-        Progress { started: self.started.get(), finished: self.finished.get() }
+        Client { guard, connection, draining, writes: Operations::default() }
     }
 }

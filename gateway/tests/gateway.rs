@@ -8,6 +8,8 @@ mod backend;
 mod fixture;
 #[path = "gateway/lifecycle.rs"]
 mod lifecycle;
+#[path = "gateway/overload.rs"]
+mod overload;
 #[path = "gateway/requests.rs"]
 mod requests;
 #[path = "gateway/tls.rs"]
@@ -56,7 +58,9 @@ fn main() -> ExitCode {
         lifecycle::rollouts_drop_no_request_and_no_websocket,
         lifecycle::crash_refuses_no_connection,
         lifecycle::next_agent_adopts_or_replaces_the_process,
-        lifecycle::connections_are_refused_near_the_memory_limit,
+        overload::connections_are_refused_near_the_memory_limit,
+        overload::connections_of_one_client_do_not_lock_out_others,
+        overload::streams_of_one_client_do_not_lock_out_others,
     ];
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }

@@ -52,7 +52,7 @@ impl TrustedProxies {
         self.proxy_protocol.iter().any(|network| network.contains(&address))
     }
 
-    fn sends_headers(&self, address: IpAddr) -> bool {
+    pub(crate) fn sends_headers(&self, address: IpAddr) -> bool {
         self.forwarded_headers.iter().any(|network| network.contains(&address))
     }
 

@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use gateway_core::client_share::PRESSURE_PERCENT;
 use tracing::warn;
 
 use crate::lock;
@@ -21,14 +22,24 @@ pub(super) struct MemoryLimit {
     /// `/proc/self/statm`, which cannot be opened in the sandbox.
     statm: File,
     release_memory: fn(),
-    /// While connections are refused: the time when memory was last released.
-    released_at: Mutex<Option<Instant>>,
+    /// Previous result of [`MemoryLimit::pressure`], and the time when memory was last released.
+    previous: Mutex<(Pressure, Option<Instant>)>,
+}
+
+/// Usage of memory, relative to the limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pressure {
+    None,
+    /// Each client is limited to its share.
+    High,
+    /// Also, all new connections are refused.
+    Critical,
 }
 
 impl MemoryLimit {
     pub(super) fn new(limit: u64, release_memory: fn()) -> io::Result<MemoryLimit> {
         let statm = File::open("/proc/self/statm")?;
-        Ok(MemoryLimit { limit, statm, release_memory, released_at: Mutex::new(None) })
+        Ok(MemoryLimit { limit, statm, release_memory, previous: Mutex::new((Pressure::None, None)) })
     }
 
     /// Returns the resident memory that no file backs, in bytes.
@@ -41,25 +52,25 @@ impl MemoryLimit {
         resident.saturating_sub(shared) * rustix::param::page_size() as u64
     }
 
-    /// Whether a new connection must be refused.
-    pub(super) fn is_nearly_reached(&self) -> bool {
-        let is_high = || self.used() >= self.limit / 100 * REFUSAL_PERCENT;
-        let mut released_at = lock(&self.released_at);
-        if !is_high() {
-            *released_at = None;
-            return false;
+    /// Returns the current pressure.
+    pub(super) fn pressure(&self) -> Pressure {
+        let measure = || match (self.used() * 100).checked_div(self.limit) {
+            Some(..PRESSURE_PERCENT) => Pressure::None,
+            Some(PRESSURE_PERCENT..REFUSAL_PERCENT) => Pressure::High,
+            _ => Pressure::Critical,
+        };
+        let (previous, released_at) = &mut *lock(&self.previous);
+        let mut pressure = measure();
+        if pressure != Pressure::None && released_at.is_none_or(|time| time.elapsed() >= RELEASE_INTERVAL) {
+            // An idle allocator keeps the memory of closed connections, so the usage would never fall.
+            (self.release_memory)();
+            (pressure, *released_at) = (measure(), Some(Instant::now()));
         }
-        if released_at.is_some_and(|time| time.elapsed() < RELEASE_INTERVAL) {
-            return true;
-        }
-        // An idle allocator keeps the memory of closed connections, so the usage would never fall.
-        (self.release_memory)();
-        let is_still_high = is_high();
-        if released_at.replace(Instant::now()).is_none() && is_still_high {
+        if std::mem::replace(previous, pressure) != pressure && pressure == Pressure::Critical {
             warn!(
                 "the gateway refuses new connections: it uses {REFUSAL_PERCENT}% of its memory; raise --gateway-memory-limit"
             );
         }
-        is_still_high
+        pressure
     }
 }

@@ -15,7 +15,7 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -172,6 +172,13 @@ pub fn http_config(route: Route, endpoints: &[SocketAddr]) -> Config {
 
 pub async fn connect() -> TcpStream {
     TcpStream::connect(ADDRESS).await.unwrap()
+}
+
+/// Connects from the address 127.0.0.`host`.
+pub async fn connect_from(host: u8) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+    socket.connect(ADDRESS.parse().unwrap()).await.unwrap()
 }
 
 /// Sends bytes, and returns what arrives until the connection is closed or reset.

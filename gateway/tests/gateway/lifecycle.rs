@@ -3,7 +3,6 @@
 use std::cell::Cell;
 
 use gateway_core::model::{Config, Protocol};
-use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::backend::Backend;
@@ -147,28 +146,4 @@ pub async fn next_agent_adopts_or_replaces_the_process() {
     };
     tokio::join!(restarts, load(&is_done));
     assert_eq!(*gateway.errors.lock().unwrap(), []);
-}
-
-pub async fn connections_are_refused_near_the_memory_limit() {
-    let backend = Backend::start().await;
-    let mut gateway = Gateway::start(http_config(route("web"), &[backend.address])).await;
-    assert!(is_served().await);
-    gateway.stop_agent().await;
-    gateway.options.memory_limit = (gateway.metric("memory_bytes").await.unwrap() + (8 << 20)) / 4 * 5;
-    gateway.start_agent();
-    until(async || !gateway.processes()[0].exists()).await;
-
-    let (mut websocket, mut hogs) = (WebSocket::open().await, Vec::new());
-    let request = format!("POST /hang HTTP/1.1\r\nhost: a.test\r\nx: {}\r\n\r\n", "x".repeat(30_000));
-    while is_served().await {
-        assert!(hogs.len() < 300, "no connection was refused");
-        let mut stream = connect().await;
-        // Fails if this is the first connection that is refused.
-        stream.write_all(request.as_bytes()).await.ok();
-        hogs.push(stream);
-    }
-    assert!(gateway.metric("refused_connections_total").await > Some(0));
-    websocket.assert_works().await;
-    drop(hogs);
-    until(async || is_served().await).await;
 }

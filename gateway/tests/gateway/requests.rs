@@ -5,7 +5,7 @@ use std::time::Duration;
 use gateway_core::model::{BackendProtocol, Filter, Mirror, Protocol, Retry, Route, Timeouts};
 use http::Request;
 use http_body_util::BodyExt;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 
 use crate::backend::Backend;
 use crate::fixture::*;
@@ -165,11 +165,7 @@ pub async fn proxy_protocol_only_from_configured_addresses() {
     let mut gateway = Gateway::new(http_config(route("web"), &[backend.address]));
     gateway.options.trusted_proxies.proxy_protocol.push("127.0.0.2/32".parse().unwrap());
     let _gateway = gateway.started().await;
-    let from_proxy = async || {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
-        socket.connect(ADDRESS.parse().unwrap()).await.unwrap()
-    };
+    let from_proxy = async || connect_from(2).await;
     let request = format!("PROXY TCP4 192.0.2.7 127.0.0.1 1 80\r\n{}", get("a.test", "/"));
     assert!(exchange(from_proxy().await, &request).await.contains("echo-x-forwarded-for: 192.0.2.7\r\n"));
     assert_eq!(exchange(from_proxy().await, &get("a.test", "/")).await, "");
