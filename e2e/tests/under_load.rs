@@ -1,0 +1,58 @@
+//! Autoscaling, drains, rollouts and gateway crashes while clients send requests at a fixed rate.
+//!
+//! The measurements are ignored unless they are requested; see `docs/contributing/setup-and-tests.md`.
+
+#[path = "under_load/autoscaling.rs"]
+mod autoscaling;
+#[path = "under_load/backend.rs"]
+mod backend;
+#[path = "under_load/disruptions.rs"]
+mod disruptions;
+#[path = "under_load/load.rs"]
+mod load;
+#[path = "under_load/protocol.rs"]
+mod protocol;
+#[path = "under_load/workload.rs"]
+mod workload;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use e2e::harness::{self, test_or_ignore};
+use libtest_mimic::Arguments;
+
+use disruptions::Counts;
+
+fn main() -> Result<ExitCode> {
+    // This executable is also the program of the pods, with the commands that `e2e::image::pack` expects.
+    match std::env::args().nth(1).as_deref() {
+        Some("maps") => print!("{}", std::fs::read_to_string("/proc/self/maps")?),
+        Some("serve") => backend::serve()?,
+        _ => return run_tests(),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn run_tests() -> Result<ExitCode> {
+    let mut arguments = Arguments::from_args();
+    arguments.test_threads = Some(1);
+    let missing = harness::missing(true);
+    if missing.is_none() {
+        harness::isolate()?;
+    }
+    let missing = missing.as_deref();
+    let measurement = missing.or(Some("measurement: run it with --ignored"));
+    let tests = vec![
+        test_or_ignore("ingress_survives_each_disruption", measurement, || {
+            disruptions::through_ingress(100, Counts { rollouts: 1, drains: 1, reloads: 1, crashes: 1 })
+        }),
+        test_or_ignore("ingress_survives_many_disruptions", measurement, || {
+            disruptions::through_ingress(1000, Counts { rollouts: 50, drains: 10, reloads: 10, crashes: 3 })
+        }),
+        test_or_ignore("service_survives_draining_all_nodes", measurement, || {
+            disruptions::through_service(1000)
+        }),
+        test_or_ignore("replicas_settle_after_a_load_step", measurement, autoscaling::load_step),
+    ];
+    Ok(libtest_mimic::run(&arguments, tests).exit_code())
+}
