@@ -22,8 +22,8 @@ use crate::tunnel::TunnelRegistry;
 
 /// Timeout of a request to an agent. Nodes that exceed it are omitted.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a response is cached. Agents measure less often than this.
-const CACHE_TTL: Duration = Duration::from_secs(5);
+/// How long a response is cached. It delays autoscalers, so it is well below the interval at which agents measure.
+const CACHE_TTL: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent requests to agents.
 const MAX_CONCURRENT_REQUESTS: usize = 64;
 /// Maximum size of an agent's response.

@@ -16,8 +16,9 @@ use crate::pod_manager::PodManager;
 use crate::{container_log, machine};
 
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval of resource usage samples.
-const STATS_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval of resource usage samples. After a change in load, an autoscaler needs up to three: one that shows the change,
+/// one in which the added pods start, and one that measures them.
+const STATS_INTERVAL: Duration = Duration::from_secs(5);
 /// Volumes are updated every this many housekeeping intervals.
 const VOLUME_UPDATE_ROUNDS: u32 = 6;
 /// Images are garbage-collected every this many housekeeping intervals.
