@@ -4,6 +4,7 @@ mod api;
 mod baseline;
 mod custom_resources;
 mod load;
+mod network;
 mod nodes;
 mod process;
 mod report;
@@ -88,6 +89,14 @@ enum Benchmark {
         #[arg(long, default_value_t = 50)]
         kills: usize,
     },
+    /// Requests with TLS through the gateway, and memory of idle connections, compared with nginx and HAProxy. Needs root
+    /// and h2load.
+    Gateway(network::Rounds),
+    /// Requests between two pods through a Service, compared with the address of the pod. Needs root and h2load.
+    Service(network::Rounds),
+    /// Backend of the gateway and the Service, started by other benchmarks.
+    #[command(hide = true)]
+    BackendServer,
     /// One store member, started by other benchmarks.
     #[command(hide = true)]
     StoreMember(store_bench::member::Arguments),
@@ -123,6 +132,7 @@ async fn main() -> anyhow::Result<()> {
     let port = arguments.port;
     let rows = match arguments.benchmark {
         Benchmark::BaselineServer { folder } => return baseline::serve(&folder).await,
+        Benchmark::BackendServer => return network::backend::serve().await,
         Benchmark::StoreMember(arguments) => return store_bench::member::run(arguments).await,
         Benchmark::Store { seconds, only, rounds } => {
             store_bench::measure::run(seconds, &only, rounds).await?
@@ -131,6 +141,8 @@ async fn main() -> anyhow::Result<()> {
         Benchmark::Failover { kills } => store_bench::failover::run(kills).await?,
         Benchmark::Baseline(requests) => api::baseline(requests.counts()).await?,
         Benchmark::Api(requests) => api::api(requests.counts(), port).await?,
+        Benchmark::Gateway(length) => network::gateway::run(port, length).await?,
+        Benchmark::Service(length) => network::service::run(port, length).await?,
         Benchmark::Startup => nodes::startup_and_idle(port).await?,
         Benchmark::Pods => nodes::pods(port).await?,
         Benchmark::CustomResources { definitions, objects } => {
