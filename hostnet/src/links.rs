@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::RawFd;
 use std::path::Path;
 
-use futures::TryStreamExt;
+use futures::{TryStream, TryStreamExt};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkLayerType};
@@ -64,6 +64,8 @@ pub struct VethEnd<'a> {
 pub struct Netlink {
     handle: Handle,
     task: tokio::task::JoinHandle<()>,
+    /// Held during a dump: the kernel refuses a second one on the same socket with `EBUSY`.
+    dumping: tokio::sync::Mutex<()>,
 }
 
 impl Drop for Netlink {
@@ -90,13 +92,19 @@ impl Netlink {
     pub fn in_current_namespace(runtime: &tokio::runtime::Handle) -> io::Result<Netlink> {
         let _context = runtime.enter();
         let (connection, handle, _) = rtnetlink::new_connection()?;
-        Ok(Netlink { handle, task: runtime.spawn(connection) })
+        Ok(Netlink { handle, task: runtime.spawn(connection), dumping: tokio::sync::Mutex::default() })
+    }
+
+    /// Sends a dump request when no other one is running, and collects its messages.
+    async fn dump<S: TryStream>(&self, send: impl FnOnce() -> S) -> Result<Vec<S::Ok>, S::Error> {
+        let _dumping = self.dumping.lock().await;
+        send().try_collect().await
     }
 
     /// Returns all links.
     pub async fn links(&self) -> Result<Vec<Link>, NetError> {
         let messages: Vec<_> =
-            self.handle.link().get().execute().try_collect().await.map_err(NetError::of("list links"))?;
+            self.dump(|| self.handle.link().get().execute()).await.map_err(NetError::of("list links"))?;
         Ok(messages
             .iter()
             .filter_map(|message| {
@@ -213,7 +221,7 @@ impl Netlink {
     /// Returns the IPv4 networks configured on all links, with the link's index.
     pub async fn addresses(&self) -> Result<Vec<(u32, Ipv4Net)>, NetError> {
         let failed = NetError::of::<rtnetlink::Error>("list addresses");
-        let messages: Vec<_> = self.handle.address().get().execute().try_collect().await.map_err(failed)?;
+        let messages: Vec<_> = self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
         let network = |attributes: &[AddressAttribute], prefix: u8| {
             attributes.iter().find_map(|attribute| match attribute {
                 AddressAttribute::Address(IpAddr::V4(ip)) => {
@@ -232,15 +240,8 @@ impl Netlink {
     pub async fn set_only_address(&self, index: u32, ip: Ipv4Addr, prefix: u8) -> Result<(), NetError> {
         let failed = || NetError::of::<rtnetlink::Error>(format!("set address {ip}"));
         self.add_address(index, ip, prefix).await?;
-        let present: Vec<_> = self
-            .handle
-            .address()
-            .get()
-            .set_link_index_filter(index)
-            .execute()
-            .try_collect()
-            .await
-            .map_err(failed())?;
+        let request = self.handle.address().get().set_link_index_filter(index);
+        let present = self.dump(|| request.execute()).await.map_err(failed())?;
         for message in present.into_iter().filter(|message| message.header.family == AddressFamily::Inet) {
             let wanted = AddressAttribute::Address(IpAddr::V4(ip));
             if !(message.attributes.contains(&wanted) && message.header.prefix_len == prefix) {
@@ -361,8 +362,7 @@ impl Netlink {
     /// Returns the IPv4 routes of all tables.
     async fn all_routes(&self) -> Result<Vec<RouteMessage>, NetError> {
         let filter = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let routes = self.handle.route().get(filter).execute();
-        routes.try_collect().await.map_err(NetError::of("list routes"))
+        self.dump(|| self.handle.route().get(filter).execute()).await.map_err(NetError::of("list routes"))
     }
 
     async fn add(&self, route: RouteMessage, what: &str) -> Result<bool, NetError> {
@@ -423,4 +423,18 @@ fn unreachable(network: Ipv4Net, metric: u32) -> RouteMessage {
         .kind(RouteType::Unreachable)
         .priority(metric)
         .build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_dumps_succeed() {
+        let netlink = Netlink::open(None).unwrap();
+        let dumps = (0..50).map(|_| async {
+            tokio::try_join!(netlink.links(), netlink.addresses(), netlink.route_destinations())
+        });
+        futures::future::try_join_all(dumps).await.unwrap();
+    }
 }

@@ -22,8 +22,8 @@ pub struct EthernetLink {
 impl Netlink {
     /// Returns the index of the link that has an address.
     pub async fn link_with_address(&self, ip: Ipv4Addr) -> Result<Option<u32>, NetError> {
-        let found = self.handle.address().get().set_address_filter(IpAddr::V4(ip)).execute();
-        let found: Vec<_> = found.try_collect().await.map_err(NetError::of("list addresses"))?;
+        let request = self.handle.address().get().set_address_filter(IpAddr::V4(ip));
+        let found = self.dump(|| request.execute()).await.map_err(NetError::of("list addresses"))?;
         Ok(found.first().map(|message| message.header.index))
     }
 
