@@ -23,7 +23,6 @@ use tokio_rustls::server::StartHandshake;
 use tracing::debug;
 
 use crate::access_log::Entry;
-use crate::batched::Batched;
 use crate::metrics::RouteMetrics;
 use crate::snapshot::Snapshot;
 use crate::state::{Client, ConnectionGuard, State};
@@ -157,11 +156,7 @@ async fn establish(
     let client_validation = terminator.client_validation.clone();
     connection.tls = Some(Handshake { hostname: host.hostname.clone(), client_validation });
     let stream = StartHandshake::from_parts(accepted, stream).into_stream(config).await?;
-    let stream: Box<dyn Stream> = match stream.get_ref().1.alpn_protocol() {
-        Some(b"h2") => Box::new(Batched::new(stream)),
-        _ => Box::new(stream),
-    };
-    Ok(Some(Established { stream, connection, relay }))
+    Ok(Some(Established { stream: Box::new(stream), connection, relay }))
 }
 
 /// Reads the header of the PROXY protocol, and returns the address of the client if it has one.

@@ -11,7 +11,6 @@
 //! 4. `upstream` selects an endpoint, and sends the request on a connection from its pool.
 
 mod access_log;
-mod batched;
 mod clients;
 mod connection;
 mod control;

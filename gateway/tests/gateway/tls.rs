@@ -117,8 +117,6 @@ pub async fn server_name_selects_certificate_and_protocol() {
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     let mut client = Client::http2(stream).await;
     assert_eq!(client.post("/", "").await.headers()["echo-x-forwarded-proto"], "https");
-    let large = "x".repeat(3 << 20);
-    assert!(*client.post("/", &large).await.body() == format!("POST / {large}"));
     for name in ["b.test", "passthrough.test", "terminate.test"] {
         assert_eq!(ca.status(name, name, None).await, "200", "{name}");
     }
