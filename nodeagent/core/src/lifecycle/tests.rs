@@ -3,6 +3,7 @@
 mod eviction;
 mod logs;
 mod restart_rules;
+mod terminal_phase;
 mod volumes;
 
 use std::collections::BTreeMap;
