@@ -14,6 +14,8 @@ use client::{Client, InformerFactory, ListScope};
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxId, SandboxStatus};
 use futures::StreamExt;
 use jiff::Timestamp;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::lifecycle::{NodeSettings, PodAction, PodEvent, PodStateMachine, RuntimePodStatus};
 use nodeagent_core::node_status::NodeHealth;
@@ -242,7 +244,7 @@ fn exits_by_itself(pod: &Pod, container: &str) -> bool {
     let mut init = pod::init_containers(pod).iter();
     match init.find(|it| it.name == container) {
         Some(init) => !pod::is_sidecar(init),
-        None => pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == "Job"),
+        None => pod.metadata.owner_references.iter().flatten().any(|owner| owner.kind == Job::KIND),
     }
 }
 

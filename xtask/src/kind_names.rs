@@ -8,10 +8,10 @@ use crate::sources::{self, Source};
 /// Folder with one file per kind.
 const KINDS: &str = "api/src/kinds/";
 
-/// Crates that are checked.
-const CHECKED: &[&str] = &["api/src/", "apiserver/core/src/", "apiserver/src/"];
+/// Parts of the paths of tests and tools, which are not checked.
+const TESTS: &[&str] = &["e2e/", "xtask/", "/tests/", "/tests.rs", "/fake_cluster"];
 
-/// Files that may compare names, with the reason.
+/// Files and folders that may compare names, with the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("api/src/quota/scope.rs", "the names of scopes look like kinds"),
     ("apiserver/core/src/admission/limit_ranger.rs", "the types of limits look like kinds"),
@@ -21,15 +21,18 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("apiserver/core/src/cluster_state/admission_policies.rs", "the index reads storage keys"),
     ("apiserver/core/src/cluster_state/rbac.rs", "the index reads storage keys, and rules name resources"),
     ("apiserver/core/src/request/path.rs", "the paths of namespaced objects contain `namespaces`"),
+    ("controller/core/src/gateway/gateway_api/address.rs", "a type of addresses looks like a kind"),
+    ("kubectl/src/", "like kubectl, commands know kinds from discovery, and name those that they support"),
+    ("nodeagent/src/server/auth.rs", "the kubelet API has the path `/pods`"),
+    ("scheduler/core/src/resources.rs", "nodes have the resource `pods`"),
 ];
 
 /// Returns all violations, one line each.
 pub fn check(sources: &[Source]) -> Vec<String> {
     let names = names(sources);
     let is_checked = |path: &str| {
-        let is_exception = EXCEPTIONS.iter().any(|(exception, _)| path == *exception);
-        CHECKED.iter().any(|folder| path.starts_with(folder))
-            && !(path.starts_with(KINDS) || path.ends_with("/tests.rs") || is_exception)
+        let is_exception = EXCEPTIONS.iter().any(|(exception, _)| path.starts_with(exception));
+        !(path.starts_with(KINDS) || TESTS.iter().any(|part| path.contains(part)) || is_exception)
     };
     let checked = sources.iter().filter(|source| is_checked(&source.path));
     checked.flat_map(|source| violations(source, &names)).collect()
@@ -54,7 +57,7 @@ fn violations(source: &Source, names: &BTreeSet<&str>) -> Vec<String> {
         let name = compared_literals(line).into_iter().find(|literal| names.contains(literal))?;
         let path = &source.path;
         Some(format!(
-            "{path}:{number}: compares with {name:?}: add a field to the kind, or use its constant in api::kinds"
+            "{path}:{number}: compares with {name:?}: add a field to the kind, or use its constant or type"
         ))
     });
     compared.collect()
@@ -115,8 +118,8 @@ if version == "v1" {}
         let names = names(&sources);
         assert!(names.len() > 100, "{names:?}");
         for (path, _) in EXCEPTIONS {
-            let source = sources.iter().find(|source| source.path == *path).expect(path);
-            assert!(!violations(source, &names).is_empty(), "{path} needs no exception");
+            let mut excepted = sources.iter().filter(|source| source.path.starts_with(path));
+            assert!(excepted.any(|source| !violations(source, &names).is_empty()), "{path} needs no exception");
         }
     }
 }

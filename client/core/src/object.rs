@@ -215,6 +215,11 @@ impl RestMapping {
         }
     }
 
+    /// Returns whether this is the resource of a type, in any version.
+    pub fn is<K: k8s_openapi::Resource>(&self) -> bool {
+        self.group == K::GROUP && self.plural == K::URL_PATH_SEGMENT
+    }
+
     /// Returns a resource that is known only at run time.
     pub fn new(
         group: impl Into<String>,

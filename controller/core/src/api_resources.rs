@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::api::{core, events};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 
@@ -92,7 +93,7 @@ impl ApiResources {
         if is_preferred_version && can("delete") && can("list") {
             self.deletable.push(resource.clone());
             // Events expire on their own.
-            if can("watch") && resource.plural != "events" {
+            if can("watch") && !resource.is::<core::v1::Event>() && !resource.is::<events::v1::Event>() {
                 self.watchable.push(resource.clone());
             }
         }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use api::rbac::Rule;
 use jiff::Timestamp;
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
@@ -96,9 +97,9 @@ impl Controller for DeploymentController {
 
 /// Returns the Deployment with the strategy `Recreate` that waits for a pod to finish.
 fn recreating_deployment(change: &Change<Pod>) -> Option<Key> {
-    let set = controller_ref(&change.object.metadata).filter(|owner| owner.kind == "ReplicaSet")?;
+    let set = controller_ref(&change.object.metadata).filter(|owner| owner.kind == ReplicaSet::KIND)?;
     let set = change.cache.named::<ReplicaSet>(namespace(&**change.object), &set.name)?;
-    let owner = controller_ref(&set.metadata).filter(|owner| owner.kind == "Deployment")?;
+    let owner = controller_ref(&set.metadata).filter(|owner| owner.kind == Deployment::KIND)?;
     let key = Key::new(namespace(&**set), owner.name.as_str());
     let strategy = change.cache.get::<Deployment>(&key)?.spec.strategy.as_ref()?;
     (strategy.type_.as_deref() == Some("Recreate")).then_some(key)

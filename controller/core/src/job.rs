@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
@@ -189,7 +190,7 @@ fn is_orphan(cache: &Cache, pod: &Pod) -> bool {
     is_tracked(pod)
         && controller_ref(&pod.metadata).is_none_or(|owner| {
             let job = cache.named::<Job>(namespace(pod), &owner.name).filter(|job| uid(&***job) == owner.uid);
-            (owner.api_version == "batch/v1" && owner.kind == "Job")
+            (owner.api_version == Job::API_VERSION && owner.kind == Job::KIND)
                 && job.is_none_or(|job| is_managed(job) && finished_condition(job).is_some())
         })
 }

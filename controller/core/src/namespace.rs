@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::rbac::Rule;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
+use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 
@@ -121,8 +121,8 @@ fn reconcile(
         return plan;
     }
     // Delete pods first: they may need other objects while they stop.
-    let pods_left = remaining.iter().any(|remaining| is_pods(remaining.resource));
-    let to_delete = remaining.iter().filter(|remaining| !pods_left || is_pods(remaining.resource));
+    let pods_left = remaining.iter().any(|remaining| remaining.resource.is::<Pod>());
+    let to_delete = remaining.iter().filter(|remaining| !pods_left || remaining.resource.is::<Pod>());
     plan.push_parallel(to_delete.flat_map(delete_objects).collect());
     let conditions = conditions(namespace, discovery, &failures, &remaining, now);
     plan.reasons.extend(
@@ -135,10 +135,6 @@ fn reconcile(
     }
     plan.requeue_at(after(now, RETRY_SECONDS));
     plan
-}
-
-fn is_pods(resource: &RestMapping) -> bool {
-    resource.group.is_empty() && resource.plural == "pods"
 }
 
 fn delete_objects<'a>(remaining: &'a RemainingObjects<'a>) -> impl Iterator<Item = PlannedWrite> + 'a {

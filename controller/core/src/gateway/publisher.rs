@@ -80,7 +80,7 @@ impl Publisher {
 
     /// Returns the keys to reconcile after a change of any object.
     pub fn keys(&self, change: &MetadataChange<'_>) -> Vec<Key> {
-        let is_published = change.resource.plural == "secrets"
+        let is_published = change.resource.is::<Secret>()
             && change.object.namespace == NAMESPACE
             && change.object.name.starts_with(self.prefix);
         if self.tls.record_change(change) || is_published { only_key() } else { Vec::new() }

@@ -47,7 +47,7 @@ pub struct TlsReader {
 impl TlsCache {
     /// Records a change. Returns whether the object is in use.
     pub fn record_change(&self, change: &MetadataChange<'_>) -> bool {
-        if !matches!(&*change.resource.plural, "secrets" | "configmaps") {
+        if !change.resource.is::<Secret>() && !change.resource.is::<ConfigMap>() {
             return false;
         }
         let key = Key::new(change.object.namespace, change.object.name);
@@ -75,7 +75,7 @@ impl TlsCache {
         let mut entries = self.0.lock();
         for (object, content) in entries.contents.iter_mut().filter(|(_, content)| content.is_none()) {
             let parsed = match results.get(&LiveRead::GetObject(object.clone())) {
-                Some(LiveReadResult::Document(document)) if object.resource.kind == "Secret" => {
+                Some(LiveReadResult::Document(document)) if object.resource.is::<Secret>() => {
                     key_pair(document)
                 }
                 Some(LiveReadResult::Document(document)) => ca_bundle(document),

@@ -10,6 +10,7 @@ use k8s_openapi::api::autoscaling::v2::{
     self, CrossVersionObjectReference, MetricIdentifier, MetricSpec, MetricStatus, MetricTarget,
     MetricValueStatus,
 };
+use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 
@@ -111,7 +112,7 @@ impl<'a> Metric<'a> {
                 let resource = resource_of(object, resources)?;
                 let object = match (&*resource.group, &*resource.plural) {
                     // Always the autoscaler's own namespace.
-                    ("", "namespaces") => "metrics".to_owned(),
+                    _ if resource.is::<Namespace>() => "metrics".to_owned(),
                     ("", plural) => format!("{plural}/{}", escape(&object.name)),
                     (group, plural) => format!("{plural}.{group}/{}", escape(&object.name)),
                 };

@@ -4,6 +4,7 @@ use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER
 use client_core::local_volume::{DRIVER, PLACEMENT, Placement, Request, encode};
 use client_core::object::Object as _;
 use client_core::storage;
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
@@ -120,7 +121,7 @@ fn data_source<'a>(
         (None, Some(source)) => (&source.api_group, &source.kind, None, &source.name),
         (None, None) => return Ok(None),
     };
-    if kind != "PersistentVolumeClaim"
+    if kind != PersistentVolumeClaim::KIND
         || group.as_deref().is_some_and(|group| !group.is_empty())
         || namespace.is_some_and(|namespace| namespace != claim.namespace())
     {

@@ -2,6 +2,7 @@
 //!
 //! The retention policy (KEP-1847) only sets the owner of a claim. The garbage collector deletes it with its owner.
 
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::json;
@@ -44,7 +45,7 @@ pub(super) fn blocker(state: &SetState, ordinal: i64) -> Option<Blocker> {
     let pod = state.pod_name(ordinal);
     let claim = of_ordinal(state, ordinal).into_iter().filter_map(|claim| claim.stored).find(|claim| {
         let mut owners = claim.metadata.owner_references.iter().flatten();
-        is_terminating(*claim) || owners.any(|owner| owner.kind == "Pod" && owner.name == pod)
+        is_terminating(*claim) || owners.any(|owner| owner.kind == Pod::KIND && owner.name == pod)
     })?;
     Some(Blocker::normal(
         "ClaimTerminating",

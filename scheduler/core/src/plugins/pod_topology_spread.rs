@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
+use k8s_openapi::Resource as _;
 use api::selector::LabelSelector;
 use client_core::component;
 use client_core::object::controller_of;
-use k8s_openapi::api::core::v1::{PodSpec, TopologySpreadConstraint};
+use k8s_openapi::api::core::v1::{PodSpec, ReplicationController, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::{Candidate, Plugin, SchedulingCycle};
@@ -233,7 +235,7 @@ impl SpreadConstraint {
     /// pod belongs to no such workload.
     fn default_for_replicas(meta: &ObjectMeta, namespace: &str, labels: &Labels) -> Option<Self> {
         let owner = controller_of(meta)?;
-        if !matches!(&*owner.kind, "ReplicaSet" | "StatefulSet" | "ReplicationController") {
+        if ![ReplicaSet::KIND, StatefulSet::KIND, ReplicationController::KIND].contains(&&*owner.kind) {
             return None;
         }
         let common =
