@@ -119,7 +119,10 @@ if version == "v1" {}
         assert!(names.len() > 100, "{names:?}");
         for (path, _) in EXCEPTIONS {
             let mut excepted = sources.iter().filter(|source| source.path.starts_with(path));
-            assert!(excepted.any(|source| !violations(source, &names).is_empty()), "{path} needs no exception");
+            assert!(
+                excepted.any(|source| !violations(source, &names).is_empty()),
+                "{path} needs no exception"
+            );
         }
     }
 }

@@ -52,6 +52,14 @@ enum FailureKind {
     Disruption,
 }
 
+/// Terminal phase that a pod has had in the API, with its explanation.
+#[derive(Debug)]
+struct TerminalPhase {
+    phase: String,
+    reason: Option<String>,
+    message: Option<String>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sandbox {
     status: SandboxStatus,
@@ -69,6 +77,10 @@ pub struct PodStateMachine {
     /// Whether the pod was removed from the API.
     removed_from_api: bool,
     failure: Option<PodFailure>,
+    /// First terminal phase in the API. It is remembered, because a patch that was in flight can overwrite it.
+    terminal_phase: Option<Box<TerminalPhase>>,
+    /// Whether the pod had finished before this agent process saw it. Its status then stays as it is.
+    had_finished: bool,
     volumes: RetryState,
     /// Whether the volumes were set up once. Later updates do not delay containers.
     has_volumes: bool,
@@ -113,6 +125,16 @@ pub struct PodStateMachine {
     wake: Option<Timestamp>,
 }
 
+// === impl TerminalPhase ===
+
+impl TerminalPhase {
+    fn of(pod: &Pod) -> Option<Box<Self>> {
+        let status = pod::status(pod);
+        let phase = status.phase.as_ref().filter(|_| pod::is_terminal(pod))?.clone();
+        Some(Box::new(Self { phase, reason: status.reason.clone(), message: status.message.clone() }))
+    }
+}
+
 // === impl PodStateMachine ===
 
 impl PodStateMachine {
@@ -121,6 +143,8 @@ impl PodStateMachine {
         let started_at = pod::status(&pod).start_time.as_ref().map_or(now, |time| time.0);
         let containers = container::managed_containers(&pod);
         Self {
+            terminal_phase: TerminalPhase::of(&pod),
+            had_finished: pod::is_terminal(&pod),
             pod,
             settings,
             state: PodWorkerState::Restoring,
@@ -315,6 +339,7 @@ impl PodStateMachine {
             && (old.labels != new.labels
                 || old.annotations != new.annotations
                 || old.generation != new.generation);
+        self.terminal_phase = self.terminal_phase.take().or_else(|| TerminalPhase::of(&pod));
         self.pod = pod;
     }
 

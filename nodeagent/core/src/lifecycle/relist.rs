@@ -96,8 +96,9 @@ impl PodStateMachine {
                 managed.update_readiness();
             }
         }
-        self.state =
-            if pod::is_terminal(&pod) { PodWorkerState::Terminated } else { PodWorkerState::Syncing };
+        // Containers that still run get their grace period.
+        self.had_finished &= !self.containers.iter().any(|managed| managed.is_running());
+        self.state = if self.had_finished { PodWorkerState::Terminated } else { PodWorkerState::Syncing };
     }
 
     /// Marks the containers of a lost sandbox as exited, whatever the runtime reports.

@@ -28,11 +28,7 @@ impl PodStateMachine {
         {
             return;
         }
-        if pod::is_terminal(&self.pod)
-            && self.state == PodWorkerState::Terminated
-            && self.acknowledged.is_none()
-            && !has_running_container(pod::status(&self.pod))
-        {
+        if self.had_finished && self.state == PodWorkerState::Terminated {
             self.reported = true;
             return;
         }
@@ -91,12 +87,12 @@ impl PodStateMachine {
             status.reason = Some(failure.reason.clone());
             status.message = Some(failure.message.clone());
             if failure.kind == super::FailureKind::Rejected {
-                status.phase = Some(self.terminal_phase_in_api().unwrap_or("Failed").into());
+                status.phase = Some(self.terminal_phase.as_ref().map_or("Failed", |it| &it.phase).into());
                 return status;
             }
-        } else if self.terminal_phase_in_api().is_some() {
-            status.reason.clone_from(&pod::status(&self.pod).reason);
-            status.message.clone_from(&pod::status(&self.pod).message);
+        } else if let Some(terminal) = &self.terminal_phase {
+            status.reason.clone_from(&terminal.reason);
+            status.message.clone_from(&terminal.message);
         }
         self.set_addresses(&mut status);
         let statuses = |roles: &[ContainerType]| -> Vec<ApiStatus> {
@@ -146,15 +142,11 @@ impl PodStateMachine {
         )
     }
 
-    fn terminal_phase_in_api(&self) -> Option<&str> {
-        pod::status(&self.pod).phase.as_deref().filter(|_| pod::is_terminal(&self.pod))
-    }
-
     /// Returns `status.phase`. A pod never leaves a terminal phase, whoever has set it (`generateAPIPodStatus` in the
     /// kubelet).
     fn phase(&self) -> &str {
-        if let Some(phase) = self.terminal_phase_in_api() {
-            return phase;
+        if let Some(terminal) = &self.terminal_phase {
+            return &terminal.phase;
         }
         if self.is_terminal() {
             let failed = self.failure.is_some()
@@ -406,11 +398,6 @@ impl PodStateMachine {
 pub(super) fn container_id(instance: &Instance) -> Option<String> {
     let id = &instance.status.id.0;
     (!id.is_empty()).then(|| format!("orlop://{id}"))
-}
-
-fn has_running_container(status: &PodStatus) -> bool {
-    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    containers.any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
 }
 
 fn waiting_state(reason: &str, message: String) -> ApiState {
