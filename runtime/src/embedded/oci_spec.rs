@@ -369,11 +369,13 @@ fn mounts(
     }));
     let mut volumes: Vec<_> = config.mounts.iter().collect();
     // Mount parent directories before volumes inside them.
-    volumes.sort_by_key(|mount| mount.container_path.components().count());
+    volumes.sort_by_key(|mount| normalize(&mount.container_path).components().count());
     for volume in volumes {
-        let destination = match normalize(&volume.container_path).strip_prefix("/dev") {
+        // After a link of the image, `..` would lead to another directory than the one that was checked.
+        let path = normalize(&volume.container_path);
+        let destination = match path.strip_prefix("/dev") {
             Ok(rest) if host_dev(config).is_some() => Path::new(bundle::HOST_DEV).join(rest),
-            _ => volume.container_path.clone(),
+            _ => path.clone(),
         };
         // The mount points of other volumes are created in it first.
         let read_only = volume.read_only && destination != Path::new(bundle::HOST_DEV);

@@ -213,11 +213,26 @@ async fn link_in_volume(fixture: &mut RuntimeFixture) -> Outcome {
 async fn cgroups(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
     let (_, id) = start(node, fixture.pod(), fixture.container(&["sleep"])).await?;
+    check_cgroups_are_read_only(fixture, &id).await?;
+    // A volume at /sys hides the cgroups. This path only looks like /sys if the link is not followed.
+    let mut config = fixture.container(&["sleep"]);
+    config.mounts = vec![volume(&new_dir(fixture, "sys")?, "/link/../sys")];
+    let files = [("/a/b/file", Entry::Link("missing")), ("/link", Entry::Link("/a/b"))];
+    let id = start_hostile(fixture, fixture.pod(), config, &files).await?;
+    for file in ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"] {
+        let error = exec_workload(&fixture.nodes[0], &id, &["write", file, "1073741824"]).await?;
+        check_contains(file, &error, "No such file")?;
+    }
+    Ok(())
+}
+
+async fn check_cgroups_are_read_only(fixture: &RuntimeFixture, id: &ContainerId) -> Outcome {
+    let node = &fixture.nodes[0];
     let mut refused = 0;
     for file in ["memory.max", "cgroup.procs", "memory/memory.limit_in_bytes", "memory/release_agent", "new"]
     {
         let path = format!("/sys/fs/cgroup/{file}");
-        let error = exec_workload(node, &id, &["write", &path, "0"]).await?;
+        let error = exec_workload(node, id, &["write", &path, "0"]).await?;
         refused += usize::from(error.contains("Read-only"));
         check_equal(file, error.is_empty(), false)?;
     }
