@@ -25,7 +25,7 @@ use nodeagent_core::{env, pod, pod_fields, qos, security_context};
 use crate::context::KubeletContext;
 use crate::image_manager::ImageManager;
 use crate::pod_worker::{ActionExecutor, EventQueue};
-use crate::{container_log, endpoint_drain, prober, userns_manager, volumes};
+use crate::{container_file, container_log, endpoint_drain, prober, userns_manager, volumes};
 
 pub(crate) use status_writer::{delete_pod, patch_status};
 
@@ -205,7 +205,11 @@ impl KubeletContext {
             if mounts.iter().any(|it| it.container_path == std::path::Path::new(container_path)) {
                 continue;
             }
-            std::fs::write(&host_path, content)?;
+            match container_file::write(&host_path, content.as_bytes()) {
+                // A running container of the pod has a lease on the file, so it was written for this sandbox.
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
+                written => written?,
+            }
             mounts.push(Mount {
                 host_path,
                 image: None,

@@ -3,6 +3,7 @@
 pub mod agent;
 mod certificate_manager;
 mod config;
+mod container_file;
 mod container_log;
 mod context;
 mod device_manager;

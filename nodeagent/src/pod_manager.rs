@@ -1,7 +1,6 @@
 //! Pod manager: starts a worker for each pod of the node, and passes it changes from the API and the container runtime.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -264,10 +263,7 @@ impl PodManager {
         };
         let path = self.node.termination_message_path(pod, &status.name, status.attempt);
         // Limit the read, because the container controls the file's size.
-        let mut content = Vec::new();
-        let read = std::fs::File::open(path)
-            .and_then(|file| file.take(MAX_TERMINATION_MESSAGE_BYTES).read_to_end(&mut content));
-        if read.is_ok() {
+        if let Ok(content) = crate::container_file::read(&path, MAX_TERMINATION_MESSAGE_BYTES) {
             *message = String::from_utf8_lossy(&content).into_owned();
         }
         let falls_back = spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");

@@ -9,6 +9,7 @@ use std::path::Path;
 use cri::IdMapping;
 use nodeagent_core::volume_payload::VolumePayload;
 
+use crate::container_file;
 use crate::userns_manager::give_all_to_pod;
 
 const DATA_DIR: &str = "..data";
@@ -78,7 +79,8 @@ fn is_unchanged(new_version: &Path, files: &VolumePayload) -> bool {
     let mut found = 0;
     let all_there = files.iter().all(|(path, file)| {
         found += 1;
-        fs::read(new_version.join(path)).is_ok_and(|content| content == file.content)
+        container_file::read(&new_version.join(path), file.content.len() as u64 + 1)
+            .is_ok_and(|content| content == file.content)
     });
     all_there && count_files(new_version) == found
 }

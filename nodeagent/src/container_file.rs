@@ -1,0 +1,49 @@
+//! Reads and writes files that containers can open as well.
+//!
+//! The owner of a file can take a lease on it, which makes `open` in other processes wait for 45 seconds (fcntl(2),
+//! `F_SETLEASE`). These functions fail with `WouldBlock` instead.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// Returns the first `limit` bytes of a file.
+pub(crate) fn read(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    options().read(true).open(path)?.take(limit).read_to_end(&mut content)?;
+    Ok(content)
+}
+
+/// Creates a file or replaces its content. The file stays the same, so that its bind mounts show the content.
+pub(crate) fn write(path: &Path, content: &[u8]) -> io::Result<()> {
+    options().write(true).create(true).truncate(true).open(path)?.write_all(content)
+}
+
+fn options() -> OpenOptions {
+    let mut options = File::options();
+    options.custom_flags(nix::libc::O_NONBLOCK);
+    options
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd;
+
+    use nix::libc;
+
+    use super::*;
+
+    #[test]
+    fn lease_does_not_block() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        // SAFETY: the descriptor is open, and both commands take an integer. Without an owner, the kernel sends no
+        // SIGIO when it breaks the lease.
+        unsafe {
+            assert_eq!(libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK), 0);
+            assert_eq!(libc::fcntl(file.as_raw_fd(), libc::F_SETOWN, 0), 0);
+        }
+        assert_eq!(read(file.path(), 1).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(write(file.path(), b"new").unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+}
