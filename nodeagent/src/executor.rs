@@ -81,7 +81,7 @@ impl KubeletContext {
         )
         .map_err(|error| config_error(error.to_string()))?;
         let env = self.environment(pod, spec, &sandbox.ips, first_seen).await?;
-        let mut mounts = volumes::container_mounts(self, pod, spec, &env).map_err(config_error)?;
+        let mut mounts = volumes::container_mounts(self, pod, spec, &env).await.map_err(config_error)?;
         let devices = volumes::container_devices(self, pod, spec).map_err(config_error)?;
         self.managed_files(pod, spec, attempt, &sandbox.ips, &mut mounts).map_err(|error| {
             CreateContainerError::Runtime(format!(

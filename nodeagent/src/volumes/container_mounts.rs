@@ -1,8 +1,8 @@
 //! Mounts and devices of a container, from the `volumeMounts` and `volumeDevices` in its spec.
 
 use std::ffi::OsString;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cri::{Device, ImageMount, Mount, MountPropagation};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
@@ -12,9 +12,12 @@ use nodeagent_core::{env, pod};
 use super::{SUBPATHS_DIR, VolumeSource, source, subpath, volume_dir};
 use crate::context::KubeletContext;
 use crate::userns_manager;
+use crate::volume_manager::driver::{self, DriverError};
+
+const SUB_PATH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the mounts for a container's `volumeMounts`. `environment` has the variables for `subPathExpr`.
-pub(crate) fn container_mounts(
+pub(crate) async fn container_mounts(
     node: &KubeletContext,
     pod: &Pod,
     container: &Container,
@@ -22,7 +25,7 @@ pub(crate) fn container_mounts(
 ) -> Result<Vec<Mount>, String> {
     let pod_dir = &node.pod_dir(pod::uid(pod));
     let mut mounts = Vec::new();
-    for (index, volume_mount) in container.volume_mounts.iter().flatten().enumerate() {
+    for (index, volume_mount) in container.volume_mounts.as_deref().unwrap_or_default().iter().enumerate() {
         let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == volume_mount.name);
         let (volume, source) = volume
             .and_then(|volume| Some((volume, source(volume)?)))
@@ -39,7 +42,7 @@ pub(crate) fn container_mounts(
         });
         if let Some(path) = path {
             let target = pod_dir.join(SUBPATHS_DIR).join(&container.name).join(index.to_string());
-            bind_sub_path(pod_dir, pod, source, &host_path, &path, &target).map_err(|error| {
+            bind_sub_path(pod_dir, pod, source, host_path, path, target.clone()).await.map_err(|error| {
                 format!("failed to prepare subPath for volumeMount \"{}\": {error}", volume_mount.name)
             })?;
             host_path = target;
@@ -110,24 +113,29 @@ fn sub_path(
     Ok(path.or_else(|| volume_mount.sub_path.clone()).filter(|path| !path.is_empty()))
 }
 
-fn bind_sub_path(
+/// Works in a thread, because the volume may be on a server that does not respond.
+async fn bind_sub_path(
     pod_dir: &Path,
     pod: &Pod,
     source: &dyn VolumeSource,
-    volume: &Path,
-    path: &str,
-    target: &Path,
-) -> io::Result<()> {
-    hostfs::mounts::unmount(target)?;
-    let found = subpath::open(volume, path)?;
+    volume: PathBuf,
+    path: String,
+    target: PathBuf,
+) -> Result<(), DriverError> {
     // The files of read-only volumes have their owners already.
-    if source.is_in_memory()
-        && !source.is_read_only()
-        && let Some(ids) = userns_manager::id_mapping(pod_dir, pod)?
-    {
-        subpath::give_to_pod(volume, path, ids)?;
-    }
-    subpath::bind(&found, target)
+    let needs_owner = source.is_in_memory() && !source.is_read_only();
+    let ids = if needs_owner { userns_manager::id_mapping(pod_dir, pod)? } else { None };
+    let bound = driver::blocking(&target.clone(), move || {
+        hostfs::mounts::unmount(&target)?;
+        let found = subpath::open(&volume, &path)?;
+        if let Some(ids) = ids {
+            subpath::give_to_pod(&volume, &path, ids)?;
+        }
+        Ok(subpath::bind(&found, &target)?)
+    });
+    let timed_out =
+        |_| DriverError::Uncertain(format!("the volume did not respond within {SUB_PATH_TIMEOUT:?}"));
+    tokio::time::timeout(SUB_PATH_TIMEOUT, bound).await.map_err(timed_out)?
 }
 
 /// Returns the further options of a bind mount. `rro` also makes the mounts below it read-only.
