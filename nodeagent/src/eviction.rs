@@ -2,12 +2,14 @@
 
 mod measure;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::core::event_correlator::{EventInfo, EventType};
 use nodeagent_core::eviction::{self, MetThreshold, NodePressure, PodUsage, PressureTracker};
 use nodeagent_core::lifecycle::{PodEvent, PodWorkerState};
+use tokio::task::JoinHandle;
 
 use crate::context::KubeletContext;
 use crate::pod_manager::PodManager;
@@ -19,6 +21,9 @@ use crate::{housekeeping, machine};
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the usage of pods is measured, while none is evicted.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for measuring the disk usage of one pod. A pod with so many files that this is not enough does not delay the
+/// measurement of other pods. Under disk pressure, it counts as the one with the largest usage.
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to wait until an evicted pod has released its resources.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -56,17 +61,27 @@ pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
 
 /// Evicts the pods that exceed a limit of ephemeral storage.
 pub(crate) async fn enforce_limits(pods: Arc<PodManager>) {
+    // Measurements that take long continue in the background, at most one for each pod.
+    let mut unfinished: BTreeMap<Option<String>, JoinHandle<()>> = BTreeMap::new();
     loop {
         tokio::time::sleep(MEASUREMENT_INTERVAL).await;
+        unfinished.retain(|_, task| !task.is_finished());
         for handle in active_pods(&pods) {
             let pod = handle.pod();
-            if eviction::has_limits(&pod)
-                && let Some(eviction) =
-                    eviction::exceeded_limit(&pod, &measure::disk(&pods.node, &handle).await)
-            {
-                handle.send(PodEvent::Evicted(eviction));
+            if eviction::has_limits(&pod) && !unfinished.contains_key(&pod.metadata.uid) {
+                let mut task = tokio::spawn(enforce_limits_of(pods.node.clone(), handle));
+                if tokio::time::timeout(MEASUREMENT_TIMEOUT, &mut task).await.is_err() {
+                    unfinished.insert(pod.metadata.uid.clone(), task);
+                }
             }
         }
+    }
+}
+
+async fn enforce_limits_of(node: Arc<KubeletContext>, handle: PodHandle) {
+    let usage = measure::disk(&node, &handle, None).await;
+    if let Some(eviction) = eviction::exceeded_limit(&handle.pod(), &usage) {
+        handle.send(PodEvent::Evicted(eviction));
     }
 }
 
@@ -79,7 +94,8 @@ async fn evict_one(pods: &PodManager, met: &[MetThreshold]) -> Option<PodHandle>
             NodePressure::Disk => {
                 let mut usages = Vec::new();
                 for handle in &handles {
-                    usages.push(measure::disk(node, handle).await);
+                    usages
+                        .push(measure::disk(node, handle, Some(Instant::now() + MEASUREMENT_TIMEOUT)).await);
                 }
                 usages
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use nodeagent_core::eviction::{ContainerUsage, DiskUsage, PodUsage};
 use nodeagent_core::pod;
@@ -32,8 +33,9 @@ pub(super) async fn cgroups(node: &KubeletContext, pods: &[PodHandle]) -> Vec<Po
     pods.iter().map(measure).collect()
 }
 
-/// Returns the ephemeral storage of a pod: writable layers, logs, volumes on the node's disk and managed files.
-pub(super) async fn disk(node: &KubeletContext, handle: &PodHandle) -> PodUsage {
+/// Returns the ephemeral storage of a pod: writable layers, logs, volumes on the node's disk and managed files. What
+/// is not measured by the `deadline` counts as the largest possible usage.
+pub(super) async fn disk(node: &KubeletContext, handle: &PodHandle, deadline: Option<Instant>) -> PodUsage {
     let pod = handle.pod();
     let instances: Vec<_> = handle.state_machine().all_instances().cloned().collect();
     let mut containers: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
@@ -52,13 +54,13 @@ pub(super) async fn disk(node: &KubeletContext, handle: &PodHandle) -> PodUsage 
             .iter()
             .flatten()
             .filter(|volume| volumes::source(volume).is_some_and(|source| source.is_ephemeral_storage()));
-        let container = |(name, dirs)| (name, ContainerUsage { memory: 0, disk: total(dirs) });
+        let container = |(name, dirs)| (name, ContainerUsage { memory: 0, disk: total(dirs, deadline) });
         PodUsage {
             containers: containers.into_iter().map(container).collect(),
             volumes: on_disk
-                .map(|it| (it.name.clone(), total([volumes::volume_dir(&pod_dir, &it.name)])))
+                .map(|it| (it.name.clone(), total([volumes::volume_dir(&pod_dir, &it.name)], deadline)))
                 .collect(),
-            managed_files: total(MANAGED_FILES.map(|name| pod_dir.join(name))),
+            managed_files: total(MANAGED_FILES.map(|name| pod_dir.join(name)), deadline),
             ..PodUsage::default()
         }
     };
@@ -66,6 +68,6 @@ pub(super) async fn disk(node: &KubeletContext, handle: &PodHandle) -> PodUsage 
 }
 
 /// Returns the usage of files and directories. Those that do not exist yet, or not any more, use nothing.
-fn total(paths: impl IntoIterator<Item = PathBuf>) -> DiskUsage {
-    paths.into_iter().filter_map(|path| disk_usage(&path).ok()).sum()
+fn total(paths: impl IntoIterator<Item = PathBuf>, deadline: Option<Instant>) -> DiskUsage {
+    paths.into_iter().filter_map(|path| disk_usage(&path, deadline).ok()).sum()
 }

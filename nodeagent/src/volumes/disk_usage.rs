@@ -5,15 +5,20 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Instant;
 
 use nodeagent_core::eviction::DiskUsage;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, fstat, openat, openat2, statat};
 use rustix::io::Errno;
 
+/// Usage of a directory that cannot be measured.
+const UNLIMITED: DiskUsage = DiskUsage { bytes: u64::MAX, inodes: u64::MAX };
+
 /// Returns what a file or directory uses of its disk, without other file systems mounted below it.
 ///
-/// Containers change the directory meanwhile, so symlinks are never followed, and missing files are skipped.
-pub(crate) fn disk_usage(dir: &Path) -> io::Result<DiskUsage> {
+/// Containers change the directory meanwhile, so symlinks are never followed, and missing files are skipped. If the
+/// `deadline` passes first, the result is the largest possible usage.
+pub(crate) fn disk_usage(dir: &Path, deadline: Option<Instant>) -> io::Result<DiskUsage> {
     let root = openat(CWD, dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
@@ -26,13 +31,16 @@ pub(crate) fn disk_usage(dir: &Path) -> io::Result<DiskUsage> {
         let current = match openat2(&root, &*path, flags, Mode::empty(), resolve) {
             Ok(current) => current,
             // Such deep directories are only made to hide files.
-            Err(Errno::NAMETOOLONG) => return Ok(DiskUsage { bytes: u64::MAX, inodes: u64::MAX }),
+            Err(Errno::NAMETOOLONG) => return Ok(UNLIMITED),
             Err(_) => continue,
         };
         for entry in Dir::read_from(&current)?.flatten() {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name == "." || name == ".." {
                 continue;
+            }
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                return Ok(UNLIMITED);
             }
             let Ok(stat) = statat(&current, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
             // The types of these fields depend on the architecture.
@@ -61,13 +69,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("a/b");
         fs::create_dir_all(&path).expect("directories");
-        let before = disk_usage(dir.path()).expect("usage").bytes;
+        let before = disk_usage(dir.path(), None).expect("usage").bytes;
         fs::write(path.join("file"), vec![1; 1 << 20]).expect("a file");
         fs::hard_link(path.join("file"), path.join("same")).expect("a link");
         std::os::unix::fs::symlink("/usr", path.join("elsewhere")).expect("a symlink");
-        let added = disk_usage(dir.path()).expect("usage").bytes - before;
-        assert!(disk_usage(&path.join("file")).expect("usage").bytes >= 1 << 20);
+        let added = disk_usage(dir.path(), None).expect("usage").bytes - before;
+        assert!(disk_usage(&path.join("file"), None).expect("usage").bytes >= 1 << 20);
         assert!((1 << 20..(1 << 20) + (64 << 10)).contains(&added), "{added}");
+        assert_eq!(disk_usage(dir.path(), Some(Instant::now())).expect("usage").bytes, u64::MAX);
     }
 
     #[test]
@@ -79,6 +88,6 @@ mod tests {
             rustix::fs::mkdirat(&parent, &name, Mode::RWXU).expect("a directory");
             parent = openat(&parent, &name, OFlags::PATH, Mode::empty()).expect("a directory");
         }
-        assert_eq!(disk_usage(dir.path()).expect("usage").bytes, u64::MAX);
+        assert_eq!(disk_usage(dir.path(), None).expect("usage").bytes, u64::MAX);
     }
 }
