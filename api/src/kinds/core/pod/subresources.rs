@@ -34,7 +34,7 @@ pub const SUBRESOURCES: &[Subresource] = &[
         validate_update: check_resize,
         ..Subresource::part("resize")
     },
-    Subresource { prepare_for_update: restore_qos_class, ..STATUS },
+    Subresource { prepare_for_update: restore_qos_class, validate_update: check_status, ..STATUS },
 ];
 
 /// Restores the QoS class if a write of the status omits it.
@@ -42,6 +42,27 @@ fn restore_qos_class(new: &mut Value, old: &Value, _: &str) {
     let class = old["status"].get("qosClass").cloned();
     if let (Some(class), Value::Object(pod)) = (class, new) {
         object_in(pod, "status").entry("qosClass").or_insert(class);
+    }
+}
+
+/// Checks the fields of the status that other components act on: the QoS class and the addresses.
+fn check_status(new: &Value, old: &Value, errors: &mut ErrorList) {
+    if old["status"].get("qosClass").is_some_and(|class| *class != new["status"]["qosClass"]) {
+        check_same(new, old, &["status", "qosClass"], errors);
+    }
+    let root = FieldPath::root("status");
+    for field in ["podIPs", "hostIPs"] {
+        let (addresses, path) = (list(&new["status"][field]), root.field(field));
+        for (index, address) in addresses.iter().enumerate() {
+            if !list(&old["status"][field]).contains(address) {
+                pod_spec::check_ip(&address["ip"], &path.index(index), errors);
+            }
+        }
+        let ipv6 = addresses.iter().filter(|address| text(&address["ip"]).contains(':')).count();
+        if ipv6 > 1 || addresses.len() - ipv6 > 1 {
+            let detail = "may specify no more than one IP for each IP family";
+            errors.invalid(&path, new["status"][field].clone(), detail);
+        }
     }
 }
 
