@@ -32,9 +32,13 @@ spec: {{selector: {{app: web}}, ports: [{{port: 80, targetPort: 8080}}]}}
 
 /// A CRD with the names of a kind of Gateway API, but without its schema.
 pub fn gateway_api_crd(kind: &str, plural: &str, scope: &str) -> String {
+    schemaless_crd("gateway.networking.k8s.io", kind, plural, scope)
+}
+
+/// A CRD with the version `v1` and a status, whose objects can have any fields.
+pub fn schemaless_crd(group: &str, kind: &str, plural: &str, scope: &str) -> String {
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": schema, "subresources": {"status": {}}});
-    let group = "gateway.networking.k8s.io";
     let crd = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": format!("{plural}.{group}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},

@@ -45,6 +45,7 @@ fn main() -> ExitCode {
             true,
             local_volumes::limited_expanded_copied_and_deleted,
         ),
+        ("local_volume_is_restored_from_a_snapshot", true, local_volumes::restored_from_a_snapshot),
         ("first_process_of_a_container_reaps_orphans", false, first_process),
         ("several_servers_on_one_host", true, several_servers),
         ("no_acknowledged_write_is_lost", false, killed_under_writes),

@@ -3,10 +3,14 @@
 //! Every operation can be repeated after a crash at any point. A loop device holds a lock on its file, so a file is
 //! never attached twice, and never changed or deleted while it is attached.
 
+mod extents;
+pub mod snapshot;
+
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use nix::mount::MsFlags;
@@ -78,10 +82,14 @@ impl LoopVolume {
     /// # Errors
     /// If the name has other characters than letters, digits and `-`.
     pub fn new(node_dir: &Path, name: &str, content: Content) -> io::Result<Self> {
+        Self::in_dir(&node_dir.join(VOLUMES_DIR), name, content)
+    }
+
+    fn in_dir(dir: &Path, name: &str, content: Content) -> io::Result<Self> {
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
             return Err(io::Error::other(format!("{name:?} is not the name of a local volume")));
         }
-        Ok(Self { path: node_dir.join(VOLUMES_DIR).join(name).with_extension(content.extension()), content })
+        Ok(Self { path: dir.join(name).with_extension(content.extension()), content })
     }
 
     /// Returns the path of the file.
@@ -111,29 +119,31 @@ impl LoopVolume {
     /// `ResourceBusy` while the source is attached.
     pub fn create_copy(&self, bytes: u64, source: &LoopVolume) -> io::Result<()> {
         source.require(self.content)?;
-        self.create_with(bytes, |file| copy(&lock(source.open()?)?, file))
+        self.create_with(bytes, |file| extents::copy(&lock(source.open()?)?, file, &AtomicBool::new(false)))
     }
 
     /// Creates the file, which gets its name only when it is complete and on the disk.
     fn create_with(&self, bytes: u64, initialize: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
         if self.size()?.is_none() {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(self.dir())?;
-            let partial = self.path.with_extension(PARTIAL);
-            let file = File::options()
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&partial)?;
+            let file = self.create_partial()?;
             // On Btrfs, overwriting would otherwise need free space. Other file systems do not have the flag.
             let _ = rustix::fs::ioctl_getflags(&file)
                 .and_then(|it| rustix::fs::ioctl_setflags(&file, it | IFlags::NOCOW));
             allocate(&file, bytes)?;
             initialize(&file)?;
             file.sync_all()?;
-            fs::rename(partial, &self.path)?;
+            fs::rename(self.path.with_extension(PARTIAL), &self.path)?;
         }
+        self.sync_dirs()
+    }
+
+    fn create_partial(&self) -> io::Result<File> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(self.dir())?;
+        let partial = self.path.with_extension(PARTIAL);
+        File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(partial)
+    }
+
+    fn sync_dirs(&self) -> io::Result<()> {
         self.dir().ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
     }
 
@@ -265,25 +275,6 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     }
     file.set_len(bytes)?;
     file.sync_all()
-}
-
-/// Copies a file into one that contains only zeros. Unlike `io::copy`, it never shares blocks between both files, which
-/// would need free space when they are overwritten.
-fn copy(source: &File, target: &File) -> io::Result<()> {
-    const CHUNK: usize = 1 << 20;
-    let size = source.metadata()?.len();
-    if size > target.metadata()?.len() {
-        return Err(io::Error::other("the source is larger than the new volume"));
-    }
-    let (mut buffer, zeros) = (vec![0; CHUNK], vec![0; CHUNK]);
-    for offset in (0..size).step_by(CHUNK) {
-        let chunk = &mut buffer[..(size - offset).min(CHUNK as u64) as usize];
-        source.read_exact_at(chunk, offset)?;
-        if !zeros.starts_with(chunk) {
-            target.write_all_at(chunk, offset)?;
-        }
-    }
-    Ok(())
 }
 
 /// Takes the lock of a file. It is released when the file is closed and no loop device uses this descriptor.

@@ -47,6 +47,9 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<(), KubeletError> {
     create_pods_dir(&config.data_dir)?;
+    if let Err(error) = hostfs::loop_volume::snapshot::recover(&config.data_dir) {
+        tracing::error!(%error, "cannot thaw the volumes of an interrupted snapshot; use fsfreeze --unfreeze");
+    }
     runtime.list_sandboxes().await.map_err(KubeletError::Runtime)?;
     let recorder = EventRecorder::new(&client, "kubelet", Some(&config.node_name));
     let node = KubeletContext::new(config, client, informers, runtime, recorder);

@@ -1,22 +1,27 @@
-//! Creates, enlarges and deletes the files of local volumes, as the controller requests in annotations of the Node.
+//! Creates, enlarges and deletes the files of local volumes and their snapshots, as the controller requests in
+//! annotations of the Node.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::ListScope;
-use client::core::local_volume::{NodeRequests, RESPONSE_PREFIX, Request, Response, encode};
+use client::core::local_volume::{
+    NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SnapshotRequest, encode,
+};
 use client::core::object::{Object, ObjectKey};
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use hostfs::ext4::Identity;
+use hostfs::loop_volume::snapshot::{self, Snapshot};
 use hostfs::loop_volume::{self, Content, LoopVolume};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use nodeagent_core::local_volume::check_fit;
-use serde_json::json;
+use serde_json::{Map, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::config::KubeletConfig;
@@ -37,12 +42,17 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             tracing::warn!(%error, "cannot list the local volumes");
         }
         let stored = cached_node(&node).map(|cached| NodeRequests::of(&cached)).unwrap_or_default();
-        for (name, request) in &stored.requests {
+        take_snapshots(&node, &stored).await;
+        for (name, request) in stored.requests.iter().filter(|(_, it)| !matches!(it, Request::Snapshot(_))) {
             if stored.result(name, request).is_none_or(|result| result.is_err() && is_retry) {
                 let arguments = (name.clone(), request.clone());
                 let result = blocking(&node, move |config| execute(config, &arguments.0, &arguments.1)).await;
                 let error = result.err().map(|error| error.to_string());
-                respond(&node, name, Response { request: request.clone(), error }).await;
+                respond(
+                    &node,
+                    vec![(name.clone(), Response { request: request.clone(), error, time: None })],
+                )
+                .await;
             }
         }
         if is_retry {
@@ -59,45 +69,77 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     }
 }
 
+/// Takes the snapshots that have no response yet, group by group.
+async fn take_snapshots(node: &Arc<KubeletContext>, stored: &NodeRequests) {
+    let mut groups: BTreeMap<String, Vec<(String, SnapshotRequest)>> = BTreeMap::new();
+    for (name, request) in &stored.requests {
+        if let (Request::Snapshot(snapshot), None) = (request, stored.result(name, request)) {
+            groups.entry(snapshot.group.clone()).or_default().push((name.clone(), snapshot.clone()));
+        }
+    }
+    for group in groups.into_values() {
+        let requests = group.clone();
+        let taken = blocking(node, move |config| take_group(config, &requests)).await;
+        let (time, error) = (taken.as_ref().ok().copied(), taken.err().map(|error| error.to_string()));
+        let mut responses = Vec::new();
+        for (name, request) in group {
+            responses
+                .push((name, Response { request: Request::Snapshot(request), error: error.clone(), time }));
+        }
+        respond(node, responses).await;
+    }
+}
+
 fn cached_node(node: &KubeletContext) -> Option<Arc<Node>> {
     node.informers.get::<Node>(ListScope::all()).find(&ObjectKey::cluster(node.config.node_name.as_str()))
 }
 
-async fn blocking(
+async fn blocking<T: Send + 'static>(
     node: &Arc<KubeletContext>,
-    work: impl FnOnce(&KubeletConfig) -> io::Result<()> + Send + 'static,
-) -> io::Result<()> {
+    work: impl FnOnce(&KubeletConfig) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     let node = node.clone();
     tokio::task::spawn_blocking(move || work(&node.config)).await?
 }
 
-/// Writes a response, if its request still exists. If that fails, the request is executed again.
-async fn respond(node: &KubeletContext, name: &str, response: Response) {
+/// Writes the responses whose requests still exist. If that fails, the requests are executed again.
+async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
     let Some(cached) = cached_node(node) else { return };
-    let stored = NodeRequests::of(&cached);
-    // The text of an error changes with the free space. Every new text would be sent to all nodes.
-    let is_reported = |result: Result<(), &str>| result.is_err() == response.error.is_some();
-    if stored.requests.get(name) != Some(&response.request)
-        || stored.result(name, &response.request).is_some_and(is_reported)
-    {
+    let (stored, mut annotations) = (NodeRequests::of(&cached), Map::new());
+    for (name, response) in responses {
+        // The text of an error changes with the free space. Every new text would be sent to all nodes.
+        let is_reported = |result: Result<(), &str>| result.is_err() == response.error.is_some();
+        if stored.requests.get(&name) == Some(&response.request)
+            && !stored.result(&name, &response.request).is_some_and(is_reported)
+        {
+            annotations.insert(format!("{RESPONSE_PREFIX}{name}"), encode(&response));
+        }
+    }
+    if annotations.is_empty() {
         return;
     }
     // With the resource version, a delayed response cannot be taken for that to a later request.
-    let annotations = json!({format!("{RESPONSE_PREFIX}{name}"): encode(&response)});
     let body =
         json!({"metadata": {"resourceVersion": cached.resource_version(), "annotations": annotations}});
     let patch = Patch::new(PatchType::Merge, body);
     let sent = timeout(RESPONSE_TIMEOUT, node.client.patch::<Node>(None, cached.name(), &patch)).await;
     if let Err(error) = sent.map_err(client::ClientError::transport).and_then(|result| result) {
-        tracing::debug!(volume = name, %error, "cannot respond to a request for a local volume, will retry");
+        tracing::debug!(%error, "cannot respond to a request for a local volume, will retry");
     }
 }
 
+fn content_of(is_block: bool) -> Content {
+    if is_block { Content::Block } else { Content::Ext4 }
+}
+
 fn execute(config: &KubeletConfig, name: &str, request: &Request) -> io::Result<()> {
-    let volume = |name: &str, content| LoopVolume::new(&config.data_dir, name, content);
+    let volume = |name: &str, content| match name.starts_with(SNAPSHOT_PREFIX) {
+        true => snapshot::file(&config.data_dir, name, content),
+        false => LoopVolume::new(&config.data_dir, name, content),
+    };
     match request {
         Request::Create { bytes, block, source } => {
-            let content = if *block { Content::Block } else { Content::Ext4 };
+            let content = content_of(*block);
             let created = volume(name, content)?;
             if created.size()?.is_none() {
                 // Frees the space of an interrupted attempt.
@@ -118,7 +160,30 @@ fn execute(config: &KubeletConfig, name: &str, request: &Request) -> io::Result<
             extend(config, &found, *bytes)
         }
         Request::Delete => Content::ALL.into_iter().try_for_each(|content| volume(name, content)?.delete()),
+        Request::Snapshot(request) => take_group(config, &[(name.to_owned(), request.clone())]).map(drop),
     }
+}
+
+/// Takes snapshots at one point in time, unless all of them exist. Returns that time.
+fn take_group(config: &KubeletConfig, requests: &[(String, SnapshotRequest)]) -> io::Result<Timestamp> {
+    let mut snapshots = Vec::new();
+    for (name, SnapshotRequest { source, block, .. }) in requests {
+        snapshots.push(Snapshot {
+            source: LoopVolume::new(&config.data_dir, source, content_of(*block))?,
+            target: snapshot::file(&config.data_dir, name, content_of(*block))?,
+        });
+    }
+    let time = match snapshot::taken_at(&snapshots) {
+        Some(time) => time,
+        None => {
+            let needed =
+                snapshots.iter().map(|it| snapshot::needed_bytes(&it.source)).sum::<io::Result<u64>>()?;
+            require_space(config, needed)?;
+            let seconds = requests.iter().map(|(_, request)| request.freeze_timeout_seconds).min();
+            snapshot::take(&snapshots, Duration::from_secs(seconds.unwrap_or_default().into()))?
+        }
+    };
+    Timestamp::try_from(time).map_err(io::Error::other)
 }
 
 fn extend(config: &KubeletConfig, volume: &LoopVolume, bytes: u64) -> io::Result<()> {

@@ -22,6 +22,8 @@ pub const REQUEST_PREFIX: &str = "request.local.orlop.dev/";
 pub const RESPONSE_PREFIX: &str = "response.local.orlop.dev/";
 /// Annotation of a claim. The value is a [`Placement`].
 pub const PLACEMENT: &str = "local.orlop.dev/placement";
+/// Start of the name of a snapshot. Requests use these names like those of volumes.
+pub const SNAPSHOT_PREFIX: &str = "snapshot-";
 
 /// What a node must do with a volume. It may do so more than once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +35,7 @@ pub enum Request {
         bytes: u64,
         /// Whether it is a block device, and not a file system.
         block: bool,
-        /// Volume of the same node to copy.
+        /// Volume or snapshot of the same node to copy.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         source: Option<String>,
     },
@@ -44,6 +46,24 @@ pub enum Request {
     },
     /// Deletes it.
     Delete,
+    /// Takes a snapshot. Unlike other requests, it is not repeated after a failure, because it makes pods wait.
+    Snapshot(SnapshotRequest),
+}
+
+/// Arguments of [`Request::Snapshot`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SnapshotRequest {
+    /// Volume to copy.
+    pub source: String,
+    /// Whether it is a block device.
+    pub block: bool,
+    /// Name of the VolumeSnapshotContent.
+    pub content: String,
+    /// Pending snapshots of the same group are taken at one point in time.
+    pub group: String,
+    /// Maximum time for which the file system may be frozen.
+    pub freeze_timeout_seconds: u32,
 }
 
 /// Result of a request. The node repeats a failed request until the controller changes or removes it.
@@ -54,6 +74,9 @@ pub struct Response {
     /// Why it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// Time at which a snapshot was taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<Timestamp>,
 }
 
 /// Requests and responses of a node, by the names of their volumes.

@@ -388,7 +388,12 @@ impl FakeCluster {
                 let plural = target.resource.plural.to_string();
                 let Some(object) = self.objects.get(&(plural.clone(), target.key.clone())) else { return };
                 let is_scheduled = object["spec"]["nodeName"].is_string();
-                if plural == "pods" && is_scheduled && grace_period_seconds != Some(0) {
+                if plural != "pods" && !object["metadata"]["finalizers"][0].is_null() {
+                    let mut next = object.clone();
+                    next["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
+                    next["metadata"]["deletionGracePeriodSeconds"] = json!(0);
+                    self.put(&plural, next);
+                } else if plural == "pods" && is_scheduled && grace_period_seconds != Some(0) {
                     let mut next = object.clone();
                     next["metadata"]["deletionTimestamp"] = json!(self.now.to_string());
                     self.put(&plural, next);

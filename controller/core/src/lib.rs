@@ -39,6 +39,7 @@ mod stateful_set;
 mod taint_eviction;
 mod ttl_after_finished;
 mod vac_protection;
+mod volume_snapshot;
 
 // What they have in common.
 mod address_pool;
@@ -46,6 +47,7 @@ mod blocker;
 mod cidr_set;
 mod controller_ref;
 mod controller_revision;
+mod custom_resource;
 mod in_use_protection;
 mod int_or_percent;
 mod merge_patch;
@@ -54,6 +56,7 @@ mod plan_execution;
 mod pod;
 mod selector;
 mod service_endpoints;
+mod snapshot_kinds;
 
 pub mod api_resources;
 pub mod attempt;

@@ -1,5 +1,5 @@
-//! Provisions, expands and deletes the volumes of `local.orlop.dev`, like the sidecars of a CSI driver do. The work on
-//! the disk is requested from the node: see [`client_core::local_volume`].
+//! Provisions, expands and deletes the volumes of `local.orlop.dev` and their snapshots, like the sidecars of a CSI
+//! driver do. The work on the disk is requested from the node: see [`client_core::local_volume`].
 //!
 //! A request to create a volume stays on the Node until a PersistentVolume records the file, or until the node has
 //! deleted the file again. So there is no moment at which a crash could make the cluster forget a file.
@@ -8,6 +8,7 @@ mod delete;
 mod expand;
 mod node_work;
 mod provision;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -15,15 +16,19 @@ use api::rbac::{READ, Rule};
 use client_core::local_volume::{NodeRequests, PLACEMENT, Placement};
 use client_core::object::Object as _;
 use client_core::storage;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
 
 use crate::cache::{Cache, Key};
 use crate::controller::{Context, Controller};
 use crate::plan::{Plan, merge_patch_at_revision};
+use crate::snapshot_kinds::{
+    self, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, source_snapshot,
+};
 use crate::watches::Watches;
-use node_work::{NodeWork, node_of};
+use node_work::NodeWork;
+pub(crate) use node_work::node_of;
 
 /// Controller of local volumes. A key without a namespace is a node, whose requests are all decided together. A key
 /// with a namespace is a claim.
@@ -45,6 +50,22 @@ impl Controller for LocalVolumeController {
             verbs: &["create", "delete", "get", "list", "patch", "watch"],
         },
         Rule { group: "storage.k8s.io", resources: &["storageclasses"], verbs: READ },
+        Rule { group: "", resources: &["pods"], verbs: READ },
+        Rule {
+            group: snapshot_kinds::GROUP,
+            resources: &["volumesnapshotclasses", "volumesnapshots"],
+            verbs: READ,
+        },
+        Rule {
+            group: snapshot_kinds::GROUP,
+            resources: &["volumesnapshotcontents"],
+            verbs: &["get", "list", "patch", "watch"],
+        },
+        Rule {
+            group: snapshot_kinds::GROUP,
+            resources: &["volumesnapshotcontents/status"],
+            verbs: &["patch"],
+        },
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -61,7 +82,14 @@ impl Controller for LocalVolumeController {
                 let claims =
                     change.cache.all::<PersistentVolumeClaim>().filter(|claim| provision::is_waiting(claim));
                 claims.flat_map(|claim| keys_of(&change.cache, claim)).collect()
-            });
+            })
+            .maps::<VolumeSnapshotContent>(|_, change| keys_of_content(&change.cache, change.object))
+            .maps::<VolumeSnapshot>(|_, change| {
+                let content = change.cache.get::<VolumeSnapshotContent>(&change.object.content_key());
+                content.map(|content| keys_of_content(&change.cache, content)).unwrap_or_default()
+            })
+            .reads::<VolumeSnapshotClass>()
+            .reads::<Pod>();
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
@@ -76,10 +104,11 @@ impl Controller for LocalVolumeController {
                 provision::provision(cache, claim, &mut work);
             }
         }
+        let snapshot_sources = snapshot::reconcile(cache, &mut work);
         for volume in cache.all::<PersistentVolume>().filter(|volume| node_of(volume) == Some(&key.name)) {
             match bound_claim(cache, volume) {
                 Some(claim) => expand::expand(volume, claim, &mut work),
-                None if is_being_bound(cache, volume) => {}
+                None if is_being_bound(cache, volume) || snapshot_sources.contains(volume.name()) => {}
                 None => delete::reclaim(volume, &mut work),
             }
         }
@@ -95,6 +124,15 @@ fn keys_of(cache: &Cache, claim: &PersistentVolumeClaim) -> Vec<Key> {
     let node = volume.and_then(|volume| node_of(volume)).or(selected);
     let is_relevant = provision::is_waiting(claim) || claim.annotation(PLACEMENT).is_some();
     node.map(Key::cluster).into_iter().chain(is_relevant.then(|| claim.key())).collect()
+}
+
+/// Returns the keys that depend on a content: its node, and the keys of the claims that wait for its snapshot.
+fn keys_of_content(cache: &Cache, content: &VolumeSnapshotContent) -> Vec<Key> {
+    let snapshot = content.snapshot_key();
+    let claims = cache.in_namespace::<PersistentVolumeClaim>(&snapshot.namespace);
+    let restored = claims.filter(|claim| source_snapshot(claim).as_ref() == Some(&snapshot));
+    let node = snapshot::node_of_content(cache, content).map(Key::cluster);
+    restored.flat_map(|claim| keys_of(cache, claim)).chain(node).collect()
 }
 
 /// Whether the binder has reserved a volume for a claim, but has not updated the claim yet.

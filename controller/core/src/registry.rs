@@ -49,6 +49,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(crate::node_ipam::NodeIpamController::new);
     registry.add(|_| crate::local_storage_class::LocalStorageClassController);
     registry.add(|_| crate::local_volume::LocalVolumeController);
+    registry.add(|_| crate::volume_snapshot::VolumeSnapshotController);
     registry.add(|_| crate::resource_quota::ResourceQuotaController);
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use e2e::cluster::{Cluster, ClusterDir};
 use e2e::kubectl::Kubectl;
+use e2e::manifests::schemaless_crd;
 use e2e::wait::eventually;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -69,11 +70,11 @@ fn fill(kubectl: &Kubectl, pod: &str, path: &str) -> Result<u64> {
     Ok(exec(kubectl, pod, &["exhaust", path])?.trim().parse()?)
 }
 
-/// Returns the files of the volumes on all nodes.
+/// Returns the files of the volumes and snapshots on all nodes.
 fn files(dir: &ClusterDir) -> Result<Vec<PathBuf>> {
     let nodes = std::fs::read_dir(dir.data_dir().join("nodes"))?.flatten();
-    let entries =
-        nodes.filter_map(|node| std::fs::read_dir(node.path().join("local-volumes")).ok()).flatten();
+    let dirs = nodes.flat_map(|node| ["local-volumes", "local-snapshots"].map(|dir| node.path().join(dir)));
+    let entries = dirs.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten();
     Ok(entries.flatten().map(|entry| entry.path()).collect())
 }
 
@@ -171,5 +172,31 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
         ensure!(volumes.is_empty() && files.is_empty(), "{volumes} {files:?}");
         Ok(())
     })?;
+    cluster.stop(Signal::SIGTERM)
+}
+
+pub fn restored_from_a_snapshot() -> Result<()> {
+    const GROUP: &str = "snapshot.storage.k8s.io";
+    let dir = ClusterDir::new(2)?;
+    let (cluster, kubectl) = start(&dir)?;
+    kubectl.apply(&schemaless_crd(GROUP, "VolumeSnapshotClass", "volumesnapshotclasses", "Cluster"))?;
+    kubectl.apply(&schemaless_crd(GROUP, "VolumeSnapshotContent", "volumesnapshotcontents", "Cluster"))?;
+    kubectl.apply(&schemaless_crd(GROUP, "VolumeSnapshot", "volumesnapshots", "Namespaced"))?;
+    kubectl.apply(DATABASE)?;
+    exec(&kubectl, "db-0", &["write", "/data/row", "before"])?;
+    let snapshot = json!({
+        "apiVersion": format!("{GROUP}/v1"), "kind": "VolumeSnapshot", "metadata": {"name": "first"},
+        "spec": {"source": {"persistentVolumeClaimName": "data-db-0"}},
+    });
+    kubectl.apply(&snapshot.to_string())?;
+    kubectl.until("volumesnapshot/first", "{.status.readyToUse} {.status.restoreSize}", "true 32Mi")?;
+    exec(&kubectl, "db-0", &["write", "/data/row", "after"])?;
+
+    let source = json!({"dataSource": {"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": "first"}});
+    create_pod_with_claim(&kubectl, "restored", "48Mi", source)?;
+    ensure!(exec(&kubectl, "restored", &["cat", "/data/row"])? == "before");
+    ensure!(files(&dir)?.len() == 3);
+    kubectl.ok(&["delete", "volumesnapshot", "first"])?;
+    ensure!(files(&dir)?.len() == 2);
     cluster.stop(Signal::SIGTERM)
 }

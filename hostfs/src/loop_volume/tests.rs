@@ -1,23 +1,24 @@
 //! Tests with real loop devices. They need root.
 
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 
 use tempfile::TempDir;
 
 use super::*;
 use crate::ext4::tests::{IDENTITY, check};
 
-const MIB: u64 = 1 << 20;
+pub(super) const MIB: u64 = 1 << 20;
 
 /// Volume in a temporary directory.
-struct Fixture {
-    volume: LoopVolume,
-    mount_point: PathBuf,
-    node_dir: TempDir,
+pub(super) struct Fixture {
+    pub volume: LoopVolume,
+    pub mount_point: PathBuf,
+    pub node_dir: TempDir,
 }
 
 impl Fixture {
-    fn new(content: Content, mib: u64) -> Option<Self> {
+    pub fn new(content: Content, mib: u64) -> Option<Self> {
         if File::open("/dev/loop-control").is_err() {
             eprintln!("skipped: needs root and loop devices");
             return None;
@@ -40,18 +41,18 @@ impl Fixture {
         Some(Self { volume, mount_point, node_dir })
     }
 
-    fn mount(&self) {
+    pub fn mount(&self) {
         self.volume.mount(&self.mount_point, MsFlags::empty(), "").unwrap();
     }
 
     /// Releases the volume, and waits until the kernel has detached it.
-    fn release(&self) {
+    pub fn release(&self) {
         self.volume.release(Some(&self.mount_point)).unwrap();
         (0..12).find_map(|_| lock(self.volume.open().unwrap()).ok()).unwrap();
     }
 
     /// Writes a file until the volume is full, and returns its size in MiB.
-    fn fill(&self, name: &str) -> u64 {
+    pub fn fill(&self, name: &str) -> u64 {
         let mut file = File::create(self.mount_point.join(name)).unwrap();
         let error = std::iter::repeat_with(|| file.write_all(&[1; 1 << 16])).find_map(Result::err).unwrap();
         assert_eq!(error.kind(), ErrorKind::StorageFull);

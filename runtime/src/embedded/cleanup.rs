@@ -34,6 +34,7 @@ pub enum PurgeError {
 /// containers, but not images. Works after a crash. Blocks, so it must not be called in an async task.
 pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {
     let failed = |source| PurgeError::Io { path: state_dir.to_owned(), source };
+    hostfs::loop_volume::snapshot::recover(state_dir).map_err(failed)?;
     let Some(state_file) = read::<RuntimeStateFile>(&state_dir.join(STATE_FILE)) else {
         return release_volumes(state_dir).map_err(failed);
     };

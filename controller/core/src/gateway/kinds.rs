@@ -6,7 +6,6 @@ mod route;
 
 use std::collections::BTreeMap;
 
-use client_core::json::{FromJson, ToJson};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use serde::de::IgnoredAny;
@@ -14,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::route::*;
+use crate::custom_resource::impl_custom_resource;
 use crate::metadata::Object;
 
 /// API group of Gateway API.
@@ -46,38 +46,7 @@ macro_rules! kinds {
             pub status: Value,
         }
 
-        impl k8s_openapi::Resource for $kind {
-            const API_VERSION: &'static str = "gateway.networking.k8s.io/v1";
-            const GROUP: &'static str = GROUP;
-            const KIND: &'static str = $name;
-            const VERSION: &'static str = "v1";
-            const URL_PATH_SEGMENT: &'static str = $plural;
-            type Scope = $scope;
-        }
-
-        impl k8s_openapi::Metadata for $kind {
-            type Ty = ObjectMeta;
-
-            fn metadata(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-
-            fn metadata_mut(&mut self) -> &mut ObjectMeta {
-                &mut self.metadata
-            }
-        }
-
-        impl FromJson for $kind {
-            fn from_json(json: &str) -> Result<Self, serde_json::Error> {
-                serde_json::from_str(json)
-            }
-        }
-
-        impl ToJson for $kind {
-            fn to_json(&self) -> Result<Vec<u8>, serde_json::Error> {
-                serde_json::to_vec(self)
-            }
-        }
+        impl_custom_resource!($kind, "gateway.networking.k8s.io", "v1", $name, $plural, $scope);
 
         impl GatewayKind for $kind {
             type Spec = $spec;

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::component::storage::PROVISIONED_BY;
 use api::quantity::{Quantity, QuantityFormat};
 use client_core::json::FromJson;
-use client_core::local_volume::{DRIVER, NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, encode};
+use client_core::local_volume::{
+    DRIVER, NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode,
+};
 use client_core::object::Object as _;
 use client_core::storage;
 use jiff::Timestamp;
@@ -15,6 +17,7 @@ use serde_json::{Map, Value, json};
 use crate::cache::{Cache, Key};
 use crate::controller::Context;
 use crate::plan::{EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::snapshot_kinds::{Handle, VolumeSnapshotContent};
 use crate::write::ObjectRef;
 
 /// Finalizer that keeps a PersistentVolume until its file is deleted.
@@ -39,12 +42,13 @@ pub(super) struct NodeWork<'a> {
     /// Independent writes to claims and volumes.
     pub writes: Vec<PlannedWrite>,
     pub events: Vec<EventInfo>,
+    requeue_at: Option<Timestamp>,
     stored: NodeRequests,
     wanted: BTreeMap<String, Request>,
 }
 
 /// Returns the node of a volume that this controller has provisioned.
-pub(super) fn node_of(volume: &PersistentVolume) -> Option<&str> {
+pub(crate) fn node_of(volume: &PersistentVolume) -> Option<&str> {
     let source =
         storage::csi_source(volume).filter(|it| it.driver == DRIVER && it.volume_handle == volume.name())?;
     let node = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
@@ -74,6 +78,7 @@ impl<'a> NodeWork<'a> {
             now,
             writes: Vec::new(),
             events: Vec::new(),
+            requeue_at: None,
             stored,
             wanted: BTreeMap::new(),
         }
@@ -84,6 +89,24 @@ impl<'a> NodeWork<'a> {
         let result = self.stored.result(volume, &request).map(|result| result.map_err(str::to_owned));
         self.wanted.insert(volume.to_owned(), request);
         result
+    }
+
+    /// Returns the requests for snapshots that the Node has.
+    pub fn requested_snapshots(&self) -> impl Iterator<Item = &SnapshotRequest> {
+        self.stored.requests.values().filter_map(|request| match request {
+            Request::Snapshot(request) => Some(request),
+            _ => None,
+        })
+    }
+
+    /// Returns the time in the response for a snapshot.
+    pub fn response_time(&self, snapshot: &str) -> Timestamp {
+        self.stored.responses.get(snapshot).and_then(|response| response.time).unwrap_or(self.now)
+    }
+
+    /// Requests the next reconcile at `at`, unless an earlier one is requested already.
+    pub fn requeue_at(&mut self, at: Timestamp) {
+        self.requeue_at = Some(self.requeue_at.map_or(at, |earlier| earlier.min(at)));
     }
 
     /// Returns the plan. It also removes the requests that were not made again.
@@ -115,8 +138,12 @@ impl<'a> NodeWork<'a> {
                 annotations.insert(format!("{RESPONSE_PREFIX}{volume}"), Value::Null);
             }
         }
-        let mut plan =
-            Plan { events: self.events, has_next_stage: !self.writes.is_empty(), ..Plan::default() };
+        let mut plan = Plan {
+            events: self.events,
+            has_next_stage: !self.writes.is_empty(),
+            requeue_at: self.requeue_at,
+            ..Plan::default()
+        };
         plan.push_parallel(self.writes);
         // It does not depend on the other writes: a request is only removed after their results are in the cache.
         if let Some(node) = self.node.filter(|_| !annotations.is_empty()) {
@@ -126,8 +153,8 @@ impl<'a> NodeWork<'a> {
         plan
     }
 
-    /// Requests the deletion of files that no claim wants any more, and that have no PersistentVolume. Returns the
-    /// live reads that must confirm this first.
+    /// Requests the deletion of files that nothing wants any more, and that no PersistentVolume or
+    /// VolumeSnapshotContent records. Returns the live reads that must confirm this first.
     fn delete_unrecorded_files(&mut self, cache: &Cache, cx: &Context) -> Vec<LiveRead> {
         let is_here = |volume: &PersistentVolume| node_of(volume) == Some(self.name);
         let mut live_reads = Vec::new();
@@ -140,13 +167,27 @@ impl<'a> NodeWork<'a> {
             }
             let is_recorded =
                 |json: &Value| PersistentVolume::from_json(&json.to_string()).is_ok_and(|it| is_here(&it));
-            let read = LiveRead::GetObject(ObjectRef::of::<PersistentVolume>(key));
+            let read = LiveRead::GetObject(match request {
+                Request::Snapshot(snapshot) => {
+                    ObjectRef::of::<VolumeSnapshotContent>(Key::cluster(&*snapshot.content))
+                }
+                _ => ObjectRef::of::<PersistentVolume>(key),
+            });
             let must_delete = match (request, cx.live_reads.get(&read)) {
                 (Request::Expand { .. }, _) => false,
                 (Request::Delete, _) => self.stored.result(volume, request) != Some(Ok(())),
-                (Request::Create { .. }, Some(LiveReadResult::Absent)) => true,
+                (_, Some(LiveReadResult::Absent)) => true,
                 (Request::Create { .. }, Some(LiveReadResult::Document(json))) => !is_recorded(json),
-                (Request::Create { .. }, _) => {
+                (Request::Snapshot(_), Some(LiveReadResult::Document(json))) => {
+                    let content = VolumeSnapshotContent::from_json(&json.to_string()).unwrap_or_default();
+                    if content.pending_volume().is_some() && volume.ends_with(content.uid()) {
+                        // The cache does not have the content yet.
+                        self.wanted.insert(volume.clone(), request.clone());
+                        continue;
+                    }
+                    content.handle() != Some(Handle { node: self.name, file: volume })
+                }
+                _ => {
                     live_reads.push(read);
                     continue;
                 }

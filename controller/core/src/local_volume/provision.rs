@@ -13,6 +13,7 @@ use super::node_work::{FINALIZER, NODE_ATTRIBUTE, NodeWork, node_of, size_for, s
 use crate::cache::{Cache, Key};
 use crate::metadata::after;
 use crate::plan::{EventInfo, InvolvedObject, create, merge_patch_at_revision};
+use crate::snapshot_kinds::{VolumeSnapshot, source_snapshot};
 
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// Time after the last failure at which all nodes are tried again.
@@ -21,8 +22,19 @@ const RETRY_SECONDS: i64 = 60;
 /// What the volume of a claim is made from.
 pub(super) struct Inputs<'a> {
     class: &'a StorageClass,
-    /// Volume to copy.
-    source: Option<&'a PersistentVolume>,
+    source: DataSource<'a>,
+}
+
+/// Initial content of a volume.
+enum DataSource<'a> {
+    Empty,
+    /// Copy of a volume or a snapshot.
+    File {
+        node: &'a str,
+        name: &'a str,
+    },
+    /// Copy of a snapshot that is not ready, for this reason.
+    Pending(String),
 }
 
 /// Returns whether the binder has passed a claim to this provisioner, and it has no volume yet.
@@ -50,11 +62,15 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
     let Some(node) = work.node else {
         return reschedule(claim, work, None, format!("node {} does not exist", work.name));
     };
-    if let Some(required) = source.and_then(node_of).filter(|required| *required != work.name) {
-        let why = format!("a copy can only be made on node {required}, which has the data source");
-        return reschedule(claim, work, Some(required), why);
-    }
-    let source = source.map(|source| source.name().to_owned());
+    let source = match source {
+        DataSource::Empty => None,
+        DataSource::Pending(why) => return work.events.push(failure(claim, why)),
+        DataSource::File { node: required, .. } if required != work.name => {
+            let why = format!("a copy can only be made on node {required}, which has the data source");
+            return reschedule(claim, work, Some(required), why);
+        }
+        DataSource::File { name, .. } => Some(name.to_owned()),
+    };
     match work.request(&name, Request::Create { bytes: size_for(claim), block: is_block(claim), source }) {
         None => {}
         Some(Err(why)) => {
@@ -110,38 +126,62 @@ pub(super) fn check<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Res
     Ok(Inputs { class, source: data_source(cache, claim)? })
 }
 
-/// Returns the volume that a claim wants a copy of.
-fn data_source<'a>(
-    cache: &Cache<'a>,
-    claim: &PersistentVolumeClaim,
-) -> Result<Option<&'a PersistentVolume>, String> {
-    let Some(spec) = &claim.spec else { return Ok(None) };
+/// Returns what a claim wants a copy of.
+fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<DataSource<'a>, String> {
+    let Some(spec) = &claim.spec else { return Ok(DataSource::Empty) };
+    if let Some(snapshot) = source_snapshot(claim) {
+        return snapshot_source(cache, claim, &snapshot);
+    }
     let (group, kind, namespace, name) = match (&spec.data_source_ref, &spec.data_source) {
         (Some(source), _) => (&source.api_group, &source.kind, source.namespace.as_deref(), &source.name),
         (None, Some(source)) => (&source.api_group, &source.kind, None, &source.name),
-        (None, None) => return Ok(None),
+        (None, None) => return Ok(DataSource::Empty),
     };
     if kind != PersistentVolumeClaim::KIND
         || group.as_deref().is_some_and(|group| !group.is_empty())
         || namespace.is_some_and(|namespace| namespace != claim.namespace())
     {
         return Err(format!(
-            "cannot copy {kind} {name:?}: the data source must be a claim in the same namespace"
+            "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the same namespace"
         ));
     }
     let bound = cache.named::<PersistentVolumeClaim>(claim.namespace(), name).and_then(|source| {
         let volume = cache.get::<PersistentVolume>(&Key::cluster(storage::volume_name(source)?))?;
-        (storage::is_bound_to(volume, source) && node_of(volume).is_some()).then_some((source, volume))
+        storage::is_bound_to(volume, source).then_some((source, volume, node_of(volume)?))
     });
-    let (source, volume) =
+    let (source, volume, node) =
         bound.ok_or_else(|| format!("data source {name:?} is not bound to a local volume"))?;
-    if is_block(source) != is_block(claim) {
+    check_source(claim, name, is_block(source), storage::capacity_bytes(volume).unsigned_abs())?;
+    Ok(DataSource::File { node, name: volume.name() })
+}
+
+fn snapshot_source<'a>(
+    cache: &Cache<'a>,
+    claim: &PersistentVolumeClaim,
+    key: &Key,
+) -> Result<DataSource<'a>, String> {
+    let name = &*key.name;
+    let content = cache.get::<VolumeSnapshot>(key).and_then(|snapshot| snapshot.bound_content(cache));
+    let Some((content, handle)) = content.and_then(|content| Some((content, content.handle()?))) else {
+        let why = format!(
+            "waiting until VolumeSnapshot {name:?} is a snapshot of a local volume that is ready to use"
+        );
+        return Ok(DataSource::Pending(why));
+    };
+    // Contents that administrators create may lack both fields. The node checks them as well.
+    let block = content.spec.source_volume_mode.as_ref().map_or(is_block(claim), |mode| mode == "Block");
+    check_source(claim, name, block, content.status.restore_size.unwrap_or(0))?;
+    Ok(DataSource::File { node: handle.node, name: handle.file })
+}
+
+fn check_source(claim: &PersistentVolumeClaim, name: &str, block: bool, bytes: u64) -> Result<(), String> {
+    if block != is_block(claim) {
         return Err(format!("data source {name:?} has another volumeMode"));
     }
-    if storage::capacity_bytes(volume).unsigned_abs() > size_for(claim) {
+    if bytes > size_for(claim) {
         return Err(format!("data source {name:?} is larger than the request"));
     }
-    Ok(Some(volume))
+    Ok(())
 }
 
 fn is_block(claim: &PersistentVolumeClaim) -> bool {

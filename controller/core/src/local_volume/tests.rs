@@ -1,3 +1,5 @@
+mod snapshots;
+
 use std::collections::BTreeMap;
 
 use api::component::storage::{SELECTED_NODE, STORAGE_PROVISIONER};
@@ -79,6 +81,12 @@ impl Fixture {
             let (file, mut error) = (format!("{node}/{volume}"), None);
             match *request {
                 Request::Delete => _ = self.files.remove(&file),
+                Request::Snapshot(ref snapshot) => {
+                    match self.files.get(&format!("{node}/{}", snapshot.source)) {
+                        Some(&bytes) => _ = self.files.insert(file, bytes),
+                        None => error = Some("no such file".to_owned()),
+                    }
+                }
                 Request::Create { bytes, .. } | Request::Expand { bytes }
                     if node == "a" && bytes > FREE_ON_A =>
                 {
@@ -93,7 +101,7 @@ impl Fixture {
                     node,
                     RESPONSE_PREFIX,
                     volume,
-                    encode(&Response { request: request.clone(), error }),
+                    encode(&Response { request: request.clone(), error, time: None }),
                 );
             }
         }
@@ -301,7 +309,12 @@ fn node_cannot_answer_for_another_node() {
     let create = Request::Create { bytes: 1 << 30, block: false, source: None };
     for (volume, request) in [("pvc-data", Request::Delete), ("pvc-new", create)] {
         fixture.annotate("b", REQUEST_PREFIX, volume, encode(&request));
-        fixture.annotate("b", RESPONSE_PREFIX, volume, encode(&Response { request, error: None }));
+        fixture.annotate(
+            "b",
+            RESPONSE_PREFIX,
+            volume,
+            encode(&Response { request, error: None, time: None }),
+        );
     }
     fixture.cluster.settle();
     assert_eq!(fixture.recorded_files(), ["a/pvc-data"]);
