@@ -228,6 +228,8 @@ impl LoopVolume {
         let device = if self.size()?.is_some() { LoopDevice::find(&self.path)? } else { None };
         mount_point.map_or(Ok(()), mounts::unmount)?;
         let Some(device) = device else { return Ok(()) };
+        // The kernel rejects writes as soon as it is asked to detach a device, also those from its page cache.
+        device.file().sync_all()?;
         // See `attach`.
         let _ = device.set_discard(true);
         LoopDevice::find(&device.path())?.map_or(Ok(()), LoopDevice::detach)?;
