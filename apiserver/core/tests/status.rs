@@ -61,7 +61,7 @@ fn status(rng: &mut StdRng) -> Value {
     maybe_set("podIP", json!("10.0.0.1"), rng);
     maybe_set(
         "podIPs",
-        json!([{"ip": "10.0.0.1"}, {"ip": format!("10.0.0.{}", rng.random_range(1..4))}]),
+        json!([{"ip": "10.0.0.1"}, {"ip": format!("fd00::{}", rng.random_range(1..4))}]),
         rng,
     );
     maybe_set("capacity", json!({"cpu": format!("{}m", rng.random_range(1..9) * 500)}), rng);

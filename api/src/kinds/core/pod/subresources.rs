@@ -51,6 +51,12 @@ fn check_status(new: &Value, old: &Value, errors: &mut ErrorList) {
         check_same(new, old, &["status", "qosClass"], errors);
     }
     let root = FieldPath::root("status");
+    for field in ["podIP", "hostIP"] {
+        let address = &new["status"][field];
+        if !text(address).is_empty() && *address != old["status"][field] {
+            pod_spec::check_ip(address, &root.field(field), errors);
+        }
+    }
     for field in ["podIPs", "hostIPs"] {
         let (addresses, path) = (list(&new["status"][field]), root.field(field));
         for (index, address) in addresses.iter().enumerate() {
