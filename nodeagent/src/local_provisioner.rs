@@ -16,7 +16,7 @@ use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use hostfs::ext4::Identity;
-use hostfs::loop_volume::snapshot::{self, Snapshot};
+use hostfs::loop_volume::snapshot::{self, Freezer, Snapshot};
 use hostfs::loop_volume::{self, Content, LoopVolume};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -32,17 +32,26 @@ use crate::machine;
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Takes the snapshots of a node. Dropping it thaws the file systems, so that they do not stay frozen after an exit.
+#[derive(Default)]
+struct Snapshotter {
+    freezer: Arc<Freezer>,
+    /// Results by the name of the snapshot. A response that does not reach the API must not cause another freeze.
+    responses: BTreeMap<String, Response>,
+}
+
 /// Executes requests until the task is dropped, one at a time: two must not count on the same free space.
 pub(crate) async fn run(node: Arc<KubeletContext>) {
     let mut changes = node.informers.get::<Node>(ListScope::all()).subscribe();
     let mut retry_at = Instant::now() + RETRY_INTERVAL;
+    let mut snapshotter = Snapshotter::default();
     loop {
         let is_retry = Instant::now() >= retry_at;
         if is_retry && let Err(error) = blocking(&node, fill_holes).await {
             tracing::warn!(%error, "cannot list the local volumes");
         }
         let stored = cached_node(&node).map(|cached| NodeRequests::of(&cached)).unwrap_or_default();
-        take_snapshots(&node, &stored).await;
+        snapshotter.take_requested(&node, &stored).await;
         for (name, request) in stored.requests.iter().filter(|(_, it)| !matches!(it, Request::Snapshot(_))) {
             if stored.result(name, request).is_none_or(|result| result.is_err() && is_retry) {
                 let arguments = (name.clone(), request.clone());
@@ -69,27 +78,6 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     }
 }
 
-/// Takes the snapshots that have no response yet, group by group.
-async fn take_snapshots(node: &Arc<KubeletContext>, stored: &NodeRequests) {
-    let mut groups: BTreeMap<String, Vec<(String, SnapshotRequest)>> = BTreeMap::new();
-    for (name, request) in &stored.requests {
-        if let (Request::Snapshot(snapshot), None) = (request, stored.result(name, request)) {
-            groups.entry(snapshot.group.clone()).or_default().push((name.clone(), snapshot.clone()));
-        }
-    }
-    for group in groups.into_values() {
-        let requests = group.clone();
-        let taken = blocking(node, move |config| take_group(config, &requests)).await;
-        let (time, error) = (taken.as_ref().ok().copied(), taken.err().map(|error| error.to_string()));
-        let mut responses = Vec::new();
-        for (name, request) in group {
-            responses
-                .push((name, Response { request: Request::Snapshot(request), error: error.clone(), time }));
-        }
-        respond(node, responses).await;
-    }
-}
-
 fn cached_node(node: &KubeletContext) -> Option<Arc<Node>> {
     node.informers.get::<Node>(ListScope::all()).find(&ObjectKey::cluster(node.config.node_name.as_str()))
 }
@@ -102,7 +90,7 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(move || work(&node.config)).await?
 }
 
-/// Writes the responses whose requests still exist. If that fails, the requests are executed again.
+/// Writes the responses whose requests still exist. If that fails, the caller tries again later.
 async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
     let Some(cached) = cached_node(node) else { return };
     let (stored, mut annotations) = (NodeRequests::of(&cached), Map::new());
@@ -160,12 +148,16 @@ fn execute(config: &KubeletConfig, name: &str, request: &Request) -> io::Result<
             extend(config, &found, *bytes)
         }
         Request::Delete => Content::ALL.into_iter().try_for_each(|content| volume(name, content)?.delete()),
-        Request::Snapshot(request) => take_group(config, &[(name.to_owned(), request.clone())]).map(drop),
+        Request::Snapshot(_) => Err(io::Error::other("snapshots are taken in groups")),
     }
 }
 
 /// Takes snapshots at one point in time, unless all of them exist. Returns that time.
-fn take_group(config: &KubeletConfig, requests: &[(String, SnapshotRequest)]) -> io::Result<Timestamp> {
+fn take_group(
+    config: &KubeletConfig,
+    freezer: &Freezer,
+    requests: &[(String, SnapshotRequest)],
+) -> io::Result<Timestamp> {
     let mut snapshots = Vec::new();
     for (name, SnapshotRequest { source, block, .. }) in requests {
         snapshots.push(Snapshot {
@@ -180,7 +172,7 @@ fn take_group(config: &KubeletConfig, requests: &[(String, SnapshotRequest)]) ->
                 snapshots.iter().map(|it| snapshot::needed_bytes(&it.source)).sum::<io::Result<u64>>()?;
             require_space(config, needed)?;
             let seconds = requests.iter().map(|(_, request)| request.freeze_timeout_seconds).min();
-            snapshot::take(&snapshots, Duration::from_secs(seconds.unwrap_or_default().into()))?
+            snapshot::take(&snapshots, freezer, Duration::from_secs(seconds.unwrap_or_default().into()))?
         }
     };
     Timestamp::try_from(time).map_err(io::Error::other)
@@ -214,4 +206,37 @@ fn fill_holes(config: &KubeletConfig) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+// === impl Snapshotter ===
+
+impl Snapshotter {
+    /// Takes the snapshots that have no result yet, group by group, and sends the results that the Node lacks.
+    async fn take_requested(&mut self, node: &Arc<KubeletContext>, stored: &NodeRequests) {
+        self.responses.retain(|name, response| stored.requests.get(name) == Some(&response.request));
+        let mut groups: BTreeMap<String, Vec<(String, SnapshotRequest)>> = BTreeMap::new();
+        for (name, request) in &stored.requests {
+            if let (Request::Snapshot(snapshot), None) = (request, stored.result(name, request))
+                && !self.responses.contains_key(name)
+            {
+                groups.entry(snapshot.group.clone()).or_default().push((name.clone(), snapshot.clone()));
+            }
+        }
+        for group in groups.into_values() {
+            let (requests, freezer) = (group.clone(), self.freezer.clone());
+            let taken = blocking(node, move |config| take_group(config, &freezer, &requests)).await;
+            let (time, error) = (taken.as_ref().ok().copied(), taken.err().map(|error| error.to_string()));
+            for (name, request) in group {
+                let response = Response { request: Request::Snapshot(request), error: error.clone(), time };
+                self.responses.insert(name, response);
+            }
+        }
+        respond(node, self.responses.clone().into_iter().collect()).await;
+    }
+}
+
+impl Drop for Snapshotter {
+    fn drop(&mut self) {
+        self.freezer.stop();
+    }
 }

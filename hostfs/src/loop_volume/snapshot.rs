@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use nix::errno::Errno;
@@ -35,6 +35,16 @@ pub struct Snapshot {
     pub source: LoopVolume,
     /// Result of [`file`].
     pub target: LoopVolume,
+}
+
+/// Holds the file systems that [`take`] has frozen, so that another thread can thaw them before the process exits.
+#[derive(Default)]
+pub struct Freezer(Mutex<FreezerState>);
+
+#[derive(Default)]
+struct FreezerState {
+    frozen: Vec<Frozen>,
+    is_stopped: bool,
 }
 
 /// File system that accepts no writes until this value is dropped.
@@ -67,10 +77,10 @@ pub fn needed_bytes(volume: &LoopVolume) -> io::Result<u64> {
 /// # Errors
 /// `TimedOut` if the file systems would have to stay frozen for longer than `freeze_timeout`. `ResourceBusy` if a block
 /// volume is in use. After an error, none of the snapshots exists.
-pub fn take(snapshots: &[Snapshot], freeze_timeout: Duration) -> io::Result<SystemTime> {
+pub fn take(snapshots: &[Snapshot], freezer: &Freezer, freeze_timeout: Duration) -> io::Result<SystemTime> {
     let delete_all = || snapshots.iter().try_for_each(|snapshot| snapshot.target.delete());
     delete_all()?;
-    let taken = write_files(snapshots, freeze_timeout);
+    let taken = write_files(snapshots, freezer, freeze_timeout);
     if taken.is_err() {
         delete_all()?;
     }
@@ -101,7 +111,11 @@ pub fn recover(node_dir: &Path) -> io::Result<()> {
     partial.iter().try_for_each(fs::remove_file)
 }
 
-fn write_files(snapshots: &[Snapshot], freeze_timeout: Duration) -> io::Result<SystemTime> {
+fn write_files(
+    snapshots: &[Snapshot],
+    freezer: &Freezer,
+    freeze_timeout: Duration,
+) -> io::Result<SystemTime> {
     // The incomplete files also tell `recover` that file systems may be frozen.
     let mut files = Vec::new();
     for Snapshot { source, target } in snapshots {
@@ -124,7 +138,7 @@ fn write_files(snapshots: &[Snapshot], freeze_timeout: Duration) -> io::Result<S
     }
     // What is written now need not be written while pods wait.
     roots.iter().try_for_each(rustix::fs::syncfs)?;
-    let time = copy_frozen(roots, &files, freeze_timeout)?;
+    let time = copy_frozen(roots, &files, freezer, freeze_timeout)?;
     drop(locks);
     for (_, file) in &files {
         file.set_modified(time)?;
@@ -138,28 +152,38 @@ fn write_files(snapshots: &[Snapshot], freeze_timeout: Duration) -> io::Result<S
 }
 
 /// Freezes file systems, copies files, and thaws the file systems again. Returns a time at which all were frozen.
-fn copy_frozen(roots: Vec<OwnedFd>, files: &[(File, File)], timeout: Duration) -> io::Result<SystemTime> {
-    let began = Instant::now();
-    let frozen = roots.into_iter().map(Frozen::new).collect::<io::Result<Vec<_>>>()?;
-    let time = SystemTime::now();
+fn copy_frozen(
+    roots: Vec<OwnedFd>,
+    files: &[(File, File)],
+    freezer: &Freezer,
+    timeout: Duration,
+) -> io::Result<SystemTime> {
     let is_cancelled = AtomicBool::new(false);
-    let copy = || files.iter().try_for_each(|(source, target)| extents::copy(source, target, &is_cancelled));
-    if frozen.is_empty() {
-        return copy().map(|()| time);
+    let copy = || {
+        let time = SystemTime::now();
+        files
+            .iter()
+            .try_for_each(|(source, target)| extents::copy(source, target, &is_cancelled))
+            .map(|()| time)
+    };
+    if roots.is_empty() {
+        return copy();
     }
-    // Another thread copies, so that the timeout also applies if the disk does not respond.
-    let (sender, receiver) = mpsc::channel();
-    let copied = std::thread::scope(|scope| {
-        std::thread::Builder::new().spawn_scoped(scope, || sender.send(copy()))?;
-        let copied = receiver.recv_timeout(timeout.saturating_sub(began.elapsed()));
-        drop(frozen);
+    let (began, (sender, receiver)) = (Instant::now(), mpsc::channel());
+    let timed_out = || {
+        let message = format!("the data could not be copied within the freeze timeout of {timeout:?}");
+        io::Error::new(ErrorKind::TimedOut, message)
+    };
+    std::thread::scope(|scope| {
+        let freeze = |root| if began.elapsed() > timeout { Err(timed_out()) } else { freezer.freeze(root) };
+        let copied = roots.into_iter().try_for_each(freeze).and_then(|()| {
+            // Another thread copies, so that a slow read or write does not delay the thaw.
+            std::thread::Builder::new().spawn_scoped(scope, || sender.send(copy()))?;
+            receiver.recv_timeout(timeout.saturating_sub(began.elapsed())).map_err(|_| timed_out())?
+        });
         is_cancelled.store(true, Ordering::Relaxed);
-        copied.unwrap_or_else(|_| {
-            let message = format!("the data could not be copied within the freeze timeout of {timeout:?}");
-            Err(io::Error::new(ErrorKind::TimedOut, message))
-        })
-    });
-    copied.map(|()| time)
+        freezer.thaw().and(copied)
+    })
 }
 
 /// Opens the root directory of the file system on a device, through a mount that is in no mount namespace. So it does
@@ -179,6 +203,35 @@ fn open_root(device: &LoopDevice) -> io::Result<OwnedFd> {
     let mounted = mount("rw").or_else(|_| mount("ro"))?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(mounted, ".", flags, Mode::empty())?)
+}
+
+// === impl Freezer ===
+
+impl Freezer {
+    /// Thaws all file systems now. Snapshots that need them frozen fail from now on, with `Interrupted`.
+    pub fn stop(&self) {
+        *self.state() = FreezerState { frozen: Vec::new(), is_stopped: true };
+    }
+
+    fn freeze(&self, root: OwnedFd) -> io::Result<()> {
+        let mut state = self.running()?;
+        state.frozen.push(Frozen::new(root)?);
+        Ok(())
+    }
+
+    /// Fails if [`Freezer::stop`] has thawed the file systems earlier.
+    fn thaw(&self) -> io::Result<()> {
+        self.running()?.frozen.clear();
+        Ok(())
+    }
+
+    fn running(&self) -> io::Result<MutexGuard<'_, FreezerState>> {
+        Some(self.state()).filter(|state| !state.is_stopped).ok_or_else(|| ErrorKind::Interrupted.into())
+    }
+
+    fn state(&self) -> MutexGuard<'_, FreezerState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 // === impl Frozen ===
@@ -239,7 +292,7 @@ mod tests {
         append();
         let snapshots = [first, second].map(snapshot_of);
         let time = std::thread::scope(|scope| {
-            let taking = scope.spawn(|| take(&snapshots, TIMEOUT));
+            let taking = scope.spawn(|| take(&snapshots, &Freezer::default(), TIMEOUT));
             while !taking.is_finished() {
                 append();
                 std::thread::sleep(Duration::from_micros(100));
@@ -264,11 +317,25 @@ mod tests {
     fn timeout_thaws_and_leaves_no_file() {
         let Some(fixture) = Fixture::new(Content::Ext4, 64) else { return };
         fixture.mount();
+        // No machine copies this much in a millisecond.
         fixture.fill("large");
-        let error = take(&[snapshot_of(&fixture)], Duration::ZERO).unwrap_err();
+        let error =
+            take(&[snapshot_of(&fixture)], &Freezer::default(), Duration::from_millis(1)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         assert!(!is_frozen(&fixture));
         assert_eq!(fs::read_dir(fixture.node_dir.path().join(SNAPSHOTS_DIR)).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn stop_thaws_and_fails_the_snapshot() {
+        let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+        fixture.mount();
+        let freezer = Freezer::default();
+        freezer.freeze(File::open(&fixture.mount_point).unwrap().into()).unwrap();
+        freezer.stop();
+        assert!(!is_frozen(&fixture) && freezer.thaw().is_err());
+        let error = take(&[snapshot_of(&fixture)], &freezer, TIMEOUT).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Interrupted);
     }
 
     #[test]
@@ -289,9 +356,12 @@ mod tests {
         let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
         fs::write(fixture.volume.attach_block().unwrap(), "sector").unwrap();
         let snapshots = [snapshot_of(&fixture)];
-        assert_eq!(take(&snapshots, TIMEOUT).unwrap_err().kind(), ErrorKind::ResourceBusy);
+        assert_eq!(
+            take(&snapshots, &Freezer::default(), TIMEOUT).unwrap_err().kind(),
+            ErrorKind::ResourceBusy
+        );
         fixture.release();
-        take(&snapshots, Duration::ZERO).unwrap();
+        take(&snapshots, &Freezer::default(), Duration::ZERO).unwrap();
         assert!(fs::read(&snapshots[0].target.path).unwrap().starts_with(b"sector"));
     }
 }
