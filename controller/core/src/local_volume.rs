@@ -73,7 +73,12 @@ impl Controller for LocalVolumeController {
             .when(|change| change.differs(NodeRequests::of))
             .maps::<PersistentVolumeClaim>(|_, change| {
                 let states = change.old.into_iter().chain([change.object]);
-                states.flat_map(|claim| keys_of(&change.cache, claim)).collect()
+                // A snapshot that is being deleted may have waited for this claim.
+                let snapshot =
+                    source_snapshot(change.object).and_then(|key| change.cache.get::<VolumeSnapshot>(&key));
+                let handle = snapshot.and_then(|snapshot| snapshot.bound_content(&change.cache)?.handle());
+                let keys = states.flat_map(|claim| keys_of(&change.cache, claim));
+                keys.chain(handle.map(|handle| Key::cluster(handle.node))).collect()
             })
             .maps::<PersistentVolume>(|_, change| {
                 node_of(change.object).map(Key::cluster).into_iter().collect()

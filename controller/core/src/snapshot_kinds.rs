@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use client_core::local_volume::{DRIVER, SNAPSHOT_PREFIX};
 use client_core::object::Object as _;
+use client_core::storage;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
@@ -170,6 +171,13 @@ impl VolumeSnapshot {
         Key::cluster(named.unwrap_or_else(|| format!("snapcontent-{}", self.uid())))
     }
 
+    /// Returns a claim that has not got its volume from this snapshot yet.
+    pub fn restoring_claim<'a>(&self, cache: &Cache<'a>) -> Option<&'a PersistentVolumeClaim> {
+        let mut claims = cache.in_namespace::<PersistentVolumeClaim>(self.namespace()).map(|claim| &**claim);
+        claims
+            .find(|claim| source_snapshot(claim) == Some(self.key()) && storage::volume_name(claim).is_none())
+    }
+
     /// Returns its content, if that belongs to a local volume and is bound to this snapshot.
     pub fn bound_content<'a>(&self, cache: &Cache<'a>) -> Option<&'a VolumeSnapshotContent> {
         let content = cache.get::<VolumeSnapshotContent>(&self.content_key())?;
@@ -215,7 +223,10 @@ impl VolumeSnapshotContent {
     /// Returns whether it is being deleted, and no snapshot needs it.
     pub fn is_released(&self, cache: &Cache) -> bool {
         let snapshot = cache.get::<VolumeSnapshot>(&self.snapshot_key());
-        self.is_terminating() && snapshot.is_none_or(|it| it.is_terminating() || !self.is_bound_to(it))
+        let needs_it = |snapshot: &VolumeSnapshot| {
+            !snapshot.is_terminating() || self.handle().is_some() && snapshot.restoring_claim(cache).is_some()
+        };
+        self.is_terminating() && !snapshot.is_some_and(|it| self.is_bound_to(it) && needs_it(it))
     }
 
     /// Returns whether its data is deleted with it.

@@ -127,7 +127,8 @@ fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Opti
         return Ok(None);
     }
     let is_unbound = content.spec.volume_snapshot_ref.uid.as_deref().is_none_or(str::is_empty);
-    if !content.is_bound_to(snapshot) && !(is_unbound && content.snapshot_key() == snapshot.key()) {
+    let is_reserved = is_unbound && content.snapshot_key() == snapshot.key();
+    if !is_reserved && !content.is_bound_to(snapshot) {
         return Err(format!(
             "volumeSnapshotRef of VolumeSnapshotContent {} names another snapshot",
             key.name
@@ -232,9 +233,13 @@ fn copy_status(
     })
 }
 
+/// Returns the write that reports why a snapshot cannot be taken now. It keeps an error of Kubernetes' controller, which
+/// would write it again.
 fn fail(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedWrite> {
-    (snapshot.status["error"]["message"] != why).then(|| {
-        patch_status(snapshot, json!({"readyToUse": false, "error": status_error(why, now)}))
+    let message = format!("{DRIVER}: {why}");
+    let stored = snapshot.status["error"]["message"].as_str();
+    stored.is_none_or(|stored| stored.starts_with(DRIVER) && stored != message).then(|| {
+        patch_status(snapshot, json!({"readyToUse": false, "error": status_error(&message, now)}))
             .on_success(EventInfo::warning(&InvolvedObject::of(snapshot), "SnapshotCreationFailed", why))
     })
 }
@@ -246,11 +251,7 @@ fn patch_status(snapshot: &VolumeSnapshot, status: Value) -> PlannedWrite {
 /// Returns the next write for a snapshot that is being deleted.
 fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option<PlannedWrite> {
     if let Some(content) = snapshot.bound_content(cache) {
-        let mut claims = cache.in_namespace::<PersistentVolumeClaim>(snapshot.namespace());
-        let restoring = claims.find(|claim| {
-            source_snapshot(claim) == Some(snapshot.key()) && storage::volume_name(claim).is_none()
-        });
-        if let Some(claim) = restoring.filter(|_| content.handle().is_some()) {
+        if let Some(claim) = snapshot.restoring_claim(cache).filter(|_| content.handle().is_some()) {
             let message =
                 format!("waiting until claim {:?} is restored from the snapshot, or deleted", claim.name());
             plan.events.push(EventInfo::warning(

@@ -132,7 +132,13 @@ fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) 
     };
     match work.request(handle.file, Request::Delete) {
         None if work.node.is_some() => {}
-        None | Some(Ok(())) => work.writes.extend(set_finalizer(content, CONTENT_FINALIZER, false)),
+        None => {
+            let message = format!("node {} does not exist; delete {} there yourself", work.name, handle.file);
+            let event = EventInfo::warning(&InvolvedObject::of(content), "SnapshotDeleteError", message);
+            work.writes
+                .extend(set_finalizer(content, CONTENT_FINALIZER, false).map(|it| it.on_success(event)));
+        }
+        Some(Ok(())) => work.writes.extend(set_finalizer(content, CONTENT_FINALIZER, false)),
         Some(Err(why)) => {
             let message = format!("cannot delete the snapshot on node {}: {why}", work.name);
             work.events.push(EventInfo::warning(

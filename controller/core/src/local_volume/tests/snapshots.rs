@@ -50,6 +50,7 @@ fn snapshot_is_taken_restored_on_its_node_and_deleted() {
     assert_eq!((&status["readyToUse"], &status["restoreSize"]), (&json!(true), &json!("1Gi")));
     assert!(fixture.cluster.log.iter().any(|event| event.contains("only be made on node a")));
 
+    fixture.cluster.delete(CONTENTS, "snapcontent-first");
     fixture.cluster.delete(SNAPSHOTS, "first");
     fixture.run();
     let file = fixture.snapshot_files()[0].replace("a/", "");
@@ -109,6 +110,12 @@ fn status_says_why_there_is_no_snapshot() {
     };
     fixture.snapshot("typo", "dta");
     check(&mut fixture, "typo", "claim \"dta\" does not exist");
+    fixture.cluster.patch(
+        SNAPSHOTS,
+        "typo",
+        json!({"status": {"error": {"message": "of another controller"}}}),
+    );
+    check(&mut fixture, "typo", "of another controller");
     fixture.cluster.patch(CLASSES, "local", json!({"parameters": {"freezeTimeoutSeconds": "1m"}}));
     fixture.snapshot("first", "data");
     check(&mut fixture, "first", "must be a positive number");
