@@ -102,9 +102,6 @@ fn check_type(schema: &Value, path: &FieldPath<'_>, level: SchemaLevel, errors: 
             errors.required(&field_path, "must not be empty for specified array items")
         }
         "" => errors.required(&field_path, "must not be empty for specified object fields"),
-        kind if is_int_or_string(schema) => {
-            errors.invalid(&field_path, kind, "must be empty if x-kubernetes-int-or-string is true");
-        }
         kind if !TYPES.contains(&kind) => {
             errors.add(FieldError::not_supported(field_path.to_string(), kind, TYPES));
         }
@@ -245,6 +242,19 @@ mod tests {
         let mut errors = ErrorList::default();
         work::limited(200_000, || check(&schema, &FieldPath::root("schema"), &mut errors))?;
         Ok(errors.0.len())
+    }
+
+    #[test]
+    fn int_or_string_may_have_a_type() {
+        // As in the CRD of VolumeSnapshot.
+        let property = json!({"type": "string", "x-kubernetes-int-or-string": true, "default": 1});
+        let mut errors = ErrorList::default();
+        check(
+            &json!({"type": "object", "properties": {"size": property}}),
+            &FieldPath::root("schema"),
+            &mut errors,
+        );
+        assert_eq!(errors.0.len(), 0);
     }
 
     #[test]
