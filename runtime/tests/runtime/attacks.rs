@@ -13,7 +13,8 @@ use futures::FutureExt;
 use nix::sys::stat::{Mode, SFlag, mknod};
 
 use super::fixture::{
-    Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start, wait_for_exit,
+    Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start, timeout_factor,
+    wait_for_exit,
 };
 
 /// Returns all attacks. A name begins with the CVE number of the vulnerability, if there is one.
@@ -110,7 +111,7 @@ async fn observations(fixture: &RuntimeFixture, id: &ContainerId, log: &Path) ->
 async fn observed_exec(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
     for ptrace in [false, true] {
-        let mut config = fixture.container(&["observe", "1000"]);
+        let mut config = fixture.container(&["observe", &(1000 * timeout_factor()).to_string()]);
         config.env = long_path();
         config.security.capabilities_add = if ptrace { vec!["SYS_PTRACE".to_owned()] } else { Vec::new() };
         let log = config.log_path.clone();
@@ -131,7 +132,7 @@ async fn observed_start(fixture: &mut RuntimeFixture) -> Outcome {
     let mut pod = fixture.pod();
     pod.share_process_namespace = true;
     let sandbox = node.run_sandbox(pod).await.map_err(text)?;
-    let mut config = fixture.container(&["observe", "2000"]);
+    let mut config = fixture.container(&["observe", &(2000 * timeout_factor()).to_string()]);
     config.security.capabilities_add = vec!["SYS_PTRACE".to_owned()];
     let log = config.log_path.clone();
     let observer = node.create_container(&sandbox.id, config).await.map_err(text)?;

@@ -22,6 +22,11 @@ pub type Outcome = Result<(), String>;
 /// Test function. Each test has its own fixture.
 pub type Test = fn(&mut RuntimeFixture) -> Pin<Box<dyn Future<Output = Outcome> + '_>>;
 
+/// Returns `ORLOP_TIMEOUT_FACTOR`, which makes the tests wait longer on slow machines.
+pub fn timeout_factor() -> u32 {
+    std::env::var("ORLOP_TIMEOUT_FACTOR").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
+}
+
 /// Returns why the tests cannot run on this host. `None` if they can.
 pub fn missing_requirement() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
@@ -58,9 +63,10 @@ pub fn run(test: Test) -> Outcome {
         let mut fixture = RuntimeFixture::new().await?;
         let leak_detector = LeakDetector::of(&fixture);
         let test = std::panic::AssertUnwindSafe(async {
-            tokio::time::timeout(Duration::from_secs(60), test(&mut fixture))
+            let timeout = Duration::from_secs(60) * timeout_factor();
+            tokio::time::timeout(timeout, test(&mut fixture))
                 .await
-                .unwrap_or(Err("the test timed out after 60s".to_owned()))
+                .unwrap_or(Err(format!("the test timed out after {timeout:?}")))
         });
         let outcome = test.catch_unwind().await.unwrap_or_else(|_| Err("the test panicked".to_owned()));
         let closed = fixture.close().await;
