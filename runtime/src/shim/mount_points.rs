@@ -95,6 +95,11 @@ fn bind_target(root: &Path, source: &Path, target: &Path, mounted: &[PathBuf]) -
 /// Rejects volumes in `/proc`, as runc does: they could replace what security settings rely on (CVE-2019-16884).
 /// `target` is absolute and normalized.
 pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), String> {
+    if target == Path::new("/") {
+        return Err(
+            "a volume cannot be mounted at /, because it would replace /proc; choose a directory".to_owned()
+        );
+    }
     let allowed = match target.strip_prefix("/proc") {
         Err(_) => true,
         Ok(below) if below.as_os_str().is_empty() => nix::sys::statfs::statfs(source)

@@ -184,6 +184,12 @@ async fn volume_in_procfs(fixture: &mut RuntimeFixture) -> Outcome {
         config.mounts = vec![volume(&dir, path)];
         check_refused(start_hostile(fixture, fixture.pod(), config, &[]).await, "inside /proc")?;
     }
+    for path in ["/", "/link"] {
+        let mut config = fixture.container(&["sleep"]);
+        config.mounts = vec![volume(&dir, path)];
+        let started = start_hostile(fixture, fixture.pod(), config, &[("/link", Entry::Link("/"))]).await;
+        check_refused(started, "would replace /proc")?;
+    }
     Ok(())
 }
 
