@@ -264,7 +264,10 @@ impl LoopVolume {
     }
 
     fn open(&self) -> io::Result<File> {
-        File::options().read(true).write(true).open(&self.path)
+        let opened = File::options().read(true).write(true).open(&self.path);
+        opened.map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot open {}: {error}", self.path.display()))
+        })
     }
 }
 

@@ -88,10 +88,12 @@ impl Controller for LocalVolumeController {
                     change.cache.all::<PersistentVolumeClaim>().filter(|claim| provision::is_waiting(claim));
                 claims.flat_map(|claim| keys_of(&change.cache, claim)).collect()
             })
-            .maps::<VolumeSnapshotContent>(|_, change| keys_of_content(&change.cache, change.object))
+            .maps::<VolumeSnapshotContent>(|_, change| {
+                keys_of_snapshot(&change.cache, &change.object.snapshot_key(), Some(change.object))
+            })
             .maps::<VolumeSnapshot>(|_, change| {
                 let content = change.cache.get::<VolumeSnapshotContent>(&change.object.content_key());
-                content.map(|content| keys_of_content(&change.cache, content)).unwrap_or_default()
+                keys_of_snapshot(&change.cache, &change.key(), content.map(|content| &**content))
             })
             .reads::<VolumeSnapshotClass>()
             .reads::<Pod>();
@@ -131,12 +133,11 @@ fn keys_of(cache: &Cache, claim: &PersistentVolumeClaim) -> Vec<Key> {
     node.map(Key::cluster).into_iter().chain(is_relevant.then(|| claim.key())).collect()
 }
 
-/// Returns the keys that depend on a content: its node, and the keys of the claims that wait for its snapshot.
-fn keys_of_content(cache: &Cache, content: &VolumeSnapshotContent) -> Vec<Key> {
-    let snapshot = content.snapshot_key();
+/// Returns the keys that depend on a snapshot: the node of its content, and the keys of the claims that wait for it.
+fn keys_of_snapshot(cache: &Cache, snapshot: &Key, content: Option<&VolumeSnapshotContent>) -> Vec<Key> {
     let claims = cache.in_namespace::<PersistentVolumeClaim>(&snapshot.namespace);
-    let restored = claims.filter(|claim| source_snapshot(claim).as_ref() == Some(&snapshot));
-    let node = snapshot::node_of_content(cache, content).map(Key::cluster);
+    let restored = claims.filter(|claim| source_snapshot(claim).as_ref() == Some(snapshot));
+    let node = content.and_then(|content| snapshot::node_of_content(cache, content)).map(Key::cluster);
     restored.flat_map(|claim| keys_of(cache, claim)).chain(node).collect()
 }
 

@@ -161,12 +161,15 @@ fn snapshot_source<'a>(
     key: &Key,
 ) -> Result<DataSource<'a>, String> {
     let name = &*key.name;
-    let content = cache.get::<VolumeSnapshot>(key).and_then(|snapshot| snapshot.bound_content(cache));
-    let Some((content, handle)) = content.and_then(|content| Some((content, content.handle()?))) else {
-        let why = format!(
-            "waiting until VolumeSnapshot {name:?} is a snapshot of a local volume that is ready to use"
-        );
-        return Ok(DataSource::Pending(why));
+    let pending = |why: &str| Ok(DataSource::Pending(format!("VolumeSnapshot {name:?} {why}")));
+    let Some(snapshot) = cache.get::<VolumeSnapshot>(key) else { return pending("does not exist") };
+    let Some((content, handle)) = snapshot.bound_content(cache).and_then(|it| Some((it, it.handle()?)))
+    else {
+        return match snapshot.status["error"]["message"].as_str() {
+            Some(error) => pending(&format!("has failed: {error}")),
+            None if snapshot.status["readyToUse"] == true => pending("is not a snapshot of a local volume"),
+            None => pending("is not ready to use yet"),
+        };
     };
     // Contents that administrators create may lack both fields. The node checks them as well.
     let block = content.spec.source_volume_mode.as_ref().map_or(is_block(claim), |mode| mode == "Block");

@@ -43,7 +43,7 @@ fn snapshot_is_taken_restored_on_its_node_and_deleted() {
     let mut fixture = fixture();
     fixture.restore("copy", "b", "first");
     fixture.run();
-    assert!(fixture.cluster.events.iter().any(|event| event.contains("waiting until VolumeSnapshot")));
+    assert!(fixture.cluster.events.iter().any(|event| event.contains("\"first\" does not exist")));
     fixture.snapshot("first", "data");
     fixture.run();
     let status = fixture.status("first");
@@ -122,6 +122,9 @@ fn status_says_why_there_is_no_snapshot() {
     fixture.cluster.patch(CLASSES, "local", json!({"parameters": null}));
     fixture.files.clear();
     check(&mut fixture, "first", "cannot take the snapshot on node a: no such file");
+    fixture.restore("copy", "a", "first");
+    fixture.run();
+    assert!(fixture.cluster.events.iter().any(|event| event.contains("\"first\" has failed: cannot take")));
     assert_eq!(fixture.requests("a"), NodeRequests::default());
 }
 
