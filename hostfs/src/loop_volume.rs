@@ -228,7 +228,7 @@ impl LoopVolume {
         let device = if self.size()?.is_some() { LoopDevice::find(&self.path)? } else { None };
         mount_point.map_or(Ok(()), mounts::unmount)?;
         let Some(device) = device else { return Ok(()) };
-        // The kernel rejects writes as soon as it is asked to detach a device, also those from its page cache.
+        // Flush before detaching: dirty pages of the device would otherwise be lost.
         device.file().sync_all()?;
         // See `attach`.
         let _ = device.set_discard(true);

@@ -21,8 +21,8 @@ use crate::{housekeeping, machine};
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which the usage of pods is measured, while none is evicted.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(10);
-/// Time for measuring the disk usage of one pod. A pod with so many files that this is not enough does not delay the
-/// measurement of other pods. Under disk pressure, it counts as the one with the largest usage.
+/// Maximum time to wait for the disk usage of one pod before the next pod is measured. Under disk pressure, a pod whose
+/// measurement times out counts as having the largest usage.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time to wait until an evicted pod has released its resources.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -206,7 +206,7 @@ impl KubeletContext {
                 continue;
             }
             match container_file::write(&host_path, content.as_bytes()) {
-                // A running container of the pod has a lease on the file, so it was written for this sandbox.
+                // A running container has a lease on the file. It is in the same sandbox, so the content is current.
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
                 written => written?,
             }

@@ -52,7 +52,7 @@ pub struct SnapshotSource {
     pub volume_snapshot_content_name: Option<String>,
 }
 
-/// Snapshot in a storage system. It is to a [`VolumeSnapshot`] what a PersistentVolume is to a claim.
+/// Snapshot in a storage system. It is cluster-scoped, and bound to one [`VolumeSnapshot`].
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct VolumeSnapshotContent {

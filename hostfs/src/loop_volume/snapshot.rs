@@ -136,7 +136,7 @@ fn write_files(
             }
         }
     }
-    // What is written now need not be written while pods wait.
+    // FIFREEZE blocks writers while it flushes dirty pages. Flushing them first shortens the freeze.
     roots.iter().try_for_each(rustix::fs::syncfs)?;
     let time = copy_frozen(roots, &files, freezer, freeze_timeout)?;
     drop(locks);

@@ -371,7 +371,7 @@ fn mounts(
     // Mount parent directories before volumes inside them.
     volumes.sort_by_key(|mount| normalize(&mount.container_path).components().count());
     for volume in volumes {
-        // After a link of the image, `..` would lead to another directory than the one that was checked.
+        // Use the path that `protects_cgroups` checks. After a symlink in the image, `..` would resolve differently.
         let path = normalize(&volume.container_path);
         let destination = match path.strip_prefix("/dev") {
             Ok(rest) if host_dev(config).is_some() => Path::new(bundle::HOST_DEV).join(rest),

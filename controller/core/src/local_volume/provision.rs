@@ -171,7 +171,7 @@ fn snapshot_source<'a>(
             None => pending("is not ready to use yet"),
         };
     };
-    // Contents that administrators create may lack both fields. The node checks them as well.
+    // A pre-provisioned content may have neither a volume mode nor a size. The node checks both when it copies.
     let block = content.spec.source_volume_mode.as_ref().map_or(is_block(claim), |mode| mode == "Block");
     check_source(claim, name, block, content.status.restore_size.unwrap_or(0))?;
     Ok(DataSource::File { node: handle.node, name: handle.file })

@@ -33,7 +33,7 @@ impl PodStateMachine {
             self.check_deadline(now);
             self.restarting_all |= self.has_exit_that_restarts_all();
             let deleted = self.is_deleted();
-            // Other clients can set a terminal phase too. Controllers then replace the pod, so it must not go on.
+            // Other clients can set a terminal phase too. Controllers then replace the pod, so it must stop.
             let finished = self.terminal_phase.is_some() || self.has_completed();
             if deleted || finished || self.failure.is_some() || self.kill_deadline.is_some() {
                 self.begin_stop(deleted, now);
