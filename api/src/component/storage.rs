@@ -3,6 +3,8 @@
 
 use sha2::{Digest, Sha256};
 
+/// Name of the built-in provisioner and of its driver.
+pub const LOCAL_DRIVER: &str = "local.orlop.dev";
 /// Annotation of a claim: it was bound to the volume in `spec.volumeName`.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Annotation of a claim or volume: the binder or the scheduler has chosen its counterpart, not a user.

@@ -6,16 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::component::storage::{LOCAL_DRIVER, PROVISIONED_BY};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::object::Object;
+use crate::storage;
 
 /// Name of the provisioner and of its driver.
-pub const DRIVER: &str = "local.orlop.dev";
+pub const DRIVER: &str = LOCAL_DRIVER;
 /// Annotation of a Node: this prefix and the name of a volume. The value is a [`Request`].
 pub const REQUEST_PREFIX: &str = "request.local.orlop.dev/";
 /// Annotation of a Node: this prefix and the name of a volume. The value is a [`Response`].
@@ -24,6 +26,10 @@ pub const RESPONSE_PREFIX: &str = "response.local.orlop.dev/";
 pub const PLACEMENT: &str = "local.orlop.dev/placement";
 /// Start of the name of a snapshot. Requests use these names like those of volumes.
 pub const SNAPSHOT_PREFIX: &str = "snapshot-";
+
+/// Attribute of a volume: the name of its node.
+const NODE_ATTRIBUTE: &str = "node";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// What a node must do with a volume. It may do so more than once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +110,22 @@ pub struct Placement {
 /// Returns the value of an annotation.
 pub fn encode(value: &impl Serialize) -> Value {
     json!(value).to_string().into()
+}
+
+/// Returns the node of a volume of the built-in provisioner; `None` for other volumes.
+pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
+    let source =
+        storage::csi_source(volume).filter(|it| it.driver == DRIVER && it.volume_handle == volume.name())?;
+    let node = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
+    (volume.annotation(PROVISIONED_BY) == Some(DRIVER)).then_some(node)
+}
+
+/// Writes the fields that assign a PersistentVolume to a node into its `spec`, or into the `spec` of a merge patch.
+pub fn set_node(spec: &mut Value, node: &Node) {
+    let hostname = node.label(HOSTNAME_LABEL).unwrap_or(node.name());
+    let term = json!({"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]}]});
+    spec["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+    spec["csi"]["volumeAttributes"][NODE_ATTRIBUTE] = json!(node.name());
 }
 
 // === impl NodeRequests ===

@@ -13,7 +13,7 @@ mod snapshot;
 mod tests;
 
 use api::rbac::{READ, Rule};
-use client_core::local_volume::{NodeRequests, PLACEMENT, Placement};
+use client_core::local_volume::{NodeRequests, PLACEMENT, Placement, node_of};
 use client_core::object::Object as _;
 use client_core::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -28,7 +28,6 @@ use crate::snapshot_kinds::{
 };
 use crate::watches::Watches;
 use node_work::NodeWork;
-pub(crate) use node_work::node_of;
 
 /// Controller of local volumes. A key without a namespace is a node, whose requests are all decided together. A key
 /// with a namespace is a claim.

@@ -6,6 +6,7 @@
 use api::quantity::{Quantity, QuantityFormat};
 use api::rbac::{READ, Rule};
 use client_core::local_volume::DRIVER;
+use client_core::local_volume::node_of;
 use client_core::object::Object as _;
 use client_core::storage;
 use jiff::Timestamp;
@@ -15,7 +16,6 @@ use serde_json::{Value, json};
 
 use crate::cache::{Cache, Key};
 use crate::controller::{Context, Controller};
-use crate::local_volume::node_of;
 use crate::merge_patch::diff;
 use crate::metadata::{after, has_finalizer, to_api_time};
 use crate::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, merge_patch_at_revision};

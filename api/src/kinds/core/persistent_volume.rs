@@ -2,6 +2,7 @@
 
 use super::volumes::{class, modes, phase};
 use crate::component::storage::BETA_TOPOLOGY_LABELS;
+use crate::component::storage::LOCAL_DRIVER;
 use crate::kind::prelude::*;
 use crate::validation::volume_claims::{check_modes, check_positive};
 use crate::validation::{Field, volume_drivers, volumes};
@@ -211,6 +212,13 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
         && before["csi"]["controllerExpandSecretRef"].is_null()
     {
         csi.remove("controllerExpandSecretRef");
+    }
+    // Unlike in Kubernetes, a volume of the built-in provisioner can move to another node in one write.
+    if now["csi"]["driver"] == LOCAL_DRIVER && now["nodeAffinity"].is_object() {
+        now["nodeAffinity"] = before["nodeAffinity"].clone();
+        if let Some(attributes) = now["csi"].get_mut("volumeAttributes") {
+            *attributes = before["csi"]["volumeAttributes"].clone();
+        }
     }
     if VOLUME_SOURCES.iter().any(|source| now[*source] != before[*source]) {
         let field_path = FieldPath::root("spec.persistentvolumesource");

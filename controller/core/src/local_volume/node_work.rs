@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::component::storage::PROVISIONED_BY;
 use api::quantity::{Quantity, QuantityFormat};
 use client_core::json::FromJson;
 use client_core::local_volume::{
-    DRIVER, NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode,
+    NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode, node_of,
 };
 use client_core::object::Object as _;
 use client_core::storage;
@@ -22,8 +21,6 @@ use crate::write::ObjectRef;
 
 /// Finalizer that keeps a PersistentVolume until its file is deleted.
 pub(super) const FINALIZER: &str = "local.orlop.dev/volume-deletion";
-/// Attribute of a volume: the name of its node.
-pub(super) const NODE_ATTRIBUTE: &str = "node";
 
 /// Maximum number of requests on a Node, so that its annotations stay below their size limit. Further ones wait.
 const MAX_REQUESTS: usize = 200;
@@ -45,14 +42,6 @@ pub(super) struct NodeWork<'a> {
     requeue_at: Option<Timestamp>,
     stored: NodeRequests,
     wanted: BTreeMap<String, Request>,
-}
-
-/// Returns the node of a volume that this controller has provisioned.
-pub(crate) fn node_of(volume: &PersistentVolume) -> Option<&str> {
-    let source =
-        storage::csi_source(volume).filter(|it| it.driver == DRIVER && it.volume_handle == volume.name())?;
-    let node = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
-    (volume.annotation(PROVISIONED_BY) == Some(DRIVER)).then_some(node)
 }
 
 /// Returns the size of the volume for a claim: its request, rounded up to whole MiB.

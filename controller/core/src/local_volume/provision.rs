@@ -1,7 +1,7 @@
 //! Creates the volume of a claim on the node that the scheduler has selected.
 
 use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
-use client_core::local_volume::{DRIVER, PLACEMENT, Placement, Request, encode};
+use client_core::local_volume::{DRIVER, PLACEMENT, Placement, Request, encode, node_of, set_node};
 use client_core::object::Object as _;
 use client_core::storage;
 use k8s_openapi::Resource as _;
@@ -9,13 +9,12 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
-use super::node_work::{FINALIZER, NODE_ATTRIBUTE, NodeWork, node_of, size_for, storage_list};
+use super::node_work::{FINALIZER, NodeWork, size_for, storage_list};
 use crate::cache::{Cache, Key};
 use crate::metadata::after;
 use crate::plan::{EventInfo, InvolvedObject, create, merge_patch_at_revision};
 use crate::snapshot_kinds::{VolumeSnapshot, source_snapshot};
 
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// Time after the last failure at which all nodes are tried again.
 const RETRY_SECONDS: i64 = 60;
 
@@ -193,15 +192,11 @@ fn is_block(claim: &PersistentVolumeClaim) -> bool {
 
 /// Returns the PersistentVolume. Nothing in it comes from the response of the node.
 fn volume_document(name: &str, claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node) -> Value {
-    let hostname = node.label(HOSTNAME_LABEL).unwrap_or(node.name());
-    let on_node =
-        json!({"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]}]});
-    let mut source =
-        json!({"driver": DRIVER, "volumeHandle": name, "volumeAttributes": {NODE_ATTRIBUTE: node.name()}});
+    let mut source = json!({"driver": DRIVER, "volumeHandle": name});
     if !is_block(claim) {
         source["fsType"] = json!("ext4");
     }
-    json!({
+    let mut volume = json!({
         "metadata": {"name": name, "annotations": {PROVISIONED_BY: DRIVER}, "finalizers": [FINALIZER]},
         "spec": {
             "accessModes": storage::claim_access_modes(claim),
@@ -209,10 +204,11 @@ fn volume_document(name: &str, claim: &PersistentVolumeClaim, class: &StorageCla
             "claimRef": storage::reference_to(claim),
             "csi": source,
             "mountOptions": class.mount_options.as_ref().filter(|_| !is_block(claim)),
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
             "persistentVolumeReclaimPolicy": class.reclaim_policy.as_deref().unwrap_or("Delete"),
             "storageClassName": class.name(),
             "volumeMode": if is_block(claim) { "Block" } else { "Filesystem" },
         },
-    })
+    });
+    set_node(&mut volume["spec"], node);
+    volume
 }

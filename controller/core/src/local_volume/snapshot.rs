@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client_core::local_volume::{Request, SNAPSHOT_PREFIX, SnapshotRequest};
+use client_core::local_volume::{Request, SNAPSHOT_PREFIX, SnapshotRequest, node_of};
 use client_core::object::Object as _;
 use client_core::storage;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::json;
 
-use super::node_work::{NodeWork, node_of};
+use super::node_work::NodeWork;
 use crate::cache::Cache;
 use crate::metadata::{after, creation_timestamp, has_finalizer};
 use crate::plan::{EventInfo, InvolvedObject};
