@@ -63,10 +63,25 @@ pub struct Identity {
 /// Its root directory is writable for all users. It has no `lost+found`, because databases refuse to initialize a
 /// directory that is not empty; `e2fsck` creates one when it needs it.
 pub(crate) fn format(file: &File, identity: &Identity) -> io::Result<()> {
+    format_with_journal(file, identity, u32::MAX)
+}
+
+/// Returns the number of blocks of the journal, which does not grow with its file system.
+pub(crate) fn journal_blocks(file: &File) -> io::Result<u32> {
+    inodes::journal_blocks(file, Group { number: 0, checksum: Checksum::START })
+}
+
+/// Like [`format`], with a limit for the size of the journal.
+pub(crate) fn format_with_journal(
+    file: &File,
+    identity: &Identity,
+    max_journal_blocks: u32,
+) -> io::Result<()> {
     let blocks = usable_blocks(file)?;
     let checksum = Checksum::START.update(&identity.uuid);
     let first = Group { number: 0, checksum };
-    let data_blocks = inodes::write(file, first, blocks, &identity.uuid, identity.created)?;
+    let journal_blocks = (blocks / 32).min(max_journal_blocks);
+    let data_blocks = inodes::write(file, first, journal_blocks, &identity.uuid, identity.created)?;
     let mut superblock = new_superblock(identity);
     let mut descriptors = Record::zeroed(BLOCK_SIZE);
     let free_blocks = first.initialize(file, blocks, data_blocks, &mut descriptors)?;

@@ -4,7 +4,9 @@
 //! never attached twice, and never changed or deleted while it is attached.
 
 mod extents;
+mod freezer;
 pub mod snapshot;
+pub mod transfer;
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -15,10 +17,12 @@ use std::time::Duration;
 
 use nix::mount::MsFlags;
 use rustix::fs::{FallocateFlags, IFlags};
+use serde::{Deserialize, Serialize};
 
 use crate::ext4::{self, Identity};
 use crate::loop_device::LoopDevice;
 use crate::mounts;
+pub use freezer::Freezer;
 
 /// Directory of the volumes in the directory of a node.
 const VOLUMES_DIR: &str = "local-volumes";
@@ -30,7 +34,7 @@ const LOCK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a volume contains. It is part of the file name, so that the kernel never mounts what a pod has written as a
 /// block device: ext4 is not safe against crafted images.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
     /// An ext4 file system, which only the kernel writes.
     Ext4,
@@ -126,9 +130,7 @@ impl LoopVolume {
     fn create_with(&self, bytes: u64, initialize: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
         if self.size()?.is_none() {
             let file = self.create_partial()?;
-            // On Btrfs, overwriting would otherwise need free space. Other file systems do not have the flag.
-            let _ = rustix::fs::ioctl_getflags(&file)
-                .and_then(|it| rustix::fs::ioctl_setflags(&file, it | IFlags::NOCOW));
+            disable_copy_on_write(&file);
             allocate(&file, bytes)?;
             initialize(&file)?;
             file.sync_all()?;
@@ -138,9 +140,13 @@ impl LoopVolume {
     }
 
     fn create_partial(&self) -> io::Result<File> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(self.dir())?;
+        self.create_dir()?;
         let partial = self.path.with_extension(PARTIAL);
         File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(partial)
+    }
+
+    fn create_dir(&self) -> io::Result<()> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(self.dir())
     }
 
     fn sync_dirs(&self) -> io::Result<()> {
@@ -177,6 +183,19 @@ impl LoopVolume {
             File::open(self.dir())?.sync_all()?;
         }
         Ok(())
+    }
+
+    /// Gives the volume the name of `target`, which must not exist.
+    ///
+    /// # Errors
+    /// `ResourceBusy` while it is attached.
+    fn rename(&self, target: &LoopVolume) -> io::Result<()> {
+        let _locked = lock(self.open()?)?;
+        if target.size()?.is_some() {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        fs::rename(&self.path, &target.path)?;
+        self.sync_dirs()
     }
 
     /// Mounts the file system at the directory `target`, unless it is mounted there. `options` are those of ext4(5),
@@ -241,6 +260,10 @@ impl LoopVolume {
             Some(device) => device,
             None => {
                 let file = lock(self.open()?)?;
+                // The previous holder of the lock may have renamed, replaced or deleted the file.
+                if fs::metadata(&self.path)?.ino() != file.metadata()?.ino() {
+                    return Err(io::Error::other("the volume was replaced"));
+                }
                 if self.content == Content::Ext4 {
                     ext4::grow(&file)?;
                 }
@@ -269,6 +292,12 @@ impl LoopVolume {
             io::Error::new(error.kind(), format!("cannot open {}: {error}", self.path.display()))
         })
     }
+}
+
+/// On Btrfs, overwriting a file would otherwise need free space. Other file systems do not have the flag.
+fn disable_copy_on_write(empty: &File) {
+    let _ = rustix::fs::ioctl_getflags(empty)
+        .and_then(|it| rustix::fs::ioctl_setflags(empty, it | IFlags::NOCOW));
 }
 
 /// Allocates all blocks of a file up to `bytes`, and only then gives it that size.

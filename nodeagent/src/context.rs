@@ -9,6 +9,7 @@ use client::core::object::ObjectKey;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
 use cri::ContainerRuntime;
+use hostfs::loop_volume::Freezer;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use nodeagent_core::eviction::NodePressure;
@@ -46,6 +47,7 @@ pub(crate) struct KubeletContext {
     pub(crate) logs: PodLogs,
     pub(crate) kubelet_dir: Arc<KubeletDir>,
     pub(crate) volumes: VolumeManager,
+    pub(crate) freezer: Arc<Freezer>,
     pub(crate) settings: Arc<NodeSettings>,
     pub(crate) machine: nodeagent_core::node_status::MachineInfo,
     /// Pod IPs by pod uid, so that they need not be requested from the runtime.
@@ -97,6 +99,7 @@ impl KubeletContext {
             runtime,
             recorder,
             settings,
+            freezer: Arc::default(),
             pod_ips: Mutex::default(),
             pressure: watch::Sender::default(),
             stats: Mutex::default(),

@@ -16,8 +16,8 @@ use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use hostfs::ext4::Identity;
-use hostfs::loop_volume::snapshot::{self, Freezer, Snapshot};
-use hostfs::loop_volume::{self, Content, LoopVolume};
+use hostfs::loop_volume::snapshot::{self, Snapshot};
+use hostfs::loop_volume::{self, Content, Freezer, LoopVolume};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use nodeagent_core::local_volume::check_fit;
@@ -33,7 +33,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Takes the snapshots of a node. Dropping it thaws the file systems, so that they do not stay frozen after an exit.
-#[derive(Default)]
 struct Snapshotter {
     freezer: Arc<Freezer>,
     /// Results by the name of the snapshot. A response that does not reach the API must not cause another freeze.
@@ -44,7 +43,7 @@ struct Snapshotter {
 pub(crate) async fn run(node: Arc<KubeletContext>) {
     let mut changes = node.informers.get::<Node>(ListScope::all()).subscribe();
     let mut retry_at = Instant::now() + RETRY_INTERVAL;
-    let mut snapshotter = Snapshotter::default();
+    let mut snapshotter = Snapshotter { freezer: node.freezer.clone(), responses: BTreeMap::new() };
     loop {
         let is_retry = Instant::now() >= retry_at;
         if is_retry && let Err(error) = blocking(&node, fill_holes).await {
@@ -184,7 +183,8 @@ fn extend(config: &KubeletConfig, volume: &LoopVolume, bytes: u64) -> io::Result
     volume.extend(bytes)
 }
 
-fn require_space(config: &KubeletConfig, bytes: u64) -> io::Result<()> {
+/// Fails unless the disk has room for this many more bytes, besides its reserve.
+pub(crate) fn require_space(config: &KubeletConfig, bytes: u64) -> io::Result<()> {
     let disk =
         machine::disk(config).ok_or_else(|| io::Error::other("the free space of the disk is unknown"))?;
     // A pod can punch holes into its block volume. They are filled again later, so their space is not free.
@@ -194,7 +194,8 @@ fn require_space(config: &KubeletConfig, bytes: u64) -> io::Result<()> {
     check_fit(bytes, disk.capacity, disk.available.saturating_sub(holes)).map_err(io::Error::other)
 }
 
-fn new_identity() -> Identity {
+/// Returns the identity of a new file system.
+pub(crate) fn new_identity() -> Identity {
     let created = Timestamp::now().as_second().try_into().unwrap_or_default();
     Identity { uuid: rand::random(), hash_seed: rand::random(), created }
 }

@@ -1,8 +1,9 @@
 //! HTTP API of the node agent, reached through the tunnel or the kubelet port. It has the kubelet's endpoints for
-//! monitoring, which only read.
+//! monitoring, which only read, and in the tunnel also one that transfers volumes.
 
 mod auth;
 pub(crate) mod listener;
+mod volume_transfer;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,13 +30,20 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const HEALTH_METRICS: &str = "# HELP kubernetes_healthcheck Result of a health check\n\
     # TYPE kubernetes_healthcheck gauge\nkubernetes_healthcheck{name=\"ping\",type=\"healthz\"} 1\n";
 
-/// Serves one connection until the client closes it.
+/// Serves one connection of the tunnel until the client closes it.
 pub(crate) async fn serve(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, pods: Arc<PodManager>) {
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
         let pods = pods.clone();
-        async move { Ok::<_, Infallible>(handle_request(request.method(), request.uri().path(), &pods).await) }
+        async move {
+            Ok::<_, Infallible>(match volume_transfer::is_requested(&request) {
+                true => volume_transfer::accept(request, pods.node.clone()),
+                false => handle_request(request.method(), request.uri().path(), &pods).await,
+            })
+        }
     });
-    if let Err(error) = http1::Builder::new().serve_connection(TokioIo::new(io), service).await {
+    if let Err(error) =
+        http1::Builder::new().serve_connection(TokioIo::new(io), service).with_upgrades().await
+    {
         tracing::debug!(%error, "a connection to the agent's HTTP API failed");
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct VolumeManager {
     state: Mutex<State>,
     /// Serializes the updates of the Node and the CSINode.
     node_update: tokio::sync::Mutex<()>,
-    /// Notified when a driver has registered or a volume was attached.
+    /// Notified when a driver has registered, or a volume was attached or restored.
     pub(crate) became_available: Notify,
     /// Notified when `volumesInUse` of the node may be outdated.
     released: Notify,

@@ -33,7 +33,7 @@ pub(crate) async fn follow_certificate_requests(pods: Arc<PodManager>) {
     }
 }
 
-/// Runs the volume manager, and ends the backoff of pods when a driver or an attachment appears.
+/// Runs the volume manager, and ends the backoff of pods when a driver, an attachment or a local volume appears.
 pub(crate) async fn follow_drivers(pods: Arc<PodManager>) {
     let volumes = &pods.node.volumes;
     let wake_pods = async {

@@ -15,11 +15,23 @@ pub(super) const JOURNAL: u32 = 8;
 /// Size of the fields of an inode after its first 128 bytes.
 pub(super) const EXTRA_SIZE: u32 = 32;
 
-/// Writes both files to the `first` group of a file system with `blocks` blocks. Returns how many data blocks they use.
-pub(super) fn write(file: &File, first: Group, blocks: u32, uuid: &[u8; 16], time: u32) -> io::Result<u32> {
+/// Returns the number of blocks of the journal.
+pub(super) fn journal_blocks(file: &File, first: Group) -> io::Result<u32> {
+    let offset = offset_of(first.inode_table()) + u64::from((JOURNAL - 1) * INODE_SIZE);
+    Ok(Record::read(file, offset, INODE_SIZE as usize)?.u32(0x4) / BLOCK_SIZE as u32) // i_size_lo
+}
+
+/// Writes both files to the `first` group of a file system. Returns how many data blocks they use.
+pub(super) fn write(
+    file: &File,
+    first: Group,
+    journal_blocks: u32,
+    uuid: &[u8; 16],
+    time: u32,
+) -> io::Result<u32> {
     let root = first.first_data_block();
     // Between 4 and 64 MiB, so that the journal is one extent.
-    let journal_blocks = (blocks / 32).clamp(1024, 16_384);
+    let journal_blocks = journal_blocks.clamp(1024, 16_384);
     let journal = root + 1..root + 1 + journal_blocks;
     file.write_all_at(&root_directory(first).0, offset_of(root))?;
     file.write_all_at(&journal_superblock(journal_blocks, uuid).0, offset_of(journal.start))?;

@@ -4,29 +4,16 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
-use std::time::{Duration, Instant, SystemTime};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
 
-use nix::errno::Errno;
-use rustix::fs::{Mode, OFlags};
-use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string,
-    fsmount, fsopen,
-};
-
+use super::freezer::{Freezer, Frozen, open_root};
 use super::{Content, LoopVolume, PARTIAL, extents, list, lock};
 use crate::loop_device::LoopDevice;
 
 /// Directory of the snapshots in the directory of a node.
 const SNAPSHOTS_DIR: &str = "local-snapshots";
-
-mod ioctl {
-    nix::ioctl_readwrite!(freeze, b'X', 119, nix::libc::c_int);
-    nix::ioctl_readwrite!(thaw, b'X', 120, nix::libc::c_int);
-}
 
 /// Snapshot to take.
 #[derive(Clone, Debug)]
@@ -35,21 +22,6 @@ pub struct Snapshot {
     pub source: LoopVolume,
     /// Result of [`file`].
     pub target: LoopVolume,
-}
-
-/// Holds the file systems that [`take`] has frozen, so that another thread can thaw them before the process exits.
-#[derive(Default)]
-pub struct Freezer(Mutex<FreezerState>);
-
-#[derive(Default)]
-struct FreezerState {
-    frozen: Vec<Frozen>,
-    is_stopped: bool,
-}
-
-/// File system that accepts no writes until this value is dropped.
-struct Frozen {
-    root: OwnedFd,
 }
 
 /// Returns the file of a snapshot, which need not exist. It can be copied and deleted like a volume.
@@ -111,6 +83,13 @@ pub fn recover(node_dir: &Path) -> io::Result<()> {
     partial.iter().try_for_each(fs::remove_file)
 }
 
+/// Creates a file that tells [`recover`] that file systems may be frozen. The caller deletes it after the thaw.
+pub(super) fn create_freeze_marker(node_dir: &Path) -> io::Result<(File, PathBuf)> {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    let marker = file(node_dir, &format!("freeze-{}", NEXT.fetch_add(1, Ordering::Relaxed)), Content::Block)?;
+    Ok((marker.create_partial()?, marker.path.with_extension(PARTIAL)))
+}
+
 fn write_files(
     snapshots: &[Snapshot],
     freezer: &Freezer,
@@ -136,9 +115,11 @@ fn write_files(
             }
         }
     }
-    // FIFREEZE blocks writers while it flushes dirty pages. Flushing them first shortens the freeze.
-    roots.iter().try_for_each(rustix::fs::syncfs)?;
-    let time = copy_frozen(roots, &files, freezer, freeze_timeout)?;
+    let time = freezer.while_frozen(roots, freeze_timeout, |is_cancelled| {
+        let time = SystemTime::now();
+        files.iter().try_for_each(|(source, target)| extents::copy(source, target, is_cancelled))?;
+        Ok(time)
+    })?;
     drop(locks);
     for (_, file) in &files {
         file.set_modified(time)?;
@@ -149,109 +130,6 @@ fn write_files(
         target.sync_dirs()?;
     }
     Ok(time)
-}
-
-/// Freezes file systems, copies files, and thaws the file systems again. Returns a time at which all were frozen.
-fn copy_frozen(
-    roots: Vec<OwnedFd>,
-    files: &[(File, File)],
-    freezer: &Freezer,
-    timeout: Duration,
-) -> io::Result<SystemTime> {
-    let is_cancelled = AtomicBool::new(false);
-    let copy = || {
-        let time = SystemTime::now();
-        files
-            .iter()
-            .try_for_each(|(source, target)| extents::copy(source, target, &is_cancelled))
-            .map(|()| time)
-    };
-    if roots.is_empty() {
-        return copy();
-    }
-    let (began, (sender, receiver)) = (Instant::now(), mpsc::channel());
-    let timed_out = || {
-        let message = format!("the data could not be copied within the freeze timeout of {timeout:?}");
-        io::Error::new(ErrorKind::TimedOut, message)
-    };
-    std::thread::scope(|scope| {
-        let freeze = |root| if began.elapsed() > timeout { Err(timed_out()) } else { freezer.freeze(root) };
-        let copied = roots.into_iter().try_for_each(freeze).and_then(|()| {
-            // Another thread copies, so that a slow read or write does not delay the thaw.
-            std::thread::Builder::new().spawn_scoped(scope, || sender.send(copy()))?;
-            receiver.recv_timeout(timeout.saturating_sub(began.elapsed())).map_err(|_| timed_out())?
-        });
-        is_cancelled.store(true, Ordering::Relaxed);
-        freezer.thaw().and(copied)
-    })
-}
-
-/// Opens the root directory of the file system on a device, through a mount that is in no mount namespace. So it does
-/// not matter where the file system is mounted, or whether it is unmounted meanwhile.
-fn open_root(device: &LoopDevice) -> io::Result<OwnedFd> {
-    let mount = |mode: &str| {
-        let context = fsopen("ext4", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        fsconfig_set_string(&context, "source", device.path())?;
-        // See `LoopVolume::mount`. The options only apply if the file system is not mounted yet.
-        [mode, "nodiscard", "noinit_itable"]
-            .into_iter()
-            .try_for_each(|flag| fsconfig_set_flag(&context, flag))?;
-        fsconfig_create(&context)?;
-        fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())
-    };
-    // The mode must be that of the existing mounts.
-    let mounted = mount("rw").or_else(|_| mount("ro"))?;
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    Ok(rustix::fs::openat(mounted, ".", flags, Mode::empty())?)
-}
-
-// === impl Freezer ===
-
-impl Freezer {
-    /// Thaws all file systems now. Snapshots that need them frozen fail from now on, with `Interrupted`.
-    pub fn stop(&self) {
-        *self.state() = FreezerState { frozen: Vec::new(), is_stopped: true };
-    }
-
-    fn freeze(&self, root: OwnedFd) -> io::Result<()> {
-        let mut state = self.running()?;
-        state.frozen.push(Frozen::new(root)?);
-        Ok(())
-    }
-
-    /// Fails if [`Freezer::stop`] has thawed the file systems earlier.
-    fn thaw(&self) -> io::Result<()> {
-        self.running()?.frozen.clear();
-        Ok(())
-    }
-
-    fn running(&self) -> io::Result<MutexGuard<'_, FreezerState>> {
-        Some(self.state()).filter(|state| !state.is_stopped).ok_or_else(|| ErrorKind::Interrupted.into())
-    }
-
-    fn state(&self) -> MutexGuard<'_, FreezerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-// === impl Frozen ===
-
-impl Frozen {
-    fn new(root: OwnedFd) -> io::Result<Self> {
-        // SAFETY: the kernel ignores the argument.
-        match unsafe { ioctl::freeze(root.as_raw_fd(), &mut 0) } {
-            Ok(_) => Ok(Self { root }),
-            Err(Errno::EBUSY) => Err(io::Error::other("another program has frozen the file system")),
-            Err(error) => Err(error.into()),
-        }
-    }
-}
-
-impl Drop for Frozen {
-    fn drop(&mut self) {
-        // SAFETY: the kernel ignores the argument. The request fails if the file system is not frozen.
-        let _ = unsafe { ioctl::thaw(self.root.as_raw_fd(), &mut 0) };
-    }
 }
 
 #[cfg(test)]
@@ -331,9 +209,13 @@ mod tests {
         let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
         fixture.mount();
         let freezer = Freezer::default();
-        freezer.freeze(File::open(&fixture.mount_point).unwrap().into()).unwrap();
-        freezer.stop();
-        assert!(!is_frozen(&fixture) && freezer.thaw().is_err());
+        let root = File::open(&fixture.mount_point).unwrap().into();
+        let stopped = freezer.while_frozen(vec![root], TIMEOUT, |_| {
+            freezer.stop();
+            assert!(!is_frozen(&fixture));
+            Ok(())
+        });
+        assert!(stopped.is_err());
         let error = take(&[snapshot_of(&fixture)], &freezer, TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Interrupted);
     }

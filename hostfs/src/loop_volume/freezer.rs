@@ -1,0 +1,153 @@
+//! Freezes the file systems of volumes for a limited time, see fsfreeze(8).
+
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use rustix::fs::{Mode, OFlags};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string,
+    fsmount, fsopen,
+};
+
+use crate::loop_device::LoopDevice;
+
+mod ioctl {
+    nix::ioctl_readwrite!(freeze, b'X', 119, nix::libc::c_int);
+    nix::ioctl_readwrite!(thaw, b'X', 120, nix::libc::c_int);
+}
+
+/// Holds the frozen file systems of a node, so that another thread can thaw them before the process exits.
+#[derive(Default)]
+pub struct Freezer {
+    state: Mutex<FreezerState>,
+    /// Serializes snapshots and backups: a file system cannot be frozen twice.
+    exclusive: Mutex<()>,
+}
+
+#[derive(Default)]
+struct FreezerState {
+    frozen: Vec<Frozen>,
+    is_stopped: bool,
+}
+
+/// File system that accepts no writes until this value is dropped.
+pub(super) struct Frozen {
+    pub(super) root: OwnedFd,
+}
+
+/// Opens the root directory of the file system on a device, through a mount that is in no mount namespace. So it does
+/// not matter where the file system is mounted, or whether it is unmounted meanwhile.
+pub(super) fn open_root(device: &LoopDevice) -> io::Result<OwnedFd> {
+    let mount = |mode: &str| {
+        let context = fsopen("ext4", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        fsconfig_set_string(&context, "source", device.path())?;
+        // See `LoopVolume::mount`. The options only apply if the file system is not mounted yet.
+        [mode, "nodiscard", "noinit_itable"]
+            .into_iter()
+            .try_for_each(|flag| fsconfig_set_flag(&context, flag))?;
+        fsconfig_create(&context)?;
+        let attributes = MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOATIME;
+        fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
+    };
+    // The mode must be that of the existing mounts.
+    let mounted = mount("rw").or_else(|_| mount("ro"))?;
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(mounted, ".", flags, Mode::empty())?)
+}
+
+/// Freezes a file system. `None` if that takes longer than `timeout`; it is then thawed as soon as it is frozen.
+///
+/// FIFREEZE cannot be interrupted, and waits for writes in progress, which a pod can delay for ever.
+fn freeze_within(root: OwnedFd, timeout: Duration) -> io::Result<Option<Frozen>> {
+    let (sender, receiver) = mpsc::channel();
+    std::thread::Builder::new().spawn(move || drop(sender.send(Frozen::new(root))))?;
+    receiver.recv_timeout(timeout).ok().transpose()
+}
+
+// === impl Freezer ===
+
+impl Freezer {
+    /// Thaws all file systems now. Work that needs them frozen fails from now on, with `Interrupted`.
+    pub fn stop(&self) {
+        *self.state() = FreezerState { frozen: Vec::new(), is_stopped: true };
+    }
+
+    /// Freezes the file systems with these root directories, runs `work`, and thaws them. The argument of `work` is set
+    /// when its result is no longer needed.
+    ///
+    /// # Errors
+    /// `TimedOut` if the file systems would have to stay frozen for longer than `timeout`.
+    pub(super) fn while_frozen<T: Send>(
+        &self,
+        roots: Vec<OwnedFd>,
+        timeout: Duration,
+        work: impl FnOnce(&AtomicBool) -> io::Result<T> + Send,
+    ) -> io::Result<T> {
+        let is_cancelled = AtomicBool::new(false);
+        if roots.is_empty() {
+            return work(&is_cancelled);
+        }
+        let _exclusive = self.exclusive.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(self.running()?);
+        // FIFREEZE blocks writers while it flushes dirty pages. Flushing them first shortens the freeze.
+        roots.iter().try_for_each(rustix::fs::syncfs)?;
+        let (began, (sender, receiver)) = (Instant::now(), mpsc::channel());
+        let timed_out = || {
+            let message = format!("the data could not be copied within the freeze timeout of {timeout:?}");
+            io::Error::new(ErrorKind::TimedOut, message)
+        };
+        std::thread::scope(|scope| {
+            let freeze = |root| {
+                let frozen =
+                    freeze_within(root, timeout.saturating_sub(began.elapsed()))?.ok_or_else(timed_out)?;
+                self.running()?.frozen.push(frozen);
+                Ok(())
+            };
+            let result = roots.into_iter().try_for_each(freeze).and_then(|()| {
+                // Another thread works, so that a slow read or write does not delay the thaw.
+                std::thread::Builder::new().spawn_scoped(scope, || sender.send(work(&is_cancelled)))?;
+                receiver.recv_timeout(timeout.saturating_sub(began.elapsed())).map_err(|_| timed_out())?
+            });
+            is_cancelled.store(true, Ordering::Relaxed);
+            self.thaw().and(result)
+        })
+    }
+
+    /// Fails if [`Freezer::stop`] has thawed the file systems earlier.
+    fn thaw(&self) -> io::Result<()> {
+        self.running()?.frozen.clear();
+        Ok(())
+    }
+
+    fn running(&self) -> io::Result<MutexGuard<'_, FreezerState>> {
+        Some(self.state()).filter(|state| !state.is_stopped).ok_or_else(|| ErrorKind::Interrupted.into())
+    }
+
+    fn state(&self) -> MutexGuard<'_, FreezerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+// === impl Frozen ===
+
+impl Frozen {
+    pub(super) fn new(root: OwnedFd) -> io::Result<Self> {
+        // SAFETY: the kernel ignores the argument.
+        match unsafe { ioctl::freeze(root.as_raw_fd(), &mut 0) } {
+            Ok(_) => Ok(Self { root }),
+            Err(Errno::EBUSY) => Err(io::Error::other("another program has frozen the file system")),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        // SAFETY: the kernel ignores the argument. The request fails if the file system is not frozen.
+        let _ = unsafe { ioctl::thaw(self.root.as_raw_fd(), &mut 0) };
+    }
+}

@@ -1,0 +1,217 @@
+//! Client of the protocol. It does not trust the node.
+
+use std::collections::HashMap;
+use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::path::Component;
+use std::time::Duration;
+
+use rustix::fs::FileType;
+
+use super::message::{MAX_LISTING_BYTES, MAX_PART_BYTES, Request, Response, receive, send};
+use super::{Entry, Listing, Size, VolumeId};
+
+/// Amount of data after which an upload asks whether the node has failed.
+const CHECK_INTERVAL_BYTES: usize = 64 << 20;
+
+/// Length of the longest path of a directory that can be opened, and of a name in it.
+const MAX_PATH_BYTES: usize = 4096 + 256;
+
+/// Connection to a node. Its methods fail with `ResourceBusy` if a volume must not be in use, but is.
+pub struct Client {
+    input: BufReader<Box<dyn Read + Send>>,
+    output: BufWriter<Box<dyn Write + Send>>,
+}
+
+/// Volume that is being created. Writes append to the regular file that was added last.
+pub struct Upload<'a> {
+    client: &'a mut Client,
+    /// First path of each file with several hard links, by inode number.
+    linked: HashMap<u64, Vec<u8>>,
+    unchecked_bytes: usize,
+}
+
+fn unexpected() -> io::Error {
+    io::Error::other("the node has sent an invalid response")
+}
+
+/// Returns whether an entry may follow others in a listing.
+fn may_follow(entries: &[Entry], entry: &Entry) -> bool {
+    let Some(previous) = entries.last() else {
+        return entry.path.is_empty() && entry.file_type() == FileType::Directory;
+    };
+    let (path, is_directory) = (entry.path(), previous.file_type() == FileType::Directory);
+    let mut open_directories = previous.path().ancestors().skip(usize::from(!is_directory));
+    entry.path.len() <= MAX_PATH_BYTES
+        && path > previous.path()
+        && path.components().all(|it| matches!(it, Component::Normal(_)))
+        && open_directories.any(|directory| Some(directory) == path.parent())
+}
+
+// === impl Client ===
+
+impl Client {
+    /// Returns a client for the two directions of a stream.
+    pub fn new(input: impl Read + Send + 'static, output: impl Write + Send + 'static) -> Self {
+        Self { input: BufReader::new(Box::new(input)), output: BufWriter::new(Box::new(output)) }
+    }
+
+    /// Returns whether the node has a volume.
+    pub fn exists(&mut self, volume: &VolumeId) -> io::Result<bool> {
+        match self.call(&Request::Exists(volume.clone()))?.0 {
+            Response::Exists(exists) => Ok(exists),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Fails unless the node has room for new volumes of this size.
+    pub fn check_space(&mut self, bytes: u64) -> io::Result<()> {
+        self.execute(&Request::CheckSpace { bytes })
+    }
+
+    /// Renames a volume that is not in use.
+    pub fn rename(&mut self, volume: &VolumeId, name: &str) -> io::Result<()> {
+        self.execute(&Request::Rename { volume: volume.clone(), name: name.to_owned() })
+    }
+
+    /// Deletes a volume that is not in use. Succeeds if it does not exist.
+    pub fn delete(&mut self, volume: &VolumeId) -> io::Result<()> {
+        self.execute(&Request::Delete(volume.clone()))
+    }
+
+    /// Lists volumes at one point in time. If the previous listing was of the same volumes, the node also keeps a copy of
+    /// the files that have changed since the first one.
+    pub fn list(&mut self, volumes: &[VolumeId], freeze_timeout: Duration) -> io::Result<Vec<Listing>> {
+        let (mut listings, mut budget) = (Vec::<Listing>::new(), 2 * MAX_LISTING_BYTES);
+        let mut response = self.call(&Request::List { volumes: volumes.to_vec(), freeze_timeout })?.0;
+        loop {
+            let is_last = listings.len() == volumes.len();
+            match (response, listings.last_mut()) {
+                (Response::Entry(entry), Some(listing)) if may_follow(&listing.entries, &entry) => {
+                    budget = budget.checked_sub(entry.memory()).ok_or_else(unexpected)?;
+                    listing.entries.push(entry);
+                }
+                (_, Some(listing)) if listing.entries.is_empty() => return Err(unexpected()),
+                (Response::Volume(size), _) if !is_last => {
+                    listings.push(Listing { size, entries: Vec::new() })
+                }
+                (Response::Done, _) if is_last => return Ok(listings),
+                _ => return Err(unexpected()),
+            }
+            response = self.receive()?.0;
+        }
+    }
+
+    /// Returns at least one byte of a file from `offset` on, which must be before its end. `None` if the file has changed
+    /// since it was listed. `volume` and `entry` are indexes into the last listing.
+    pub fn read(&mut self, volume: usize, entry: usize, offset: u64) -> io::Result<Option<Vec<u8>>> {
+        match self.call(&Request::Read { volume, entry, offset })? {
+            (Response::Done, data) if !data.is_empty() => Ok(Some(data)),
+            (Response::Changed, _) => Ok(None),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Copies a volume that nothing writes to, to a new volume of another node.
+    pub fn copy(&mut self, source: &VolumeId, destination: &mut Client, target: &VolumeId) -> io::Result<()> {
+        let listing = self.list(std::slice::from_ref(source), Duration::MAX)?.pop().ok_or_else(unexpected)?;
+        let mut upload = destination.create(target, listing.size, false)?;
+        for (index, entry) in listing.entries.iter().enumerate() {
+            let mut offset = if upload.add(entry)? { 0 } else { entry.size };
+            while offset < entry.size {
+                let changed = || io::Error::other(format!("{:?} has changed during the copy", entry.path()));
+                let data = self.read(0, index, offset)?.ok_or_else(changed)?;
+                upload.write_all(&data)?;
+                offset += data.len() as u64;
+            }
+        }
+        upload.commit()
+    }
+
+    /// Begins to create a volume. Unless `replace` is set, it must not exist. Otherwise it must not be in use, and keeps its
+    /// data until the commit.
+    pub fn create(&mut self, volume: &VolumeId, size: Size, replace: bool) -> io::Result<Upload<'_>> {
+        self.execute(&Request::Create { volume: volume.clone(), size, replace })?;
+        Ok(Upload { client: self, linked: HashMap::new(), unchecked_bytes: 0 })
+    }
+
+    fn execute(&mut self, request: &Request) -> io::Result<()> {
+        matches!(self.call(request)?.0, Response::Done).then_some(()).ok_or_else(unexpected)
+    }
+
+    fn call(&mut self, request: &Request) -> io::Result<(Response, Vec<u8>)> {
+        send(&mut self.output, request, &[])?;
+        self.output.flush()?;
+        self.receive()
+    }
+
+    fn receive(&mut self) -> io::Result<(Response, Vec<u8>)> {
+        match receive(&mut self.input) {
+            Ok((Response::Busy(message), _)) => Err(io::Error::new(ErrorKind::ResourceBusy, message)),
+            Ok((Response::Failed(message), _)) => Err(io::Error::other(message)),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                Err(io::Error::other("the connection to the node was lost"))
+            }
+            result => result,
+        }
+    }
+}
+
+// === impl Upload ===
+
+impl Upload<'_> {
+    /// Adds a file after its directory. Returns whether its data must be written next: only the first hard link of a
+    /// regular file has data.
+    pub fn add(&mut self, entry: &Entry) -> io::Result<bool> {
+        if entry.links > 1 && entry.file_type() != FileType::Directory {
+            let existing = self.linked.entry(entry.inode).or_insert_with(|| entry.path.clone());
+            if *existing != entry.path {
+                let link = Request::Link { path: entry.path.clone(), existing: existing.clone() };
+                return send(&mut self.client.output, &link, &[]).map(|()| false);
+            }
+        }
+        send(&mut self.client.output, &Request::Add(entry.clone()), &[])?;
+        Ok(entry.size > 0)
+    }
+
+    /// Completes the volume. It is on the disk of the node when this returns.
+    pub fn commit(self) -> io::Result<()> {
+        self.client.execute(&Request::Commit)
+    }
+}
+
+impl Write for Upload<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let part = &data[..data.len().min(MAX_PART_BYTES)];
+        send(&mut self.client.output, &Request::Append, part)?;
+        self.unchecked_bytes += part.len();
+        if self.unchecked_bytes >= CHECK_INTERVAL_BYTES {
+            self.flush()?;
+        }
+        Ok(part.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.unchecked_bytes = 0;
+        self.client.execute(&Request::Check)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listing_must_be_a_sorted_tree() {
+        let entry = |path: &str| Entry {
+            path: path.trim_end_matches('/').into(),
+            mode: if path.ends_with('/') { 0o040700 } else { 0o100600 },
+            ..Entry::default()
+        };
+        let listed = ["/", "a/", "a/b"].map(entry);
+        for (path, is_valid) in
+            [("a/c", true), ("a.c", true), ("a/a", false), ("a/b/c", false), ("b/c", false), ("b/..", false)]
+        {
+            assert_eq!(may_follow(&listed, &entry(path)), is_valid, "{path}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Executes the requests of one client on the volumes of a node.
+
+use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use super::VolumeId;
+use super::message::{Request, Response, receive, send};
+use super::reader::Reader;
+use super::writer::Writer;
+use crate::ext4::Identity;
+use crate::loop_volume::{Freezer, LoopVolume};
+
+/// Node whose volumes are served.
+pub struct Node<'a> {
+    /// Directory of the node.
+    pub dir: &'a Path,
+    /// Freezer of the node.
+    pub freezer: &'a Freezer,
+    /// Fails unless the disk has room for this many more bytes.
+    pub require_space: &'a (dyn Fn(u64) -> io::Result<()> + Sync),
+    /// Returns the identity of a new file system.
+    pub new_identity: fn() -> Identity,
+    /// Called when a volume was created or renamed, for the pods that wait for it.
+    pub on_new_volume: &'a (dyn Fn() + Sync),
+}
+
+struct Session<'a> {
+    node: &'a Node<'a>,
+    reader: Option<Reader>,
+    /// Volume that is being created, or the first error of a request without a response.
+    writer: Result<Writer, String>,
+}
+
+/// Serves a client until its stream ends.
+///
+/// # Errors
+/// When the stream fails or has invalid messages. Other errors are sent to the client.
+pub fn serve(node: &Node, input: impl Read, output: impl Write) -> io::Result<()> {
+    let (mut input, mut output) = (BufReader::new(input), BufWriter::new(output));
+    let mut session = Session { node, reader: None, writer: no_writer() };
+    loop {
+        let (request, data) = match receive(&mut input) {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
+            frame => frame?,
+        };
+        match session.execute(request, &data, &mut output) {
+            Ok(None) => continue,
+            Ok(Some((response, data))) => send(&mut output, &response, &data)?,
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+                send(&mut output, &Response::Busy(error.to_string()), &[])?;
+            }
+            Err(error) => send(&mut output, &Response::Failed(error.to_string()), &[])?,
+        }
+        output.flush()?;
+    }
+}
+
+fn no_writer() -> Result<Writer, String> {
+    Err("no volume is being created".to_owned())
+}
+
+impl Session<'_> {
+    /// Returns the last response to a request, and its data.
+    fn execute(
+        &mut self,
+        request: Request,
+        data: &[u8],
+        output: &mut impl Write,
+    ) -> io::Result<Option<(Response, Vec<u8>)>> {
+        match request {
+            Request::Exists(volume) => {
+                return Ok(Some((Response::Exists(self.volume(&volume)?.size()?.is_some()), Vec::new())));
+            }
+            Request::CheckSpace { bytes } => (self.node.require_space)(bytes)?,
+            Request::Rename { volume, name } => {
+                self.volume(&volume)?.rename(&self.volume(&VolumeId { name, ..volume })?)?;
+                (self.node.on_new_volume)();
+            }
+            Request::Delete(volume) => {
+                // The reader would keep the volume attached.
+                self.reader = None;
+                self.volume(&volume)?.delete()?;
+            }
+            Request::List { volumes, freeze_timeout } => self.list(&volumes, freeze_timeout, output)?,
+            Request::Read { volume, entry, offset } => {
+                let data =
+                    self.reader.as_ref().ok_or(ErrorKind::InvalidInput)?.read(volume, entry, offset)?;
+                return Ok(Some(data.map_or((Response::Changed, Vec::new()), |data| (Response::Done, data))));
+            }
+            Request::Create { volume, size, replace } => {
+                self.writer = no_writer();
+                (self.node.require_space)(size.bytes)?;
+                self.writer =
+                    Ok(Writer::create(self.volume(&volume)?, size, replace, &(self.node.new_identity)())?);
+            }
+            Request::Add(entry) => return self.write(|writer| writer.add(entry)),
+            Request::Link { path, existing } => return self.write(|writer| writer.link(&path, &existing)),
+            Request::Append => return self.write(|writer| writer.append(data)),
+            Request::Check => drop(self.writer.as_ref().map_err(|error| io::Error::other(error.clone()))?),
+            Request::Commit => {
+                std::mem::replace(&mut self.writer, no_writer()).map_err(io::Error::other)?.commit()?;
+                (self.node.on_new_volume)();
+            }
+        }
+        Ok(Some((Response::Done, Vec::new())))
+    }
+
+    fn list(
+        &mut self,
+        ids: &[VolumeId],
+        freeze_timeout: Duration,
+        output: &mut impl Write,
+    ) -> io::Result<()> {
+        let volumes = ids.iter().map(|id| self.volume(id)).collect::<io::Result<Vec<_>>>()?;
+        let reader = match self.reader.take().filter(|reader| reader.has_opened(&volumes)) {
+            Some(reader) => reader,
+            None => Reader::open(volumes)?,
+        };
+        for listing in self.reader.insert(reader).list(self.node, freeze_timeout)? {
+            send(output, &Response::Volume(listing.size), &[])?;
+            listing
+                .entries
+                .iter()
+                .try_for_each(|entry| send(output, &Response::Entry(entry.clone()), &[]))?;
+        }
+        Ok(())
+    }
+
+    /// Executes a request without a response. An error discards the new volume.
+    fn write<T>(&mut self, work: impl FnOnce(&mut Writer) -> io::Result<()>) -> io::Result<Option<T>> {
+        if let Ok(writer) = &mut self.writer
+            && let Err(error) = work(writer)
+        {
+            self.writer = Err(format!("cannot write the files: {error}"));
+        }
+        Ok(None)
+    }
+
+    fn volume(&self, id: &VolumeId) -> io::Result<LoopVolume> {
+        LoopVolume::new(self.node.dir, &id.name, id.content)
+    }
+}

@@ -1,0 +1,182 @@
+//! Creates a volume from files. It gets its name only when it is complete and on the disk.
+//!
+//! The node formats the file system itself, so the kernel never mounts an image that comes from a backup.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, XattrFlags};
+
+use super::entry::{open_beneath, path_of};
+use super::{Entry, Size};
+use crate::ext4::{self, Identity};
+use crate::loop_device::LoopDevice;
+use crate::loop_volume::freezer::open_root;
+use crate::loop_volume::{Content, LoopVolume, allocate, disable_copy_on_write, lock};
+
+/// Blocks of this size that contain only zeros are not written, so that sparse files fit into the volume again.
+const ZERO_BLOCK: [u8; 4096] = [0; 4096];
+
+/// Incomplete volume. Its file has no name, so nothing is left if the process is killed.
+pub(super) struct Writer {
+    volume: LoopVolume,
+    /// Locked file of the volume that is replaced.
+    replaced: Option<File>,
+    image: File,
+    /// Root directory of a file system; `None` for a block volume.
+    root: Option<OwnedFd>,
+    current: Option<OpenFile>,
+    /// Directories get their metadata last: new files would change their times, and inherit their default ACLs.
+    directories: Vec<Entry>,
+}
+
+/// Regular file that is being written.
+struct OpenFile {
+    entry: Entry,
+    file: File,
+    written: u64,
+}
+
+/// Returns the open parent directory of a path, and a location of the path that is valid while it is open.
+fn locate(root: &OwnedFd, path: &Path) -> io::Result<(OwnedFd, PathBuf)> {
+    let parent = open_beneath(root, path.parent().unwrap_or(path), OFlags::PATH | OFlags::DIRECTORY)?;
+    let name = match path.file_name() {
+        Some(name) => name,
+        None if path.as_os_str().is_empty() => OsStr::new("."),
+        None => return Err(ErrorKind::InvalidFilename.into()),
+    };
+    let location = path_of(&parent).join(name);
+    Ok((parent, location))
+}
+
+/// Sets the metadata of a file that was created with the type of `entry`.
+fn set_metadata(root: &OwnedFd, entry: &Entry) -> io::Result<()> {
+    let (_parent, location) = locate(root, entry.path())?;
+    // The owner comes first: changing it removes capabilities and the set-user-ID bit.
+    lchown(&location, Some(entry.uid), Some(entry.gid))?;
+    for (name, value) in &entry.xattrs {
+        rustix::fs::lsetxattr(&location, name.as_str(), value, XattrFlags::empty())?;
+    }
+    if entry.file_type() != FileType::Symlink {
+        fs::set_permissions(&location, Permissions::from_mode(entry.mode & 0o7777))?;
+    }
+    let time = Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1.into() };
+    let times = Timestamps { last_access: time, last_modification: time };
+    Ok(rustix::fs::utimensat(CWD, &location, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+// === impl Writer ===
+
+impl Writer {
+    /// Allocates an empty volume. If `replace` is set, an existing one is locked now, and deleted by the commit.
+    pub fn create(volume: LoopVolume, size: Size, replace: bool, identity: &Identity) -> io::Result<Self> {
+        let replaced = match volume.size()? {
+            Some(_) if replace => Some(lock(volume.open()?)?),
+            Some(_) => return Err(io::Error::other(format!("{} already exists", volume.path().display()))),
+            None => None,
+        };
+        volume.create_dir()?;
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let image = lock(rustix::fs::open(volume.dir(), flags, Mode::from_raw_mode(0o600))?.into())?;
+        disable_copy_on_write(&image);
+        allocate(&image, size.bytes)?;
+        let mount = || {
+            ext4::format_with_journal(&image, identity, size.journal_blocks)?;
+            image.sync_all()?;
+            open_root(&LoopDevice::attach(&image)?)
+        };
+        let root = (volume.content == Content::Ext4).then(mount).transpose()?;
+        Ok(Self { volume, replaced, image, root, current: None, directories: Vec::new() })
+    }
+
+    /// Adds a file whose directory was added before. A regular file must then get all its data.
+    pub fn add(&mut self, entry: Entry) -> io::Result<()> {
+        self.close_file()?;
+        let Some(root) = &self.root else {
+            if entry.size > self.image.metadata()?.len() {
+                return Err(ErrorKind::StorageFull.into());
+            }
+            self.current = Some(OpenFile { entry, file: self.image.try_clone()?, written: 0 });
+            return Ok(());
+        };
+        let (_parent, location) = locate(root, entry.path())?;
+        match entry.file_type() {
+            FileType::RegularFile => {
+                let file = File::create_new(location)?;
+                file.set_len(entry.size)?;
+                self.current = Some(OpenFile { entry, file, written: 0 });
+            }
+            FileType::Directory => {
+                if !entry.path.is_empty() {
+                    fs::create_dir(location)?;
+                }
+                self.directories.push(entry);
+            }
+            FileType::Symlink => {
+                symlink(OsStr::from_bytes(&entry.target), location)?;
+                set_metadata(root, &entry)?;
+            }
+            other => {
+                rustix::fs::mknodat(CWD, location, other, Mode::empty(), entry.device)?;
+                set_metadata(root, &entry)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a hard link to a file that was added before.
+    pub fn link(&mut self, path: &[u8], existing: &[u8]) -> io::Result<()> {
+        let root = self.root.as_ref().ok_or(ErrorKind::InvalidInput)?;
+        let locate = |path| locate(root, Path::new(OsStr::from_bytes(path)));
+        let ((_parent, path), (_other_parent, existing)) = (locate(path)?, locate(existing)?);
+        fs::hard_link(existing, path)
+    }
+
+    /// Appends data to the regular file that was added last.
+    pub fn append(&mut self, data: &[u8]) -> io::Result<()> {
+        let current = self.current.as_mut().filter(|it| it.written + data.len() as u64 <= it.entry.size);
+        let OpenFile { file, written, .. } = current.ok_or(ErrorKind::InvalidInput)?;
+        // Start of the data that is not written yet, and start of the next block of the file.
+        let (mut start, mut position) = (0, 0);
+        while position < data.len() {
+            let in_block = (*written as usize + position) % ZERO_BLOCK.len();
+            let end = data.len().min(position + ZERO_BLOCK.len() - in_block);
+            if ZERO_BLOCK.starts_with(&data[position..end]) {
+                file.write_all_at(&data[start..position], *written + start as u64)?;
+                start = end;
+            }
+            position = end;
+        }
+        file.write_all_at(&data[start..], *written + start as u64)?;
+        *written += data.len() as u64;
+        Ok(())
+    }
+
+    /// Writes everything to the disk, and gives the volume its name.
+    pub fn commit(mut self) -> io::Result<()> {
+        self.close_file()?;
+        if let Some(root) = self.root.take() {
+            self.directories.iter().try_for_each(|directory| set_metadata(&root, directory))?;
+            rustix::fs::syncfs(root)?;
+        }
+        self.image.sync_all()?;
+        if self.replaced.is_some() {
+            fs::remove_file(self.volume.path())?;
+        }
+        rustix::fs::linkat(CWD, path_of(&self.image), CWD, self.volume.path(), AtFlags::SYMLINK_FOLLOW)?;
+        self.volume.sync_dirs()
+    }
+
+    fn close_file(&mut self) -> io::Result<()> {
+        let Some(OpenFile { entry, written, .. }) = self.current.take() else { return Ok(()) };
+        if written != entry.size {
+            return Err(io::Error::other(format!("the data of {:?} is incomplete", entry.path())));
+        }
+        self.root.as_ref().map_or(Ok(()), |root| set_metadata(root, &entry))
+    }
+}
