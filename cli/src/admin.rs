@@ -9,7 +9,9 @@ mod kubeconfig;
 mod member;
 mod status;
 pub mod token;
+mod volume;
 
+use kubectl::client_config::CliSession;
 use kubectl::error::Error;
 
 kubectl::commands! {
@@ -19,6 +21,7 @@ kubectl::commands! {
         Token(token::TokenArgs) => token::run,
         Member(member::MemberArgs) => member::run,
         Backup(backup::BackupArgs) => backup::run,
+        Volume(volume::VolumeArgs) => volume::run,
         Key(key::KeyArgs) => key::run,
         Kubeconfig(kubeconfig::KubeconfigArgs) => kubeconfig::run,
         Completion(completion::CompletionArgs) => completion::run,
@@ -28,4 +31,18 @@ kubectl::commands! {
 /// Converts an error of a local operation, such as reading a file, with its causes.
 fn local_error(error: impl Into<anyhow::Error>) -> Error {
     Error::Message(format!("{:#}", error.into()))
+}
+
+/// Runs a command that blocks on another thread, while this one drives its connections.
+async fn blocking<A: Clone + Send + 'static>(
+    arguments: &A,
+    command: impl FnOnce(A) -> anyhow::Result<()> + Send + 'static,
+) -> Result<(), Error> {
+    let arguments = arguments.clone();
+    tokio::task::spawn_blocking(move || command(arguments)).await.map_err(local_error)?.map_err(local_error)
+}
+
+/// Returns the cluster of a session, for work on its volumes.
+fn cluster_of(session: &CliSession) -> ::backup::Cluster {
+    ::backup::Cluster::new(session.client.clone(), |line| eprintln!("{line}"))
 }

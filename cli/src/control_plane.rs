@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster_network::ClusterNetwork;
 use crate::data_dir::DataDir;
 use crate::leader_components::{DisabledComponents, LeaderComponents, controller_roles, in_process_client};
+use crate::scheduled_backups::ScheduledBackupArgs;
 use crate::service_args::ServiceArgs;
 
 /// User name of the cluster administrator.
@@ -52,6 +53,8 @@ pub struct ControlPlaneConfig {
     pub disabled: DisabledComponents,
     /// Directory with manifests to apply; created if it does not exist.
     pub manifests: PathBuf,
+    /// Flags for scheduled backups.
+    pub backups: ScheduledBackupArgs,
 }
 
 /// Running control plane.
@@ -83,7 +86,9 @@ impl ControlPlane {
             node_lifecycle,
             disabled,
             manifests,
+            backups,
         } = options;
+        let backups = backups.backups(&layout.kubeconfig())?;
         let load_balancer = services.load_balancer.options(&networks)?;
         check_store_not_lost(&layout)?;
         let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
@@ -127,6 +132,7 @@ impl ControlPlane {
             identity,
             disabled,
             manifests,
+            backups,
         };
         let (stopping, failed) = (CancellationToken::new(), CancellationToken::new());
         tokio::spawn(update_kubeconfig(layout, url, ca.clone(), stopping.clone()));

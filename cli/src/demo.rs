@@ -18,6 +18,7 @@ use crate::agent::HostArgs;
 use crate::audit::AuditArgs;
 use crate::data_dir::DataDir;
 use crate::oidc::OidcArgs;
+use crate::scheduled_backups::ScheduledBackupArgs;
 use crate::service_args::ServiceArgs;
 use crate::stop_signals::StopSignals;
 use crate::up::{LocalCluster, RuntimeKind, UpArgs};
@@ -46,6 +47,7 @@ pub async fn run() -> Result<bool> {
         services: ServiceArgs::default(),
         oidc: OidcArgs::default(),
         audit: AuditArgs::default(),
+        backups: ScheduledBackupArgs::default(),
     };
     let lifecycle = NodeLifecycleOptions {
         node_monitor_grace_period: NODE_GRACE,

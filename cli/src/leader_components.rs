@@ -1,5 +1,5 @@
-//! Control plane components that run on one server at a time, the one that holds the Lease: scheduler, controllers, and
-//! the component that applies manifests.
+//! Control plane components that run on one server at a time, the one that holds the Lease: scheduler, controllers,
+//! scheduled backups, and the component that applies manifests.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -25,6 +25,7 @@ use tracing::error;
 use crate::cluster_network::ClusterNetwork;
 use crate::leader_election::ElectedRunner;
 use crate::manifests::ManifestApplier;
+use crate::scheduled_backups::ScheduledBackups;
 
 /// Prefix length of the pod CIDR of each node.
 const NODE_PREFIX: u8 = 24;
@@ -68,6 +69,8 @@ pub struct LeaderComponents {
     pub disabled: DisabledComponents,
     /// Directory with manifests to apply.
     pub manifests: PathBuf,
+    /// Scheduled backups, if any.
+    pub backups: Option<ScheduledBackups>,
 }
 
 /// The cluster's CA, as the issuer of the built-in signers.
@@ -138,6 +141,9 @@ impl LeaderComponents {
         let client = self.client(administrator).with_fencing(term);
         let manifests = ManifestApplier::new(self.manifests.clone(), &client);
         running.spawn(manifests.run(shutdown.clone()));
+        if let Some(backups) = self.backups.clone() {
+            running.spawn(backups.run(self.client(User::authenticated(MANAGER, &[])), shutdown.clone()));
+        }
         Ok(running)
     }
 

@@ -21,6 +21,7 @@ mod agent;
 #[cfg(feature = "jemalloc")]
 mod allocator;
 mod audit;
+mod backup_key;
 mod cluster_network;
 mod container_init;
 mod control_plane;
@@ -42,6 +43,7 @@ mod pod_routes;
 mod reset;
 mod resource_limits;
 mod restore;
+mod scheduled_backups;
 mod server;
 mod service_args;
 mod standalone;

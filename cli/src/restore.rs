@@ -17,6 +17,7 @@ use store::backup::{self, BackupError};
 use store_core::checkpoint::CheckpointData;
 use store_core::membership::Member;
 
+use crate::backup_key;
 use crate::control_plane;
 use crate::data_dir::DataDir;
 use crate::lock_file;
@@ -47,7 +48,7 @@ pub struct Recovered {
 /// # Errors
 /// When a file cannot be read, the key is wrong, or the backup is damaged.
 pub fn open(file: &Path, key_file: &Path) -> Result<BackupContents> {
-    let key = read_key(key_file)?;
+    let key = backup_key::read(key_file)?;
     let read = backup::read(file, key).map_err(|error| match error {
         BackupError::Crypt(store_core::crypt::CryptError::WrongKey { .. }) => {
             anyhow::anyhow!("{} is not the encryption key of backup {}", key_file.display(), file.display())
@@ -57,17 +58,6 @@ pub fn open(file: &Path, key_file: &Path) -> Result<BackupContents> {
     let (metadata, state) = read.with_context(|| format!("reading {}", file.display()))?;
     let metadata = serde_json::from_slice(&metadata).context("unsupported backup format")?;
     Ok(BackupContents { metadata, state })
-}
-
-/// Reads an encryption key from a file with 64 hexadecimal digits.
-///
-/// # Errors
-/// When the file cannot be read, or contains anything else.
-pub fn read_key(path: &Path) -> Result<[u8; 32]> {
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("reading the key file {}", path.display()))?;
-    let bytes = hex::decode(text.trim()).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-    bytes.with_context(|| format!("invalid key file {}: expected 64 hexadecimal digits", path.display()))
 }
 
 /// Creates the first server of a new cluster from a backup, in an empty data directory.

@@ -24,6 +24,7 @@ use crate::join::{BootstrapClient, JoinToken};
 use crate::leader_components::DisabledComponents;
 use crate::lock_file;
 use crate::oidc::OidcArgs;
+use crate::scheduled_backups::ScheduledBackupArgs;
 use crate::service_args::ServiceArgs;
 
 /// Address from a documentation range (RFC 5737). A UDP socket connected to it shows the source address of the default
@@ -78,6 +79,9 @@ pub struct ServerArgs {
     /// Audit log flags.
     #[command(flatten)]
     pub audit: AuditArgs,
+    /// Flags for scheduled backups.
+    #[command(flatten)]
+    pub backups: ScheduledBackupArgs,
 }
 
 // === impl ServerArgs ===
@@ -219,6 +223,7 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         audit: arguments.audit.options()?,
         node_lifecycle: NodeLifecycleOptions::default(),
         disabled: arguments.disabled,
+        backups: arguments.backups.clone(),
     })
     .await
 }

@@ -27,6 +27,7 @@ use crate::audit::AuditArgs;
 use crate::cluster_network::ClusterNetwork;
 use crate::data_dir::{self, DataDir};
 use crate::oidc::OidcArgs;
+use crate::scheduled_backups::ScheduledBackupArgs;
 use crate::service_args::ServiceArgs;
 use crate::stop_signals::StopSignals;
 use crate::timeouts;
@@ -79,6 +80,9 @@ pub struct UpArgs {
     /// Audit log flags.
     #[command(flatten)]
     pub audit: AuditArgs,
+    /// Flags for scheduled backups.
+    #[command(flatten)]
+    pub backups: ScheduledBackupArgs,
 }
 
 /// Container runtime of the nodes.
@@ -241,6 +245,7 @@ impl LocalCluster {
                         arguments.oidc.to_arguments(),
                         arguments.audit.to_arguments(server),
                         arguments.services.to_arguments(),
+                        arguments.backups.to_arguments(),
                     ]
                     .concat()
                 };

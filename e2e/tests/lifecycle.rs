@@ -7,6 +7,8 @@
     reason = "a test without the usual harness"
 )]
 
+#[path = "lifecycle/backups.rs"]
+mod backups;
 #[path = "lifecycle/local_volumes.rs"]
 mod local_volumes;
 
@@ -46,6 +48,7 @@ fn main() -> ExitCode {
             local_volumes::limited_expanded_copied_and_deleted,
         ),
         ("local_volume_is_restored_from_a_snapshot", true, local_volumes::restored_from_a_snapshot),
+        ("volume_is_moved_backed_up_and_restored", true, backups::moved_backed_up_and_restored),
         ("first_process_of_a_container_reaps_orphans", false, first_process),
         ("several_servers_on_one_host", true, several_servers),
         ("no_acknowledged_write_is_lost", false, killed_under_writes),

@@ -86,7 +86,7 @@ fn is_core(name: &str) -> bool {
         || name.ends_with("-core")
             && ISOLATED_CRATES
                 .iter()
-                .chain(&["store", "apiserver", "client", "gateway", "acme"])
+                .chain(&["store", "apiserver", "client", "gateway", "acme", "backup"])
                 .any(|prefix| name == format!("{prefix}-core"))
 }
 

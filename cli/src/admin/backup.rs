@@ -1,12 +1,17 @@
 //! `orlop backup`: creates, inspects and restores encrypted backups of a cluster.
 
+mod repository;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use apiserver::join::{BACKUP, BackupRequest};
+use backup::{Backup, Location, Repository};
 use clap::{Args, Subcommand};
 use client::Client;
 use http::Method;
@@ -14,11 +19,14 @@ use http_body_util::BodyExt as _;
 use rand::Rng as _;
 use store_core::membership::Member;
 
-use super::local_error;
+use self::repository::{RepositoryArgs, RestoreNamespaceArgs, RestoreVolumesArgs};
+use super::{blocking, local_error};
+use crate::backup_key;
 use crate::data_dir;
 use crate::restore::{self, BackupContents};
 use crate::server;
 use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
 use kubectl::tabwriter;
 
@@ -33,19 +41,39 @@ pub struct BackupArgs {
 enum BackupCommand {
     /// Create an encrypted backup of the running cluster
     Create(BackupCreateArgs),
+    /// List the backups in a repository
+    List(RepositoryArgs),
     /// Verify a backup and show its contents
-    Inspect(BackupInspectArgs),
+    Inspect(SourceArgs),
     /// Restore a backup into an empty data directory, as the first server
     Restore(BackupRestoreArgs),
+    /// Restore the data of local volumes: after `backup restore`, or on another node if theirs is lost
+    RestoreVolumes(RestoreVolumesArgs),
+    /// Restore a namespace and its volumes into the running cluster. Objects that exist are not changed
+    RestoreNamespace(RestoreNamespaceArgs),
 }
 
 #[derive(Args, Debug)]
 struct BackupCreateArgs {
-    /// File to write
-    file: PathBuf,
+    /// File to write. It contains all objects, but not the data of volumes
+    #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "keep", "freeze_timeout"])]
+    file: Option<PathBuf>,
+    /// Repository for objects and local volumes, created if missing: DIRECTORY, sftp:USER@HOST:PATH or
+    /// s3:ENDPOINT/BUCKET
+    #[arg(long, value_name = "LOCATION")]
+    repository: Option<Location>,
+    /// Fail instead of creating the repository, for example if its disk is not mounted
+    #[arg(long, conflicts_with = "file")]
+    require_repository: bool,
     /// Encryption key file, created if missing. Store it separately: backups cannot be read without it
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
+    /// Number of backups to keep in the repository; older ones are deleted. Default: all
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroUsize>,
+    /// Maximum time for which writes to a volume wait
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    freeze_timeout: Duration,
     /// Backup format version. Use the previous version before a downgrade
     #[arg(long, value_name = "VERSION")]
     format_version: Option<u32>,
@@ -53,22 +81,26 @@ struct BackupCreateArgs {
     connection: GlobalArgs,
 }
 
-#[derive(Args, Debug)]
-struct BackupInspectArgs {
+#[derive(Args, Clone, Debug)]
+struct SourceArgs {
     /// Backup file
-    file: PathBuf,
+    #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "backup"])]
+    file: Option<PathBuf>,
+    /// Repository with backups: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
+    #[arg(long, value_name = "LOCATION")]
+    repository: Option<Location>,
+    /// ID of a backup in the repository. Default: the newest one
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
     /// Encryption key file
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 struct BackupRestoreArgs {
-    /// Backup file
-    file: PathBuf,
-    /// Encryption key file
-    #[arg(long, value_name = "FILE")]
-    key_file: PathBuf,
+    #[command(flatten)]
+    source: SourceArgs,
     /// Data directory of the new server
     #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
     data_dir: PathBuf,
@@ -87,17 +119,21 @@ struct BackupRestoreArgs {
 pub async fn run(arguments: &BackupArgs) -> Result<()> {
     match &arguments.command {
         BackupCommand::Create(arguments) => create(arguments).await,
-        BackupCommand::Inspect(arguments) => inspect(arguments),
-        BackupCommand::Restore(arguments) => restore(arguments),
+        BackupCommand::List(arguments) => blocking(arguments, repository::list).await,
+        BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
+        BackupCommand::Restore(arguments) => blocking(arguments, restore).await,
+        BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
+        BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
     }
 }
 
 async fn create(arguments: &BackupCreateArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
-    if arguments.file.exists() {
-        return Err(Error::Message(format!("{} already exists", arguments.file.display())));
+    if let Some(file) = arguments.file.as_ref().filter(|file| file.exists()) {
+        return Err(Error::Message(format!("{} already exists", file.display())));
     }
     if !arguments.key_file.exists() {
+        repository::require_new(arguments).await?;
         let key: [u8; 32] = rand::rng().random();
         apiserver::pki::write_private(&arguments.key_file, format!("{}\n", hex::encode(key)).as_bytes())
             .map_err(local_error)?;
@@ -106,20 +142,12 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
             arguments.key_file.display()
         );
     }
-    let key = hex::encode(restore::read_key(&arguments.key_file).map_err(local_error)?);
-    let body =
-        serde_json::to_vec(&BackupRequest { key, format: arguments.format_version }).map_err(local_error)?;
-    let request = Client::new_request_with_body(Method::POST, BACKUP, "application/json", body)?;
-    let response =
-        session.client.stream(request).await.map_err(|error| session.connection_error(error.into()))?;
-    let partial = arguments.file.with_extension("partial");
-    let written = write_body(&partial, response.into_body()).await;
-    // Verify the backup before it gets its final name.
-    let verified = written.and_then(|()| restore::open(&partial, &arguments.key_file).map_err(local_error));
-    match verified {
+    let Some(file) = &arguments.file else { return repository::create(&session, arguments).await };
+    let partial = file.with_extension("partial");
+    match download(&session, arguments, &partial).await {
         Ok(contents) => {
-            std::fs::rename(&partial, &arguments.file)?;
-            eprintln!("{}: {}", arguments.file.display(), summary(&contents));
+            std::fs::rename(&partial, file)?;
+            eprintln!("{}: {}", file.display(), summary(&contents));
             Ok(())
         }
         Err(error) => {
@@ -130,15 +158,34 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
     }
 }
 
-async fn write_body(path: &Path, mut body: client::ResponseBody) -> Result<()> {
-    let mut file = File::create(path)?;
+/// Writes a backup file, and verifies it.
+async fn download(session: &CliSession, arguments: &BackupCreateArgs, path: &Path) -> Result<BackupContents> {
+    let key = hex::encode(backup_key::read(&arguments.key_file).map_err(local_error)?);
+    let body =
+        serde_json::to_vec(&BackupRequest { key, format: arguments.format_version }).map_err(local_error)?;
+    let request = Client::new_request_with_body(Method::POST, BACKUP, "application/json", body)?;
+    let response =
+        session.client.stream(request).await.map_err(|error| session.connection_error(error.into()))?;
+    let (mut body, mut file) = (response.into_body(), File::create(path)?);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Error::Message(format!("the backup was interrupted: {error}")))?;
         if let Ok(data) = frame.into_data() {
             file.write_all(&data)?;
         }
     }
-    Ok(file.sync_all()?)
+    file.sync_all()?;
+    restore::open(path, &arguments.key_file).map_err(local_error)
+}
+
+/// Reads a backup. For one in a repository, also returns both.
+fn open(source: &SourceArgs) -> anyhow::Result<(BackupContents, Option<(Repository, Backup)>)> {
+    let Some(location) = source.repository.clone() else {
+        return Ok((restore::open(&source.file.clone().unwrap_or_default(), &source.key_file)?, None));
+    };
+    let arguments = RepositoryArgs { repository: location, key_file: source.key_file.clone() };
+    let repository = arguments.open(false)?;
+    let backup = repository.find(source.backup.as_deref())?;
+    Ok((arguments.read_state(&repository, &backup)?, Some((repository, backup))))
 }
 
 fn summary(contents: &BackupContents) -> String {
@@ -152,8 +199,8 @@ fn summary(contents: &BackupContents) -> String {
     )
 }
 
-fn inspect(arguments: &BackupInspectArgs) -> Result<()> {
-    let contents = restore::open(&arguments.file, &arguments.key_file).map_err(local_error)?;
+fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
+    let (contents, stored) = open(&arguments)?;
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for (key, _) in contents.state.snapshot.prefix(b"/") {
         let key = String::from_utf8_lossy(key);
@@ -164,7 +211,13 @@ fn inspect(arguments: &BackupInspectArgs) -> Result<()> {
     for (kind, count) in counts {
         text.push_str(&format!("{kind}\t{count}\n"));
     }
-    eprintln!("{}: valid; {}", arguments.file.display(), summary(&contents));
+    let mut name = arguments.file.unwrap_or_default().display().to_string();
+    if let Some((repository, backup)) = stored {
+        repository.verify()?;
+        text.push_str(&repository::volume_table(&backup));
+        name = format!("backup {}", backup.id);
+    }
+    eprintln!("{name}: valid; {}", summary(&contents));
     // The previous backup format has no names.
     let name = |(id, member): (u64, &Member)| match member.name.is_empty() {
         true => id.to_string(),
@@ -176,16 +229,23 @@ fn inspect(arguments: &BackupInspectArgs) -> Result<()> {
     Ok(())
 }
 
-fn restore(arguments: &BackupRestoreArgs) -> Result<()> {
-    let contents = restore::open(&arguments.file, &arguments.key_file).map_err(local_error)?;
-    let name = match &arguments.name {
-        Some(name) => name.clone(),
-        None => server::hostname().map_err(local_error)?,
-    };
+fn restore(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
+    let (contents, stored) = open(&arguments.source)?;
+    let name = arguments.name.map_or_else(server::hostname, Ok)?;
     let address = SocketAddr::new(server::advertise_address(arguments.advertise_address), arguments.port);
     let summary = summary(&contents);
-    let file = restore::restore(contents, &arguments.data_dir, name, address).map_err(local_error)?;
+    let file = restore::restore(contents, &arguments.data_dir, name, address)?;
     eprintln!("restored {summary}, as server {} (id {}) at {}", file.name, file.member, file.address);
     println!("orlop server --data-dir {}", arguments.data_dir.display());
+    if let (Some((_, backup)), Some(location)) = (stored, &arguments.source.repository)
+        && !backup.manifest.volumes.is_empty()
+    {
+        eprintln!(
+            "when the nodes are ready, restore the volumes:\n  \
+             orlop backup restore-volumes --repository {location} --key-file {} --backup {}",
+            arguments.source.key_file.display(),
+            backup.id
+        );
+    }
     Ok(())
 }

@@ -64,6 +64,7 @@ impl LocalControlPlane {
             node_lifecycle,
             disabled: DisabledComponents::default(),
             manifests: layout.manifests(),
+            backups: arguments.backups.clone(),
         })
         .await?;
         Ok(LocalControlPlane::InProcess { server: Box::new(server), address })

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 
 use crate::{child_of, snapshot};
 
-const DATABASE: &str = r#"
+/// StatefulSet whose pod `db-0` has the claim `data-db-0` at `/data`.
+pub const DATABASE: &str = r#"
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: db}
@@ -32,7 +33,7 @@ spec:
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 32Mi}}}
 "#;
 
-fn start(dir: &ClusterDir) -> Result<(Cluster, Kubectl)> {
+pub fn start(dir: &ClusterDir) -> Result<(Cluster, Kubectl)> {
     let cluster = dir.start()?;
     cluster.load_tool(Path::new(env!("CARGO_BIN_EXE_e2e-tool")))?;
     let kubectl = cluster.kubectl()?;
@@ -59,7 +60,7 @@ fn create_pod_with_claim(kubectl: &Kubectl, name: &str, size: &str, mut spec: Va
 }
 
 /// Runs a command in a pod, as soon as it is running.
-fn exec(kubectl: &Kubectl, pod: &str, command: &[&str]) -> Result<String> {
+pub fn exec(kubectl: &Kubectl, pod: &str, command: &[&str]) -> Result<String> {
     eventually(&format!("{command:?} succeeds in {pod}"), || {
         kubectl.ok(&[&["exec", pod, "--", "/tool"], command].concat())
     })
@@ -71,7 +72,7 @@ fn fill(kubectl: &Kubectl, pod: &str, path: &str) -> Result<u64> {
 }
 
 /// Returns the files of the volumes and snapshots on all nodes.
-fn files(dir: &ClusterDir) -> Result<Vec<PathBuf>> {
+pub fn files(dir: &ClusterDir) -> Result<Vec<PathBuf>> {
     let nodes = std::fs::read_dir(dir.data_dir().join("nodes"))?.flatten();
     let dirs = nodes.flat_map(|node| ["local-volumes", "local-snapshots"].map(|dir| node.path().join(dir)));
     let entries = dirs.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten();

@@ -28,8 +28,10 @@ impl LoopVolumeDriver {
         blocking(&staging.clone(), move || {
             let volume = volume?;
             if volume.size()?.is_none() {
-                let message =
-                    format!("{} does not exist; restore it, or delete the claim", volume.path().display());
+                let message = format!(
+                    "{} does not exist; wait for `orlop volume move`, or run `orlop backup restore-volumes`",
+                    volume.path().display()
+                );
                 return Err(io::Error::other(message).into());
             }
             Ok(work(&volume, &request, &staging)?)

@@ -1,0 +1,7 @@
+//! Decides which volumes a backup contains, which backups are kept, and how the objects of a namespace are restored.
+//! See `docs/adr/026-volume-backups.md`.
+
+pub mod manifest;
+pub mod namespace;
+pub mod retention;
+pub mod selection;

@@ -1,0 +1,97 @@
+//! Selects the volumes of a backup, and those that must be read at the same time.
+
+use std::collections::BTreeSet;
+
+use client_core::local_volume::node_of;
+use client_core::object::{Object as _, ObjectKey};
+use client_core::storage;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+
+/// Annotation of a claim. With the value `true`, backups do not contain its data.
+pub const EXCLUDE: &str = "backup.orlop.dev/exclude";
+
+/// Volumes of one node that are read at one point in time.
+#[derive(Debug)]
+pub struct Group<'a> {
+    /// Name of the node.
+    pub node: &'a str,
+    /// Volumes.
+    pub volumes: Vec<&'a PersistentVolume>,
+}
+
+/// Returns whether a volume is a block device.
+pub fn is_block(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
+}
+
+/// Returns whether a volume has lost its claim, and its data is being deleted.
+pub fn is_being_deleted(volume: &PersistentVolume) -> bool {
+    let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+    policy == Some("Delete") && matches!(storage::volume_phase(volume), "Released" | "Failed")
+}
+
+/// Returns the local volumes to back up. File systems that a pod uses together are in one group, so that for example a
+/// database and its log match.
+pub fn groups<'a>(
+    volumes: &'a [PersistentVolume],
+    claims: &[PersistentVolumeClaim],
+    pods: &[Pod],
+) -> Vec<Group<'a>> {
+    let excluded: BTreeSet<_> = claims
+        .iter()
+        .filter(|it| it.annotation(EXCLUDE) == Some("true"))
+        .filter_map(storage::volume_name)
+        .collect();
+    let selected = volumes.iter().filter(|it| !excluded.contains(it.name()) && !is_being_deleted(it));
+    let mut groups: Vec<_> =
+        selected.filter_map(|volume| Some(Group { node: node_of(volume)?, volumes: vec![volume] })).collect();
+    for pod in pods {
+        let keys: BTreeSet<ObjectKey> = storage::pod_claim_keys(pod).collect();
+        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+        let is_used = |volume: &&PersistentVolume| {
+            !is_block(volume) && storage::claim_key(volume).is_some_and(|key| keys.contains(&key))
+        };
+        if keys.len() > 1 {
+            let used =
+                groups.extract_if(.., |group| Some(group.node) == node && group.volumes.iter().any(is_used));
+            let merged = used.reduce(|a, b| Group { node: a.node, volumes: [a.volumes, b.volumes].concat() });
+            groups.extend(merged);
+        }
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use client_core::local_volume::DRIVER;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn volumes_are_grouped_by_the_pods_that_share_them() {
+        let volumes = ["a", "b", "c", "alone", "excluded", "foreign"].map(|name| {
+            let driver = if name == "foreign" { "nfs.csi.k8s.io" } else { DRIVER };
+            from_value(json!({
+                "metadata": {"name": name, "annotations": {"pv.kubernetes.io/provisioned-by": driver}},
+                "spec": {
+                    "csi": {"driver": driver, "volumeHandle": name, "volumeAttributes": {"node": "n"}},
+                    "claimRef": {"namespace": "shop", "name": name},
+                },
+            }))
+            .unwrap()
+        });
+        let claim =
+            json!({"metadata": {"annotations": {EXCLUDE: "true"}}, "spec": {"volumeName": "excluded"}});
+        let pods = [["a", "b"], ["b", "c"]].map(|claims| {
+            let volumes =
+                claims.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+            let spec = json!({"nodeName": "n", "containers": [], "volumes": volumes});
+            from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap()
+        });
+        let groups = groups(&volumes, &[from_value(claim).unwrap()], &pods);
+        let names: Vec<BTreeSet<_>> =
+            groups.iter().map(|it| it.volumes.iter().map(|it| it.name()).collect()).collect();
+        assert_eq!(names, [["alone"].into(), ["a", "b", "c"].into()]);
+    }
+}

@@ -1,0 +1,166 @@
+//! Blocking access to the objects of a cluster, and to the volumes on its nodes.
+
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use backup_core::selection::is_block;
+use client::core::local_volume::set_node;
+use client::core::object::{Object as _, TypedObject};
+use client::core::storage;
+use client::core::writes::{PatchType, Precondition};
+use client::params::{DeleteOptions, ListParams, Patch};
+use client::{Client, ClientError};
+use hostfs::loop_volume::Content;
+use hostfs::loop_volume::transfer::{self, PATH, PROTOCOL, VolumeId};
+use http::{HeaderValue, Method, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::runtime::Handle;
+
+/// Annotation of a PersistentVolume that is being moved: the node that still has its data.
+pub(crate) const MOVING_FROM: &str = "local.orlop.dev/moving-from";
+
+/// Time after which a node that neither sends nor receives is given up. It includes a freeze, and the flush of a volume.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// One direction of a connection to a node.
+struct Blocking<T>(T, Handle);
+
+/// Running cluster.
+pub struct Cluster {
+    pub(crate) client: Client,
+    runtime: Handle,
+    /// Shows a line to the user.
+    pub(crate) report: fn(&str),
+}
+
+/// Returns the name and content of the file of a volume.
+pub(crate) fn id_of(volume: &PersistentVolume) -> VolumeId {
+    VolumeId {
+        name: volume.name().to_owned(),
+        content: if is_block(volume) { Content::Block } else { Content::Ext4 },
+    }
+}
+
+/// Returns the name by which users know a volume: `NAMESPACE/CLAIM`, or its own if it has no claim.
+pub(crate) fn claim_of(volume: &PersistentVolume) -> String {
+    storage::claim_key(volume).map_or_else(|| volume.name().to_owned(), |key| key.to_string())
+}
+
+fn wait_for<T>(runtime: &Handle, operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let result = runtime.block_on(async { tokio::time::timeout(IDLE_TIMEOUT, operation).await });
+    result.map_err(|_| io::Error::other(format!("the node has not responded for {IDLE_TIMEOUT:?}")))?
+}
+
+// === impl Blocking ===
+
+impl<T: AsyncRead + Unpin> Read for Blocking<T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        wait_for(&self.1, self.0.read(buffer))
+    }
+}
+
+impl<T: AsyncWrite + Unpin> Write for Blocking<T> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        wait_for(&self.1, self.0.write(data))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        wait_for(&self.1, self.0.flush())
+    }
+}
+
+// === impl Cluster ===
+
+impl Cluster {
+    /// Returns the cluster of a client. `report` shows progress to the user. Must be called within a runtime.
+    pub fn new(client: Client, report: fn(&str)) -> Self {
+        Self { client, runtime: Handle::current(), report }
+    }
+
+    pub(crate) fn block_on<T>(
+        &self,
+        request: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        self.runtime.block_on(request)
+    }
+
+    pub(crate) fn list<K: TypedObject>(&self, namespace: Option<&str>) -> Result<Vec<K>> {
+        Ok(self.block_on(self.client.list(namespace, &ListParams::all()))?.items)
+    }
+
+    pub(crate) fn get<K: TypedObject>(&self, namespace: Option<&str>, name: &str) -> Result<Option<K>> {
+        Ok(self.block_on(self.client.get_opt(namespace, name))?)
+    }
+
+    pub(crate) fn node(&self, name: &str) -> Result<Node> {
+        self.get(None, name)?.with_context(|| format!("node {name} does not exist"))
+    }
+
+    /// Connects to the volumes of a node.
+    pub(crate) fn connect(&self, node: &str) -> Result<transfer::Client> {
+        let connect = async {
+            let mut request =
+                Client::new_request(Method::POST, &format!("/api/v1/nodes/{node}/proxy{PATH}"))?;
+            request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+            request.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
+            let response = self.client.stream(request).await?;
+            ensure!(response.status() == StatusCode::SWITCHING_PROTOCOLS, "the connection was not upgraded");
+            let (input, output) = tokio::io::split(TokioIo::new(hyper::upgrade::on(response).await?));
+            Ok(transfer::Client::new(Blocking(input, Handle::current()), Blocking(output, Handle::current())))
+        };
+        self.runtime.block_on(connect).with_context(|| format!("cannot reach node {node}"))
+    }
+
+    /// Assigns a volume to a node, unless the volume has changed since it was read, and sets [`MOVING_FROM`].
+    pub(crate) fn assign(
+        &self,
+        volume: &PersistentVolume,
+        node: &Node,
+        moving_from: Option<&str>,
+    ) -> Result<PersistentVolume> {
+        let metadata =
+            json!({"resourceVersion": volume.resource_version(), "annotations": {MOVING_FROM: moving_from}});
+        let mut body = json!({"metadata": metadata});
+        set_node(&mut body["spec"], node);
+        let assigned =
+            self.block_on(self.client.patch(None, volume.name(), &Patch::new(PatchType::Merge, body)));
+        assigned.with_context(|| format!("cannot assign volume {} to node {}", volume.name(), node.name()))
+    }
+
+    /// Returns the pods that use a volume.
+    pub(crate) fn pods_using(&self, volume: &PersistentVolume) -> Result<Vec<Pod>> {
+        let Some(claim) = storage::claim_key(volume) else { return Ok(Vec::new()) };
+        let mut pods = self.list::<Pod>(Some(&claim.namespace))?;
+        pods.retain(|pod| storage::pod_claim_keys(pod).any(|key| key == claim));
+        Ok(pods)
+    }
+
+    /// Deletes the pods that use a volume on a node.
+    pub(crate) fn delete_pods(
+        &self,
+        volume: &PersistentVolume,
+        node: &str,
+        grace_period_seconds: Option<i64>,
+    ) -> Result<()> {
+        let is_on_node =
+            |pod: &&Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node);
+        for pod in self.pods_using(volume)?.iter().filter(is_on_node) {
+            let options = DeleteOptions {
+                precondition: Precondition::same_uid(pod),
+                grace_period_seconds,
+                ..DeleteOptions::default()
+            };
+            match self.block_on(self.client.delete::<Pod>(Some(pod.namespace()), pod.name(), &options)) {
+                Err(error) if error.is_not_found() || error.is_conflict() => {}
+                Err(error) => return Err(error).with_context(|| format!("cannot delete pod {}", pod.key())),
+                Ok(()) if pod.is_terminating() && grace_period_seconds.is_none() => {}
+                Ok(()) => (self.report)(&format!("deleted pod {}", pod.key())),
+            }
+        }
+        Ok(())
+    }
+}

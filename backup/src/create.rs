@@ -1,0 +1,168 @@
+//! Creates a backup: reads the volumes group by group, and then writes the manifest.
+
+use std::io::{self, Read};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+use backup_core::manifest::{Manifest, VolumeBackup};
+use backup_core::selection::{Group, groups};
+use bytes::Bytes;
+use client::core::local_volume::node_of;
+use client::core::object::Object as _;
+use hostfs::loop_volume::transfer::{self, Size};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolume;
+
+use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
+use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository};
+
+/// Maximum number of times that a group is listed. The first attempt succeeds if no pod writes, the second one unless a
+/// pod renames a directory and changes its files at the wrong moment.
+const MAX_ATTEMPTS: usize = 4;
+
+/// Connection to a node, which the readers of all files share.
+struct Connection {
+    client: transfer::Client,
+    /// First error other than a changed file.
+    error: Option<io::Error>,
+}
+
+/// Reads one file from a node.
+struct FileReader {
+    connection: Arc<Mutex<Connection>>,
+    /// Indexes of the volume and of the file in the listing.
+    position: (usize, usize),
+    size: u64,
+    received: u64,
+    buffer: Bytes,
+}
+
+/// Backs up the local volumes of a cluster, and `state`, which is a backup file of its store from `time`.
+///
+/// # Errors
+/// When the repository or the API fails. Volumes that cannot be read are listed in the manifest instead.
+pub fn create(
+    cluster: &Cluster,
+    repository: &mut Repository,
+    (state, time): (Bytes, Timestamp),
+    freeze_timeout: Duration,
+) -> Result<Backup> {
+    let volumes = cluster.list::<PersistentVolume>(None)?;
+    let (previous, mut manifest) = (repository.newest()?.map(|it| it.manifest), Manifest::default());
+    for group in groups(&volumes, &cluster.list(None)?, &cluster.list(None)?) {
+        let mut attempts = Vec::new();
+        match read_group(cluster, repository, &group, freeze_timeout, &mut attempts) {
+            Ok(read) => {
+                for (index, (volume, data)) in group.volumes.iter().zip(read).enumerate() {
+                    let own = attempts.iter().skip(index).step_by(group.volumes.len());
+                    let added = own.map(Archived::added_bytes).sum::<u64>().div_ceil(1 << 20);
+                    (cluster.report)(&format!("backed up {}: {added} MiB added", data.claim));
+                    manifest.volumes.insert(volume.name().to_owned(), data);
+                }
+            }
+            Err(error) => {
+                for volume in &group.volumes {
+                    (cluster.report)(&format!("cannot back up {}: {error:#}", claim_of(volume)));
+                    manifest.add_failure(volume.name(), &format!("{error:#}"), previous.as_ref());
+                }
+            }
+        }
+        repository
+            .delete_attempts(&attempts, &Vec::from_iter(manifest.volumes.values().map(|it| &*it.tree)))?;
+    }
+    let others = volumes.iter().filter(|volume| node_of(volume).is_none()).count();
+    if others > 0 {
+        (cluster.report)(&format!(
+            "warning: the data of {others} volumes of other drivers is not in the backup"
+        ));
+    }
+    repository.reload()?;
+    let packs = repository.packs()?;
+    for (name, data) in manifest.volumes.iter().filter(|(name, _)| !manifest.failed.contains_key(*name)) {
+        repository.check_volume(name, data, &packs).map_err(|error| {
+            anyhow!("the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}", data.claim)
+        })?;
+    }
+    repository.write_backup(state, manifest, time)
+}
+
+/// Reads the volumes of a group until no file changes between its listing and its read. Each attempt reads only what
+/// the previous one lacks, and adds its snapshots to `attempts`.
+fn read_group(
+    cluster: &Cluster,
+    repository: &mut Repository,
+    group: &Group,
+    freeze_timeout: Duration,
+    attempts: &mut Vec<Archived>,
+) -> Result<Vec<VolumeBackup>> {
+    if let Some(volume) = group.volumes.iter().find(|volume| volume.annotation(MOVING_FROM).is_some()) {
+        bail!("{} is being moved; finish or cancel `orlop volume move`", claim_of(volume));
+    }
+    let connection = Arc::new(Mutex::new(Connection { client: cluster.connect(group.node)?, error: None }));
+    let ids: Vec<_> = group.volumes.iter().copied().map(id_of).collect();
+    for _ in 0..MAX_ATTEMPTS {
+        let listings = lock(&connection).client.list(&ids, freeze_timeout)?;
+        let (time, mut read, mut is_complete) = (Timestamp::now(), Vec::new(), true);
+        for (index, (volume, listing)) in group.volumes.iter().zip(listings).enumerate() {
+            let (sizes, shared) =
+                (Vec::from_iter(listing.entries.iter().map(|it| it.size)), connection.clone());
+            let open = move |entry: usize| -> Box<dyn Read + Send> {
+                let (connection, position) = (shared.clone(), (index, entry));
+                Box::new(FileReader {
+                    connection,
+                    position,
+                    size: sizes[entry],
+                    received: 0,
+                    buffer: Bytes::new(),
+                })
+            };
+            let (files, claim) = (Files { entries: listing.entries, open: Box::new(open) }, claim_of(volume));
+            let archived = repository.write_volume(volume.name(), &claim, time, files)?;
+            is_complete &= archived.is_complete;
+            let Size { bytes, journal_blocks } = listing.size;
+            read.push(VolumeBackup { tree: archived.tree(), time, bytes, journal_blocks, claim });
+            attempts.push(archived);
+            lock(&connection).error.take().map_or(Ok(()), Err)?;
+        }
+        if is_complete {
+            return Ok(read);
+        }
+        repository.reload()?;
+    }
+    bail!("files have changed during each of {MAX_ATTEMPTS} attempts; try again")
+}
+
+fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
+    connection.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Read for FileReader {
+    /// Fills all of `output` unless the file ends: rustic_core shrinks its buffer after each shorter read.
+    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
+        let mut filled = 0;
+        while filled < output.len() {
+            if self.buffer.is_empty() {
+                if self.received >= self.size {
+                    break;
+                }
+                let Connection { client, error } = &mut *lock(&self.connection);
+                let data = match error {
+                    Some(_) => None,
+                    None => client.read(self.position.0, self.position.1, self.received).unwrap_or_else(
+                        |failure| {
+                            *error = Some(failure);
+                            None
+                        },
+                    ),
+                };
+                self.buffer = data.ok_or_else(|| io::Error::other("the file cannot be read"))?.into();
+                self.received += self.buffer.len() as u64;
+            }
+            let part = self.buffer.split_to(self.buffer.len().min(output.len() - filled));
+            output[filled..][..part.len()].copy_from_slice(&part);
+            filled += part.len();
+        }
+        Ok(filled)
+    }
+}

@@ -1,0 +1,22 @@
+//! Backups of a cluster and its local volumes in restic repositories, and moves of volumes between nodes.
+//! See `docs/adr/026-volume-backups.md`.
+//!
+//! Everything runs in the process of the command, which reaches the nodes through the API server. So no node has the key
+//! or the credentials of a repository. All functions block, and need a Tokio runtime that runs on another thread.
+
+mod cluster;
+mod create;
+mod move_volumes;
+mod repository;
+mod restore_namespace;
+mod restore_volumes;
+mod storage;
+mod tree;
+
+pub use cluster::Cluster;
+pub use create::create;
+pub use move_volumes::move_volumes;
+pub use repository::{Backup, Repository};
+pub use restore_namespace::restore_namespace;
+pub use restore_volumes::{Restore, restore_volumes};
+pub use storage::Location;

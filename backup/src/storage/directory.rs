@@ -1,0 +1,65 @@
+//! Repository in a local directory.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{ErrorKind, Write};
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use bytes::Bytes;
+
+use super::Storage;
+
+/// Absolute path of a repository.
+pub(super) struct Directory(pub PathBuf);
+
+impl Storage for Directory {
+    fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
+        let entries = match fs::read_dir(self.0.join(directory)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut files = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let path = format!("{directory}/{name}");
+            match entry.file_type()?.is_dir() {
+                true => files.extend(self.list(&path)?),
+                false => files.extend(self.size(&path)?.map(|size| (name, size))),
+            }
+        }
+        Ok(files)
+    }
+
+    fn size(&self, path: &str) -> Result<Option<u64>> {
+        match fs::metadata(self.0.join(path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            metadata => Ok(Some(metadata?.len())),
+        }
+    }
+
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        let Some(range) = range else { return Ok(fs::read(self.0.join(path))?.into()) };
+        let mut data = vec![0; (range.end - range.start) as usize];
+        File::open(self.0.join(path))?.read_exact_at(&mut data, range.start)?;
+        Ok(data.into())
+    }
+
+    fn write(&self, path: &str, data: Bytes) -> Result<()> {
+        let path = self.0.join(path);
+        let directory = path.parent().unwrap_or(&self.0);
+        let missing = directory.ancestors().take_while(|it| !it.exists()).count();
+        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(&data)?;
+        file.as_file().sync_all()?;
+        file.persist(&path)?;
+        Ok(directory.ancestors().take(missing + 1).try_for_each(|it| File::open(it)?.sync_all())?)
+    }
+
+    fn delete(&self, path: &str) -> Result<()> {
+        Ok(fs::remove_file(self.0.join(path))?)
+    }
+}

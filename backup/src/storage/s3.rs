@@ -1,0 +1,164 @@
+//! Repository in a bucket of an S3-compatible service. The credentials come from the environment, as in restic.
+
+use std::ops::Range;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::Bytes;
+use http::{Method, StatusCode, header};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
+use tokio::runtime::Handle;
+use url::Url;
+
+use super::Storage;
+
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(6 * 3600);
+/// Time limit for one request. It allows a pack of 64 MiB at 1 Mbit/s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Number of retries after network errors and server errors. The delay starts at one second, and doubles.
+const RETRIES: u32 = 4;
+
+/// `[http://|https://]HOST[:PORT]/BUCKET[/PREFIX]`.
+#[derive(Clone, Debug)]
+pub(super) struct Address {
+    endpoint: Url,
+    bucket: String,
+    /// Start of all keys: empty, or with a slash at the end.
+    prefix: String,
+}
+
+/// Client of a bucket.
+pub(super) struct S3 {
+    bucket: Bucket,
+    prefix: String,
+    credentials: Credentials,
+    client: reqwest::Client,
+    runtime: Handle,
+}
+
+/// Returns the body of a successful response, or an error with the explanation of the service.
+fn body_of((status, body): (StatusCode, Bytes)) -> Result<Bytes> {
+    if status.is_success() {
+        return Ok(body);
+    }
+    let text = String::from_utf8_lossy(&body);
+    match text.split_once("<Message>").and_then(|(_, rest)| rest.split_once("</Message>")) {
+        Some((message, _)) => bail!("{status}: {message}"),
+        None => bail!("{status}"),
+    }
+}
+
+// === impl Address ===
+
+impl FromStr for Address {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        const EXPECTED: &str =
+            "expected s3:ENDPOINT/BUCKET[/PREFIX], such as s3:s3.eu-west-1.amazonaws.com/backups";
+        let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
+        let mut parts = rest.split('/').filter(|part| !part.is_empty());
+        let (host, bucket) = parts.next().zip(parts.next()).context(EXPECTED)?;
+        ensure!(matches!(scheme, "http" | "https") && !host.contains('@'), EXPECTED);
+        let endpoint = format!("{scheme}://{host}").parse().context(EXPECTED)?;
+        Ok(Self { endpoint, bucket: bucket.to_owned(), prefix: parts.flat_map(|part| [part, "/"]).collect() })
+    }
+}
+
+// === impl S3 ===
+
+impl S3 {
+    pub fn new(address: &Address) -> Result<Self> {
+        let Address { endpoint, bucket, prefix } = address.clone();
+        let credentials =
+            Credentials::from_env().context("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+        let in_host = endpoint.domain().and_then(|it| it.strip_prefix("s3.")?.strip_suffix(".amazonaws.com"));
+        let region = std::env::var("AWS_DEFAULT_REGION").unwrap_or(in_host.unwrap_or("us-east-1").to_owned());
+        // Fails if a default crypto provider is already installed, which is fine.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let client =
+            reqwest::Client::builder().timeout(REQUEST_TIMEOUT).connect_timeout(CONNECT_TIMEOUT).build()?;
+        let bucket = Bucket::new(endpoint, UrlStyle::Path, bucket, region)?;
+        Ok(Self { bucket, prefix, credentials, client, runtime: Handle::current() })
+    }
+
+    fn key(&self, path: &str) -> String {
+        format!("{}{path}", self.prefix)
+    }
+
+    fn get(&self, path: &str, range: Option<Range<u64>>) -> Result<(StatusCode, Bytes)> {
+        let url = self.bucket.get_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
+        let request = self.client.get(url);
+        self.send(match range {
+            Some(range) => {
+                request.header(header::RANGE, format!("bytes={}-{}", range.start, range.end.max(1) - 1))
+            }
+            None => request,
+        })
+    }
+
+    fn send(&self, request: reqwest::RequestBuilder) -> Result<(StatusCode, Bytes)> {
+        let mut retries = 0;
+        loop {
+            let attempt = request.try_clone().context("cannot repeat the request")?;
+            let result = self.runtime.block_on(async {
+                let response = attempt.send().await?;
+                Ok((response.status(), response.bytes().await?))
+            });
+            let is_final =
+                |status: StatusCode| !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS;
+            if retries == RETRIES || result.as_ref().is_ok_and(|(status, _)| is_final(*status)) {
+                // The URL contains the signature.
+                return Ok(result.map_err(reqwest::Error::without_url)?);
+            }
+            std::thread::sleep(Duration::from_secs(1 << retries));
+            retries += 1;
+        }
+    }
+}
+
+impl Storage for S3 {
+    fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
+        let (mut files, mut action) = (Vec::new(), self.bucket.list_objects_v2(Some(&self.credentials)));
+        action.with_prefix(format!("{}/", self.key(directory)));
+        loop {
+            let body = body_of(self.send(self.client.get(action.sign(SIGNATURE_LIFETIME)))?)?;
+            let page = ListObjectsV2::parse_response(std::str::from_utf8(&body)?)?;
+            for object in page.contents {
+                // Some services encode the slashes.
+                let name = object.key.replace("%2F", "/").rsplit('/').next().unwrap_or_default().to_owned();
+                files.push((name, object.size.context("the listing has no sizes")?));
+            }
+            match page.next_continuation_token.filter(|token| !token.is_empty()) {
+                Some(token) => action.with_continuation_token(token),
+                None => return Ok(files),
+            }
+        }
+    }
+
+    fn size(&self, path: &str) -> Result<Option<u64>> {
+        // Only asked for the small configuration. Unlike HEAD, GET explains its errors.
+        match self.get(path, None)? {
+            (StatusCode::NOT_FOUND, _) => Ok(None),
+            response => Ok(Some(body_of(response)?.len() as u64)),
+        }
+    }
+
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        body_of(self.get(path, range)?)
+    }
+
+    fn write(&self, path: &str, data: Bytes) -> Result<()> {
+        let url = self.bucket.put_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
+        body_of(self.send(self.client.request(Method::PUT, url).body(data))?).map(drop)
+    }
+
+    fn delete(&self, path: &str) -> Result<()> {
+        let url =
+            self.bucket.delete_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
+        body_of(self.send(self.client.request(Method::DELETE, url))?).map(drop)
+    }
+}

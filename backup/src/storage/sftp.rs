@@ -1,0 +1,143 @@
+//! Repository on an SFTP server. Like restic, it connects with `ssh`, so the user's keys, known hosts and settings apply.
+
+use std::io::SeekFrom;
+use std::ops::Range;
+use std::process::Stdio;
+use std::str::FromStr;
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use russh_sftp::client::error::Error;
+use russh_sftp::client::{Config, SftpSession};
+use russh_sftp::protocol::StatusCode;
+use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
+use tokio::runtime::Handle;
+
+use super::Storage;
+
+const REQUEST_TIMEOUT_SECONDS: u64 = 120;
+
+/// `[USER@]HOST:PATH`, or `//[USER@]HOST[:PORT]/PATH`. A relative path starts in the home directory.
+#[derive(Clone, Debug)]
+pub(super) struct Address {
+    /// Destination for `ssh`.
+    destination: String,
+    path: String,
+}
+
+/// Connection to a server.
+pub(super) struct Sftp {
+    session: SftpSession,
+    root: String,
+    runtime: Handle,
+    _ssh: Child,
+}
+
+/// Converts the error for a missing file to `None`.
+fn if_found<T>(result: Result<T, Error>) -> Result<Option<T>> {
+    match result {
+        Err(Error::Status(status)) if status.status_code == StatusCode::NoSuchFile => Ok(None),
+        result => Ok(Some(result?)),
+    }
+}
+
+// === impl Address ===
+
+impl FromStr for Address {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        const EXPECTED: &str = "expected sftp:[USER@]HOST:PATH or sftp://[USER@]HOST:PORT//PATH";
+        let (host, path) = match text.strip_prefix("//") {
+            Some(url) => url.split_once('/').context(EXPECTED)?,
+            None => text.split_once(':').context(EXPECTED)?,
+        };
+        ensure!(!host.is_empty() && !host.starts_with('-') && !path.is_empty(), EXPECTED);
+        let scheme = if text.starts_with("//") { "ssh://" } else { "" };
+        Ok(Self { destination: format!("{scheme}{host}"), path: path.trim_end_matches('/').to_owned() })
+    }
+}
+
+// === impl Sftp ===
+
+impl Sftp {
+    pub fn connect(address: &Address) -> Result<Self> {
+        let (runtime, Address { destination, path }) = (Handle::current(), address);
+        let mut command = Command::new("ssh");
+        command.args(["-s", "--", destination, "sftp"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut ssh =
+            command.kill_on_drop(true).spawn().context("cannot run ssh; install an OpenSSH client")?;
+        let (output, input) = ssh.stdout.take().zip(ssh.stdin.take()).context("ssh has no pipes")?;
+        let config = Config { request_timeout_secs: REQUEST_TIMEOUT_SECONDS, ..Config::default() };
+        let session = runtime.block_on(async {
+            tokio::select! {
+                session = SftpSession::new_with_config(tokio::io::join(output, input), config) => session.ok(),
+                _ = ssh.wait() => None,
+            }
+        });
+        let session =
+            session.with_context(|| format!("cannot connect; check that `ssh {destination}` works"))?;
+        Ok(Self { session, root: path.clone(), runtime, _ssh: ssh })
+    }
+
+    fn path(&self, relative: &str) -> String {
+        format!("{}/{relative}", self.root)
+    }
+}
+
+impl Storage for Sftp {
+    fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
+        let entries = if_found(self.runtime.block_on(self.session.read_dir(self.path(directory))))?;
+        let mut files = Vec::new();
+        for entry in entries.into_iter().flatten() {
+            match entry.file_type().is_dir() {
+                true => files.extend(self.list(&format!("{directory}/{}", entry.file_name()))?),
+                false => files.push((entry.file_name(), entry.metadata().len())),
+            }
+        }
+        Ok(files)
+    }
+
+    fn size(&self, path: &str) -> Result<Option<u64>> {
+        Ok(if_found(self.runtime.block_on(self.session.metadata(self.path(path))))?.map(|it| it.len()))
+    }
+
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        self.runtime.block_on(async {
+            let Some(range) = range else { return Ok(self.session.read(self.path(path)).await?.into()) };
+            let (mut file, mut data) =
+                (self.session.open(self.path(path)).await?, vec![0; (range.end - range.start) as usize]);
+            file.seek(SeekFrom::Start(range.start)).await?;
+            file.read_exact(&mut data).await?;
+            file.close().await?;
+            Ok(data.into())
+        })
+    }
+
+    fn write(&self, path: &str, data: Bytes) -> Result<()> {
+        let path = self.path(path);
+        let partial = format!("{path}.partial");
+        self.runtime.block_on(async {
+            let mut file = match if_found(self.session.create(&partial).await)? {
+                Some(file) => file,
+                None => {
+                    for (end, _) in path.match_indices('/') {
+                        // Most of them exist. If one cannot be created, neither can the file.
+                        let _ = self.session.create_dir(&path[..end]).await;
+                    }
+                    self.session.create(&partial).await?
+                }
+            };
+            file.write_all(&data).await?;
+            file.flush().await?;
+            file.sync_all().await?;
+            file.close().await?;
+            Ok(self.session.rename(&partial, &path).await?)
+        })
+    }
+
+    fn delete(&self, path: &str) -> Result<()> {
+        Ok(self.runtime.block_on(self.session.remove_file(self.path(path)))?)
+    }
+}

@@ -1,0 +1,84 @@
+//! Moves and backups of local volumes, and restores after the loss of a namespace, a node and the whole cluster.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use e2e::cluster::ClusterDir;
+use e2e::kubectl::Kubectl;
+use e2e::wait::eventually;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::child_of;
+use crate::local_volumes::{DATABASE, exec, files, start};
+
+/// Runs `orlop` with the words of a line in the folder of the test, and returns its messages.
+fn orlop(dir: &ClusterDir, line: &str) -> Result<String> {
+    let mut command = Command::new(e2e::binary::path()?);
+    command
+        .args(line.split(' '))
+        .current_dir(dir.folder())
+        .env("KUBECONFIG", dir.data_dir().join("kubeconfig"));
+    let output = command.output()?;
+    let messages = String::from_utf8(output.stderr)?;
+    ensure!(output.status.success(), "orlop {line}: {messages}");
+    Ok(messages)
+}
+
+fn backup(dir: &ClusterDir, line: &str) -> Result<String> {
+    orlop(dir, &format!("backup {line} --repository repository --key-file key"))
+}
+
+/// Checks that the database runs on a node and has this row, and then changes the row.
+fn expect(kubectl: &Kubectl, node: &str, row: &str) -> Result<()> {
+    kubectl.until("pod/db-0", "{.spec.nodeName}", node)?;
+    let found = exec(kubectl, "db-0", &["cat", "/data/row"])?;
+    ensure!(found == row, "the volume has {found:?} instead of {row:?}");
+    exec(kubectl, "db-0", &["write", "/data/row", "changed"]).map(drop)
+}
+
+pub fn moved_backed_up_and_restored() -> Result<()> {
+    let dir = ClusterDir::new(2)?;
+    let (cluster, kubectl) = start(&dir)?;
+    let shop = kubectl.create_namespace("shop")?;
+    shop.apply(DATABASE)?;
+    exec(&shop, "db-0", &["write", "/data/row", "saved"])?;
+    backup(&dir, "create")?;
+    let first = shop.path("pod/db-0", "{.spec.nodeName}")?;
+    let second = if first == "node-1" { "node-2" } else { "node-1" };
+
+    kubectl.ok(&["delete", "namespace", "shop"])?;
+    eventually("the volume is deleted", || {
+        ensure!(kubectl.path("pv", "{.items}")? == "[]");
+        Ok(())
+    })?;
+    backup(&dir, "restore-namespace shop")?;
+    expect(&shop, &first, "saved").context("after the restore of the namespace")?;
+
+    orlop(&dir, &format!("-n shop volume move data-db-0 --to-node {second}"))?;
+    expect(&shop, second, "changed").context("after the move")?;
+    ensure!(files(&dir)?.len() == 1);
+
+    let lost_node = format!("restore-volumes --from-node {second} --to-node {first}");
+    ensure!(backup(&dir, &lost_node).is_err(), "a ready node has lost its volume");
+    let agent_file = dir.data_dir().join("nodes").join(second).join("agent.json");
+    let agent = Pid::from_raw(child_of(cluster.pid(), &agent_file.to_string_lossy())?);
+    kill(agent, Signal::SIGSTOP)?;
+    let restored = kubectl.ok(&["delete", "node", second]).and_then(|_| {
+        // The failed backup keeps the last data of the volume, although it deletes the only other backup.
+        ensure!(backup(&dir, "create --keep 1").is_err(), "a volume of a lost node was backed up");
+        backup(&dir, &lost_node)
+    });
+    kill(agent, Signal::SIGCONT)?;
+    ensure!(restored?.contains(" ago"));
+    expect(&shop, &first, "saved").context("after the loss of a node")?;
+
+    backup(&dir, "create")?;
+    cluster.stop(Signal::SIGTERM)?;
+    std::fs::remove_dir_all(dir.data_dir())?;
+    backup(&dir, &format!("restore --data-dir {}", dir.data_dir().display()))?;
+    let (cluster, kubectl) = start(&dir)?;
+    backup(&dir, "restore-volumes")?;
+    expect(&kubectl.namespaced("shop"), &first, "changed").context("after the restore of the cluster")?;
+    cluster.stop(Signal::SIGTERM)
+}
