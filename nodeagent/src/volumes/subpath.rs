@@ -14,33 +14,39 @@ use crate::userns_manager;
 
 /// Opens `path` below `root`. Creates missing directories with the mode of `root`, as the kubelet does.
 pub(crate) fn open(root: &Path, path: &str) -> io::Result<OwnedFd> {
+    let root = &root.canonicalize()?;
     let base = openat(CWD, root, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let mut current = base.try_clone()?;
-    let mut walked = std::path::PathBuf::new();
+    let mut walked = root.clone();
     for part in Path::new(path).components() {
         let name = match part {
             Component::Normal(name) => name,
             Component::CurDir => continue,
-            _ => {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidInput,
-                    "subPath must not lead out of the volume",
-                ));
-            }
+            _ => return Err(outside_of_volume()),
         };
         walked.push(name);
-        let flags = OFlags::PATH | OFlags::CLOEXEC;
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        current = match openat2(&base, &walked, flags, Mode::empty(), resolve) {
-            Ok(next) => next,
-            Err(rustix::io::Errno::NOENT) => {
+        current = match open_below(&base, root, &walked) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 create_dir(&current, name, Mode::from_raw_mode(fstat(&base)?.st_mode))?;
-                openat2(&base, &walked, flags, Mode::empty(), resolve)?
+                open_below(&base, root, &walked)?
             }
-            Err(error) => return Err(error.into()),
+            next => next?,
         };
     }
     Ok(current)
+}
+
+/// Opens `path` if it resolves to something below `root`, which is the canonical path of `base`.
+fn open_below(base: &OwnedFd, root: &Path, path: &Path) -> io::Result<OwnedFd> {
+    let resolved = path.canonicalize()?;
+    let relative = Path::new(".").join(resolved.strip_prefix(root).map_err(|_| outside_of_volume())?);
+    // A container may have replaced a part of the path with a symlink in the meantime.
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    Ok(openat2(base, &relative, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)?)
+}
+
+fn outside_of_volume() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, "subPath must not lead out of the volume")
 }
 
 /// Creates a directory with exactly this mode: `mkdir` applies the umask, and ignores the setgid bit.
@@ -96,14 +102,23 @@ mod tests {
         std::os::unix::fs::symlink(dir.path().join("out"), root.join("absolute")).expect("linked");
         assert!(open(&root, "in/new/deep").is_ok());
         assert!(root.join("in/new/deep").is_dir());
-        for path in ["link/secret", "absolute/secret"] {
-            if let Ok(found) = open(&root, path) {
-                let shown =
-                    std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).expect("a path");
-                assert!(shown.starts_with(&root), "{path} leads to {shown:?}");
-            }
+        std::os::unix::fs::symlink("../", root.join("parent")).expect("linked");
+        for path in ["link/secret", "link/new", "absolute/secret", "parent", "../out"] {
+            let error = open(&root, path).expect_err(path);
+            assert_eq!(error.to_string(), "subPath must not lead out of the volume", "{path}");
         }
-        assert!(open(&root, "../out").is_err());
+    }
+
+    #[test]
+    fn symlink_within_volume_is_followed() {
+        let volume = tempfile::tempdir().expect("a directory");
+        let root = volume.path();
+        std::fs::create_dir(root.join("in")).expect("made");
+        std::os::unix::fs::symlink("in", root.join("relative")).expect("linked");
+        std::os::unix::fs::symlink(root.join("in"), root.join("absolute")).expect("linked");
+        open(root, "relative/a").expect("created");
+        open(root, "absolute/b").expect("created");
+        assert!(root.join("in/a").is_dir() && root.join("in/b").is_dir());
     }
 
     #[test]
