@@ -27,6 +27,7 @@ use cri::IdMapping;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nodeagent_core::pod;
+use nodeagent_core::volume::{has_driver, is_used};
 use nodeagent_core::volume_payload::{self, VolumePayload, VolumePayloadError};
 
 use crate::context::KubeletContext;
@@ -210,8 +211,15 @@ pub(crate) async fn set_up(
     // Continue after an error: a deleted ConfigMap must not prevent the renewal of a token.
     let mut outcome = Ok(());
     for volume in pod::spec(pod).volumes.iter().flatten() {
-        let set_up = set_up_volume(node, pod, volume, &dir, since).await;
-        outcome = outcome.and(set_up.map_err(|source| SetUpError { volume: volume.name.clone(), source }));
+        if is_used(pod, &volume.name) {
+            let set_up = set_up_volume(node, pod, volume, &dir, since).await;
+            outcome =
+                outcome.and(set_up.map_err(|source| SetUpError { volume: volume.name.clone(), source }));
+        } else if !has_driver(volume) {
+            // No container needs it, so an error must not delay the pod. An ephemeral container may mount it later,
+            // and waits only for the volumes of drivers.
+            let _ = set_up_volume(node, pod, volume, &dir, since).await;
+        }
     }
     outcome
 }
