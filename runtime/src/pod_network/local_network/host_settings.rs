@@ -40,7 +40,10 @@ pub(super) async fn add_cluster(
 ) -> Result<(), LocalNetworkError> {
     let mut locked = HostSettingsLock::open().await?;
     let settings = &mut locked.settings;
-    let needs_route = !host.route_destinations().await?.contains(&service);
+    let routes = host.route_destinations().await?;
+    // The file may be left from a deleted network namespace with the same inode number. Its clusters have no routes here.
+    settings.users.retain(|_, cidr| cidr.parse().is_ok_and(|cidr| routes.contains(&cidr)));
+    let needs_route = !routes.contains(&service);
     if needs_route {
         settings.claimed.insert(service.to_string());
     }
