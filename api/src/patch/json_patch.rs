@@ -192,7 +192,14 @@ fn remove(document: &mut Value, path: &str, op: &str) -> Result<Value, PatchErro
     }
 }
 
+/// Unlike RFC 6902, Kubernetes adds a member that an object lacks. Clients such as the CSI snapshotter rely on that.
 fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), PatchError> {
+    if let Some((parent, last)) = split(path)
+        && let Some(Value::Object(map)) = find_mut(document, parent)
+    {
+        map.insert(last, value);
+        return Ok(());
+    }
     match find_mut(document, path) {
         Some(current) => {
             *current = value;

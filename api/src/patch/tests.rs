@@ -39,9 +39,9 @@ fn applies_json_patch() {
         Err("testing value /a failed: test failed"),
     );
     check_json(
-        json!({}),
-        json!([{"op": "replace", "path": "/x", "value": 2}]),
-        Err("replace operation does not apply: doc is missing key: /x: missing value"),
+        json!({"x": []}),
+        json!([{"op": "replace", "path": "/x/0", "value": 2}]),
+        Err("replace operation does not apply: doc is missing key: /x/0: missing value"),
     );
     check_json(
         json!({}),
@@ -54,6 +54,16 @@ fn applies_json_patch() {
         Err("add operation does not apply: doc is missing path: \"/x/y\": missing value"),
     );
     check_json(json!({}), json!([{"op": "frob", "path": "/x"}]), Err("Unexpected kind: frob"));
+}
+
+#[test]
+fn json_patch_replaces_a_missing_member() {
+    let mut document = json!({"metadata": {}});
+    let patch = json!([{"op": "replace", "path": "/metadata/annotations", "value": {"a": "b"}}]);
+    super::json_patch::apply(&mut document, &patch).expect("applies");
+    assert_eq!(document, json!({"metadata": {"annotations": {"a": "b"}}}));
+    let patch = json!([{"op": "replace", "path": "/status/error", "value": 1}]);
+    assert!(super::json_patch::apply(&mut document, &patch).is_err());
 }
 
 #[test]
