@@ -21,5 +21,9 @@ fn store_has_no_violations() {
 
 #[test]
 fn cluster_has_no_violations() {
-    sweep(Level::Cluster, 100..116, 40);
+    // These runs take longest, so they use two cores.
+    std::thread::scope(|scope| {
+        scope.spawn(|| sweep(Level::Cluster, 100..108, 40));
+        sweep(Level::Cluster, 108..116, 40);
+    });
 }
