@@ -94,6 +94,12 @@ enum Benchmark {
     Gateway(network::Rounds),
     /// Requests between two pods through a Service, compared with the address of the pod. Needs root and h2load.
     Service(network::Rounds),
+    /// Time until a change of one Service is in force, among many others. Needs root.
+    ServiceChanges {
+        /// Number of other Services.
+        #[arg(long, default_value_t = 10_000)]
+        services: u64,
+    },
     /// Backend of the gateway and the Service, started by other benchmarks.
     #[command(hide = true)]
     BackendServer,
@@ -143,6 +149,7 @@ async fn main() -> anyhow::Result<()> {
         Benchmark::Api(requests) => api::api(requests.counts(), port).await?,
         Benchmark::Gateway(length) => network::gateway::run(port, length).await?,
         Benchmark::Service(length) => network::service::run(port, length).await?,
+        Benchmark::ServiceChanges { services } => network::service_changes::run(port, services).await?,
         Benchmark::Startup => nodes::startup_and_idle(port).await?,
         Benchmark::Pods => nodes::pods(port).await?,
         Benchmark::CustomResources { definitions, objects } => {

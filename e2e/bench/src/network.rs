@@ -1,5 +1,5 @@
 //! Benchmarks of the paths to a pod: the gateway compared with nginx and HAProxy, and a Service compared with the pod's
-//! own address. The load comes from `h2load`.
+//! own address, with load from `h2load`; and the time until a change of a Service is in force.
 
 pub mod backend;
 pub mod gateway;
@@ -7,6 +7,7 @@ mod h2load;
 mod idle;
 mod proxies;
 pub mod service;
+pub mod service_changes;
 mod testbed;
 
 pub use h2load::Rounds;
