@@ -3,6 +3,7 @@
 //! It changes as little as possible: endpoints stay in their slice. New endpoints first fill slices that change anyway,
 //! then other slices, then new ones.
 
+mod hints;
 mod mirror;
 
 use std::collections::BTreeMap;
@@ -11,9 +12,7 @@ use std::sync::Arc;
 use api::rbac::{READ, Rule};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
-use k8s_openapi::api::discovery::v1::{
-    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
-};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use rand::RngCore;
 use serde_json::{Value, json};
@@ -22,7 +21,7 @@ use crate::cache::{Cache, Key};
 use crate::controller::{Context, Controller};
 use crate::merge_patch::{diff, to_json};
 use crate::metadata::{controller_reference, generate_name, is_terminating, label, name, namespace};
-use crate::plan::{Plan, PlannedWrite, create, delete, merge_patch_at_revision};
+use crate::plan::{EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision};
 use crate::pod::{condition, is_ready, node_name};
 use crate::selector::{Labels, map_matches};
 use crate::service_endpoints::{
@@ -53,6 +52,8 @@ struct EndpointSliceInput<'a> {
     source: EndpointSource<'a>,
     /// EndpointSlices of the Service, whoever created them.
     slices: Vec<Arc<EndpointSlice>>,
+    /// All nodes if the Service uses Topology Aware Routing, otherwise none.
+    nodes: Vec<Arc<Node>>,
     /// Returns the zone of a node.
     zone_of: &'a dyn Fn(&str) -> Option<String>,
 }
@@ -129,7 +130,12 @@ impl Controller for EndpointSliceController {
             .when(|change| {
                 let zone = |node: Option<&Arc<Node>>| label(&node?.metadata, ZONE).map(str::to_owned);
                 zone(change.old) != zone(change.new)
-            });
+            })
+            .maps::<Node>(|_, change| {
+                let services = change.cache.all::<Service>().filter(|each| hints::is_topology_aware(each));
+                services.map(|service| Key::of_meta(&service.metadata)).collect()
+            })
+            .when(|change| change.differs(hints::node_capacity));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
@@ -143,9 +149,13 @@ impl Controller for EndpointSliceController {
             let node = cache.named::<Node>("", node)?;
             label(&node.metadata, ZONE).map(str::to_owned)
         };
-        let input =
-            EndpointSliceInput { service, source, slices: slices.cloned().collect(), zone_of: &zone_of };
-        reconcile(&input, cx.rng)
+        let nodes = if hints::is_topology_aware(service) {
+            cache.all::<Node>().cloned().collect()
+        } else {
+            Vec::new()
+        };
+        let slices = slices.cloned().collect();
+        reconcile(&EndpointSliceInput { service, source, slices, nodes, zone_of: &zone_of }, cx.rng)
     }
 }
 
@@ -177,13 +187,31 @@ fn reconcile(input: &EndpointSliceInput, rng: &mut dyn RngCore) -> Plan {
     if is_terminating(input.service) {
         return plan;
     }
+    let mut events = Vec::new();
     let desired_slices = match &input.source {
-        EndpointSource::Pods(pods) => from_pods(input, pods),
+        EndpointSource::Pods(pods) => {
+            let mut desired = desired(input, pods);
+            events = hints::set_hints(input.service, &input.nodes, &input.slices, &mut desired, &mut plan);
+            let owner = controller_reference(input.service);
+            DesiredSlices { owner, labels: labels(input.service), annotations: None, desired }
+        }
         EndpointSource::Endpoints(endpoints) => {
             mirror::desired_slices(input.service, endpoints.map(|endpoints| &**endpoints), &mut plan)
         }
     };
-    let (mut creations, mut changes, mut deletions) = (Vec::new(), Vec::new(), Vec::new());
+    plan_writes(input, &desired_slices, events, &mut plan, rng);
+    plan
+}
+
+/// Plans the writes that give the slices their desired content. Each event is recorded after one of the writes.
+fn plan_writes(
+    input: &EndpointSliceInput,
+    desired_slices: &DesiredSlices,
+    events: Vec<EventInfo>,
+    plan: &mut Plan,
+    rng: &mut dyn RngCore,
+) {
+    let (mut creations, mut changes, mut deletions) = (Vec::new(), Vec::<PlannedWrite>::new(), Vec::new());
     let mut groups: BTreeMap<(String, Vec<TargetPort>), Vec<PlannedSlice>> = BTreeMap::new();
     for slice in input.slices.iter().filter(|slice| !is_terminating(&***slice)) {
         match label(&slice.metadata, MANAGED_BY) {
@@ -205,7 +233,7 @@ fn reconcile(input: &EndpointSliceInput, rng: &mut dyn RngCore) -> Plan {
             let endpoints: Vec<&Endpoint> = chunk.iter().map(|desired| &desired.endpoint).collect();
             creations.push(create::<EndpointSlice>(
                 Some(namespace(input.service)),
-                document(input.service, group, &desired_slices, &endpoints, trigger, rng),
+                document(input.service, group, desired_slices, &endpoints, trigger, rng),
             ));
         }
         // Keep one empty slice as a placeholder if the Service has no endpoints.
@@ -217,29 +245,22 @@ fn reconcile(input: &EndpointSliceInput, rng: &mut dyn RngCore) -> Plan {
                 continue;
             }
             remaining += 1;
-            changes.extend(change(slice, &desired_slices));
+            changes.extend(change(slice, desired_slices));
         }
         if keep_placeholder && remaining == 0 {
-            let document = document(input.service, group, &desired_slices, &[], None, rng);
+            let document = document(input.service, group, desired_slices, &[], None, rng);
             creations.push(create::<EndpointSlice>(Some(namespace(input.service)), document));
         }
     }
     deletions
         .extend(groups.into_values().flatten().map(|slice| delete::<EndpointSlice>(&slice.current.metadata)));
+    for (write, event) in creations.iter_mut().chain(&mut changes).chain(&mut deletions).zip(events) {
+        write.succeeded = Some(event);
+    }
     // Add new endpoints before old slices are deleted.
     plan.push_parallel(creations);
     plan.push_parallel(changes);
     plan.push_parallel(deletions);
-    plan
-}
-
-fn from_pods(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredSlices {
-    DesiredSlices {
-        owner: controller_reference(input.service),
-        labels: labels(input.service),
-        annotations: None,
-        desired: desired(input, pods),
-    }
 }
 
 fn desired(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredEndpoints {
@@ -276,7 +297,6 @@ fn endpoint(input: &EndpointSliceInput, pod: &Pod, address: &str, publish_not_re
     let zone = node_name(pod).and_then(|node| (input.zone_of)(node));
     Endpoint {
         addresses: vec![address.to_owned()],
-        hints: hints(input.service, node_name(pod), zone.as_deref()).filter(|_| ready),
         conditions: Some(EndpointConditions {
             ready: Some(ready),
             serving: Some(serving),
@@ -288,20 +308,6 @@ fn endpoint(input: &EndpointSliceInput, pod: &Pod, address: &str, publish_not_re
         zone,
         ..Endpoint::default()
     }
-}
-
-/// Returns the topology hints that `trafficDistribution` asks for (KEP-4444, KEP-3015).
-fn hints(service: &Service, node: Option<&str>, zone: Option<&str>) -> Option<EndpointHints> {
-    let node = match service.spec.as_ref()?.traffic_distribution.as_deref()? {
-        "PreferClose" | "PreferSameZone" => None,
-        "PreferSameNode" => node,
-        _ => return None,
-    };
-    let hints = EndpointHints {
-        for_nodes: node.map(|name| vec![ForNode { name: name.to_owned() }]),
-        for_zones: zone.map(|name| vec![ForZone { name: name.to_owned() }]),
-    };
-    node.or(zone).map(|_| hints)
 }
 
 /// Returns the identity of an endpoint, which does not depend on its conditions.
