@@ -186,6 +186,8 @@ fn add_dispatch_chain(
     for clients in clients {
         transaction.add_rule(chain, &[&is_node[..], &frontend_key(true, *clients), &dispatch].concat());
     }
+    let host_ip = frontend_key(false, Clients::OfNodeAddress);
+    transaction.add_rule(chain, &[is_node, host_ip, dispatch].concat());
 }
 
 /// Adds the chain [`CHECK_SOURCE`], with one lookup per prefix length. A set of intervals would need only one, but the

@@ -13,12 +13,15 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use hickory_server::proto::op::{Edns, Message, MessageType, Query, ResponseCode};
 use hickory_server::proto::rr::{Name, RData, Record, RecordType, rdata};
+use hostnet::links::Netlink;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use libtest_mimic::{Arguments, Failed, Trial};
 use nix::sched::{CloneFlags, unshare};
 use proxy::{ClusterCidrs, Proxier};
-use proxy_core::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity};
+use proxy_core::services::{
+    AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity,
+};
 use proxy_core::zone::ClusterZone;
 
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 89, 0, 11);
@@ -42,6 +45,7 @@ fn main() {
         trial("client_ip_affinity_expires", affinity_expires),
         trial("service_without_backends_refuses_connections", no_backends_refuses),
         trial("node_port_forwards_to_backends", node_port),
+        trial("host_ip_applies_only_to_addresses_of_the_node", host_ip),
         trial("removed_udp_backend_gets_no_more_packets", |node| udp_backend_change(node, false)),
         trial("udp_backend_removed_during_restart_gets_no_more_packets", |node| {
             udp_backend_change(node, true)
@@ -205,6 +209,24 @@ fn node_port(mut node: Node) -> Result<(), Failed> {
     node.apply(rules(Protocol::Tcp, ANY, &[], SessionAffinity::None));
     let error = TcpStream::connect((NODE, 30080)).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+    Ok(())
+}
+
+fn host_ip(mut node: Node) -> Result<(), Failed> {
+    serve(POD_A);
+    let foreign = Ipv4Addr::new(203, 0, 113, 1);
+    let mut host_ports = rules(Protocol::Tcp, NODE, &[POD_A], SessionAffinity::None);
+    host_ports.extend(rules(Protocol::Tcp, foreign, &[POD_A], SessionAffinity::None));
+    host_ports.values_mut().for_each(|pool| pool.address_use = AddressUse::HostIp);
+    node.apply(host_ports);
+    // Without a route, the connection would fail before the rules see it.
+    node.runtime.block_on(async {
+        let links = Netlink::open(None)?;
+        let device = links.index_of("orlop-services").await?.unwrap();
+        links.set_link_route(device, foreign.into(), Some(NODE)).await
+    })?;
+    assert_eq!(fetch(NODE, 80)?, POD_A.to_string());
+    assert!(fetch(foreign, 80).is_err());
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules, port_number};
+use crate::services::{AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, port_number};
 
 /// Computes the host port frontends of a pod on this node. Pods with `hostNetwork`, finished pods and pods without an
 /// IP have none.
@@ -27,7 +27,8 @@ pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
         // A port on an IPv6 address must not be opened on any IPv4 address.
         let Ok(host_ip) = host_ip.map_or(Ok(Ipv4Addr::UNSPECIFIED), str::parse) else { continue };
         let backends = vec![Backend { address, port: container_port, is_local: true }];
-        let pool = BackendPool { backends, ..BackendPool::default() };
+        let address_use = if host_ip.is_unspecified() { AddressUse::Shared } else { AddressUse::HostIp };
+        let pool = BackendPool { backends, address_use, ..BackendPool::default() };
         rules.insert(Frontend { address: host_ip, protocol, port: host_port }, pool);
     }
     rules
@@ -66,6 +67,15 @@ mod tests {
         let one = r#"{"containers":[{"name":"c","ports":[{"containerPort":80,"hostPort":80,"hostIP":"10.89.0.11"}]}]}"#;
         check(one, RUNNING, &["10.89.0.11:80 -> 10.244.0.2:80"]);
         check(&one.replace("10.89.0.11", "::1"), RUNNING, &[]);
+    }
+
+    #[test]
+    fn chosen_address_must_be_one_of_the_node() {
+        let port = r#"{"containerPort":80,"hostPort":443,"hostIP":"203.0.113.1"}"#;
+        let pod =
+            format!(r#"{{"spec":{{"containers":[{{"name":"c","ports":[{port}]}}]}},"status":{RUNNING}}}"#);
+        let rules = build_host_port_rules(&serde_json::from_str(&pod).unwrap());
+        assert_eq!(Vec::from_iter(rules.values().map(|pool| pool.address_use)), [AddressUse::HostIp]);
     }
 
     #[test]

@@ -18,6 +18,8 @@ pub enum Clients {
     All,
     /// Pods and the node itself.
     Internal,
+    /// All for which there is no other entry, if the address of the frontend is one of the node.
+    OfNodeAddress,
 }
 
 /// Handling of new connections, which all frontends with the same properties share.
@@ -116,8 +118,8 @@ impl Ruleset {
     /// The caller must apply each update before it requests the next one.
     ///
     /// Several services can define the same frontend, because the API server does not allocate external IPs and host
-    /// ports. The frontend goes to the service with the exclusive pool, otherwise to the first service by key. When
-    /// that service removes it, the next one gets it.
+    /// ports. The frontend goes to the service with the exclusive pool, otherwise to the first service by key, and
+    /// last to a host port. When its owner removes it, the next one gets it.
     pub fn set(&mut self, key: &str, rules: ServiceRules) -> RulesetUpdate {
         let mut affected = self.services.remove(key).unwrap_or_default();
         for frontend in &affected {
@@ -174,7 +176,7 @@ impl Ruleset {
         let all = self.wanted.range((frontend, String::new())..);
         let all = all.take_while(|((wanted, _), _)| *wanted == frontend).map(|(_, pool)| pool);
         // `min_by_key` returns the first of several equal pools.
-        all.min_by_key(|pool| !pool.exclusive)
+        all.min_by_key(|pool| (!pool.exclusive, pool.address_use == AddressUse::HostIp))
     }
 
     /// Adds a reference. Returns whether it is the first.
@@ -239,7 +241,8 @@ impl Ruleset {
                 entries.extend(affinity_entries(frontend, clients, backends));
             }
         };
-        add(Clients::All, &pool.backends, pool.masquerade);
+        let is_host_ip = pool.address_use == AddressUse::HostIp;
+        add(if is_host_ip { Clients::OfNodeAddress } else { Clients::All }, &pool.backends, pool.masquerade);
         if !pool.internal_backends.is_empty() {
             add(Clients::Internal, &pool.internal_backends, true);
         }
@@ -247,7 +250,7 @@ impl Ruleset {
             entries.push(Entry::Restricted(frontend));
             entries.extend(ranges.iter().map(|range| Entry::SourceRange(frontend, range.trunc())));
         }
-        if pool.address_use != AddressUse::Shared {
+        if matches!(pool.address_use, AddressUse::Pool | AddressUse::Gateway) {
             entries.push(Entry::PoolAddress(frontend.address));
         }
         entries

@@ -91,6 +91,9 @@ pub enum AddressUse {
     /// Anything: connections to other ports are left alone.
     #[default]
     Shared,
+    /// Like `Shared`, but a user has chosen the address. The frontend applies only if the node has that address, so that
+    /// it cannot intercept connections to other hosts (CVE-2020-8554).
+    HostIp,
     /// Nothing: it is an address of the pool, and connections to other ports are refused. Otherwise they would reach
     /// the programs of the node that announces it.
     Pool,

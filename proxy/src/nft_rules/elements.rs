@@ -86,7 +86,11 @@ pub fn element(entry: &Entry) -> Element {
 
 /// Returns the byte after the protocol in the key of a frontend.
 pub fn clients_byte(clients: Clients) -> u8 {
-    u8::from(clients == Clients::Internal)
+    match clients {
+        Clients::All => 0,
+        Clients::Internal => 1,
+        Clients::OfNodeAddress => 2,
+    }
 }
 
 /// Returns the key of a frontend, followed by other fields.
@@ -116,6 +120,7 @@ pub fn chain_name(chain: &Chain) -> String {
         (selector.masquerade, "-masquerade"),
         (selector.is_node_port, "-node"),
         (selector.clients == Clients::Internal, "-internal"),
+        (selector.clients == Clients::OfNodeAddress, "-host-ip"),
     ];
     name.extend(suffixes.into_iter().filter_map(|(applies, suffix)| applies.then_some(suffix)));
     name
