@@ -14,8 +14,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client::event_recorder::EventRecorder;
 use client::params::ListParams;
 use client::{Client, ClientError, InformerFactory, ListScope, SharedInformer};
+use client_core::event_correlator::EventType;
 use client_core::reflector::{CacheChange, Indexer};
 use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, StreamExt};
@@ -25,7 +27,7 @@ use hostnet::ruleset_monitor::RulesetMonitor;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use proxy_core::network_policy::{
-    PodIdentity, PolicyInput, has_listed_policies, has_seen, reserved_addresses,
+    MAX_SIZE_PER_NAMESPACE, PodIdentity, PolicyInput, has_listed_policies, has_seen, reserved_addresses,
 };
 use tokio::sync::Notify;
 use tracing::warn;
@@ -75,6 +77,7 @@ pub enum PolicyError {
 pub struct PolicyEnforcer {
     config: PolicyConfig,
     client: Client,
+    events: EventRecorder,
     policies: SharedInformer<NetworkPolicy>,
     peers: Mutex<Option<Arc<PeerCaches>>>,
     /// Pods of this node by the id of their sandbox.
@@ -107,6 +110,7 @@ impl PolicyEnforcer {
     ) -> Result<PolicyEnforcer, PolicyError> {
         let filter = PolicyFilter::open(config.netns.as_deref()).map_err(PolicyError::Open)?;
         Ok(PolicyEnforcer {
+            events: EventRecorder::new(informers.client(), "network-policy", Some(&config.node_name)),
             config,
             client: informers.client().clone(),
             policies: informers.get(ListScope::all()),
@@ -269,7 +273,17 @@ impl PolicyEnforcer {
             tokio::join!(peers.pods.synced(), peers.namespaces.synced());
             (input.pods, input.namespaces) = (peers.pods.store(), peers.namespaces.store());
         }
-        blocking(move || filter.apply(&input, added)).await
+        let (policies, reported) = (input.policies.clone(), filter.oversized());
+        let oversized = blocking(move || filter.apply(&input, added).map(|()| filter.oversized())).await?;
+        for policy in oversized.difference(&reported).filter_map(|key| policies.get(key)) {
+            let message = format!(
+                "The policy allows nothing on node {}: the policies of the namespace for its pods have more than \
+                 {MAX_SIZE_PER_NAMESPACE} rules, selectors and ports; remove some",
+                self.config.node_name
+            );
+            self.events.event(&**policy, EventType::Warning, "PolicyTooLarge", message);
+        }
+        Ok(())
     }
 }
 

@@ -22,13 +22,13 @@ use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
+pub use self::freshness::{has_listed_policies, has_seen};
+pub use self::identity::{NamedPort, PodIdentity};
 use crate::services::Protocol;
 
 /// Maximum number of rules, selectors and ports in the policies of a namespace that select pods of one node. The pods of
 /// all namespaces wait for the compilation before they start.
-const MAX_SIZE_PER_NAMESPACE: usize = 3000;
-pub use freshness::{has_listed_policies, has_seen};
-pub use identity::{NamedPort, PodIdentity};
+pub const MAX_SIZE_PER_NAMESPACE: usize = 3000;
 
 /// Direction of a connection, as the pod that a policy selects sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +75,8 @@ pub struct PolicyRuleset {
     pub chains: BTreeMap<String, Vec<AllowRule>>,
     /// Sets by name.
     pub sets: BTreeMap<String, Set>,
+    /// Policies that exceed [`MAX_SIZE_PER_NAMESPACE`]. They isolate their pods, but their chains allow nothing.
+    pub oversized: BTreeSet<ObjectKey>,
 }
 
 /// Rule that allows the connections which meet both conditions.
@@ -158,8 +160,8 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
             *total = sum;
             compiler.add_chain(&mut ruleset, name, policy, *direction, pods);
         } else {
-            // The policy still isolates its pods, but allows nothing.
             ruleset.chains.insert(name, Vec::new());
+            ruleset.oversized.insert(key.clone());
         }
     }
     ruleset

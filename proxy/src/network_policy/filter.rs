@@ -5,6 +5,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
+use client_core::object::ObjectKey;
 use hostnet::netns;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use proxy_core::network_policy::{PolicyInput, PolicyRuleset, compile, departed_peers};
@@ -62,6 +63,11 @@ impl PolicyFilter {
             self.stale_addresses.clear();
         }
         Ok(())
+    }
+
+    /// Returns the policies in force that allow nothing because they are too large.
+    pub fn oversized(&self) -> BTreeSet<ObjectKey> {
+        self.installed.as_ref().map(|installed| installed.oversized.clone()).unwrap_or_default()
     }
 
     /// Returns `false` if the rules are gone: before Linux 6.9, `nft flush ruleset` removes them too. The next

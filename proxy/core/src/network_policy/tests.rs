@@ -368,5 +368,6 @@ fn oversized_policy_allows_nothing() {
         cluster.policies[0]["spec"] =
             json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": vec![json!({}); rules]});
         assert_eq!(reaches_first_pod(&cluster.input(), address(1)), is_allowed);
+        assert_eq!(compile(&cluster.input()).oversized.is_empty(), is_allowed);
     }
 }
