@@ -249,13 +249,13 @@ impl NodeProcess {
         node.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
-        let gateway_revision =
+        let (gateway_revision, gateway_sockets) =
             node.spawn_gateway(NodeGateway::new(name, *address, settings), informers.clone());
         if !disable_proxy {
             let (name, upstream) = (name.clone(), dns.upstream);
             let config =
                 standalone::proxy_config(name, &file.networks, Some(*address), netns.clone(), upstream)?;
-            let config = proxy::ProxyConfig { gateway_revision, ..config };
+            let config = proxy::ProxyConfig { gateway_revision, gateway_sockets, ..config };
             let client = client.with_user_agent("kube-proxy");
             let proxy = proxy::run(config, client, informers.clone(), node.shutdown.clone());
             node.spawn("service proxy", async move { Ok(proxy.await?) });
@@ -283,11 +283,16 @@ impl NodeProcess {
         Ok(node)
     }
 
-    /// Starts the gateway. Returns the resource version of EndpointSlices that is in effect in it.
-    fn spawn_gateway(&mut self, gateway: NodeGateway, informers: InformerFactory) -> watch::Receiver<u64> {
-        let (revision, receiver) = watch::channel(0);
-        self.tasks.spawn(gateway.run(informers, revision, self.shutdown.clone()));
-        receiver
+    /// Starts the gateway. Returns the resource version of EndpointSlices that is in effect in it, and its sockets.
+    fn spawn_gateway(
+        &mut self,
+        gateway: NodeGateway,
+        informers: InformerFactory,
+    ) -> (watch::Receiver<u64>, watch::Receiver<proxy::GatewaySockets>) {
+        let (revision, sockets) = (watch::Sender::new(0), watch::Sender::new(None));
+        let receivers = (revision.subscribe(), sockets.subscribe());
+        self.tasks.spawn(gateway.run(informers, revision, sockets, self.shutdown.clone()));
+        receivers
     }
 
     fn spawn(&mut self, component: &'static str, task: impl Future<Output = Result<()>> + Send + 'static) {

@@ -1,6 +1,6 @@
 //! Services of type LoadBalancer in a local cluster with an address pool. The client is the host.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::cluster::{Cluster, ClusterDir};
 use e2e::kubectl::Kubectl;
 use e2e::wait::eventually;
-use e2e::{harness, netns};
+use e2e::{harness, manifests, netns};
 use hostnet::links::Netlink;
 use nix::sys::signal::Signal;
 
@@ -29,6 +29,13 @@ spec:
   containers: [{name: server, image: 'orlop.dev/e2e-tool:v1'}]
 ";
 
+const GATEWAY: &str = "
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: edge}
+spec: {gatewayClassName: orlop, listeners: [{name: http, protocol: HTTP, port: 8080}]}
+";
+
 fn main() -> ExitCode {
     harness::run_sequentially(&[("load_balancers_are_reachable_from_the_host", true, load_balancers)])
 }
@@ -45,6 +52,7 @@ fn load_balancers() -> Result<()> {
     pool_address(&cluster, &kubectl).context("address of the pool")?;
     local_policy(&cluster, &kubectl).context("externalTrafficPolicy: Local")?;
     external_ip(&cluster, &kubectl).context("externalIPs")?;
+    forged_gateway(&cluster, &kubectl).context("Service with the label of a Gateway")?;
     gateway_failover(&cluster, &kubectl).context("failover of a gateway")?;
     cluster.stop(Signal::SIGTERM)?;
     Ok(std::fs::remove_dir_all(dir.folder())?)
@@ -166,36 +174,36 @@ fn external_ip(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     netns::within(&cluster.netns(2)?, || expect_response(Ipv4Addr::new(198, 51, 100, 7), 80, "echo "))
 }
 
-fn gateway_failover(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    for node in NODES {
-        let listener = listen(cluster, node, 8443)?;
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                // If the client has disconnected, it tries again.
-                let _ = stream
-                    .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nnode-{node}").as_bytes());
-            }
-        });
-    }
+/// The label of a Gateway's Service must not expose other programs of the nodes.
+fn forged_gateway(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+    let _listeners = NODES.into_iter().map(|node| listen(cluster, node, 9100)).collect::<Result<Vec<_>>>()?;
     kubectl.apply(
-        "apiVersion: v1\nkind: Service\nmetadata: {name: gateway, labels: {orlop.dev/gateway: web}}\n\
-         spec: {type: LoadBalancer, allocateLoadBalancerNodePorts: false, ports: [{port: 8443}]}",
+        "apiVersion: v1\nkind: Service\nmetadata: {name: forged, labels: {orlop.dev/gateway: web}}\n\
+         spec: {type: LoadBalancer, allocateLoadBalancerNodePorts: false, ports: [{port: 9100}]}",
     )?;
-    let address = address_of(kubectl, "gateway")?;
-    // On a slow host, the address can expire and move at any time.
-    let expect_announcer = || {
-        eventually("the announcing node responds", || {
-            let (node, response) = (announcer(cluster, address)?, netns::get(address, 8443, "/")?);
-            ensure!(response.ends_with(&format!("node-{node}")), "{response}");
-            Ok(node)
-        })
-    };
-    let first = expect_announcer()?;
+    let address = address_of(kubectl, "forged")?;
+    announcer(cluster, address)?;
+    expect_failure(address, 9100, io::ErrorKind::ConnectionRefused)
+}
+
+fn gateway_failover(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+    kubectl.apply(&manifests::gateway_api_crd("GatewayClass", "gatewayclasses", "Cluster"))?;
+    kubectl.apply(&manifests::gateway_api_crd("Gateway", "gateways", "Namespaced"))?;
+    eventually("Gateways are served", || kubectl.apply(GATEWAY))?;
+    let address: Ipv4Addr = eventually("the Gateway has an address", || {
+        Ok(kubectl.path("gateway/edge", "{.status.addresses[0].value}")?.parse()?)
+    })?;
+    let expect_gateway = || expect_response(address, 8080, "no route matches");
+    expect_gateway()?;
+    let first = announcer(cluster, address)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let host = Netlink::open(None)?;
         let cable = host.index_of(&format!("orl0n{first}")).await?.context("the node is not connected")?;
         anyhow::Ok(host.down(cable).await?)
     })?;
-    ensure!(expect_announcer()? != first, "a disconnected node responds");
-    Ok(())
+    eventually("another node has the address", || {
+        ensure!(announcer(cluster, address)? != first);
+        Ok(())
+    })?;
+    expect_gateway()
 }

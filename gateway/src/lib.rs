@@ -31,7 +31,7 @@ pub use control::metrics;
 pub use gateway_core::forwarded::TrustedProxies;
 pub use server::{ServeError, serve};
 pub use settings::{Options, Settings};
-pub use supervisor::{ListenError, supervise};
+pub use supervisor::{ListenError, Progress, supervise};
 
 /// Error that is only logged, or passed to hyper.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -3,7 +3,7 @@
 mod process;
 mod sockets;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,18 +38,25 @@ pub struct ListenError {
     pub reason: String,
 }
 
+/// Senders on which [`supervise`] says what is in effect.
+#[derive(Default)]
+pub struct Progress {
+    /// Each configuration after the process has confirmed it, or the attempt has failed.
+    pub applied: watch::Sender<Arc<Config>>,
+    /// Addresses of the listening sockets, from the first configuration on.
+    pub sockets: watch::Sender<Option<BTreeSet<SocketAddr>>>,
+}
+
 /// Serves `config` until `shutdown` is cancelled, or the sender is dropped.
 ///
 /// The gateway process then goes on with its last configuration, and the next call takes it over. So the first value of
 /// `config` must already be complete: an empty one stops that process.
 ///
-/// `applied` receives each configuration after the process has confirmed it, or the attempt has failed.
-///
 /// `report` is called when a listener fails, and again if the reason changes. The listener is retried until it works.
 pub async fn supervise(
     settings: Settings,
     mut config: watch::Receiver<Arc<Config>>,
-    applied: watch::Sender<Arc<Config>>,
+    progress: Progress,
     report: impl Fn(ListenError),
     shutdown: CancellationToken,
 ) {
@@ -60,7 +67,9 @@ pub async fn supervise(
         loop {
             let desired = config.borrow_and_update().clone();
             let previous = std::mem::replace(&mut failures, supervisor.reconcile(desired.clone()).await);
-            applied.send_replace(desired);
+            let sockets = Some(BTreeSet::from_iter(supervisor.sockets.addresses()));
+            progress.sockets.send_if_modified(|sent| std::mem::replace(sent, sockets.clone()) != sockets);
+            progress.applied.send_replace(desired);
             for (address, reason) in failures.iter().filter(|(key, reason)| previous.get(key) != Some(reason))
             {
                 let error = ListenError { address: *address, reason: reason.clone() };

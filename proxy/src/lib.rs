@@ -27,6 +27,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
+use client_core::load_balancer::is_gateway;
 use client_core::object::Object;
 use client_core::reflector::CacheChange;
 use hostnet::links::Netlink;
@@ -75,7 +76,12 @@ pub struct ProxyConfig {
     pub upstream: tokio::sync::watch::Receiver<Vec<SocketAddr>>,
     /// Resource version of EndpointSlices that is in effect in the node's gateway; `u64::MAX` if this process has none.
     pub gateway_revision: tokio::sync::watch::Receiver<u64>,
+    /// Addresses on which the node's gateway listens.
+    pub gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
 }
+
+/// Addresses on which a gateway listens. `None` until it has started, and if it belongs to another process.
+pub type GatewaySockets = Option<BTreeSet<SocketAddr>>;
 
 /// Error of the service proxy.
 #[derive(Debug, thiserror::Error)]
@@ -130,6 +136,7 @@ pub async fn run(
         pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
         nodes: informers.get(ListScope::all()),
         node: LocalNode::new(&config.node_name, None),
+        gateway_sockets: config.gateway_sockets,
         load_balancers: LoadBalancers::new(config.node_name, config.netns, events),
         data_plane,
         ruleset_monitor,
@@ -182,6 +189,7 @@ struct ProxyServer {
     pods: SharedInformer<Pod>,
     nodes: SharedInformer<Node>,
     node: LocalNode,
+    gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
     load_balancers: LoadBalancers,
     data_plane: Proxier,
     ruleset_monitor: RulesetMonitor,
@@ -237,6 +245,7 @@ impl ProxyServer {
                 change = slices.next() => change.map(|change| changes.slice(&change)),
                 change = pods.next() => change.map(|change| changes.pod(&change)),
                 change = nodes.next() => change.map(drop),
+                Ok(()) = self.gateway_sockets.changed() => Some(()),
                 waiting = self.load_balancers.retry_due() => {
                     changes.services.extend(waiting);
                     Some(())
@@ -257,15 +266,20 @@ impl ProxyServer {
         }
     }
 
-    /// Reads the Node object of this node. Returns the Services to update: all, if it has changed.
+    /// Reads the Node object of this node and the sockets of its gateway. Returns the Services that a change affects.
     fn update_node(&mut self) -> Vec<Key> {
         let name = &self.node.name;
         let node = LocalNode::new(name, self.nodes.store().get_by_name("", name).map(AsRef::as_ref));
-        if node == self.node {
+        let mut previous = std::mem::replace(&mut self.node, node);
+        let previous_sockets = previous.gateway_sockets.take();
+        let affects_all = previous != self.node;
+        self.node.gateway_sockets = self.gateway_sockets.borrow_and_update().clone();
+        if !affects_all && previous_sockets == self.node.gateway_sockets {
             return Vec::new();
         }
-        self.node = node;
-        self.services.store().iter().map(|service| key(service.as_ref())).collect()
+        let services = self.services.store();
+        let affected = services.iter().filter(|service| affects_all || is_gateway(service));
+        affected.map(|service| key(service.as_ref())).collect()
     }
 
     /// Checks that the kernel still has the service rules. If not, the next [`ProxyServer::sync_proxy_rules`] restores

@@ -9,7 +9,7 @@ use client::core::object::{Object, ObjectKey};
 use client::core::reflector::CacheChange;
 use client::event_recorder::EventRecorder;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
-use gateway::ListenError;
+use gateway::{ListenError, Progress};
 use gateway_core::fragment::{self, Fragment, ServicePort, Source};
 use gateway_core::model::Config;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Secret};
@@ -53,11 +53,13 @@ impl NodeGateway {
     }
 
     /// Runs the gateway until `shutdown`. Its process exists only while a fragment has a virtual host. `synced_revision`
-    /// receives the highest resource version of EndpointSlices that is in effect.
+    /// receives the highest resource version of EndpointSlices that is in effect, and `sockets` the addresses on which the
+    /// gateway listens.
     pub async fn run(
         self,
         informers: InformerFactory,
         synced_revision: watch::Sender<u64>,
+        sockets: watch::Sender<proxy::GatewaySockets>,
         shutdown: CancellationToken,
     ) {
         let Self { node_name, address, settings } = self;
@@ -90,7 +92,7 @@ impl NodeGateway {
             }
         };
         tokio::select! {
-            () = gateway::supervise(settings, config, applied, report, shutdown) => {}
+            () = gateway::supervise(settings, config, Progress { applied, sockets }, report, shutdown) => {}
             () = follow => {}
         }
     }

@@ -80,5 +80,6 @@ pub fn config(
         domain: networks.cluster_domain.clone(),
         upstream,
         gateway_revision: watch::channel(u64::MAX).1,
+        gateway_sockets: watch::channel(None).1,
     })
 }

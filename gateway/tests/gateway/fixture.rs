@@ -81,7 +81,7 @@ impl Gateway {
         let task = AGENT.spawn(gateway::supervise(
             settings,
             self.config.subscribe(),
-            watch::Sender::default(),
+            gateway::Progress::default(),
             report,
             shutdown.clone(),
         ));

@@ -5,8 +5,8 @@ pub mod load_balancer;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use client_core::load_balancer::{has_local_policy, is_excluded, node_address};
 use client_core::object::Object;
@@ -135,6 +135,8 @@ pub struct LocalNode {
     pub zone: Option<String>,
     /// Address on which the node serves load balancers. `None` if it serves none.
     pub load_balancer_address: Option<Ipv4Addr>,
+    /// Addresses on which the node's gateway listens. `None` if they are unknown.
+    pub gateway_sockets: Option<BTreeSet<SocketAddr>>,
 }
 
 impl LocalNode {
@@ -144,6 +146,7 @@ impl LocalNode {
             name: name.to_owned(),
             zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
             load_balancer_address: node.filter(|node| !is_excluded(node)).and_then(node_address),
+            gateway_sockets: None,
         }
     }
 }
@@ -161,7 +164,7 @@ pub fn cluster_backends(port_name: &str, slices: &[&EndpointSlice], node: &Local
 ///
 /// The caller must remove those of [`load_balancer::bound_frontends`] that it cannot bind.
 pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &LocalNode) -> ServiceRules {
-    let mut rules = ServiceRules::new();
+    let mut rules = load_balancer::closed_pool_ports(service);
     let Some(spec) = service.spec.as_ref().filter(|spec| spec.type_.as_deref() != Some("ExternalName"))
     else {
         return rules;

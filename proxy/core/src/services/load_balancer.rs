@@ -17,6 +17,21 @@ use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules
 /// Predecessor of `loadBalancerSourceRanges`: CIDRs, separated by commas.
 const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
+/// Returns frontends that refuse connections, for the ports that a Service holds on an address of the pool. They apply
+/// where [`rules`] has none, so the address never leads to the programs of the node that announces it.
+pub(super) fn closed_pool_ports(service: &Service) -> ServiceRules {
+    let mut rules = ServiceRules::new();
+    if AddressSource::of(service) == Some(AddressSource::Pool) {
+        let closed = BackendPool { address_use: AddressUse::Pool, exclusive: true, ..BackendPool::default() };
+        for address in virtual_addresses(service) {
+            rules.extend(
+                ports(service).map(|(protocol, port)| (Frontend { address, protocol, port }, closed.clone())),
+            );
+        }
+    }
+    rules
+}
+
 /// Returns the frontends of a port on the addresses of the load balancer. `external` has their backends.
 pub(super) fn rules(
     service: &Service,
@@ -32,10 +47,12 @@ pub(super) fn rules(
     let (addresses, pool) = match (source, is_gateway(service)) {
         (Some(AddressSource::Nodes), true) => return ServiceRules::new(),
         (Some(AddressSource::Nodes), false) => (Vec::from_iter(node.load_balancer_address), external.clone()),
-        (Some(AddressSource::Pool), true) => (
-            virtual_addresses(service),
-            BackendPool { address_use: AddressUse::Gateway, ..BackendPool::default() },
-        ),
+        (Some(AddressSource::Pool), true) => {
+            // Any user can set the label, and a program that listens on all addresses would get the connections.
+            let mut addresses = virtual_addresses(service);
+            addresses.retain(|address| protocol == Protocol::Tcp && gateway_may_listen(node, *address, port));
+            (addresses, BackendPool { address_use: AddressUse::Gateway, ..BackendPool::default() })
+        }
         (Some(AddressSource::Pool), false) => {
             (virtual_addresses(service), BackendPool { address_use: AddressUse::Pool, ..external.clone() })
         }
@@ -47,6 +64,10 @@ pub(super) fn rules(
         (Frontend { address, protocol, port }, pool)
     };
     addresses.into_iter().map(rule).collect()
+}
+
+fn gateway_may_listen(node: &LocalNode, address: Ipv4Addr, port: u16) -> bool {
+    node.gateway_sockets.as_ref().is_none_or(|sockets| sockets.contains(&(address, port).into()))
 }
 
 /// Returns the addresses that packets still have as their destination when they arrive at a node (KEP-1860).

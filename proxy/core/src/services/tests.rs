@@ -5,9 +5,14 @@ use serde_json::{Value, json};
 use super::load_balancer::{announceable_address, bound_frontends, local_endpoints};
 use super::*;
 
-/// The node `a` in the zone `x`.
+/// The node `a` in the zone `x`, whose gateway listens on 192.0.2.7:80.
 fn node() -> LocalNode {
-    LocalNode { name: "a".into(), zone: Some("x".into()), load_balancer_address: Some([10, 0, 0, 1].into()) }
+    LocalNode {
+        name: "a".into(),
+        zone: Some("x".into()),
+        load_balancer_address: Some([10, 0, 0, 1].into()),
+        gateway_sockets: Some([([192, 0, 2, 7], 80).into()].into()),
+    }
 }
 
 /// Returns a Service with a cluster IP and the port 80, unless `spec` has other ports.
@@ -135,6 +140,28 @@ fn address_of_the_pool_belongs_to_its_service() {
     check(&web, BOTH, &["192.0.2.7:80 [2, 3] masquerade Pool"]);
     web.metadata.labels = Some([("orlop.dev/gateway".into(), "web".into())].into());
     check(&web, BOTH, &["192.0.2.7:80 [] Gateway"]);
+}
+
+#[test]
+fn address_of_the_pool_stays_closed_until_the_status_has_the_changed_port() {
+    check(
+        &load_balancer("VIP", json!({"ports": [{"name": "http", "port": 81}]})),
+        BOTH,
+        &["192.0.2.7:80 [] Pool"],
+    );
+}
+
+#[test]
+fn port_of_a_gateway_is_closed_unless_the_gateway_listens_on_it() {
+    let mut web = load_balancer("VIP", json!({}));
+    web.metadata.labels = Some([("orlop.dev/gateway".into(), "web".into())].into());
+    let on_all_addresses = BTreeSet::from([(Ipv4Addr::UNSPECIFIED, 80).into()]);
+    for (gateway_sockets, expected) in
+        [(Some(on_all_addresses), AddressUse::Pool), (None, AddressUse::Gateway)]
+    {
+        let rules = build_service_rules(&web, &[], &LocalNode { gateway_sockets, ..node() });
+        assert_eq!(Vec::from_iter(rules.values().map(|pool| pool.address_use)), [expected]);
+    }
 }
 
 #[test]
