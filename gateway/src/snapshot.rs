@@ -32,9 +32,9 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     /// Compiles a configuration. Each invalid part is logged when it first appears, and affects no other.
     pub(crate) fn new(config: Arc<Config>, previous: &Snapshot, workers: usize) -> Snapshot {
-        let router = match config.listeners == previous.config.listeners {
+        let router = match config.has_same_routing(&previous.config) {
             true => previous.router.clone(),
-            false => Arc::new(Router::new(&config.listeners)),
+            false => Arc::new(Router::new(&config)),
         };
         for problem in router.problems.difference(&previous.router.problems) {
             warn!("{problem}");

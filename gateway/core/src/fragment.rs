@@ -78,12 +78,14 @@ pub enum Address {
     Floating(IpAddr),
 }
 
-/// Routes with the virtual hosts that get them.
+/// Routes with the virtual hosts and route tables that get a copy of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attachment {
     /// Values of [`Host::id`]. Unknown ones are ignored.
     pub hosts: Vec<String>,
+    /// Values of [`VirtualHost::route_table`]. Unknown ones are ignored.
+    pub route_tables: Vec<String>,
     /// Routes for HTTP and HTTPS hosts.
     pub routes: Vec<Route>,
     /// Routes for TLS and TCP hosts.
@@ -113,7 +115,16 @@ pub fn combine<'a>(
 ) -> Config {
     let mut fragments: Vec<&Fragment> = fragments.into_iter().collect();
     fragments.sort_by_key(|fragment| &fragment.source);
-    let mut config = Config { listeners: listeners(virtual_hosts(&fragments), node), ..Config::default() };
+    let mut attachments: Vec<&Attachment> =
+        fragments.iter().flat_map(|fragment| &fragment.attachments).collect();
+    attachments.sort_by_key(|attachment| attachment.is_fallback);
+    let hosts = virtual_hosts(&fragments, &attachments);
+    let mut config = Config {
+        route_tables: route_tables(&hosts, &attachments),
+        listeners: listeners(hosts, node),
+        node_address: Some(node),
+        ..Config::default()
+    };
     for fragment in fragments {
         config.certificates.extend(fragment.certificates.clone());
         config.acme.tls_alpn01.extend(fragment.acme.tls_alpn01.clone());
@@ -129,7 +140,7 @@ pub fn combine<'a>(
 }
 
 /// Returns the virtual hosts of all fragments, with their routes.
-fn virtual_hosts(fragments: &[&Fragment]) -> Vec<Host> {
+fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Host> {
     let mut hosts: BTreeMap<&str, Host> = BTreeMap::new();
     for host in fragments.iter().flat_map(|fragment| &fragment.hosts) {
         let Some(first) = hosts.get_mut(&*host.id) else {
@@ -144,9 +155,6 @@ fn virtual_hosts(fragments: &[&Fragment]) -> Vec<Host> {
             first.certificates.extend(added);
         }
     }
-    let mut attachments: Vec<&Attachment> =
-        fragments.iter().flat_map(|fragment| &fragment.attachments).collect();
-    attachments.sort_by_key(|attachment| attachment.is_fallback);
     for attachment in attachments {
         for id in &attachment.hosts {
             match hosts.get_mut(&**id).map(|host| &mut host.host.protocol) {
@@ -165,6 +173,20 @@ fn virtual_hosts(fragments: &[&Fragment]) -> Vec<Host> {
         }
     }
     hosts.into_values().collect()
+}
+
+/// Returns the route tables that virtual hosts refer to.
+fn route_tables(hosts: &[Host], attachments: &[&Attachment]) -> BTreeMap<String, Vec<Route>> {
+    let names = hosts.iter().filter_map(|host| host.host.route_table.clone());
+    let mut tables: BTreeMap<_, _> = names.map(|name| (name, Vec::new())).collect();
+    for attachment in attachments {
+        for name in &attachment.route_tables {
+            if let Some(routes) = tables.get_mut(name) {
+                routes.extend_from_slice(&attachment.routes);
+            }
+        }
+    }
+    tables
 }
 
 /// Groups virtual hosts by socket.

@@ -10,7 +10,7 @@ mod route;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -19,11 +19,20 @@ pub use route::{
     Route, Timeouts, ValueMatch,
 };
 
+/// Application protocol of the TLS-ALPN-01 challenge (RFC 8737).
+pub const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
+
 /// Complete configuration of a gateway process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Config {
     /// Listeners, each with a different address. Without any, no gateway process runs.
     pub listeners: Vec<Listener>,
+    /// Main address of the node. If its listener on a port is removed, the one for all addresses takes over the open
+    /// connections.
+    pub node_address: Option<IpAddr>,
+    /// Routes that several virtual hosts share, by [`VirtualHost::route_table`].
+    pub route_tables: BTreeMap<String, Vec<Route>>,
     /// Services by a name such as `NAMESPACE/NAME:PORT`.
     pub services: BTreeMap<String, Service>,
     /// Certificates by a name such as `NAMESPACE/SECRET`.
@@ -50,6 +59,8 @@ pub struct VirtualHost {
     pub hostname: String,
     /// Protocol, with its routes.
     pub protocol: Protocol,
+    /// Key of [`Config::route_tables`]. If there is such a table, it replaces the routes in `protocol`.
+    pub route_table: Option<String>,
 }
 
 /// Protocol of a virtual host.
@@ -148,6 +159,25 @@ pub struct BackendTls {
     pub subject_alt_names: Vec<String>,
     /// Client certificate of the gateway: a key of [`Config::certificates`].
     pub client_certificate: Option<String>,
+}
+
+// === impl Config ===
+
+impl Config {
+    /// Returns whether both configurations compile to the same [`Router`](crate::router::Router).
+    pub fn has_same_routing(&self, other: &Config) -> bool {
+        (&self.listeners, self.node_address, &self.route_tables)
+            == (&other.listeners, other.node_address, &other.route_tables)
+    }
+}
+
+// === impl VirtualHost ===
+
+impl VirtualHost {
+    /// Creates a virtual host that has routes of its own.
+    pub fn new(hostname: impl Into<String>, protocol: Protocol) -> VirtualHost {
+        VirtualHost { hostname: hostname.into(), protocol, route_table: None }
+    }
 }
 
 // === impl Certificate ===

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use http::request::Parts;
@@ -16,6 +16,7 @@ use crate::model::{self, Match, Protocol, Retry, ServerTls, Timeouts};
 #[derive(Debug, Default)]
 pub struct Router {
     listeners: BTreeMap<SocketAddr, Listener>,
+    node_address: Option<IpAddr>,
     /// Names of the routes, by [`Route::index`]. A name can occur several times.
     pub route_names: Vec<String>,
     /// TLS settings of the virtual hosts, by [`VirtualHost::tls`].
@@ -41,9 +42,11 @@ pub struct VirtualHost {
     pub tls: Option<usize>,
     /// Whether routes are selected for requests, and not for whole connections.
     pub is_http: bool,
-    /// Sorted by precedence.
-    candidates: HostnameMap<Vec<Candidate>>,
+    candidates: Arc<RouteTable>,
 }
+
+/// Matches of routes by hostname, each list sorted by precedence.
+type RouteTable = HostnameMap<Vec<Candidate>>;
 
 /// One match of a route.
 #[derive(Clone, Debug)]
@@ -81,44 +84,54 @@ pub struct Backend {
 // === impl Router ===
 
 impl Router {
-    /// Compiles listeners. Invalid parts affect only their own route.
-    pub fn new(listeners: &[model::Listener]) -> Router {
-        let mut router = Router::default();
-        for listener in listeners {
+    /// Compiles the listeners of a configuration. Invalid parts affect only their own route.
+    pub fn new(config: &model::Config) -> Router {
+        let mut router = Router { node_address: config.node_address, ..Router::default() };
+        let tables = config.route_tables.iter().map(|(name, routes)| (name, router.compile_table(routes)));
+        let tables: BTreeMap<_, _> = tables.collect();
+        for listener in &config.listeners {
             let mut compiled = Listener::default();
             for host in &listener.hosts {
                 compiled.uses_tls |= !matches!(host.protocol, Protocol::Http(_) | Protocol::Tcp(_));
-                compiled.hosts.entry(&host.hostname, || router.compile_host(host));
+                let table = host.route_table.as_ref().and_then(|name| tables.get(name));
+                compiled.hosts.entry(&host.hostname, || router.compile_host(host, table));
             }
             router.listeners.insert(listener.address, compiled);
         }
         router
     }
 
-    /// Returns the listener with this address.
+    /// Returns the listener for the connections that were accepted on a socket with this address.
     pub fn listener(&self, address: SocketAddr) -> Option<&Listener> {
-        self.listeners.get(&address)
+        self.listeners.get(&address).or_else(|| {
+            let all = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port());
+            self.listeners.get(&all).filter(|_| Some(address.ip()) == self.node_address)
+        })
     }
 
-    fn compile_host(&mut self, host: &model::VirtualHost) -> VirtualHost {
-        let mut candidates = HostnameMap::default();
-        let is_http = match &host.protocol {
-            Protocol::Http(routes) | Protocol::Https(_, routes) => {
-                routes.iter().for_each(|route| self.add_route(route, &mut candidates));
-                true
-            }
-            Protocol::TlsPassthrough(routes) | Protocol::TlsTerminate(_, routes) | Protocol::Tcp(routes) => {
-                for model::StreamRoute { name, hostnames, backends } in routes.iter().cloned() {
-                    let route = model::Route { name, hostnames, backends, ..model::Route::default() };
-                    self.add_route(&route, &mut candidates);
-                }
-                false
-            }
-        };
-        for candidates in candidates.values_mut() {
+    fn compile_table(&mut self, routes: &[model::Route]) -> Arc<RouteTable> {
+        let mut table = RouteTable::default();
+        routes.iter().for_each(|route| self.add_route(route, &mut table));
+        for candidates in table.values_mut() {
             // Stable, so the order of the routes decides last.
             candidates.sort_by_key(|candidate| Reverse(candidate.matcher.precedence()));
         }
+        Arc::new(table)
+    }
+
+    fn compile_host(&mut self, host: &model::VirtualHost, shared: Option<&Arc<RouteTable>>) -> VirtualHost {
+        let (is_http, candidates) = match &host.protocol {
+            Protocol::Http(routes) | Protocol::Https(_, routes) => {
+                (true, shared.cloned().unwrap_or_else(|| self.compile_table(routes)))
+            }
+            Protocol::TlsPassthrough(routes) | Protocol::TlsTerminate(_, routes) | Protocol::Tcp(routes) => {
+                let routes =
+                    routes.iter().cloned().map(|model::StreamRoute { name, hostnames, backends }| {
+                        model::Route { name, hostnames, backends, ..model::Route::default() }
+                    });
+                (false, self.compile_table(&Vec::from_iter(routes)))
+            }
+        };
         let mut tls = None;
         if let Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) = &host.protocol {
             tls = Some(self.server_tls.len());
@@ -127,7 +140,7 @@ impl Router {
         VirtualHost { hostname: host.hostname.as_str().into(), tls, is_http, candidates }
     }
 
-    fn add_route(&mut self, route: &model::Route, candidates: &mut HostnameMap<Vec<Candidate>>) {
+    fn add_route(&mut self, route: &model::Route, candidates: &mut RouteTable) {
         let compiled = Arc::new(self.compile_route(route));
         let (all_requests, all_hosts) = ([Match::default()], [String::new()]);
         for conditions in if route.matches.is_empty() { &all_requests[..] } else { &route.matches } {

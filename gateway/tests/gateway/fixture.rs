@@ -148,8 +148,7 @@ pub fn route(service: &str) -> Route {
 }
 
 pub fn listener(address: &str, hosts: Vec<(&str, Protocol)>) -> Listener {
-    let hosts =
-        hosts.into_iter().map(|(hostname, protocol)| VirtualHost { hostname: hostname.into(), protocol });
+    let hosts = hosts.into_iter().map(|(hostname, protocol)| VirtualHost::new(hostname, protocol));
     Listener { address: address.parse().unwrap(), hosts: hosts.collect() }
 }
 

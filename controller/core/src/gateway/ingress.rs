@@ -1,7 +1,7 @@
 //! Ingress controller: translates the Ingresses of Orlop's classes, and writes the addresses of the nodes to their status.
 //!
-//! All these Ingresses share the ports 80 and 443. Each hostname has one virtual host on each port, with the rules of all
-//! Ingresses for that name.
+//! All these Ingresses share the ports 80 and 443. Each hostname has one virtual host on each port. All hosts of a port
+//! share one route table, so the fragment of an Ingress does not depend on other Ingresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use super::classes::IS_DEFAULT;
 use super::publisher::{Publication, Publisher, only_key, source};
 use super::service_port::{self, PortRef};
 use super::tls_cache::TlsReader;
-use super::{CONTROLLER_NAME, annotations, hostname};
+use super::{CONTROLLER_NAME, annotations};
 use crate::cache::{Cache, Key};
 use crate::controller::{Context, Controller};
 use crate::metadata::{annotation, is_terminating, name, namespace, uid};
@@ -33,7 +33,7 @@ const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 /// Ports of the nodes on which Ingresses are served.
 pub const PORTS: [u16; 2] = [HTTP_PORT, HTTPS_PORT];
-/// Maximum size of the Ingresses of a namespace. Servers and nodes need memory for the product of both numbers.
+/// Maximum size of the Ingresses of a namespace.
 const MAX_PER_NAMESPACE: Size = Size { hosts: 1000, shared_routes: 100 };
 
 /// Controller of Ingresses.
@@ -52,12 +52,9 @@ struct Translation<'a> {
 struct Size {
     /// Number of hostnames in `rules` and `tls`.
     hosts: usize,
-    /// Number of routes without an exact hostname. They are copied to other virtual hosts.
+    /// Number of routes without an exact hostname. Requests for the hostnames of others are compared with them too.
     shared_routes: usize,
 }
-
-/// Ports and hostnames of the virtual hosts of all Ingresses.
-type AllHosts = BTreeSet<(u16, String)>;
 
 // === impl IngressController ===
 
@@ -93,12 +90,16 @@ impl Controller for IngressController {
 }
 
 fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) {
-    let mut translations = Vec::new();
+    let addresses: Vec<String> = cache.all::<Node>().filter_map(|node| published_address(node)).collect();
     let mut sizes = BTreeMap::<&str, Size>::new();
     for ingress in cache.all::<Ingress>() {
         match ingress.spec.as_ref().filter(|_| is_served(cache, ingress)) {
             Some(spec) if sizes.entry(namespace(&**ingress)).or_default().try_add(spec) => {
-                translations.push(Translation::new(ingress, spec, tls));
+                let mut translation = Translation::new(ingress, spec, tls);
+                translation.add_routes(cache);
+                let Translation { fragment, problems, .. } = translation;
+                let is_served = publication.publish(&InvolvedObject::of(&**ingress), &fragment, problems);
+                publication.write(status(ingress, if is_served { &addresses } else { &[] }));
             }
             Some(_) => {
                 let Size { hosts, shared_routes } = MAX_PER_NAMESPACE;
@@ -112,15 +113,6 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
             None if publication.was_published(uid(&**ingress)) => publication.write(status(ingress, &[])),
             None => {}
         }
-    }
-    let hosts = translations.iter().flat_map(|translation| &translation.fragment.hosts);
-    let hosts: AllHosts = hosts.map(|host| (host.port, host.host.hostname.clone())).collect();
-    let addresses: Vec<String> = cache.all::<Node>().filter_map(|node| published_address(node)).collect();
-    for mut translation in translations {
-        translation.add_routes(cache, &hosts);
-        let Translation { ingress, fragment, problems, .. } = translation;
-        publication.publish(&InvolvedObject::of(ingress), &fragment, problems);
-        publication.write(status(ingress, &addresses));
     }
 }
 
@@ -161,8 +153,8 @@ fn status(ingress: &Ingress, addresses: &[String]) -> Option<PlannedWrite> {
     Some(merge_patch_at_revision::<Ingress>(&ingress.metadata, Some("status"), body))
 }
 
-fn host_id(port: u16, hostname: &str) -> String {
-    format!("{hostname}:{port}")
+fn route_table(port: u16) -> String {
+    format!("ingress:{port}")
 }
 
 fn rule_host(rule: &IngressRule) -> &str {
@@ -233,8 +225,14 @@ impl<'a> Translation<'a> {
     }
 
     fn add_host(&mut self, port: u16, hostname: &str, protocol: Protocol) {
-        let host = VirtualHost { hostname: hostname.to_owned(), protocol };
-        self.fragment.hosts.push(Host { id: host_id(port, hostname), address: Address::All, port, host });
+        let host =
+            VirtualHost { route_table: Some(route_table(port)), ..VirtualHost::new(hostname, protocol) };
+        self.fragment.hosts.push(Host {
+            id: format!("{hostname}:{port}"),
+            address: Address::All,
+            port,
+            host,
+        });
     }
 
     fn report(&mut self, problem: String) {
@@ -243,7 +241,7 @@ impl<'a> Translation<'a> {
         }
     }
 
-    fn add_routes(&mut self, cache: &Cache, hosts: &AllHosts) {
+    fn add_routes(&mut self, cache: &Cache) {
         let (spec, meta) = (self.spec, &self.ingress.metadata);
         let max_body_bytes = annotations::max_body_bytes(meta).map_err(|problem| self.report(problem));
         let redirects =
@@ -265,7 +263,7 @@ impl<'a> Translation<'a> {
                 Route { matches, backends: vec![self.backend(cache, &path.backend)], ..template.clone() }
             });
             let attachment = Attachment { routes: routes.collect(), ..Attachment::default() };
-            self.attach(attachment, rule_host(rule), redirects, hosts);
+            self.attach(attachment, rule_host(rule), redirects);
         }
         if let Some(backend) = &spec.default_backend {
             let route = Route { backends: vec![self.backend(cache, backend)], ..template };
@@ -273,22 +271,17 @@ impl<'a> Translation<'a> {
             for hostname in self.hostnames() {
                 let attachment =
                     Attachment { routes: vec![route.clone()], is_fallback: true, ..Attachment::default() };
-                self.attach(attachment, hostname, redirects, hosts);
+                self.attach(attachment, hostname, redirects);
             }
         }
     }
 
-    /// Restricts routes to a hostname, and attaches them to all virtual hosts that can get requests for it.
-    fn attach(&mut self, mut attachment: Attachment, hostname: &str, redirects: bool, hosts: &AllHosts) {
-        let ids = |port: u16| -> Vec<String> {
-            let matching =
-                hosts.iter().filter(|(each, host)| *each == port && hostname::intersect(host, hostname));
-            matching.map(|(_, host)| host_id(port, host)).collect()
-        };
+    /// Restricts routes to a hostname, and adds them to the route tables of both ports.
+    fn attach(&mut self, mut attachment: Attachment, hostname: &str, redirects: bool) {
         if !hostname.is_empty() {
             attachment.routes.iter_mut().for_each(|route| route.hostnames = vec![hostname.to_owned()]);
         }
-        attachment.hosts = ids(HTTPS_PORT);
+        attachment.route_tables = vec![route_table(HTTPS_PORT)];
         if redirects {
             let redirect = Redirect {
                 scheme: Some("https".into()),
@@ -297,13 +290,13 @@ impl<'a> Translation<'a> {
                 path: None,
                 status: 308,
             };
-            let mut plain = Attachment { hosts: ids(HTTP_PORT), ..attachment.clone() };
+            let mut plain = Attachment { route_tables: vec![route_table(HTTP_PORT)], ..attachment.clone() };
             for route in &mut plain.routes {
                 (route.filters, route.backends) = (vec![Filter::Redirect(redirect.clone())], Vec::new());
             }
             self.fragment.attachments.push(plain);
         } else {
-            attachment.hosts.extend(ids(HTTP_PORT));
+            attachment.route_tables.push(route_table(HTTP_PORT));
         }
         self.fragment.attachments.push(attachment);
     }

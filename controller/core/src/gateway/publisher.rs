@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway_core::fragment::{Fragment, NAMESPACE, SECRET_KEY, SECRET_TYPE, Source};
+use gateway_core::fragment::{Attachment, Fragment, NAMESPACE, SECRET_KEY, SECRET_TYPE, Source};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -26,6 +26,8 @@ const SOURCE: &str = "orlop.dev/gateway-source";
 const HASH: &str = "orlop.dev/gateway-hash";
 /// Maximum size of a fragment in bytes: that of a Secret.
 const MAX_BYTES: usize = 1024 * 1024;
+/// Maximum of [`bytes_on_node`] for all objects of a kind in a namespace. All namespaces share the memory of the gateway.
+const MAX_BYTES_PER_NAMESPACE: usize = 16 * 1024 * 1024;
 
 /// State of a controller that publishes fragments. Such a controller has a single key, and translates all its objects
 /// in each reconcile.
@@ -40,7 +42,16 @@ pub struct Publication<'a> {
     prefix: &'static str,
     /// Secrets that were published before, and not again so far, by name.
     previous: BTreeMap<&'a str, &'a ObjectMeta>,
+    /// Sum of [`bytes_on_node`] of the published fragments, by namespace and kind.
+    used_bytes: BTreeMap<(String, String), usize>,
     writes: Vec<PlannedWrite>,
+}
+
+/// Fragment that is within the limits.
+pub struct Encoded {
+    json: Vec<u8>,
+    /// Value for [`Publication::used_bytes`] after it is published.
+    used_bytes: usize,
 }
 
 /// Returns the only key of a controller that publishes fragments.
@@ -60,14 +71,18 @@ pub fn source<K: Object>(object: &K) -> Source {
     }
 }
 
-/// Returns a fragment as JSON, or the message why it cannot be published.
-pub fn encode(fragment: &Fragment) -> Result<Vec<u8>, String> {
-    // Cannot fail: all keys of its maps are strings.
-    let json = serde_json::to_vec(fragment).unwrap_or_default();
-    match json.len() {
-        0..=MAX_BYTES => Ok(json),
-        size => Err(format!("its configuration has {size} bytes, more than {MAX_BYTES}; split the object")),
-    }
+/// Returns the size of a fragment in the configuration of a node, where each virtual host and route table has a copy of
+/// its routes. `encoded` is the length of the fragment as JSON.
+fn bytes_on_node(fragment: &Fragment, encoded: usize) -> usize {
+    let further_copies = |attachment: &Attachment| {
+        let routes = serde_json::to_vec(&(&attachment.routes, &attachment.stream_routes)).unwrap_or_default();
+        routes.len() * (attachment.hosts.len() + attachment.route_tables.len()).saturating_sub(1)
+    };
+    encoded + fragment.attachments.iter().map(further_copies).sum::<usize>()
+}
+
+fn namespace_and_kind(fragment: &Fragment) -> (String, String) {
+    (fragment.source.namespace.clone(), fragment.source.kind.clone())
 }
 
 // === impl Publisher ===
@@ -96,8 +111,12 @@ impl Publisher {
         let named = secrets.iter().filter_map(|meta| Some((meta.name.as_deref()?, meta)));
         let previous =
             named.filter(|(name, meta)| name.starts_with(self.prefix) && annotation(meta, HASH).is_some());
-        let mut publication =
-            Publication { prefix: self.prefix, previous: previous.collect(), writes: Vec::new() };
+        let mut publication = Publication {
+            prefix: self.prefix,
+            previous: previous.collect(),
+            used_bytes: BTreeMap::new(),
+            writes: Vec::new(),
+        };
         let tls = self.tls.reader(cx.live_reads);
         translate(&tls, &mut publication);
         let missing = self.tls.end(tls);
@@ -126,12 +145,51 @@ impl Publication<'_> {
         self.previous.contains_key(&*format!("{}{uid}", self.prefix))
     }
 
-    /// Publishes the fragment of an object. `problems` are reported in an event whenever they or the fragment change.
-    pub fn publish(&mut self, object: &InvolvedObject, fragment: &Fragment, mut problems: Vec<String>) {
-        let json = encode(fragment).unwrap_or_else(|problem| {
-            problems.push(format!("nothing is served: {problem}"));
-            b"{}".to_vec()
-        });
+    /// Encodes a fragment, or returns the message why it cannot be published after those so far.
+    pub fn encode(&self, fragment: &Fragment) -> Result<Encoded, String> {
+        // Cannot fail: all keys of its maps are strings.
+        let json = serde_json::to_vec(fragment).unwrap_or_default();
+        let size = json.len();
+        if size > MAX_BYTES {
+            return Err(format!(
+                "its configuration has {size} bytes, more than {MAX_BYTES}; split the object"
+            ));
+        }
+        let earlier = self.used_bytes.get(&namespace_and_kind(fragment)).copied().unwrap_or(0);
+        let used_bytes = earlier + bytes_on_node(fragment, size);
+        if used_bytes > MAX_BYTES_PER_NAMESPACE {
+            return Err(format!(
+                "the objects of this kind in the namespace need more than {MAX_BYTES_PER_NAMESPACE} bytes of \
+                 configuration on each node; remove some, or move them to another namespace"
+            ));
+        }
+        Ok(Encoded { json, used_bytes })
+    }
+
+    /// Publishes the fragment of an object, or an empty one if it exceeds a limit. Returns whether it is served.
+    /// `problems` are reported in an event whenever they or the fragment change.
+    pub fn publish(
+        &mut self,
+        object: &InvolvedObject,
+        fragment: &Fragment,
+        mut problems: Vec<String>,
+    ) -> bool {
+        match self.encode(fragment) {
+            Ok(Encoded { json, used_bytes }) => {
+                self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);
+                self.write_secret(object, json, &problems);
+                true
+            }
+            Err(problem) => {
+                problems.push(format!("nothing is served: {problem}"));
+                self.write_secret(object, b"{}".to_vec(), &problems);
+                false
+            }
+        }
+    }
+
+    /// Adds the write of an object's Secret, unless that is up to date.
+    fn write_secret(&mut self, object: &InvolvedObject, json: Vec<u8>, problems: &[String]) {
         let problems = problems.join("; ");
         let hash = hex::encode(Sha256::new().chain_update(&json).chain_update(&problems).finalize());
         let name = format!("{}{}", self.prefix, object.uid);

@@ -1,10 +1,11 @@
 //! Objects for the tests of both translations, and the configuration that a node would get.
 
 use gateway_core::fragment::{self, Fragment, SECRET_KEY, SECRET_TYPE};
-use gateway_core::model::{Backend, Config, Protocol, Route};
+use gateway_core::model::{Backend, Config, Listener, Protocol, Route};
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
+use super::hostname;
 use crate::fake_cluster::FakeCluster;
 
 /// Address of the only node.
@@ -48,6 +49,21 @@ pub fn config(cluster: &mut FakeCluster) -> Config {
     fragment::combine(&fragments, NODE.parse().unwrap(), |_| Vec::new())
 }
 
+/// Returns the listeners. A virtual host with a route table gets those of its routes that can match its requests.
+fn listeners(cluster: &mut FakeCluster) -> Vec<Listener> {
+    let Config { mut listeners, route_tables, .. } = config(cluster);
+    for host in listeners.iter_mut().flat_map(|listener| &mut listener.hosts) {
+        if let (Some(table), Protocol::Http(routes) | Protocol::Https(_, routes)) =
+            (&host.route_table, &mut host.protocol)
+        {
+            routes.clone_from(&route_tables[table]);
+            routes
+                .retain(|route| route.hostnames.iter().all(|name| hostname::intersect(name, &host.hostname)));
+        }
+    }
+    listeners
+}
+
 /// Returns one line for each virtual host: socket, hostname, certificates, and name and services of each route.
 pub fn served(cluster: &mut FakeCluster) -> Vec<String> {
     let describe = |name: &str, backends: &[Backend]| {
@@ -59,7 +75,7 @@ pub fn served(cluster: &mut FakeCluster) -> Vec<String> {
         routes.iter().map(|route| describe(&route.name, &route.backends)).collect::<String>()
     };
     let mut lines = Vec::new();
-    for mut listener in config(cluster).listeners {
+    for mut listener in listeners(cluster) {
         listener.hosts.sort_by(|a, b| a.hostname.cmp(&b.hostname));
         for host in listener.hosts {
             let rest = match &host.protocol {
@@ -79,7 +95,7 @@ pub fn served(cluster: &mut FakeCluster) -> Vec<String> {
 
 /// Returns the routes of the first virtual host, which must be one for HTTP.
 pub fn http_routes(cluster: &mut FakeCluster) -> Vec<Route> {
-    match config(cluster).listeners.remove(0).hosts.remove(0).protocol {
+    match listeners(cluster).remove(0).hosts.remove(0).protocol {
         Protocol::Http(routes) => routes,
         other => panic!("not HTTP: {other:?}"),
     }

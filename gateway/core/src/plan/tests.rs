@@ -27,10 +27,10 @@ struct Handled {
 impl Fixture {
     fn new(hosts: Vec<(&str, Protocol)>) -> Fixture {
         let address = "0.0.0.0:8080".parse().unwrap();
-        let host =
-            |(hostname, protocol): (&str, _)| model::VirtualHost { hostname: hostname.into(), protocol };
+        let host = |(hostname, protocol): (&str, _)| model::VirtualHost::new(hostname, protocol);
+        let listeners = vec![Listener { address, hosts: hosts.into_iter().map(host).collect() }];
         Fixture {
-            router: Router::new(&[Listener { address, hosts: hosts.into_iter().map(host).collect() }]),
+            router: Router::new(&Config { listeners, ..Config::default() }),
             acme: AcmeChallenges::default(),
             trusted_proxies: TrustedProxies::default(),
             connection: Connection { listener: address, peer: IpAddr::from([10, 0, 0, 1]).into(), tls: None },
@@ -406,4 +406,45 @@ fn grpc_client_gets_failure_as_grpc_status() {
     let handled =
         Fixture::http(Vec::new()).send("POST http://a.com/S/M h2 | content-type: application/grpc+proto");
     assert_eq!((&*handled.outcome, handled.response["grpc-status"].to_str().unwrap()), ("200", "12"));
+}
+
+/// Returns a gateway on the node 10.0.0.2 whose hosts `a.com` and `b.com` share a table with a route for each.
+fn with_route_table() -> Fixture {
+    let route = |hostname: &str| model::Route {
+        hostnames: vec![hostname.into()],
+        backends: vec![backend(hostname, 1)],
+        ..model::Route::default()
+    };
+    let host = |hostname| model::VirtualHost {
+        route_table: Some("shared".into()),
+        ..model::VirtualHost::new(hostname, Protocol::Http(Vec::new()))
+    };
+    let fixture = Fixture::http(Vec::new());
+    let config = Config {
+        listeners: vec![Listener {
+            address: fixture.connection.listener,
+            hosts: vec![host("a.com"), host("b.com")],
+        }],
+        node_address: Some([10, 0, 0, 2].into()),
+        route_tables: [("shared".into(), vec![route("a.com"), route("b.com")])].into(),
+        ..Config::default()
+    };
+    Fixture { router: Router::new(&config), ..fixture }
+}
+
+#[test]
+fn route_table_is_compiled_once_for_all_its_hosts() {
+    let fixture = with_route_table();
+    fixture.check(&[("GET /", "a.com"), ("GET / | host: b.com", "b.com"), ("GET / | host: c.com", "404")]);
+    assert_eq!(fixture.router.route_names.len(), 2);
+}
+
+#[test]
+fn listener_for_all_addresses_takes_over_connections_to_the_node_only() {
+    let mut fixture = with_route_table();
+    for (removed, expected) in [("10.0.0.2:8080", "a.com"), ("10.0.0.2:81", "404"), ("192.0.2.1:8080", "404")]
+    {
+        fixture.connection.listener = removed.parse().unwrap();
+        fixture.check(&[("GET /", expected)]);
+    }
 }

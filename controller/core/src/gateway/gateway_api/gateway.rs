@@ -256,7 +256,7 @@ impl<'a> Parent<'a> {
         for listener in self.listeners.iter().filter(|listener| listener.unavailable.is_none()) {
             let ListenerSpec { port, hostname, .. } = listener.spec;
             let Some(protocol) = &listener.protocol else { continue };
-            let host = VirtualHost { hostname: hostname.clone(), protocol: protocol.clone() };
+            let host = VirtualHost::new(hostname, protocol.clone());
             hosts.push(Host { id: listener.id.clone(), address, port: *port, host });
             certificates.extend(listener.certificates.clone());
         }

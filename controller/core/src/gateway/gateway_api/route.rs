@@ -14,7 +14,7 @@ use super::rule::{RuleProblems, RuleTranslator};
 use super::status::{ACCEPTED, Condition, PARTIALLY_INVALID, Problem, RESOLVED_REFS, StatusUpdate, Subject};
 use crate::gateway::hostname;
 use crate::gateway::kinds::{GROUP, GatewayKind, Reference, RouteSpec};
-use crate::gateway::publisher::{self, Publication};
+use crate::gateway::publisher::Publication;
 use crate::merge_patch::to_json;
 
 /// Translates routes for the Gateways of Orlop.
@@ -73,7 +73,7 @@ impl<'a> RouteTranslator<'a> {
             rules.translate(spec);
             problems = rules.problems;
             let fragment = self.fragment(route, spec, &bindings);
-            let unsupported = problems.rejection.clone().or_else(|| publisher::encode(&fragment).err());
+            let unsupported = problems.rejection.clone().or_else(|| publication.encode(&fragment).err());
             rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));
             if rejection.is_none() && !fragment.attachments.is_empty() {
                 publication.publish(&route.object, &fragment, Vec::new());

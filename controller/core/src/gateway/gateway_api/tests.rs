@@ -255,6 +255,24 @@ fn invalid_rules_and_oversized_routes_leave_the_others_in_effect() {
 }
 
 #[test]
+fn copies_of_routes_count_towards_the_limit_of_their_namespace() {
+    let mut listeners: Vec<Value> =
+        (0..64).map(|number| http(&format!("l{number}"), &format!("h{number}.example"))).collect();
+    listeners
+        .iter_mut()
+        .for_each(|listener| listener["allowedRoutes"] = json!({"namespaces": {"from": "All"}}));
+    let mut cluster = cluster(listeners.into());
+    // With a copy for each listener, it needs 10 MiB.
+    let large = json!({"matches": [{"headers": [{"name": "a", "value": "a".repeat(160 << 10)}]}]});
+    for (key, expected) in
+        [("default/a", ""), ("default/b", "Accepted=False:UnsupportedValue"), ("other/c", "")]
+    {
+        put(&mut cluster, "httproutes", key, json!({"parentRefs": [edge()], "rules": [large]}));
+        assert_eq!(route_problems(&mut cluster, key), expected);
+    }
+}
+
+#[test]
 fn grpc_methods_become_paths_and_use_http2() {
     let mut cluster = cluster(json!([http("http", "")]));
     let methods = [

@@ -200,3 +200,15 @@ fn oversized_ingress_does_not_affect_others() {
     assert_eq!(served(&mut cluster), ["0.0.0.0:80 'a.example' shop>default/web:http"]);
     assert_eq!(addresses(&cluster, "large"), Value::Null);
 }
+
+#[test]
+fn fragment_does_not_depend_on_other_ingresses() {
+    let mut cluster = cluster();
+    put_ingress(&mut cluster, "all-hosts", "", "web");
+    cluster.settle();
+    let before = cluster.list("secrets");
+    put_ingress(&mut cluster, "shop", "a.example", "web");
+    put_ingress(&mut cluster, "wildcard", "*.example", "web");
+    assert_eq!(config(&mut cluster).route_tables["ingress:80"].len(), 3);
+    assert!(cluster.list("secrets").contains(&before[0]));
+}
