@@ -1,5 +1,7 @@
 //! Publishes the responses to challenges as a fragment of the gateway's configuration, which all nodes watch.
 
+mod tls_alpn;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -38,10 +40,10 @@ pub(crate) fn add(
         params.custom_extensions.push(CustomExtension::new_acme_identifier(authorization.digest().as_ref()));
         let certificate =
             Certificate { chain_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() };
-        responses.tls_alpn01.insert(hostname.clone(), certificate);
+        responses.tls_alpn01.insert(hostname, certificate);
+    } else {
+        responses.http01.entry(hostname).or_default().insert(token, authorization.as_str().to_owned());
     }
-    // Also for TLS-ALPN-01, because `wait_until_served` asks for it.
-    responses.http01.entry(hostname).or_default().insert(token, authorization.as_str().to_owned());
     Ok(())
 }
 
@@ -76,34 +78,34 @@ fn secret_name(record: &Secret) -> String {
     format!("{}-challenges", record.name())
 }
 
-/// Waits until port 80 of all addresses serves the responses, or until [`PROPAGATION_TIMEOUT`].
+/// Waits until all addresses serve the responses, or until [`PROPAGATION_TIMEOUT`].
 ///
 /// Hostnames are not resolved: tenants choose them, and could make the server connect to any address.
 pub(crate) async fn wait_until_served(responses: &AcmeChallenges, addresses: &BTreeSet<IpAddr>) {
-    let first =
-        responses.http01.iter().find_map(|(hostname, tokens)| Some((hostname, tokens.first_key_value()?)));
-    let Some((hostname, (token, expected))) = first else { return };
-    let Ok(client) = client_builder().no_proxy().tls_certs_only([]).build() else {
-        return tokio::time::sleep(PROPAGATION_TIMEOUT).await;
-    };
-    let client = &client;
     let probes = futures::stream::iter(addresses.clone()).for_each_concurrent(
         MAX_CONCURRENT_PROBES,
         |address| async move {
-            let url = format!("http://{}/.well-known/acme-challenge/{token}", SocketAddr::new(address, 80));
-            while probe(client.get(&url).header(http::header::HOST, hostname), expected).await.is_none() {
+            while probe(responses, address).await.is_none() {
                 tokio::time::sleep(PROBE_INTERVAL).await;
             }
         },
     );
-    // The issuer may reach addresses that this server does not, and a Gateway need not have port 80.
+    // The issuer may reach addresses that this server does not.
     let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, probes).await;
 }
 
-/// Returns `None` unless the response is the expected one.
-async fn probe(request: reqwest::RequestBuilder, expected: &str) -> Option<()> {
-    let response = request.send().await.ok()?;
+/// Returns `None` unless an address serves the first response. A node gets all responses of an order at once.
+async fn probe(responses: &AcmeChallenges, address: IpAddr) -> Option<()> {
+    if let Some((hostname, certificate)) = responses.tls_alpn01.first_key_value() {
+        return tls_alpn::probe(SocketAddr::new(address, 443), hostname, certificate).await;
+    }
+    let first =
+        responses.http01.iter().find_map(|(hostname, tokens)| Some((hostname, tokens.first_key_value()?)));
+    let Some((hostname, (token, expected))) = first else { return Some(()) };
+    let client = client_builder().no_proxy().tls_certs_only([]).build().ok()?;
+    let url = format!("http://{}/.well-known/acme-challenge/{token}", SocketAddr::new(address, 80));
+    let response = client.get(url).header(http::header::HOST, hostname).send().await.ok()?;
     // Until the challenge is served, the response comes from a tenant's pod, and can have any size.
     response.content_length().filter(|length| *length == expected.len() as u64)?;
-    (response.bytes().await.ok()? == expected).then_some(())
+    (response.bytes().await.ok()? == expected.as_str()).then_some(())
 }

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use gateway_core::model::ACME_PROTOCOL;
 use gateway_core::plan::{Connection, Handshake};
 use gateway_core::proxy_protocol::{self, Parsed};
 use gateway_core::retry::{Outcome, Retries};
@@ -27,7 +28,7 @@ use crate::metrics::RouteMetrics;
 use crate::snapshot::Snapshot;
 use crate::state::{Client, ConnectionGuard, State};
 use crate::tcp::{self, Stream};
-use crate::tls::frontend::{ACME_PROTOCOL, acme_config};
+use crate::tls::frontend::acme_config;
 use crate::{BoxError, request};
 
 /// Maximum time for the header of the PROXY protocol and the TLS handshake together.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::model::{Certificate, ClientValidation};
+use gateway_core::model::{ACME_PROTOCOL, Certificate, ClientValidation};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
 use rustls::crypto::ring::Ticketer;
@@ -17,9 +17,6 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, Sign
 
 use super::{PROVIDER, load_certificate, load_roots};
 use crate::BoxError;
-
-/// Application protocol of the TLS-ALPN-01 challenge (RFC 8737).
-pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// Compiled [`ServerTls`](gateway_core::model::ServerTls).
 pub(crate) struct Terminator {
