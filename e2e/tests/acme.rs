@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use e2e::cluster::ClusterDir;
@@ -34,7 +34,7 @@ spec:
       protocol: HTTPS
       port: 443
       hostname: blog.example
-      tls: {mode: Terminate, certificateRefs: [{group: '', kind: Secret, name: blog}]}
+      tls: {mode: Terminate, certificateRefs: [{group: '', kind: Secret, name: blog}], options: {}}
 "#;
 
 /// Running Pebble.
@@ -99,7 +99,9 @@ fn check(kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
     for address in addresses {
         eventually_within(TIMEOUT, "the gateway runs", || curl(&[&format!("http://{address}")]))?;
     }
-    kubectl.ok(&["annotate", "ingress/shop", "gateway/blog", ANNOTATION])?;
+    let started = Instant::now();
+    kubectl.ok(&["annotate", "ingress/shop", ANNOTATION])?;
+    kubectl.apply(&GATEWAY.replace("options: {}", "options: {orlop.dev/acme-issuer: pebble}"))?;
 
     for name in NAMES {
         for address in addresses {
@@ -108,6 +110,7 @@ fn check(kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
                 curl(&["--cacert", &pebble.file("root"), "--resolve", &resolve, &url])
             })?;
         }
+        println!("all nodes serve the certificate of {name}.example after {:.1?}", started.elapsed());
     }
     let orders = pebble.log().matches("Added order").count();
     ensure!(orders == NAMES.len(), "{orders} orders");

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
 use crate::issuer::{self, Issuer};
-use crate::source::{CHALLENGE_ANNOTATION, Source};
+use crate::source::{CHALLENGE_ANNOTATION, ISSUER_ANNOTATION, Source};
 use crate::storage;
 
 /// Maximum number of hostnames in a certificate, as at Let's Encrypt.
@@ -48,7 +48,7 @@ pub(crate) fn collect(
     settings: &Indexer<Secret>,
 ) -> BTreeMap<ObjectKey, Result<Request, String>> {
     let mut users: BTreeMap<ObjectKey, Vec<&Source>> = BTreeMap::new();
-    for source in sources.iter().filter(|source| source.has_issuer()) {
+    for source in sources {
         for secret in source.secrets.keys() {
             users
                 .entry(ObjectKey::new(source.target.key.namespace.clone(), &**secret))
@@ -88,14 +88,19 @@ impl Request {
         if !api::names::is_dns1123_subdomain(&secret.name) {
             return Err("this is not a valid name for a Secret".to_owned());
         }
-        let mut choices =
-            sources.iter().map(|source| (source.issuer.as_deref(), source.challenge.as_deref()));
-        let (name, challenge) = choices.next().unwrap_or_default();
-        if choices.any(|other| other != (name, challenge)) {
-            return Err("several Ingresses or Gateways use it with different ACME annotations".to_owned());
+        let wanted = || sources.iter().filter_map(|source| source.secrets.get(&*secret.name));
+        let mut names = wanted().flat_map(|wanted| &wanted.issuers).map(String::as_str);
+        let mut challenges = sources.iter().map(|source| source.challenge.as_deref());
+        let (name, challenge) = (names.next(), challenges.next().flatten());
+        if names.any(|other| Some(other) != name) || challenges.any(|other| other != challenge) {
+            return Err(
+                "several Ingresses, Gateways or listeners use it with different ACME settings".to_owned()
+            );
         }
         let name = name.filter(|name| api::names::is_dns1123_label(name));
-        let name = name.ok_or("the annotation must contain the name of an issuer, such as letsencrypt")?;
+        let name = name.ok_or_else(|| {
+            format!("{ISSUER_ANNOTATION} must be the name of an issuer, such as letsencrypt")
+        })?;
         let configuration = settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
         let challenge = match challenge {
             Some("http-01") => Challenge::Http01,
@@ -104,12 +109,7 @@ impl Request {
             None if sources.iter().all(|source| source.serves_http) => Challenge::Http01,
             None => Challenge::TlsAlpn01,
         };
-        let hostnames = sources
-            .iter()
-            .filter_map(|source| source.secrets.get(&*secret.name))
-            .flatten()
-            .cloned()
-            .collect();
+        let hostnames = wanted().flat_map(|wanted| &wanted.hostnames).cloned().collect();
         check_hostnames(&hostnames)?;
         Ok(Self {
             secret: secret.clone(),

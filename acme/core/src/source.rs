@@ -11,7 +11,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Annotation with the name of the issuer. Without it, nothing is ordered.
+/// Annotation with the name of the issuer. A Gateway's listener can have it in `tls.options` instead, which has
+/// precedence. Without either, nothing is ordered.
 pub const ISSUER_ANNOTATION: &str = "orlop.dev/acme-issuer";
 /// Annotation with the type of the challenge: `http-01` or `tls-alpn-01`.
 pub const CHALLENGE_ANNOTATION: &str = "orlop.dev/acme-challenge";
@@ -34,19 +35,27 @@ pub struct Source {
     /// UID and resource version.
     pub(crate) version: Precondition,
     pub(crate) generation: Option<i64>,
-    /// Value of [`ISSUER_ANNOTATION`].
-    pub(crate) issuer: Option<String>,
+    /// Whether the object or one of its listeners names an issuer.
+    has_issuer: bool,
     /// Value of [`CHALLENGE_ANNOTATION`].
     pub(crate) challenge: Option<String>,
     /// All hostnames, also those without TLS.
     pub(crate) hostnames: BTreeSet<String>,
-    /// Hostnames by the name of their TLS Secret in the same namespace.
-    pub(crate) secrets: BTreeMap<String, BTreeSet<String>>,
+    /// Certificates that it asks for, by the name of their TLS Secret in the same namespace.
+    pub(crate) secrets: BTreeMap<String, Wanted>,
     /// Whether it serves HTTP on port 80.
     pub(crate) serves_http: bool,
     /// Addresses in the status.
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) conditions: Conditions,
+}
+
+/// Certificate that a source asks for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Wanted {
+    pub(crate) hostnames: BTreeSet<String>,
+    /// Several if listeners with the same Secret disagree.
+    pub(crate) issuers: BTreeSet<String>,
 }
 
 /// Conditions of a source.
@@ -67,7 +76,7 @@ impl Source {
             target: ObjectRef::to(object),
             version: Precondition::same_version(object),
             generation: k8s_openapi::Metadata::metadata(object).generation,
-            issuer: annotation(ISSUER_ANNOTATION).filter(|_| !object.is_terminating()),
+            has_issuer: annotation(ISSUER_ANNOTATION).is_some() && !object.is_terminating(),
             challenge: annotation(CHALLENGE_ANNOTATION),
             hostnames: BTreeSet::new(),
             secrets: BTreeMap::new(),
@@ -84,11 +93,14 @@ impl Source {
         let mut source = Self { serves_http: true, ..Self::new(ingress, Conditions::Annotation(condition)) };
         let Some(spec) = &ingress.spec else { return source };
         source.hostnames.extend(spec.rules.iter().flatten().filter_map(|rule| rule.host.clone()));
+        let issuer = ingress.annotation(ISSUER_ANNOTATION).filter(|_| source.has_issuer);
         for tls in spec.tls.iter().flatten() {
             let hosts = || tls.hosts.iter().flatten().cloned();
             source.hostnames.extend(hosts());
-            if let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) {
-                source.secrets.entry(secret).or_default().extend(hosts());
+            if let Some((secret, issuer)) =
+                tls.secret_name.as_deref().filter(|name| !name.is_empty()).zip(issuer)
+            {
+                source.request(secret, issuer, hosts());
             }
         }
         let points =
@@ -106,6 +118,11 @@ impl Source {
             let hostname = listener["hostname"].as_str().map(str::to_owned);
             source.hostnames.extend(hostname.clone());
             source.serves_http |= listener["protocol"] == "HTTP" && listener["port"] == 80;
+            let issuer = listener["tls"]["options"][ISSUER_ANNOTATION]
+                .as_str()
+                .or(gateway.annotation(ISSUER_ANNOTATION));
+            let Some(issuer) = issuer.filter(|_| !gateway.is_terminating()) else { continue };
+            source.has_issuer = true;
             let reference = &listener["tls"]["certificateRefs"][0];
             let is =
                 |field: &str, expected: &str| reference[field].as_str().is_none_or(|found| found == expected);
@@ -113,7 +130,7 @@ impl Source {
                 is("group", "") && is("kind", "Secret") && is("namespace", gateway.namespace());
             let terminates_tls = listener["tls"]["mode"] != "Passthrough";
             if let Some(secret) = reference["name"].as_str().filter(|_| is_own_secret && terminates_tls) {
-                source.secrets.entry(secret.to_owned()).or_default().extend(hostname);
+                source.request(secret, issuer, hostname);
             }
         }
         let addresses = items(&gateway.status["addresses"]).iter();
@@ -121,9 +138,15 @@ impl Source {
         source
     }
 
+    fn request(&mut self, secret: &str, issuer: &str, hostnames: impl IntoIterator<Item = String>) {
+        let wanted = self.secrets.entry(secret.to_owned()).or_default();
+        wanted.hostnames.extend(hostnames);
+        wanted.issuers.insert(issuer.to_owned());
+    }
+
     /// Whether it asks for certificates.
     pub fn has_issuer(&self) -> bool {
-        self.issuer.is_some()
+        self.has_issuer
     }
 }
 

@@ -265,7 +265,7 @@ fn invalid_requests_are_reported_and_not_ordered() {
         (
             issuer,
             json!("https://10.0.0.1/"),
-            "InvalidRequest: Secret web: the annotation must contain the name of an issuer",
+            "InvalidRequest: Secret web: orlop.dev/acme-issuer must be the name of an issuer",
         ),
         (issuer, json!("other"), "InvalidRequest: Secret web: the issuer \"other\" does not exist"),
         (
@@ -342,4 +342,23 @@ fn gateway_gets_a_certificate_for_its_own_secrets_and_a_condition_beside_the_oth
     cluster.objects[0]["metadata"]["annotations"] = json!({});
     assert!(cluster.reconcile().is_empty());
     assert_eq!(cluster.objects[0]["status"]["conditions"], json!([{"type": "Accepted"}]));
+}
+
+#[test]
+fn listener_can_name_the_issuer_of_its_own_certificate() {
+    let listener = |hostname: &str, secret: &str, issuer: Option<&str>| {
+        let tls = json!({"certificateRefs": [{"name": secret}], "options": {ISSUER_ANNOTATION: issuer}});
+        json!({"protocol": "HTTPS", "port": 443, "hostname": hostname, "tls": tls})
+    };
+    let listeners =
+        [listener("a.example", "web", Some("letsencrypt")), listener("b.example", "manual", None)];
+    let mut gateway = json!({"kind": "Gateway", "metadata": shop()["metadata"], "spec": {"listeners": listeners},
+        "status": {"addresses": [{"value": "192.0.2.1"}]}});
+    gateway["metadata"]["annotations"] = json!({});
+    let mut cluster = Cluster::new([gateway]);
+    let [request] = &cluster.reconcile()[..] else { panic!("{:#?}", cluster.events) };
+    assert_eq!(json!(request.hostnames), json!(["a.example"]));
+
+    cluster.objects[0]["spec"]["listeners"][1] = listener("b.example", "web", Some("letsencrypt-staging"));
+    cluster.check_waits("CertificateInvalidRequest: Secret web: several");
 }
