@@ -18,6 +18,9 @@ pub const NAMESPACE: &str = "kube-system";
 pub const SECRET_TYPE: &str = "orlop.dev/gateway";
 /// Key in such a Secret whose value is the fragment, as JSON.
 pub const SECRET_KEY: &str = "fragment.json";
+/// Maximum number of endpoints in the configuration of a node, for all Service ports of a namespace. Beyond it, each
+/// port gets only one.
+const MAX_ENDPOINTS_PER_NAMESPACE: usize = 50_000;
 
 /// Part of the configuration that one API object contributes. It is the same for all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +128,7 @@ pub fn combine<'a>(
         node_address: Some(node),
         ..Config::default()
     };
+    let mut remaining = BTreeMap::<&str, usize>::new();
     for fragment in fragments {
         config.certificates.extend(fragment.certificates.clone());
         config.acme.tls_alpn01.extend(fragment.acme.tls_alpn01.clone());
@@ -132,8 +136,14 @@ pub fn combine<'a>(
             config.acme.http01.entry(hostname.clone()).or_default().extend(tokens.clone());
         }
         for (key, port) in &fragment.services {
-            let service = || Service { endpoints: endpoints(port), ..port.service.clone() };
-            config.services.entry(key.clone()).or_insert_with(service);
+            config.services.entry(key.clone()).or_insert_with(|| {
+                let remaining = remaining.entry(&port.namespace).or_insert(MAX_ENDPOINTS_PER_NAMESPACE);
+                let mut endpoints = endpoints(port);
+                endpoints.truncate((*remaining).max(1));
+                endpoints.shrink_to_fit();
+                *remaining = remaining.saturating_sub(endpoints.len());
+                Service { endpoints, ..port.service.clone() }
+            });
         }
     }
     config
@@ -229,5 +239,25 @@ impl Host {
             Address::Floating(ip) => ip,
         };
         SocketAddr::new(ip, self.port)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_namespace_has_a_limit_of_endpoints() {
+        let ports = [("a", "1"), ("a", "2"), ("a", "3"), ("b", "1")].map(|(namespace, name)| {
+            (
+                format!("{namespace}/{name}"),
+                ServicePort { namespace: namespace.into(), ..ServicePort::default() },
+            )
+        });
+        let (fragment, node) =
+            (Fragment { services: ports.into(), ..Fragment::default() }, IpAddr::from([192, 0, 2, 1]));
+        let config = combine([&fragment], node, |_| vec![SocketAddr::new(node, 80); 30_000]);
+        let counts: Vec<usize> = config.services.values().map(|service| service.endpoints.len()).collect();
+        assert_eq!(counts, [30_000, 20_000, 1, 30_000]);
     }
 }
