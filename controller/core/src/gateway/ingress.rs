@@ -16,7 +16,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, In
 use serde_json::json;
 
 use super::classes::IS_DEFAULT;
-use super::publisher::{Publication, Publisher, only_key, source};
+use super::publisher::{Publication, Publisher, by_age, only_key, source};
 use super::service_port::{self, PortRef};
 use super::tls_cache::TlsReader;
 use super::{CONTROLLER_NAME, annotations};
@@ -92,27 +92,28 @@ impl Controller for IngressController {
 fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) {
     let addresses: Vec<String> = cache.all::<Node>().filter_map(|node| published_address(node)).collect();
     let mut sizes = BTreeMap::<&str, Size>::new();
-    for ingress in cache.all::<Ingress>() {
-        match ingress.spec.as_ref().filter(|_| is_served(cache, ingress)) {
-            Some(spec) if sizes.entry(namespace(&**ingress)).or_default().try_add(spec) => {
-                let mut translation = Translation::new(ingress, spec, tls);
-                translation.add_routes(cache);
-                let Translation { fragment, problems, .. } = translation;
-                let is_served = publication.publish(&InvolvedObject::of(&**ingress), &fragment, problems);
-                publication.write(status(ingress, if is_served { &addresses } else { &[] }));
-            }
-            Some(_) => {
-                let Size { hosts, shared_routes } = MAX_PER_NAMESPACE;
-                let problem = format!(
-                    "not served: the Ingresses of a namespace can have {hosts} hostnames, and {shared_routes} paths \
-                     without an exact hostname"
-                );
-                publication.publish(&InvolvedObject::of(&**ingress), &Fragment::default(), vec![problem]);
+    for ingress in by_age::<Ingress>(cache) {
+        let Some(spec) = ingress.spec.as_ref().filter(|_| is_served(cache, ingress)) else {
+            if publication.was_published(uid(ingress)) {
                 publication.write(status(ingress, &[]));
             }
-            None if publication.was_published(uid(&**ingress)) => publication.write(status(ingress, &[])),
-            None => {}
-        }
+            continue;
+        };
+        let fits = sizes.entry(namespace(ingress)).or_default().try_add(spec);
+        let (fragment, problems) = if fits {
+            let mut translation = Translation::new(ingress, spec, tls);
+            translation.add_routes(cache);
+            (translation.fragment, translation.problems)
+        } else {
+            let Size { hosts, shared_routes } = MAX_PER_NAMESPACE;
+            let problem = format!(
+                "not served: the Ingresses of a namespace can have {hosts} hostnames, and {shared_routes} paths \
+                 without an exact hostname"
+            );
+            (Fragment::default(), vec![problem])
+        };
+        let published = publication.publish(&InvolvedObject::of(ingress), &fragment, problems);
+        publication.write(status(ingress, if fits && published.is_ok() { &addresses } else { &[] }));
     }
 }
 

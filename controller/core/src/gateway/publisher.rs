@@ -10,7 +10,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::tls_cache::{TlsCache, TlsReader};
-use crate::cache::Key;
+use crate::cache::{Cache, Key};
 use crate::controller::Context;
 use crate::metadata::{Object, annotation, creation_timestamp, name, namespace, uid};
 use crate::plan::{
@@ -48,7 +48,7 @@ pub struct Publication<'a> {
 }
 
 /// Fragment that is within the limits.
-pub struct Encoded {
+struct Encoded {
     json: Vec<u8>,
     /// Value for [`Publication::used_bytes`] after it is published.
     used_bytes: usize,
@@ -69,6 +69,13 @@ pub fn source<K: Object>(object: &K) -> Source {
         api_version: K::API_VERSION.to_owned(),
         uid: uid(object).to_owned(),
     }
+}
+
+/// Returns all objects of a kind, the oldest first. In this order, a new object cannot push another one over a limit.
+pub fn by_age<'a, K: Object>(cache: &Cache<'a>) -> Vec<&'a K> {
+    let mut objects: Vec<&K> = cache.all::<K>().map(AsRef::as_ref).collect();
+    objects.sort_by_key(|object| creation_timestamp(*object));
+    objects
 }
 
 /// Returns the size of a fragment in the configuration of a node, where each virtual host and route table has a copy of
@@ -145,8 +152,8 @@ impl Publication<'_> {
         self.previous.contains_key(&*format!("{}{uid}", self.prefix))
     }
 
-    /// Encodes a fragment, or returns the message why it cannot be published after those so far.
-    pub fn encode(&self, fragment: &Fragment) -> Result<Encoded, String> {
+    /// Encodes a fragment, or says which limit it exceeds. The fragments that are already published count too.
+    fn encode(&self, fragment: &Fragment) -> Result<Encoded, String> {
         // Cannot fail: all keys of its maps are strings.
         let json = serde_json::to_vec(fragment).unwrap_or_default();
         let size = json.len();
@@ -166,24 +173,26 @@ impl Publication<'_> {
         Ok(Encoded { json, used_bytes })
     }
 
-    /// Publishes the fragment of an object, or an empty one if it exceeds a limit. Returns whether it is served.
-    /// `problems` are reported in an event whenever they or the fragment change.
+    /// Publishes the fragment of an object, and reports `problems` in an event whenever they or the fragment change.
+    ///
+    /// # Errors
+    /// If the fragment exceeds a limit. An empty one is then published.
     pub fn publish(
         &mut self,
         object: &InvolvedObject,
         fragment: &Fragment,
         mut problems: Vec<String>,
-    ) -> bool {
+    ) -> Result<(), String> {
         match self.encode(fragment) {
             Ok(Encoded { json, used_bytes }) => {
                 self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);
                 self.write_secret(object, json, &problems);
-                true
+                Ok(())
             }
             Err(problem) => {
                 problems.push(format!("nothing is served: {problem}"));
                 self.write_secret(object, b"{}".to_vec(), &problems);
-                false
+                Err(problem)
             }
         }
     }

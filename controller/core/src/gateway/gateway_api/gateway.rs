@@ -161,8 +161,10 @@ impl<'a> GatewayState<'a> {
         }
         for (index, parent) in self.parents.iter().enumerate() {
             let fragment = self.address().map(|address| parent.fragment(address));
+            let mut too_large = None;
             if let Some(fragment) = fragment.filter(|fragment| !fragment.hosts.is_empty()) {
-                publication.publish(&parent.subject.object, &fragment, Vec::new());
+                let published = publication.publish(&parent.subject.object, &fragment, Vec::new());
+                too_large = published.err().map(|message| Problem::new("Invalid", message));
             }
             let mut update = StatusUpdate::new(&parent.subject, now);
             let previous = &parent.subject.status["listeners"];
@@ -170,14 +172,19 @@ impl<'a> GatewayState<'a> {
             let listeners: Value = parent.listeners.iter().map(status).collect();
             update.set("listeners", listeners);
             match index {
-                0 => self.set_gateway_status(parent, &mut update),
-                _ => self.set_listener_set_status(parent, &mut update),
+                0 => self.set_gateway_status(parent, too_large.as_ref(), &mut update),
+                _ => self.set_listener_set_status(parent, too_large.as_ref(), &mut update),
             }
             publication.write(update.into_write());
         }
     }
 
-    fn set_gateway_status(&self, own: &Parent<'_>, update: &mut StatusUpdate<'_>) {
+    fn set_gateway_status(
+        &self,
+        own: &Parent<'_>,
+        too_large: Option<&Problem>,
+        update: &mut StatusUpdate<'_>,
+    ) {
         let names = |has_problem: fn(&Listener<'_>) -> bool| {
             let names: Vec<&str> =
                 own.listeners.iter().filter(|each| has_problem(each)).map(|each| &*each.spec.name).collect();
@@ -199,7 +206,7 @@ impl<'a> GatewayState<'a> {
         });
         let mut conditions = vec![
             accepted,
-            Condition::unless(PROGRAMMED, self.assignment.as_ref().err().or(idle.as_ref())),
+            Condition::unless(PROGRAMMED, self.assignment.as_ref().err().or(idle.as_ref()).or(too_large)),
             Condition::unless(RESOLVED_REFS, unresolved.as_ref()),
         ];
         let frontend = &self.gateway.spec.tls.frontend;
@@ -219,11 +226,16 @@ impl<'a> GatewayState<'a> {
         update.set("attachedListenerSets", sets.count().into());
     }
 
-    fn set_listener_set_status(&self, set: &Parent<'_>, update: &mut StatusUpdate<'_>) {
+    fn set_listener_set_status(
+        &self,
+        set: &Parent<'_>,
+        too_large: Option<&Problem>,
+        update: &mut StatusUpdate<'_>,
+    ) {
         let pending = self.assignment.as_ref().err().map(|problem| Problem::new("Pending", &problem.message));
         update.set_conditions(&[
             Condition::unless(ACCEPTED, set.rejection.as_ref()),
-            Condition::unless(PROGRAMMED, set.rejection.as_ref().or(pending.as_ref())),
+            Condition::unless(PROGRAMMED, set.rejection.as_ref().or(pending.as_ref()).or(too_large)),
         ]);
     }
 }

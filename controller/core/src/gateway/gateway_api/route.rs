@@ -14,7 +14,7 @@ use super::rule::{RuleProblems, RuleTranslator};
 use super::status::{ACCEPTED, Condition, PARTIALLY_INVALID, Problem, RESOLVED_REFS, StatusUpdate, Subject};
 use crate::gateway::hostname;
 use crate::gateway::kinds::{GROUP, GatewayKind, Reference, RouteSpec};
-use crate::gateway::publisher::Publication;
+use crate::gateway::publisher::{Publication, by_age};
 use crate::merge_patch::to_json;
 
 /// Translates routes for the Gateways of Orlop.
@@ -58,8 +58,8 @@ impl<'a> RouteTranslator<'a> {
 
     /// Adds the fragments and the status of all routes of a kind, and counts them in their listeners.
     pub fn translate_all<K: GatewayKind<Spec = RouteSpec>>(&self, publication: &mut Publication<'_>) {
-        for route in self.resolver.cache.all::<K>() {
-            self.translate(&Subject::of(&**route), route.spec(), publication);
+        for route in by_age::<K>(&self.resolver.cache) {
+            self.translate(&Subject::of(route), route.spec(), publication);
         }
     }
 
@@ -73,11 +73,11 @@ impl<'a> RouteTranslator<'a> {
             rules.translate(spec);
             problems = rules.problems;
             let fragment = self.fragment(route, spec, &bindings);
-            let unsupported = problems.rejection.clone().or_else(|| publication.encode(&fragment).err());
-            rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));
-            if rejection.is_none() && !fragment.attachments.is_empty() {
-                publication.publish(&route.object, &fragment, Vec::new());
+            let mut unsupported = problems.rejection.clone();
+            if unsupported.is_none() && !fragment.attachments.is_empty() {
+                unsupported = publication.publish(&route.object, &fragment, Vec::new()).err();
             }
+            rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));
         }
         let (mut entries, mut counted) = (Vec::new(), BTreeSet::new());
         for Binding { reference, listeners, .. } in &bindings {

@@ -265,7 +265,7 @@ fn copies_of_routes_count_towards_the_limit_of_their_namespace() {
     // With a copy for each listener, it needs 10 MiB.
     let large = json!({"matches": [{"headers": [{"name": "a", "value": "a".repeat(160 << 10)}]}]});
     for (key, expected) in
-        [("default/a", ""), ("default/b", "Accepted=False:UnsupportedValue"), ("other/c", "")]
+        [("default/z", ""), ("default/a", "Accepted=False:UnsupportedValue"), ("other/c", "")]
     {
         put(&mut cluster, "httproutes", key, json!({"parentRefs": [edge()], "rules": [large]}));
         assert_eq!(route_problems(&mut cluster, key), expected);
