@@ -18,7 +18,7 @@ pub enum Clients {
     All,
     /// Pods and the node itself.
     Internal,
-    /// All for which there is no other entry, if the address of the frontend is one of the node.
+    /// Clients of a host port with `hostIP`. The entry is used only if the node has that address.
     OfNodeAddress,
 }
 
@@ -119,7 +119,7 @@ impl Ruleset {
     ///
     /// Several services can define the same frontend, because the API server does not allocate external IPs and host
     /// ports. The frontend goes to the service with the exclusive pool, otherwise to the first service by key, and
-    /// last to a host port. When its owner removes it, the next one gets it.
+    /// last to a host port with `hostIP`. When its owner removes it, the next one gets it.
     pub fn set(&mut self, key: &str, rules: ServiceRules) -> RulesetUpdate {
         let mut affected = self.services.remove(key).unwrap_or_default();
         for frontend in &affected {

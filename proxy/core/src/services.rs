@@ -187,7 +187,7 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
             false => BackendPool { backends: endpoints.all(), masquerade: true, ..plain.clone() },
         };
         for address in addresses(spec.external_ips.iter().flatten()) {
-            rules.insert(frontend(address), external.clone());
+            rules.entry(frontend(address)).or_insert_with(|| external.clone());
         }
         rules.extend(load_balancer::rules(service, (protocol, number), &external, node));
         if let Some(port) = port.node_port.and_then(port_number) {

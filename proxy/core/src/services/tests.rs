@@ -152,6 +152,14 @@ fn address_of_the_pool_stays_closed_until_the_status_has_the_changed_port() {
 }
 
 #[test]
+fn external_ip_does_not_open_the_address_of_the_pool() {
+    let mut web = load_balancer("VIP", json!({"externalIPs": ["192.0.2.7"]}));
+    web.metadata.labels = Some([("orlop.dev/gateway".into(), "web".into())].into());
+    let rules = build_service_rules(&web, &[], &LocalNode { gateway_sockets: Some([].into()), ..node() });
+    assert_eq!(Vec::from_iter(rules.values().map(|pool| pool.address_use)), [AddressUse::Pool]);
+}
+
+#[test]
 fn port_of_a_gateway_is_closed_unless_the_gateway_listens_on_it() {
     let mut web = load_balancer("VIP", json!({}));
     web.metadata.labels = Some([("orlop.dev/gateway".into(), "web".into())].into());
