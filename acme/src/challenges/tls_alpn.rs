@@ -71,3 +71,39 @@ impl ServerCertVerifier for Expected {
         default_provider().signature_verification_algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, CustomExtension, KeyPair};
+    use rustls::ServerConfig;
+    use rustls::pki_types::PrivateKeyDer;
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+
+    /// Returns the certificate of a challenge, and a server for it.
+    fn challenge() -> (Certificate, TlsAcceptor) {
+        let mut params = CertificateParams::new(["a.example".to_owned()]).unwrap();
+        params.custom_extensions.push(CustomExtension::new_acme_identifier(&[0; 32]));
+        let (key, provider) = (KeyPair::generate().unwrap(), Arc::new(default_provider()));
+        let issued = params.self_signed(&key).unwrap();
+        let signer = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()));
+        let served = SingleCertAndKey::from(CertifiedKey::new(vec![issued.der().clone()], signer.unwrap()));
+        let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let config = builder.unwrap().with_no_client_auth().with_cert_resolver(Arc::new(served));
+        (Certificate { chain_pem: issued.pem(), key_pem: String::new() }, Arc::new(config).into())
+    }
+
+    #[tokio::test]
+    async fn only_the_certificate_of_the_challenge_counts() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (served, acceptor) = challenge();
+        for (expected, result) in [(served, Some(())), (challenge().0, None)] {
+            let server = async { acceptor.accept(listener.accept().await.unwrap().0).await };
+            let client = probe(listener.local_addr().unwrap(), "a.example", &expected);
+            assert_eq!(tokio::join!(server, client).1, result);
+        }
+    }
+}
