@@ -20,7 +20,7 @@ use proxy_core::ruleset::{Clients, Entry, RulesetChange};
 
 use self::chains::{KEY, MASQUERADE_MARK, VALUE, destination, frontend_key, load_id, reject_rules, source};
 use self::elements::{
-    CHAINS, FRONTENDS, HAIRPINS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SETS, SOURCE_RANGES,
+    CHAINS, FRONTENDS, HAIRPINS, HOST_PORTS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SETS, SOURCE_RANGES,
 };
 
 const TABLE: &str = "orlop";
@@ -64,8 +64,7 @@ pub fn apply(
         recreate_table(&mut transaction, cidrs);
     }
     // Put consecutive changes of the same kind into one message.
-    let kind =
-        |change: &RulesetChange| (std::mem::discriminant(change), std::mem::discriminant(entry(change)));
+    let kind = |change: &RulesetChange| (std::mem::discriminant(change), elements::set_of(entry(change)));
     for run in changes.chunk_by(|one, next| kind(one) == kind(next)) {
         apply_run(&mut transaction, run);
     }
@@ -159,8 +158,8 @@ fn add_dispatch_chain(
         NftExpr::Jump(CHECK_SOURCE.to_owned()),
     ];
     transaction.add_rule(chain, &[&frontend_key(false, Clients::All)[..], &restricted].concat());
-    let mut dispatch = load_id(FRONTENDS, KEY).to_vec();
-    dispatch.push(NftExpr::Lookup { set: CHAINS.to_owned(), key: VALUE, into: Some(VERDICT) });
+    let to_chain = [NftExpr::Lookup { set: CHAINS.to_owned(), key: VALUE, into: Some(VERDICT) }];
+    let dispatch = [&load_id(FRONTENDS, KEY)[..], &to_chain].concat();
     for clients in clients {
         transaction.add_rule(chain, &[&frontend_key(false, *clients)[..], &dispatch].concat());
     }
@@ -187,7 +186,7 @@ fn add_dispatch_chain(
         transaction.add_rule(chain, &[&is_node[..], &frontend_key(true, *clients), &dispatch].concat());
     }
     let host_ip = frontend_key(false, Clients::OfNodeAddress);
-    transaction.add_rule(chain, &[is_node, host_ip, dispatch].concat());
+    transaction.add_rule(chain, &[&is_node[..], &host_ip, &load_id(HOST_PORTS, KEY), &to_chain].concat());
 }
 
 /// Adds the chain [`CHECK_SOURCE`], with one lookup per prefix length. A set of intervals would need only one, but the

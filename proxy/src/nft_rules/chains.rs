@@ -35,7 +35,7 @@ pub fn frontend_key(is_node_port: bool, clients: Clients) -> Vec<NftExpr> {
         NftExpr::Protocol { register: KEY + 1 },
         NftExpr::TransportHeader { register: KEY + 2, offset: 2, length: 2 },
     ];
-    if clients != Clients::All {
+    if clients == Clients::Internal {
         let xor = [0, clients_byte(clients), 0, 0];
         key.push(NftExpr::Bitwise { register: KEY + 1, mask: [0xff, 0, 0, 0], xor });
     }

@@ -7,6 +7,8 @@ use proxy_core::services::{Frontend, SessionAffinity};
 
 /// Frontend → chain ID.
 pub const FRONTENDS: &str = "frontends";
+/// Like [`FRONTENDS`], for host ports with `hostIP`.
+pub const HOST_PORTS: &str = "host-ports";
 /// Chain ID → chain.
 pub const CHAINS: &str = "chains";
 /// Frontend and number → backend.
@@ -29,8 +31,9 @@ pub const SOURCE_RANGES: &str = "source-ranges";
 pub const POOL_ADDRESSES: &str = "pool-addresses";
 
 /// Name, key length and value of each set.
-pub const SETS: [(&str, u32, MapType); 11] = [
+pub const SETS: [(&str, u32, MapType); 12] = [
     (FRONTENDS, 12, MapType::Data(4)),
+    (HOST_PORTS, 12, MapType::Data(4)),
     (CHAINS, 4, MapType::Verdict),
     (BACKENDS, 16, MapType::Data(8)),
     (AFFINITY, 16, MapType::Dynamic(4)),
@@ -47,6 +50,7 @@ pub const SETS: [(&str, u32, MapType); 11] = [
 pub fn set_of(entry: &Entry) -> &'static str {
     match entry {
         Entry::Chain(..) => CHAINS,
+        Entry::Frontend(_, Clients::OfNodeAddress, _) => HOST_PORTS,
         Entry::Frontend(..) => FRONTENDS,
         Entry::Backend(..) => BACKENDS,
         Entry::AffinityId(..) => AFFINITY_IDS,
@@ -86,11 +90,7 @@ pub fn element(entry: &Entry) -> Element {
 
 /// Returns the byte after the protocol in the key of a frontend.
 pub fn clients_byte(clients: Clients) -> u8 {
-    match clients {
-        Clients::All => 0,
-        Clients::Internal => 1,
-        Clients::OfNodeAddress => 2,
-    }
+    u8::from(clients == Clients::Internal)
 }
 
 /// Returns the key of a frontend, followed by other fields.
