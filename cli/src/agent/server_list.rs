@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use client::core::object::Object as _;
 use client::{Client, SharedInformer};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent::TunnelConfig;
@@ -38,10 +37,12 @@ pub async fn follow(
     slices: SharedInformer<EndpointSlice>,
     tunnels: watch::Sender<Vec<TunnelConfig>>,
 ) {
+    slices.add_index(proxy::BY_SERVICE, proxy::service_of);
     let mut changes = slices.subscribe();
     while changes.next().await.is_some() {
         while changes.try_next().is_some() {}
-        let found = servers(slices.store().iter().map(AsRef::as_ref));
+        let found =
+            servers(slices.store().by_index(proxy::BY_SERVICE, "default/kubernetes").map(AsRef::as_ref));
         if found.is_empty() || found == file.servers {
             continue;
         }
@@ -57,15 +58,10 @@ pub async fn follow(
     }
 }
 
-/// Returns the ready endpoints of `default/kubernetes` as sorted `HOST:PORT`.
+/// Returns the ready endpoints as sorted `HOST:PORT`.
 fn servers<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> Vec<String> {
     let mut found = Vec::new();
-    let is_api_service = |slice: &&EndpointSlice| {
-        let labels = slice.metadata.labels.as_ref();
-        let service = labels.and_then(|labels| labels.get("kubernetes.io/service-name"));
-        slice.namespace() == "default" && service.is_some_and(|name| name == "kubernetes")
-    };
-    for slice in slices.filter(is_api_service) {
+    for slice in slices {
         let port = slice.ports.iter().flatten().find_map(|port| port.port);
         let Some(port) = port else { continue };
         for endpoint in slice.endpoints.iter().flatten() {
@@ -84,21 +80,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_the_ready_endpoints_of_the_kubernetes_service() {
-        let slice = |namespace: &str, service: &str| -> EndpointSlice {
-            serde_json::from_value(serde_json::json!({
-                "metadata": {"name": "kubernetes", "namespace": namespace, "labels": {"kubernetes.io/service-name": service}},
-                "addressType": "IPv4",
-                "ports": [{"name": "https", "port": 6443, "protocol": "TCP"}],
-                "endpoints": [
-                    {"addresses": ["10.0.0.3"], "conditions": {"ready": true}},
-                    {"addresses": ["10.0.0.2"], "conditions": {"ready": false}},
-                    {"addresses": ["10.0.0.1"], "conditions": {}},
-                ],
-            }))
-            .unwrap()
-        };
-        let slices = [slice("default", "kubernetes"), slice("other", "kubernetes"), slice("default", "web")];
-        assert_eq!(servers(slices.iter()), ["10.0.0.1:6443", "10.0.0.3:6443"]);
+    fn servers_are_the_ready_endpoints() {
+        let slice = serde_json::json!({
+            "addressType": "IPv4",
+            "ports": [{"name": "https", "port": 6443, "protocol": "TCP"}],
+            "endpoints": [
+                {"addresses": ["10.0.0.3"], "conditions": {"ready": true}},
+                {"addresses": ["10.0.0.2"], "conditions": {"ready": false}},
+                {"addresses": ["10.0.0.1"], "conditions": {}},
+            ],
+        });
+        let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
+        assert_eq!(servers([&slice].into_iter()), ["10.0.0.1:6443", "10.0.0.3:6443"]);
     }
 }
