@@ -144,7 +144,8 @@ async fn run(route: &Route, load: &[&str], seconds: u64, folder: &Path) -> Resul
 /// Returns the sorted latencies in a log of h2load. Fails if it is empty, or a request has another status than 200.
 fn latencies(log: &str) -> Result<Vec<Duration>> {
     let parse = |line: &str| match line.split('\t').collect::<Vec<_>>()[..] {
-        [_, "200", microseconds] => Ok(Duration::from_micros(microseconds.parse()?)),
+        // h2load writes 0 if the head of the response has arrived during the warm-up, and -1 after a failure.
+        [_, "200" | "0", microseconds] => Ok(Duration::from_micros(microseconds.parse()?)),
         _ => bail!("a request has failed (time, status, duration): {line}"),
     };
     let mut latencies: Vec<Duration> = log.lines().map(parse).collect::<Result<_>>()?;
@@ -160,6 +161,8 @@ mod tests {
     #[test]
     fn only_successful_requests_have_latencies() {
         assert_eq!(latencies("1\t200\t30\n2\t200\t10\n").unwrap(), [10, 30].map(Duration::from_micros));
+        assert_eq!(latencies("1\t0\t30\n").unwrap().len(), 1);
         assert!(latencies("1\t200\t30\n2\t503\t200\n").is_err());
+        assert!(latencies("1\t-1\t30\n").is_err());
     }
 }
