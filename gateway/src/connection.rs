@@ -1,10 +1,12 @@
 //! Connection of a client: the PROXY protocol, the TLS handshake, and then HTTP or a relay to a backend.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use gateway_core::model::ACME_PROTOCOL;
@@ -29,6 +31,7 @@ use crate::snapshot::Snapshot;
 use crate::state::{Client, ConnectionGuard, State};
 use crate::tcp::{self, Stream};
 use crate::tls::frontend::acme_config;
+use crate::write_batch::BatchedStream;
 use crate::{BoxError, request};
 
 /// Maximum time for the header of the PROXY protocol and the TLS handshake together.
@@ -195,18 +198,27 @@ async fn read_client_hello(stream: &mut TcpStream) -> Result<(Accepted, Vec<u8>)
 
 /// Serves HTTP/1.1 or HTTP/2, whichever the client speaks.
 async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
-    let service = service_fn(|request| {
+    let stream = BatchedStream::new(stream);
+    let service = service_fn(|request: http::Request<_>| {
+        // With HTTP/1.1, an upgrade can move the stream to another task.
+        if request.version() == http::Version::HTTP_2 {
+            stream.start_batching();
+        }
         let client = client.clone();
         async move { Ok::<_, Infallible>(request::respond(client, request).await) }
     });
-    let mut connection = pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let mut connection = pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
     let mut draining = pin!(client.draining.cancelled());
     let (mut watchdog, mut is_draining) = (Watchdog::default(), false);
     loop {
+        let serve = poll_fn(|cx| match (connection.as_mut().poll(cx), stream.poll_send(cx)) {
+            (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error.into())),
+            (result, _) => result,
+        });
         tokio::select! {
             biased;
-            result = connection.as_mut() => {
+            result = serve => {
                 return result.unwrap_or_else(|error| debug!(%error, "a connection has failed"));
             }
             () = draining.as_mut(), if !is_draining => {

@@ -26,6 +26,7 @@ mod supervisor;
 mod tcp;
 mod tls;
 mod upstream;
+mod write_batch;
 
 pub use control::metrics;
 pub use gateway_core::forwarded::TrustedProxies;
