@@ -200,7 +200,12 @@ mod tests {
         let error =
             take(&[snapshot_of(&fixture)], &Freezer::default(), Duration::from_millis(1)).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut);
-        assert!(!is_frozen(&fixture));
+        // If FIFREEZE itself has exceeded the timeout, its thread thaws the file system later.
+        let started = std::time::Instant::now();
+        while is_frozen(&fixture) {
+            assert!(started.elapsed() < TIMEOUT, "the file system stays frozen");
+            std::thread::sleep(Duration::from_millis(10));
+        }
         assert_eq!(fs::read_dir(fixture.node_dir.path().join(SNAPSHOTS_DIR)).unwrap().count(), 0);
     }
 
