@@ -168,7 +168,7 @@ impl<'a> GatewayState<'a> {
             }
             let mut update = StatusUpdate::new(&parent.subject, now);
             let previous = &parent.subject.status["listeners"];
-            let status = |each: &Listener<'_>| each.status(&mut update, previous);
+            let status = |each: &Listener<'_>| each.status(too_large.as_ref(), &mut update, previous);
             let listeners: Value = parent.listeners.iter().map(status).collect();
             update.set("listeners", listeners);
             match index {

@@ -230,11 +230,16 @@ impl<'a> Listener<'a> {
             && (own != theirs || hostname::intersect(&self.spec.hostname, &other.spec.hostname))
     }
 
-    /// Returns the entry for the list `previous` in the status.
-    pub fn status(&self, update: &mut StatusUpdate<'_>, previous: &Value) -> Value {
+    /// Returns the entry for the list `previous` in the status. `too_large` says why its parent is not served.
+    pub fn status(
+        &self,
+        too_large: Option<&Problem>,
+        update: &mut StatusUpdate<'_>,
+        previous: &Value,
+    ) -> Value {
         let mut conditions = vec![
             Condition::unless(ACCEPTED, self.rejection.as_ref()),
-            Condition::unless(PROGRAMMED, self.problem().as_ref()),
+            Condition::unless(PROGRAMMED, self.problem().as_ref().or(too_large)),
             Condition::unless(RESOLVED_REFS, self.unresolved.as_ref()),
             match self.rejection.as_ref().filter(|_| self.is_conflicted) {
                 Some(conflict) => Condition::new(CONFLICTED, true, conflict),

@@ -255,6 +255,14 @@ fn invalid_rules_and_oversized_routes_leave_the_others_in_effect() {
 }
 
 #[test]
+fn oversized_gateway_and_its_listeners_are_not_programmed() {
+    let mut cluster = cluster(json!([http("http", &"a".repeat(1 << 20))]));
+    for path in ["", "/listeners/0"] {
+        assert_eq!(problems(&mut cluster, "gateways", "default/edge", path), "Programmed=False:Invalid");
+    }
+}
+
+#[test]
 fn copies_of_routes_count_towards_the_limit_of_their_namespace() {
     let mut listeners: Vec<Value> =
         (0..64).map(|number| http(&format!("l{number}"), &format!("h{number}.example"))).collect();
