@@ -185,7 +185,7 @@ fn add_dispatch_chain(
     for clients in clients {
         transaction.add_rule(chain, &[&is_node[..], &frontend_key(true, *clients), &dispatch].concat());
     }
-    let host_ip = frontend_key(false, Clients::OfNodeAddress);
+    let host_ip = frontend_key(false, Clients::HostIp);
     transaction.add_rule(chain, &[&is_node[..], &host_ip, &load_id(HOST_PORTS, KEY), &to_chain].concat());
 }
 

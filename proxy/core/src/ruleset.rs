@@ -19,7 +19,7 @@ pub enum Clients {
     /// Pods and the node itself.
     Internal,
     /// Clients of a host port with `hostIP`. The entry is used only if the node has that address.
-    OfNodeAddress,
+    HostIp,
 }
 
 /// Handling of new connections, which all frontends with the same properties share.
@@ -242,7 +242,7 @@ impl Ruleset {
             }
         };
         let is_host_ip = pool.address_use == AddressUse::HostIp;
-        add(if is_host_ip { Clients::OfNodeAddress } else { Clients::All }, &pool.backends, pool.masquerade);
+        add(if is_host_ip { Clients::HostIp } else { Clients::All }, &pool.backends, pool.masquerade);
         if !pool.internal_backends.is_empty() {
             add(Clients::Internal, &pool.internal_backends, true);
         }

@@ -50,7 +50,7 @@ pub const SETS: [(&str, u32, MapType); 12] = [
 pub fn set_of(entry: &Entry) -> &'static str {
     match entry {
         Entry::Chain(..) => CHAINS,
-        Entry::Frontend(_, Clients::OfNodeAddress, _) => HOST_PORTS,
+        Entry::Frontend(_, Clients::HostIp, _) => HOST_PORTS,
         Entry::Frontend(..) => FRONTENDS,
         Entry::Backend(..) => BACKENDS,
         Entry::AffinityId(..) => AFFINITY_IDS,
@@ -120,7 +120,7 @@ pub fn chain_name(chain: &Chain) -> String {
         (selector.masquerade, "-masquerade"),
         (selector.is_node_port, "-node"),
         (selector.clients == Clients::Internal, "-internal"),
-        (selector.clients == Clients::OfNodeAddress, "-host-ip"),
+        (selector.clients == Clients::HostIp, "-host-ip"),
     ];
     name.extend(suffixes.into_iter().filter_map(|(applies, suffix)| applies.then_some(suffix)));
     name
