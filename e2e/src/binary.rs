@@ -53,7 +53,7 @@ fn is_fresh(binary: &Path) -> bool {
         .filter_map(|line| line.split_once(": "))
         .flat_map(|(_, paths)| paths.split(' '))
         .collect();
-    let main = Path::new(WORKSPACE).join("cli/src/main.rs").canonicalize();
+    let main = Path::new(WORKSPACE).join("orlop/src/main.rs").canonicalize();
     // A build directory may be shared with another copy of the sources.
     let ours = main.is_ok_and(|main| paths.iter().any(|path| Path::new(path) == main));
     ours && paths.into_iter().all(older)
@@ -64,7 +64,7 @@ fn build(profile_dir: &Path) -> Result<()> {
     let target_dir = profile_dir.parent().context("a build directory has a parent")?;
     let output = Command::new(env!("CARGO"))
         .current_dir(WORKSPACE)
-        .args(["build", "--quiet", "--package", "cli", "--bin", "orlop", "--profile"])
+        .args(["build", "--quiet", "--package", "orlop", "--bin", "orlop", "--profile"])
         .arg(if profile == "debug" { "dev" } else { profile })
         .arg("--target-dir")
         .arg(target_dir)

@@ -168,7 +168,8 @@ fn check_names(all: &[Source]) -> Vec<String> {
 }
 
 fn in_core(path: &str) -> bool {
-    let core = path.starts_with("api/src/") || path.starts_with("cri/src/") || path.contains("/core/src/");
+    let core =
+        path.starts_with("api/src/") || path.starts_with("nodeagent/cri/src/") || path.contains("/core/src/");
     core && !path.ends_with("/tests.rs") && !path.contains("/tests/")
 }
 

@@ -131,7 +131,7 @@ fn check_cross_compiler(architecture: Architecture) -> Result<()> {
 fn build(architecture: Architecture, profile: &str) -> Result<PathBuf> {
     let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
     command.current_dir(sources::root());
-    command.args(["build", "--locked", "--package", "cli", "--features", "jemalloc", "--profile", profile]);
+    command.args(["build", "--locked", "--package", "orlop", "--features", "jemalloc", "--profile", profile]);
     let mut target =
         std::env::var_os("CARGO_TARGET_DIR").map_or(sources::root().join("target"), PathBuf::from);
     if !architecture.is_host() {

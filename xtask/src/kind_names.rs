@@ -22,7 +22,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("apiserver/core/src/cluster_state/rbac.rs", "the index reads storage keys, and rules name resources"),
     ("apiserver/core/src/request/path.rs", "the paths of namespaced objects contain `namespaces`"),
     ("controller/core/src/gateway/gateway_api/address.rs", "a type of addresses looks like a kind"),
-    ("kubectl/src/", "like kubectl, commands know kinds from discovery, and name those that they support"),
+    (
+        "cli/kubectl/src/",
+        "like kubectl, commands know kinds from discovery, and name those that they support",
+    ),
     ("nodeagent/src/server/auth.rs", "the kubelet API has the path `/pods`"),
     ("scheduler/core/src/resources.rs", "nodes have the resource `pods`"),
 ];

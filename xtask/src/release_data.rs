@@ -31,7 +31,7 @@ pub fn create() -> Result<()> {
     let releases = root.join("e2e/releases");
     let target = releases.join(env!("CARGO_PKG_VERSION"));
     ensure!(!target.exists(), "{} already exists; delete it first", target.display());
-    run(Command::new(env!("CARGO")).current_dir(&root).args(["build", "--package", "cli"]))?;
+    run(Command::new(env!("CARGO")).current_dir(&root).args(["build", "--package", "orlop"]))?;
     let work = std::env::temp_dir().join(format!("orlop-release-data-{}", std::process::id()));
     fs::create_dir(&work).with_context(|| format!("creating {}", work.display()))?;
     let stored = create_in(&root.join("target/debug/orlop"), &work, &releases, &target);

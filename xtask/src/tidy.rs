@@ -122,14 +122,15 @@ mod tests {
     #[test]
     fn each_rule_can_fail() {
         let text = format!("fn f() {{ {} }}\n", concat!("to", "do!()")) + &"\n".repeat(MAX_LINES);
-        let source = Source { path: "store/src/utils.rs".to_owned(), text };
+        let source = Source { path: "apiserver/store/src/utils.rs".to_owned(), text };
         assert_eq!(violations(&source).len(), 4);
 
         let text =
             "//! Elections.\nfn first_heir() {}\nstruct NewHeir;\n// The theirs and heirlooms.\n".to_owned();
-        let source = Source { path: "store/src/election.rs".to_owned(), text };
-        let expected = [2, 3]
-            .map(|line| format!("store/src/election.rs:{line}: write \"transferee\" instead of \"heir\""));
+        let source = Source { path: "apiserver/store/src/election.rs".to_owned(), text };
+        let expected = [2, 3].map(|line| {
+            format!("apiserver/store/src/election.rs:{line}: write \"transferee\" instead of \"heir\"")
+        });
         assert_eq!(violations(&source), expected);
     }
 }

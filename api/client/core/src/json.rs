@@ -10,7 +10,7 @@ use crate::object::PartialObjectMetadata;
 /// Type that can be decoded from JSON.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be decoded from JSON",
-    note = "add Kubernetes types to the list in `client/core/src/json.rs`"
+    note = "add Kubernetes types to the list in `api/client/core/src/json.rs`"
 )]
 pub trait FromJson: Sized {
     /// Decodes an object.
@@ -23,7 +23,7 @@ pub trait FromJson: Sized {
 /// Type that can be encoded as JSON.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be encoded as JSON",
-    note = "add Kubernetes types to the list in `client/core/src/json.rs`"
+    note = "add Kubernetes types to the list in `api/client/core/src/json.rs`"
 )]
 pub trait ToJson {
     /// Encodes the object.
