@@ -16,7 +16,7 @@ fn check(proto: &str, package: &str, file: &str) {
     let builder = tonic_prost_build::configure().bytes(".orlop.peer.v1").bytes(".etcdserverpb");
     builder.out_dir(&out).compile_fds(files).expect("generated code");
     let code = fs::read_to_string(out.join(format!("{package}.rs"))).expect("generated code");
-    let expected = format!("//! Generated from `{name}`; `cargo test -p proto` updates it.\n\n{code}");
+    let expected = format!("//! Generated from `{name}`; `cargo test -p orlop-proto` updates it.\n\n{code}");
     let path = root.join(file);
     if fs::read_to_string(&path).ok().as_ref() != Some(&expected) {
         fs::write(&path, expected).expect("a writable file");

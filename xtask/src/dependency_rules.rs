@@ -81,19 +81,20 @@ pub fn metadata() -> Result<Metadata> {
         .context("cargo metadata")
 }
 
+/// Whether the package of this workspace with the short name `name` must be free of I/O.
 fn is_core(name: &str) -> bool {
-    ["api", "cri"].contains(&name)
-        || name.ends_with("-core")
-            && ISOLATED_CRATES
-                .iter()
-                .chain(&["store", "apiserver", "client", "gateway", "acme", "backup"])
-                .any(|prefix| name == format!("{prefix}-core"))
+    ["api", "api-typed", "cri"].contains(&name) || name.ends_with("-core")
+}
+
+/// Returns the name of a package without the prefix of this workspace.
+fn short_name(package: &str) -> &str {
+    package.strip_prefix("orlop-").unwrap_or(package)
 }
 
 fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
     let resolve = metadata.resolve.as_ref().context("cargo metadata returned no dependency graph")?;
     let names: BTreeMap<&PackageId, &str> =
-        metadata.packages.iter().map(|package| (&package.id, package.name.as_str())).collect();
+        metadata.packages.iter().map(|package| (&package.id, short_name(&package.name))).collect();
     let edges: BTreeMap<&PackageId, Vec<&PackageId>> = resolve
         .nodes
         .iter()
@@ -115,7 +116,7 @@ fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
             violations.extend(BANNED_CRATES.iter().filter(|banned| dependencies.contains(**banned)).map(
                 |banned| {
                     format!(
-                        "{name}: a core crate must not depend on {banned} (cargo tree -p {name} -i {banned})"
+                        "{name}: a core crate must not depend on {banned} (see cargo tree -p orlop-{name})"
                     )
                 },
             ));
@@ -168,8 +169,10 @@ fn check_names(all: &[Source]) -> Vec<String> {
 }
 
 fn in_core(path: &str) -> bool {
-    let core =
-        path.starts_with("api/src/") || path.starts_with("nodeagent/cri/src/") || path.contains("/core/src/");
+    let core = path.starts_with("api/src/")
+        || path.starts_with("api/typed/src/")
+        || path.starts_with("nodeagent/cri/src/")
+        || path.contains("/core/src/");
     core && !path.ends_with("/tests.rs") && !path.contains("/tests/")
 }
 

@@ -1,4 +1,4 @@
-//! Measures scheduling decisions per second. Run with `cargo test --release -p scheduler-core --test speed --
+//! Measures scheduling decisions per second. Run with `cargo test --release -p orlop-scheduler-core --test speed --
 //! --ignored --nocapture`.
 
 #![allow(clippy::expect_used, clippy::panic)]
