@@ -66,7 +66,7 @@ pub fn pack(tool: &Path, archive: &Path) -> Result<()> {
 /// # Errors
 /// If the archive is invalid.
 pub fn load(archive: &Path, data_dir: &Path, nodes: usize) -> Result<()> {
-    use runtime::images::{ImageStore, ImageStoreConfig};
+    use image::{ImageStore, ImageStoreConfig};
     for number in 1..=nodes {
         let store = ImageStore::open(ImageStoreConfig {
             content_dir: data_dir.join("images"),

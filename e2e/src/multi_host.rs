@@ -8,9 +8,9 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use runtime::pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use tempfile::TempDir;
 
 use crate::kubectl::Kubectl;

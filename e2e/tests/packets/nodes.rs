@@ -10,11 +10,11 @@ use std::time::Duration;
 use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, netns};
 use libtest_mimic::Failed;
+use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
+use network::{ExistingPod, PodNetlink, PodNetwork, PodRoute, firewall_exceptions};
 use nix::sched::CloneFlags;
 use proxy::{ClusterCidrs, Proxier};
 use proxy_core::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules};
-use runtime::pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
-use runtime::pod_network::{ExistingPod, PodNetlink, PodNetwork, PodRoute, firewall_exceptions};
 use tempfile::TempDir;
 
 /// Address of the DNS server on each node.
@@ -108,7 +108,7 @@ impl TestNodes {
             let pod_network = PodNetwork::open(Some(self.netns(node)), Vec::new()).await?;
             pod_network.set_pod_cidr(pod_cidr(node)).await?;
             pod_network.set_routes(self.address(node), &[route]).await?;
-            Ok::<_, runtime::pod_network::NetworkError>(pod_network)
+            Ok::<_, network::NetworkError>(pod_network)
         })?;
         self.pod_networks.push(pod_network);
         Ok(())
@@ -123,7 +123,7 @@ impl TestNodes {
         let ip = self.runtime.block_on(async {
             let ip = pod_network.allocate_ip(&sandbox, &Default::default()).await?;
             pod_network.add_pod(&sandbox, &pin, &inside, ip).await?;
-            Ok::<_, runtime::pod_network::NetworkError>(ip)
+            Ok::<_, network::NetworkError>(ip)
         })?;
         let name = format!("pod-{number}");
         serve(Some(&pin), Ipv4Addr::UNSPECIFIED, 8080, &name)?;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use hostnet::{Ipv4Net, netns};
 use libtest_mimic::Failed;
+use network::{PodNetlink, PodNetwork, PodRoute};
 use nix::sched::CloneFlags;
-use runtime::pod_network::{PodNetlink, PodNetwork, PodRoute};
 use tempfile::TempDir;
 
 use crate::Test;

@@ -35,10 +35,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 
 use crate::cgroup::CgroupManager;
-use crate::images::{ImageError, ImageStore};
-use crate::pod_network::{ExistingPod, NetworkError, PodNetwork};
 pub use cleanup::{PurgeError, purge};
+use image::{ImageError, ImageStore};
 use metadata::{ContainerPhase, ContainerRecord, RuntimePaths, SandboxRecord};
+use network::{ExistingPod, NetworkError, PodNetwork};
 pub use network_hook::NetworkHook;
 
 /// Configuration of a node's runtime.
@@ -112,10 +112,9 @@ fn internal<E: std::fmt::Display>(context: &str) -> impl FnOnce(E) -> RuntimeErr
     move |error| RuntimeError::Internal(format!("{context}: {error}"))
 }
 
-impl From<NetworkError> for RuntimeError {
-    fn from(error: NetworkError) -> RuntimeError {
-        RuntimeError::Internal(error.to_string())
-    }
+/// Converts an error of the pod network.
+fn network_error(error: NetworkError) -> RuntimeError {
+    RuntimeError::Internal(error.to_string())
 }
 
 /// Runs blocking work on a thread of tokio's blocking pool.

@@ -1,15 +1,14 @@
-//! Container runtime of a node: images, sandboxes, containers with their shims, cgroups and the pod network.
+//! Container runtime of a node: sandboxes, containers with their shims, and cgroups.
 //!
 //! Start at [`EmbeddedRuntime`]. The node agent uses it through the interface in [`cri`]. It knows no objects of the
-//! Kubernetes API.
+//! Kubernetes API. Images are in the crate [`image`], and the pod network is in [`network`].
 
 pub mod cgroup;
 mod embedded;
-pub mod images;
-pub mod pod_network;
 pub mod shim;
 
 pub use embedded::{EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, OpenError, PurgeError, purge};
+pub use {image as images, network as pod_network};
 
 /// Environment variable and value that make jemalloc use little memory: one arena, small thread caches, and free pages
 /// returned to the kernel at once (see jemalloc(3)). For small processes such as shims.

@@ -19,10 +19,10 @@ use super::{
     ContainerEntry, EmbeddedRuntime, blocking, internal, oci_spec, seccomp, signals, streaming,
     user_namespace,
 };
-use crate::images::ImageRecord;
 use crate::shim::UserNamespace;
 use crate::shim::bundle::{self, ExitRecord, ImageVolume, PidNamespace, ProcessSpec, ShimConfig};
 use crate::shim::protocol::FrameType;
+use image::ImageRecord;
 
 /// Maximum time between SIGKILL and the exit of a container.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use cri::{RuntimeError, SandboxStatus};
 use futures::future::BoxFuture;
 
-use super::EmbeddedRuntime;
 use super::metadata::SandboxRecord;
+use super::{EmbeddedRuntime, network_error};
 
 /// Packet filter for the sandboxes that have a pod IP. An error prevents the creation of the sandbox; it says what
 /// failed and why.
@@ -35,6 +35,6 @@ impl EmbeddedRuntime {
             Some(hook) => hook.prepare(&record.into()).await.map_err(RuntimeError::Internal)?,
             None => BTreeSet::new(),
         };
-        Ok(self.network.allocate_ip(&record.id, &reserved).await?)
+        self.network.allocate_ip(&record.id, &reserved).await.map_err(network_error)
     }
 }

@@ -10,8 +10,8 @@ use cri::{ContainerConfig, MountPropagation, RuntimeError};
 use serde_json::{Value, json};
 
 use super::metadata::SandboxRecord;
-use crate::images::ImageConfig;
 use crate::shim::bundle::{self, HostDev, ProcessSpec};
+use image::ImageConfig;
 
 /// Linux capabilities. The index is the kernel's number.
 const CAPABILITIES: [&str; 41] = [

@@ -16,9 +16,9 @@ use nix::sched::CloneFlags;
 
 use super::metadata::{SandboxRecord, new_id, parent_cgroup};
 use super::user_namespace::{self, write_sysctl};
-use super::{EmbeddedRuntime, blocking, internal};
-use crate::pod_network::{NetworkError, PodNetlink};
+use super::{EmbeddedRuntime, blocking, internal, network_error};
 use crate::shim::{bundle, sys_start_time};
+use network::{NetworkError, PodNetlink};
 
 impl From<&SandboxRecord> for SandboxStatus {
     fn from(record: &SandboxRecord) -> SandboxStatus {
@@ -52,7 +52,7 @@ impl EmbeddedRuntime {
         config: SandboxConfig,
     ) -> Result<SandboxStatus, RuntimeError> {
         if !config.host_network && self.network.pod_cidr().await.is_none() {
-            return Err(NetworkError::NoPodCidr.into());
+            return Err(network_error(NetworkError::NoPodCidr));
         }
         let options = SandboxOptions { resources: config.resources.clone(), sysctls: config.sysctls.clone() };
         let root = &self.config.cgroup_root;
@@ -98,9 +98,9 @@ impl EmbeddedRuntime {
                     hook.add(&(&record).into()).await.map_err(RuntimeError::Internal)?;
                 }
                 let pin = self.paths.sandbox(&record.id).join("ns/net");
-                self.network.add_pod(&record.id, &pin, &socket, *ip).await?;
+                self.network.add_pod(&record.id, &pin, &socket, *ip).await.map_err(network_error)?;
             } else {
-                socket.loopback_up().await?;
+                socket.loopback_up().await.map_err(network_error)?;
             }
         }
         record.ready = true;
@@ -184,7 +184,7 @@ impl EmbeddedRuntime {
             outcome?;
         }
         if !record.host_network {
-            self.network.delete_pod(id).await?;
+            self.network.delete_pod(id).await.map_err(network_error)?;
             if let Some(hook) = self.network_hook.get() {
                 hook.remove(&(&record).into());
             }

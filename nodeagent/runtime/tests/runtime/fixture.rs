@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use cri::*;
 use futures::FutureExt;
-use runtime::images::{ImageStore, ImageStoreConfig, SelfImage};
-use runtime::pod_network::PodRoute;
-use runtime::pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
+use image::{ImageStore, ImageStoreConfig, SelfImage};
+use network::PodRoute;
+use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
 
 /// Result of a test, with an error message on failure.

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use cri::*;
 use futures::FutureExt;
-use runtime::images::ImageRecord;
+use image::ImageRecord;
 
 use super::fixture::{Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start};
 

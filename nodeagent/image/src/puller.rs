@@ -12,12 +12,12 @@ use oci_spec::distribution::Reference;
 use sha2::{Digest, Sha256};
 use tokio::sync::{SemaphorePermit, watch};
 
-use super::archive::{self, ImageNames};
-use super::content_store::{ContentStore, LayerLock, digest_of};
-use super::manifest::{self, Descriptor, Manifest};
-use super::registries::{self, Endpoint};
-use super::registry_client::{Progress, RegistryClient, next_chunk, read_document};
-use super::{ImageError, ImageRecord, ImageStore};
+use crate::archive::{self, ImageNames};
+use crate::content_store::{ContentStore, LayerLock, digest_of};
+use crate::manifest::{self, Descriptor, Manifest};
+use crate::registries::{self, Endpoint};
+use crate::registry_client::{Progress, RegistryClient, next_chunk, read_document};
+use crate::{ImageError, ImageRecord, ImageStore};
 
 /// Maximum number of times that an interrupted download is resumed.
 const MAX_RESUMES: usize = 5;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use super::content_store::{ContentStore, EMPTY_LAYER, TempPath, digest_of};
-use super::manifest::{self, Descriptor, MAX_DOCUMENT_BYTES, Manifest};
-use super::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
+use crate::content_store::{ContentStore, EMPTY_LAYER, TempPath, digest_of};
+use crate::manifest::{self, Descriptor, MAX_DOCUMENT_BYTES, Manifest};
+use crate::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
 
 /// Image in the `index.json` of an OCI archive.
 struct OciImage {

@@ -6,7 +6,7 @@
 use cri::image_name;
 use oci_spec::distribution::{ParseError, Reference};
 
-use super::ImageError;
+use crate::ImageError;
 
 const MAX_NAME_LENGTH: usize = 255;
 const MAX_TAG_LENGTH: usize = 128;

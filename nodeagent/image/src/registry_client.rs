@@ -16,9 +16,9 @@ use reqwest::header::{ACCEPT, LOCATION, RANGE, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Client, Identity, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value;
 
-use super::manifest::MAX_DOCUMENT_BYTES;
-use super::registries::Endpoint;
-use super::{ImageError, reference};
+use crate::manifest::MAX_DOCUMENT_BYTES;
+use crate::registries::Endpoint;
+use crate::{ImageError, reference};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);

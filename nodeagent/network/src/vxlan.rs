@@ -20,7 +20,7 @@ use hostnet::nftables::{
 };
 use hostnet::{Ipv4Net, NetError, ipv4, netns};
 
-use super::{PodRoute, ROUTE_PROTOCOL, mac};
+use crate::{PodRoute, ROUTE_PROTOCOL, mac};
 
 /// Name of the network device.
 pub const DEVICE: &str = "orlop-vxlan";

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use super::archive::{ImageNames, image_record, name_with_digest};
-use super::content_store::ContentStore;
-use super::manifest::{ConfigFile, ImageConfig, Manifest, RootFs};
-use super::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
+use crate::archive::{ImageNames, image_record, name_with_digest};
+use crate::content_store::ContentStore;
+use crate::manifest::{ConfigFile, ImageConfig, Manifest, RootFs};
+use crate::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
 
 /// Configuration of an image built from this executable.
 #[derive(Clone, Debug, Default)]

@@ -12,8 +12,8 @@ use oci_spec::distribution::Reference;
 use reqwest::Url;
 use serde::Deserialize;
 
-use super::manifest::nullable;
-use super::{ImageError, reference};
+use crate::manifest::nullable;
+use crate::{ImageError, reference};
 
 /// Key of the entry for all hosts without one of their own.
 const ANY_HOST: &str = "*";

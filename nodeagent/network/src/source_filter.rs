@@ -63,7 +63,7 @@ impl SourceFilter {
         let from_pod = [
             NftExpr::InputLink { register: REGISTER },
             // Compares only the prefix of the name.
-            NftExpr::Equal { register: REGISTER, value: super::LINK_PREFIX.as_bytes().to_vec() },
+            NftExpr::Equal { register: REGISTER, value: crate::LINK_PREFIX.as_bytes().to_vec() },
         ];
         // The key consists of consecutive registers: 4 for the name, 1 for the address.
         let address = REGISTER + 4;

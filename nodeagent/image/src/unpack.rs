@@ -17,8 +17,8 @@ use rustix::fs::{
 };
 use sha2::{Digest, Sha256};
 
-use super::lower_layers::{self, DIRECTORY, OPAQUE_ATTRIBUTE};
-use super::zstd;
+use crate::lower_layers::{self, DIRECTORY, OPAQUE_ATTRIBUTE};
+use crate::zstd;
 
 const WHITEOUT: &str = ".wh.";
 const OPAQUE: &str = ".wh..wh..opq";

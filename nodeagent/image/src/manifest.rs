@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::content_store::digest_of;
-use super::{ARCHITECTURE, ImageError};
+use crate::content_store::digest_of;
+use crate::{ARCHITECTURE, ImageError};
 
 /// Maximum size of a manifest or image configuration in bytes. They are read into memory.
 pub const MAX_DOCUMENT_BYTES: u64 = 8 << 20;

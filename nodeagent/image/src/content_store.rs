@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use sha2::{Digest, Sha256};
 
-use super::manifest::digest_hex;
-use super::{ImageError, ImageRecord, unpack};
+use crate::manifest::digest_hex;
+use crate::{ImageError, ImageRecord, unpack};
 
 /// Maximum number of layers of an image: the limit of overlayfs.
 const MAX_LAYERS: usize = 500;
