@@ -71,7 +71,7 @@ pub fn unpack_onto(source: impl Read, root: &Path, lower: &[PathBuf]) -> io::Res
     let plain: Box<dyn Read + '_> = if head.starts_with(&[0x1f, 0x8b]) {
         Box::new(flate2::bufread::MultiGzDecoder::new(source))
     } else if head.starts_with(zstd::MAGIC) {
-        Box::new(zstd::ZstdReader::new(source))
+        Box::new(zstd::ZstdReader::new(source)?)
     } else {
         Box::new(source)
     };

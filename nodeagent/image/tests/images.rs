@@ -19,7 +19,6 @@ use std::sync::Arc;
 use cri::Image;
 use image::*;
 use jiff::Timestamp;
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use serde_json::{Value, json};
 use sha2::Digest;
 
@@ -152,9 +151,7 @@ fn digest_is_that_of_uncompressed_archive() {
     let plain = Layer::new().file("a", "content").bytes();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
-    for packed in
-        [plain.clone(), gzip.finish().unwrap(), compress_to_vec(plain.as_slice(), CompressionLevel::Fastest)]
-    {
+    for packed in [plain.clone(), gzip.finish().unwrap(), zstd::encode_all(plain.as_slice(), 1).unwrap()] {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(unpack::unpack(packed.as_slice(), dir.path()).unwrap(), digest_of(&plain));
         assert_eq!(std::fs::read_to_string(dir.path().join("a")).unwrap(), "content");
