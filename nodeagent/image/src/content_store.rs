@@ -197,7 +197,7 @@ impl ContentStore {
         let failed = || format!("save layer {name}");
         let dir = File::open(temp_path.path()).map_err(ImageError::io(failed()))?;
         // Sync the file system once, because syncing thousands of files individually is slower.
-        rustix::fs::syncfs(&dir).map_err(|error| ImageError::io(failed())(error.into()))?;
+        rustix::fs::syncfs(&dir).map_err(|error| ImageError::io(failed())(io::Error::from(error)))?;
         let target = self.layers_dir().join(name);
         match fs::rename(temp_path.path(), &target) {
             Ok(()) => sync_dir(&self.layers_dir()).map_err(ImageError::io(failed())),

@@ -93,8 +93,8 @@ pub enum ImageError {
 }
 
 impl ImageError {
-    /// Returns a function that wraps an I/O error. `what` is the operation that failed, beginning with a verb.
-    fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> ImageError {
+    /// Returns a function that wraps the error of a file or of its content. `what` is the operation that failed, beginning with a verb.
+    fn io<E: std::error::Error>(what: impl Into<String>) -> impl FnOnce(E) -> ImageError {
         let what = what.into();
         move |error| ImageError::Io { what, detail: error.to_string() }
     }

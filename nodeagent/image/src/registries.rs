@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cri::AuthConfig;
 use cri::image_name::DOCKER_HUB;
+use cri::{AuthConfig, InvalidAuthField};
 use oci_spec::distribution::Reference;
 use reqwest::Url;
 use serde::Deserialize;
@@ -83,6 +83,24 @@ pub struct Endpoint {
     pub tls: TlsConfig,
 }
 
+/// Error of using the file. It is shown in events, so it never contains a password.
+#[derive(Debug, thiserror::Error)]
+enum RegistriesError {
+    #[error(transparent)]
+    Read(io::Error),
+    /// The file is not YAML or has unknown fields. Contains the first line of the parser's message.
+    #[error("{0}")]
+    Syntax(String),
+    #[error("credentials for {host}: {cause}")]
+    Credentials { host: String, cause: InvalidAuthField },
+    #[error("an endpoint contains credentials; move them to `configs`")]
+    CredentialsInEndpoint,
+    #[error("the endpoint {0:?} is not an HTTP or HTTPS URL")]
+    Endpoint(String),
+    #[error("the rewrite rule {0:?} is not a regular expression")]
+    Rewrite(String),
+}
+
 /// Reads the file, which may be missing, and returns the endpoints for an image in the order in which they are tried.
 /// `auth` is from a pull secret. Blocks.
 pub fn endpoints(
@@ -93,24 +111,28 @@ pub fn endpoints(
     let registries = match std::fs::read_to_string(file) {
         Ok(text) => Registries::parse(&text),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Registries::default()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(RegistriesError::Read(error)),
     };
     registries
         .and_then(|registries| registries.endpoints(name, auth))
-        .map_err(|detail| ImageError::Io { what: format!("use {}", file.display()), detail })
+        .map_err(ImageError::io(format!("use {}", file.display())))
 }
 
 // === impl Registries ===
 
 impl Registries {
-    fn parse(text: &str) -> Result<Registries, String> {
+    fn parse(text: &str) -> Result<Registries, RegistriesError> {
         // Further lines of the error quote the file, which has passwords, and the error is shown in events.
-        serde_saphyr::from_str::<Option<Registries>>(text)
-            .map(Option::unwrap_or_default)
-            .map_err(|error| error.to_string().lines().next().unwrap_or_default().to_owned())
+        serde_saphyr::from_str::<Option<Registries>>(text).map(Option::unwrap_or_default).map_err(|error| {
+            RegistriesError::Syntax(error.to_string().lines().next().unwrap_or_default().to_owned())
+        })
     }
 
-    fn endpoints(&self, name: &Reference, auth: Option<&AuthConfig>) -> Result<Vec<Endpoint>, String> {
+    fn endpoints(
+        &self,
+        name: &Reference,
+        auth: Option<&AuthConfig>,
+    ) -> Result<Vec<Endpoint>, RegistriesError> {
         let registry = name.registry();
         let host = if registry == DOCKER_HUB { DOCKER_HUB_HOST } else { registry };
         let default = self.url(host)?;
@@ -128,7 +150,7 @@ impl Registries {
             let config = self.config(url.authority()).or_else(|| self.config(ANY_HOST));
             let node_auth = config.and_then(|it| it.auth.as_ref()).map(|it| {
                 AuthConfig::from_docker_entry(&it.username, &it.password, &it.auth)
-                    .map_err(|error| format!("credentials for {}: {error}", url.authority()))
+                    .map_err(|cause| RegistriesError::Credentials { host: url.authority().to_owned(), cause })
             });
             // A pull secret is meant for the registry, so mirrors do not get it.
             let auth = auth.filter(|_| is_registry(&url)).cloned().or(node_auth.transpose()?);
@@ -156,7 +178,7 @@ impl Registries {
     }
 
     /// Parses an endpoint. The default scheme is HTTPS, except on loopback without TLS settings.
-    fn url(&self, text: &str) -> Result<Url, String> {
+    fn url(&self, text: &str) -> Result<Url, RegistriesError> {
         let host = text.split('/').next().unwrap_or_default();
         let is_plain = reference::is_loopback(host) && self.config(host).is_none_or(|it| it.tls.is_none());
         let scheme = match (text.contains("://"), is_plain) {
@@ -165,12 +187,12 @@ impl Registries {
             (false, false) => "https://",
         };
         if text.contains('@') {
-            return Err("an endpoint contains credentials; move them to `configs`".to_owned());
+            return Err(RegistriesError::CredentialsInEndpoint);
         }
         let mut url = Url::parse(&format!("{scheme}{text}"))
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"))
-            .ok_or_else(|| format!("the endpoint {text:?} is not an HTTP or HTTPS URL"))?;
+            .ok_or_else(|| RegistriesError::Endpoint(text.to_owned()))?;
         let path = url.path().trim_end_matches('/').to_owned();
         url.set_path(if path.is_empty() { "/v2" } else { &path });
         Ok(url)
@@ -181,10 +203,9 @@ impl Registries {
 
 impl Mirror {
     /// Returns the name that a repository has in this mirror.
-    fn repository(&self, original: &str) -> Result<String, String> {
+    fn repository(&self, original: &str) -> Result<String, RegistriesError> {
         for (pattern, replacement) in &self.rewrite {
-            let regex = regex::Regex::new(pattern)
-                .map_err(|_| format!("the rewrite rule {pattern:?} is not a regular expression"))?;
+            let regex = regex::Regex::new(pattern).map_err(|_| RegistriesError::Rewrite(pattern.clone()))?;
             if regex.is_match(original) {
                 return Ok(regex.replace_all(original, replacement).into_owned());
             }
@@ -197,7 +218,7 @@ impl Mirror {
 mod tests {
     use super::*;
 
-    fn resolve(file: &str, image: &str, user: Option<&str>) -> Result<Vec<String>, String> {
+    fn resolve(file: &str, image: &str, user: Option<&str>) -> Result<Vec<String>, RegistriesError> {
         let auth = user.map(|user| AuthConfig { username: user.to_owned(), password: String::new() });
         let endpoints =
             Registries::parse(file)?.endpoints(&reference::parse(image).unwrap(), auth.as_ref())?;
@@ -247,7 +268,7 @@ configs:
             ("mirrors: {docker.io: {endpoint: ['ftp://a']}}", "ftp://a"),
             ("mirrors: {docker.io: {endpoint: ['https://u:hunter2@a']}}", "credentials"),
         ] {
-            let error = resolve(file, "a", None).unwrap_err();
+            let error = resolve(file, "a", None).unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
         }
     }

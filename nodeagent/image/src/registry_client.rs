@@ -54,6 +54,19 @@ pub struct Progress {
     bytes: usize,
 }
 
+/// Error of applying the TLS settings of an endpoint.
+#[derive(Debug, thiserror::Error)]
+enum TlsError {
+    #[error("{path}: {cause}")]
+    Read { path: PathBuf, cause: std::io::Error },
+    #[error("{0} has no certificates in PEM format")]
+    NoCertificates(PathBuf),
+    #[error("cert_file and key_file must be set together")]
+    IncompleteKeyPair,
+    #[error("{}", root_cause(.0))]
+    Client(#[from] reqwest::Error),
+}
+
 // === impl Progress ===
 
 impl Progress {
@@ -77,14 +90,9 @@ impl Progress {
 impl RegistryClient {
     /// Creates a client. Blocks while it reads certificates.
     pub fn new(endpoint: Endpoint, registries_file: PathBuf) -> Result<RegistryClient, ImageError> {
-        let http = http_client(&endpoint).map_err(|detail| ImageError::Io {
-            what: format!(
-                "use the TLS settings for {} in {}",
-                endpoint.url.authority(),
-                registries_file.display()
-            ),
-            detail,
-        })?;
+        let (host, file) = (endpoint.url.authority(), registries_file.display());
+        let http = http_client(&endpoint)
+            .map_err(ImageError::io(format!("use the TLS settings for {host} in {file}")))?;
         Ok(RegistryClient { http, endpoint, registries_file, authorizations: Mutex::default() })
     }
 
@@ -259,25 +267,25 @@ fn origin(url: &Url) -> String {
 }
 
 /// Creates the HTTP client. It obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
-fn http_client(endpoint: &Endpoint) -> Result<Client, String> {
+fn http_client(endpoint: &Endpoint) -> Result<Client, TlsError> {
     // Fails if a default crypto provider is already installed, which is fine.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let read = |path: &Path| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
-    let describe = |error: reqwest::Error| root_cause(&error).to_string();
+    let read =
+        |path: &Path| std::fs::read(path).map_err(|cause| TlsError::Read { path: path.to_owned(), cause });
     let tls = &endpoint.tls;
     let roots = match &tls.ca_file {
         Some(path) => Certificate::from_pem_bundle(&read(path)?)
             .ok()
             .filter(|roots| !roots.is_empty())
-            .ok_or_else(|| format!("{} has no certificates in PEM format", path.display()))?,
+            .ok_or_else(|| TlsError::NoCertificates(path.clone()))?,
         None => Vec::new(),
     };
     let identity = match (&tls.cert_file, &tls.key_file) {
         (Some(certificate), Some(key)) => {
-            Some(Identity::from_pem(&[read(certificate)?, read(key)?].join(&b'\n')).map_err(describe)?)
+            Some(Identity::from_pem(&[read(certificate)?, read(key)?].join(&b'\n'))?)
         }
         (None, None) => None,
-        _ => return Err("cert_file and key_file must be set together".to_owned()),
+        _ => return Err(TlsError::IncompleteKeyPair),
     };
     let builder = || {
         let mut builder = Client::builder()
@@ -293,7 +301,7 @@ fn http_client(endpoint: &Endpoint) -> Result<Client, String> {
     };
     // The first attempt fails on a host without CA certificates, which plain HTTP does not need.
     let client = builder().tls_certs_merge(roots.clone()).build();
-    client.or_else(|_| builder().tls_certs_only(roots).build()).map_err(describe)
+    Ok(client.or_else(|_| builder().tls_certs_only(roots).build())?)
 }
 
 /// Reads a response that must fit into memory.
