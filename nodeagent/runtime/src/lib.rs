@@ -5,6 +5,7 @@
 
 pub mod cgroup;
 mod embedded;
+mod error_chain;
 pub mod shim;
 
 pub use embedded::{EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, OpenError, PurgeError, purge};

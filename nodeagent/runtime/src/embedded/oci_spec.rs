@@ -227,7 +227,7 @@ fn check_non_root(
 pub fn check_mounts(config: &ContainerConfig) -> Result<(), RuntimeError> {
     for mount in &config.mounts {
         crate::shim::check_proc_mount(&mount.host_path, &normalize(&mount.container_path))
-            .map_err(RuntimeError::InvalidConfig)?;
+            .map_err(|error| RuntimeError::InvalidConfig(error.to_string()))?;
     }
     Ok(())
 }

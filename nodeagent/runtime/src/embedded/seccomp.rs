@@ -7,11 +7,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use seccompiler::{SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition};
+use seccompiler::{BackendError, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use compiler::{Architectures, Rule, RuleSet, unknown_syscalls_filter};
+use compiler::{Architectures, CompileError, Rule, RuleSet, unknown_syscalls_filter};
 
 /// System calls that the default profile allows, on all architectures that have them. Lines `cap NAME: …` apply only
 /// with that capability.
@@ -21,19 +21,39 @@ const DEFAULT_PROFILE: &str = include_str!("seccomp_default.txt");
 #[derive(Debug, thiserror::Error)]
 pub enum SeccompError {
     /// The profile is missing or invalid.
-    #[error("seccomp profile {path}: {detail}")]
+    #[error("seccomp profile {path}: {cause}")]
     Profile {
         /// Path of the profile.
         path: PathBuf,
         /// Cause.
-        detail: String,
+        cause: ProfileError,
     },
     /// The filter does not compile.
     #[error("cannot compile the seccomp filter: {0}")]
-    Compile(String),
+    Compile(#[from] CompileError),
     /// The compiled filter cannot be saved.
     #[error("cannot save the seccomp filter: {0}")]
     Io(#[from] io::Error),
+}
+
+/// Error of reading a `localhostProfile`.
+#[derive(Debug, thiserror::Error)]
+pub enum ProfileError {
+    /// The file cannot be read.
+    #[error(transparent)]
+    Read(io::Error),
+    /// The file is not a profile in JSON format.
+    #[error(transparent)]
+    Syntax(serde_json::Error),
+    /// A condition has an unknown operator.
+    #[error("unknown operator {0:?}")]
+    Operator(String),
+    /// A condition names an argument that no system call has.
+    #[error(transparent)]
+    Condition(BackendError),
+    /// An action is unknown, or needs a listener.
+    #[error("unsupported action {0:?}")]
+    Action(String),
 }
 
 /// Compiles the default profile for these capabilities into `dir`. Returns the filter files; they are reused.
@@ -71,9 +91,9 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
 
 /// Compiles a `localhostProfile` in the OCI JSON format. Returns the filter files.
 pub fn from_profile(dir: &Path, profile: &Path, id: &str) -> Result<Vec<PathBuf>, SeccompError> {
-    let invalid = |detail: String| SeccompError::Profile { path: profile.to_owned(), detail };
-    let text = fs::read(profile).map_err(|error| invalid(error.to_string()))?;
-    let parsed: Profile = serde_json::from_slice(&text).map_err(|error| invalid(error.to_string()))?;
+    let invalid = |cause| SeccompError::Profile { path: profile.to_owned(), cause };
+    let text = fs::read(profile).map_err(ProfileError::Read).map_err(invalid)?;
+    let parsed: Profile = serde_json::from_slice(&text).map_err(ProfileError::Syntax).map_err(invalid)?;
     fs::create_dir_all(dir)?;
     let architectures = Architectures::from_names(&parsed.architectures);
     let mut files = Vec::new();
@@ -120,7 +140,7 @@ fn rules(capabilities: u64) -> Result<Vec<Rule>, SeccompError> {
     }
     let mut allow_if = |call: &str, conditions: &[(SeccompCmpOp, u64)]| {
         let conditions = conditions.iter().map(|(op, value)| condition(0, op.clone(), *value));
-        let conditions = conditions.collect::<Result<_, _>>().map_err(SeccompError::Compile)?;
+        let conditions = conditions.collect::<Result<_, _>>().map_err(CompileError::Backend)?;
         rules.push(Rule { syscall: call.to_owned(), conditions });
         Ok::<_, SeccompError>(())
     };
@@ -138,8 +158,8 @@ fn rules(capabilities: u64) -> Result<Vec<Rule>, SeccompError> {
 }
 
 /// Compares the lower 32 bits of an argument.
-fn condition(index: u8, op: SeccompCmpOp, value: u64) -> Result<SeccompCondition, String> {
-    SeccompCondition::new(index, SeccompCmpArgLen::Dword, op, value).map_err(|error| error.to_string())
+fn condition(index: u8, op: SeccompCmpOp, value: u64) -> Result<SeccompCondition, BackendError> {
+    SeccompCondition::new(index, SeccompCmpArgLen::Dword, op, value)
 }
 
 /// Seccomp profile of `localhostProfile`.
@@ -182,7 +202,7 @@ struct ProfileArg {
 impl Profile {
     /// Converts the profile to rules for the default action, with the allowed system calls, and rules for each other
     /// action. The kernel applies the strictest result.
-    fn rule_sets(&self) -> Result<Vec<RuleSet>, String> {
+    fn rule_sets(&self) -> Result<Vec<RuleSet>, ProfileError> {
         let default = action(&self.default_action, self.default_errno_ret)?;
         let mut by_action: BTreeMap<u32, (SeccompAction, Vec<Rule>)> = BTreeMap::new();
         for rule in &self.syscalls {
@@ -207,7 +227,7 @@ impl Profile {
 }
 
 impl ProfileArg {
-    fn condition(&self) -> Result<SeccompCondition, String> {
+    fn condition(&self) -> Result<SeccompCondition, ProfileError> {
         let (op, value) = match self.op.as_str() {
             "SCMP_CMP_EQ" => (SeccompCmpOp::Eq, self.value),
             "SCMP_CMP_NE" => (SeccompCmpOp::Ne, self.value),
@@ -216,14 +236,13 @@ impl ProfileArg {
             "SCMP_CMP_GT" => (SeccompCmpOp::Gt, self.value),
             "SCMP_CMP_GE" => (SeccompCmpOp::Ge, self.value),
             "SCMP_CMP_MASKED_EQ" => (SeccompCmpOp::MaskedEq(self.value), self.value_two),
-            other => return Err(format!("unknown operator {other:?}")),
+            other => return Err(ProfileError::Operator(other.to_owned())),
         };
-        SeccompCondition::new(self.index, SeccompCmpArgLen::Qword, op, value)
-            .map_err(|error| error.to_string())
+        SeccompCondition::new(self.index, SeccompCmpArgLen::Qword, op, value).map_err(ProfileError::Condition)
     }
 }
 
-fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction, String> {
+fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction, ProfileError> {
     Ok(match name {
         "SCMP_ACT_ALLOW" => SeccompAction::Allow,
         "SCMP_ACT_LOG" => SeccompAction::Log,
@@ -232,7 +251,7 @@ fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction, String> {
         "SCMP_ACT_KILL_PROCESS" => SeccompAction::KillProcess,
         "SCMP_ACT_TRAP" => SeccompAction::Trap,
         "SCMP_ACT_TRACE" => SeccompAction::Trace(errno.unwrap_or(0)),
-        other => return Err(format!("unsupported action {other:?}")),
+        other => return Err(ProfileError::Action(other.to_owned())),
     })
 }
 

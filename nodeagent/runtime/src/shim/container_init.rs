@@ -9,6 +9,8 @@
 //! 3. Set user, groups, capabilities and seccomp filters.
 //! 4. Only then fork into a PID namespace that other containers see, and exec at once.
 
+mod error;
+
 use std::convert::Infallible;
 use std::ffi::{CString, OsStr, OsString, c_char};
 use std::fs::File;
@@ -24,6 +26,7 @@ use super::fork::{self, Fork};
 use super::seccomp::{self, Call};
 use super::syscalls::{self, check};
 use super::{console, credentials, mounts};
+use error::InitError;
 
 /// Everything needed to exec a process in a container.
 #[derive(Clone, Debug, Default)]
@@ -74,22 +77,21 @@ impl ContainerInit {
         let filters_after_fork = self.filters_after_fork();
         let Err(error) =
             self.prepare(filters_after_fork).and_then(|env| self.start_program(&env, filters_after_fork));
-        syscalls::report(self.error_pipe, &error);
+        syscalls::report(self.error_pipe, &error.to_string());
         fork::exit(128)
     }
 
-    fn prepare(&self, filters_after_fork: bool) -> Result<Vec<OsString>, String> {
+    fn prepare(&self, filters_after_fork: bool) -> Result<Vec<OsString>, InitError> {
         let kept = [Some(self.error_pipe), self.pid_pipe, self.console_socket];
         let kept: Vec<RawFd> = kept.into_iter().flatten().collect();
-        syscalls::close_all_except(&kept)
-            .map_err(|error| format!("cannot close inherited files: {error}"))?;
+        syscalls::close_all_except(&kept).map_err(InitError::step("close inherited files"))?;
         // SAFETY: umask cannot fail and touches no memory.
         unsafe { libc::umask(0o022) };
         let (passwd, group) = (read_table("/etc/passwd")?, read_table("/etc/group")?);
         let user = resolve_user(&self.process, &passwd, &group)?;
         if let Some(socket) = self.console_socket {
             console::open(socket, self.root.is_some(), self.terminal_size)
-                .map_err(|error| format!("cannot open a TTY: {error}"))?;
+                .map_err(InitError::step("open a TTY"))?;
             // SAFETY: nothing uses the descriptor after this.
             unsafe { libc::close(socket) };
         }
@@ -101,17 +103,19 @@ impl ContainerInit {
             root.apply()?;
         }
         // If root cannot enter the directory, chdir is tried again below as the container's user.
-        let chdir_as_root = enter_directory(cwd);
-        if !matches!(&chdir_as_root, Err(error) if error.kind() == io::ErrorKind::PermissionDenied) {
-            chdir_as_root.as_ref().map_err(|error| describe_chdir_error(cwd, error))?;
-        }
+        let chdir_failed = |cause| InitError::WorkingDirectory { cwd: cwd.to_owned(), cause };
+        let is_entered = match enter_directory(cwd) {
+            Ok(()) => true,
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => false,
+            Err(error) => return Err(chdir_failed(error)),
+        };
         reset_signals();
         if self.pid_pipe.is_none() {
             self.start_session()?;
         }
         self.restrict(&user, filters_after_fork)?;
-        if chdir_as_root.is_err() {
-            enter_directory(cwd).map_err(|error| describe_chdir_error(cwd, &error))?;
+        if !is_entered {
+            enter_directory(cwd).map_err(chdir_failed)?;
         }
         let mut env = self.process.env.clone();
         if let Some(home) = user.home
@@ -123,7 +127,7 @@ impl ContainerInit {
     }
 
     /// Sets user, groups, capabilities and seccomp filters.
-    fn restrict(&self, user: &ExecUser, filters_after_fork: bool) -> Result<(), String> {
+    fn restrict(&self, user: &ExecUser, filters_after_fork: bool) -> Result<(), InitError> {
         // Without no_new_privs, only CAP_SYS_ADMIN may install a filter. No process gets into the PID namespace with
         // it: so if the filter forbids the fork, the program gets no_new_privs.
         let no_new_privileges = self.process.no_new_privileges || filters_after_fork;
@@ -132,10 +136,9 @@ impl ContainerInit {
         }
         credentials::set(user.uid, user.gid, &user.groups, self.process.capabilities)
             .and_then(|()| credentials::make_undumpable())
-            .map_err(|error| format!("cannot set user, groups and capabilities: {error}"))?;
+            .map_err(InitError::step("set user, groups and capabilities"))?;
         if no_new_privileges {
-            credentials::set_no_new_privileges()
-                .map_err(|error| format!("cannot set no_new_privs: {error}"))?;
+            credentials::set_no_new_privileges().map_err(InitError::step("set no_new_privs"))?;
             if !filters_after_fork {
                 self.install_filters()?;
             }
@@ -143,11 +146,11 @@ impl ContainerInit {
         Ok(())
     }
 
-    fn install_filters(&self) -> Result<(), String> {
+    fn install_filters(&self) -> Result<(), InitError> {
         let mut filters = self.filters.iter();
         filters
             .try_for_each(|filter| seccomp::install(filter))
-            .map_err(|error| format!("cannot install the seccomp filter: {error}"))
+            .map_err(InitError::step("install the seccomp filter"))
     }
 
     /// Whether the seccomp filters forbid what this process still has to do before exec.
@@ -165,7 +168,7 @@ impl ContainerInit {
                 .all(|(call, argument)| seccomp::allow(&self.filters, &Call::native(*call, *argument)))
     }
 
-    fn start_program(&self, env: &[OsString], filters_after_fork: bool) -> Result<Infallible, String> {
+    fn start_program(&self, env: &[OsString], filters_after_fork: bool) -> Result<Infallible, InitError> {
         if let Some(pid_pipe) = self.pid_pipe {
             // SAFETY: this process has one thread.
             match unsafe { fork::fork(true) } {
@@ -175,7 +178,7 @@ impl ContainerInit {
                     syscalls::report(pid_pipe, &pid.to_string());
                     fork::exit(0);
                 }
-                Err(error) => return Err(format!("cannot enter the container's PID namespace: {error}")),
+                Err(error) => return Err(InitError::step("enter the container's PID namespace")(error)),
             }
             self.start_session()?;
             if filters_after_fork {
@@ -186,31 +189,32 @@ impl ContainerInit {
     }
 
     /// Makes this process a session leader, and the TTY its controlling terminal.
-    fn start_session(&self) -> Result<(), String> {
+    fn start_session(&self) -> Result<(), InitError> {
         // Fails for the init process, which is a session leader already.
         let _ = nix::unistd::setsid();
         if self.console_socket.is_some() {
             // SAFETY: ioctl on a standard stream with an integer argument.
             check(unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) })
-                .map_err(|error| format!("cannot set the controlling terminal: {error}"))?;
+                .map_err(InitError::step("set the controlling terminal"))?;
         }
         Ok(())
     }
 
-    fn exec(&self, env: &[OsString]) -> String {
-        let Some(program) = self.process.args.first() else { return "no command specified".to_owned() };
+    fn exec(&self, env: &[OsString]) -> InitError {
+        let Some(program) = self.process.args.first() else { return InitError::NoCommand };
         let (args, env_c) = match (to_c_strings(&self.process.args), to_c_strings(env)) {
             (Ok(args), Ok(env)) => (args, env),
             (Err(error), _) | (_, Err(error)) => return error,
         };
         let (argv, envp) = (to_pointers(&args), to_pointers(&env_c));
+        let failed = |cause| InitError::Exec { program: program.clone(), cause };
         if program.as_bytes().contains(&b'/') {
             let error = execve(program, &argv, &envp);
             return match error.kind() {
                 io::ErrorKind::NotFound if !Path::new(program).exists() => {
-                    format!("exec: {program:?}: stat {}: no such file or directory", program.display())
+                    InitError::NoSuchFile { program: program.clone() }
                 }
-                _ => format!("exec: {program:?}: {}", describe_exec_error(&error)),
+                _ => failed(error),
             };
         }
         let path = env.iter().rev().find_map(|pair| pair.as_bytes().strip_prefix(b"PATH="));
@@ -222,12 +226,12 @@ impl ContainerInit {
                 Some(libc::ENOENT) if file.exists() => unusable = Some(error),
                 Some(libc::ENOENT | libc::ENOTDIR) => {}
                 Some(libc::EACCES) => unusable = Some(error),
-                _ => return format!("exec: {program:?}: {}", describe_exec_error(&error)),
+                _ => return failed(error),
             }
         }
         match unusable {
-            Some(error) => format!("exec: {program:?}: {}", describe_exec_error(&error)),
-            None => format!("exec: {program:?}: executable file not found in $PATH"),
+            Some(error) => failed(error),
+            None => InitError::NotInPath { program: program.clone() },
         }
     }
 }
@@ -235,24 +239,8 @@ impl ContainerInit {
 /// Default `PATH`, for images that set none.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-fn describe_exec_error(error: &io::Error) -> String {
-    match error.raw_os_error() {
-        Some(libc::EACCES) => "permission denied".to_owned(),
-        Some(libc::ENOENT) => {
-            "no such file or directory: the image lacks its interpreter (#!) or dynamic loader".to_owned()
-        }
-        Some(libc::ENOEXEC) => "exec format error".to_owned(),
-        _ => error.to_string(),
-    }
-}
-
-fn to_c_strings(values: &[OsString]) -> Result<Vec<CString>, String> {
-    values
-        .iter()
-        .map(|value| {
-            CString::new(value.as_bytes()).map_err(|_| "arguments must not contain a zero byte".to_owned())
-        })
-        .collect()
+fn to_c_strings(values: &[OsString]) -> Result<Vec<CString>, InitError> {
+    values.iter().map(|value| CString::new(value.as_bytes()).map_err(|_| InitError::ZeroByte)).collect()
 }
 
 fn to_pointers(values: &[CString]) -> Vec<*const c_char> {
@@ -267,7 +255,7 @@ fn execve(path: &OsStr, argv: &[*const c_char], envp: &[*const c_char]) -> io::E
 }
 
 /// Resolves the user and groups of the pod or the image with the container's passwd and group files.
-fn resolve_user(process: &ProcessSpec, passwd: &str, group: &str) -> Result<ExecUser, String> {
+fn resolve_user(process: &ProcessSpec, passwd: &str, group: &str) -> Result<ExecUser, InitError> {
     let (name, group_name) = match process.image_user.split_once(':') {
         Some((name, group)) => (name, Some(group)),
         None => (process.image_user.as_str(), None),
@@ -279,7 +267,7 @@ fn resolve_user(process: &ProcessSpec, passwd: &str, group: &str) -> Result<Exec
             Ok(uid) => uid,
             Err(_) => find_entry(passwd, |fields| fields.first() == Some(&name))
                 .and_then(|fields| fields.get(2)?.parse().ok())
-                .ok_or_else(|| format!("unable to find user {name}: no matching entries in passwd file"))?,
+                .ok_or_else(|| InitError::UnknownUser(name.to_owned()))?,
         },
     };
     let account = find_entry(passwd, |fields| fields.get(2).and_then(|id| id.parse().ok()) == Some(uid));
@@ -289,7 +277,7 @@ fn resolve_user(process: &ProcessSpec, passwd: &str, group: &str) -> Result<Exec
             Ok(gid) => gid,
             Err(_) => find_entry(group, |fields| fields.first() == Some(&wanted))
                 .and_then(|fields| fields.get(2)?.parse().ok())
-                .ok_or_else(|| format!("unable to find group {wanted}: no matching entries in group file"))?,
+                .ok_or_else(|| InitError::UnknownGroup(wanted.to_owned()))?,
         },
         _ => account.as_ref().and_then(|fields| fields.get(3)?.parse().ok()).unwrap_or(0),
     };
@@ -318,7 +306,7 @@ fn find_entry<'a>(table: &'a str, wanted: impl Fn(&[&'a str]) -> bool) -> Option
 }
 
 /// Reads a file of the container. Returns an empty text if it does not exist or is not a regular file.
-fn read_table(path: &str) -> Result<String, String> {
+fn read_table(path: &str) -> Result<String, InitError> {
     // The container may have replaced it, for example by a FIFO, whose open would wait for a writer.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let Ok(file) = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS).map(File::from)
@@ -329,10 +317,10 @@ fn read_table(path: &str) -> Result<String, String> {
     if file.metadata().is_ok_and(|meta| meta.is_file()) {
         file.take(MAX_TABLE + 1)
             .read_to_end(&mut bytes)
-            .map_err(|error| format!("cannot read {path} of the container: {error}"))?;
+            .map_err(|cause| InitError::ReadTable { path: path.to_owned(), cause })?;
     }
     if bytes.len() as u64 > MAX_TABLE {
-        return Err(format!("{path} of the container is larger than {} MiB", MAX_TABLE >> 20));
+        return Err(InitError::TableTooLarge { path: path.to_owned() });
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
@@ -368,24 +356,19 @@ fn enter_directory(path: &str) -> io::Result<()> {
     if buffer[0] == b'/' { Ok(()) } else { Err(io::Error::other("it is outside of the container")) }
 }
 
-fn describe_chdir_error(cwd: &str, error: &io::Error) -> String {
-    format!("chdir to cwd ({cwd:?}) set in config.json failed: {error}")
-}
-
 // === impl RootSettings ===
 
 impl RootSettings {
-    fn apply(self) -> Result<(), String> {
+    fn apply(self) -> Result<(), InitError> {
         if let Some(access) = self.host_dev {
-            mounts::use_host_dev(access).map_err(|error| format!("cannot mount the host's /dev: {error}"))?;
+            mounts::use_host_dev(access).map_err(InitError::step("mount the host's /dev"))?;
         }
         if self.read_only_cgroups {
-            mounts::make_cgroups_read_only()
-                .map_err(|error| format!("cannot make the cgroups read-only: {error}"))?;
+            mounts::make_cgroups_read_only().map_err(InitError::step("make the cgroups read-only"))?;
         }
         if self.read_only {
             mounts::make_read_only(libc::AT_FDCWD, c"/")
-                .map_err(|error| format!("cannot make the root file system read-only: {error}"))?;
+                .map_err(InitError::step("make the root file system read-only"))?;
         }
         Ok(())
     }
@@ -478,7 +461,9 @@ mod tests {
 
     #[test]
     fn unknown_user_and_group_names_are_rejected() {
-        assert!(resolve_user(&image("ghost"), PASSWD, GROUP).unwrap_err().contains("ghost"));
-        assert!(resolve_user(&image("web:ghosts"), PASSWD, GROUP).unwrap_err().contains("ghosts"));
+        assert!(resolve_user(&image("ghost"), PASSWD, GROUP).unwrap_err().to_string().contains("ghost"));
+        assert!(
+            resolve_user(&image("web:ghosts"), PASSWD, GROUP).unwrap_err().to_string().contains("ghosts")
+        );
     }
 }

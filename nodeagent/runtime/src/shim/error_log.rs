@@ -27,13 +27,16 @@ impl ErrorLog {
         Ok(ErrorLog(Arc::new(rustix::fs::memfd_create("errors", rustix::fs::MemfdFlags::CLOEXEC)?.into())))
     }
 
-    /// Runs `work`. If it fails, returns the cause from the log.
-    pub fn explain<T>(&self, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-        tracing::subscriber::with_default(self.clone(), work).map_err(|error| {
-            let mut bytes = [0; MAX_LENGTH];
-            let length = self.0.read_at(&mut bytes, 0).unwrap_or(0);
-            summarize(&String::from_utf8_lossy(&bytes[..length])).unwrap_or(error)
-        })
+    /// Runs `work`, and collects the errors that it and its child processes log.
+    pub fn collect<T>(&self, work: impl FnOnce() -> T) -> T {
+        tracing::subscriber::with_default(self.clone(), work)
+    }
+
+    /// Returns the cause of a failure. `None` if nothing was logged.
+    pub fn cause(&self) -> Option<String> {
+        let mut bytes = [0; MAX_LENGTH];
+        let length = self.0.read_at(&mut bytes, 0).unwrap_or(0);
+        summarize(&String::from_utf8_lossy(&bytes[..length]))
     }
 }
 

@@ -12,7 +12,7 @@ use super::bundle::{ExecSpec, ProcessSpec, ShimConfig};
 use super::container_init::ContainerInit;
 use super::fork::{self, Fork};
 use super::pid_namespace::set_namespaces;
-use super::start::{ContainerIo, ProcessIo, load_filters, set_oom_score_adj, wait_for_program};
+use super::start::{ContainerIo, ProcessIo, StartError, load_filters, set_oom_score_adj, wait_for_program};
 use super::{syscalls, user_namespace};
 
 /// All namespace types that a container can have.
@@ -33,19 +33,18 @@ pub fn exec(
     init: i32,
     exec: ExecSpec,
     client: RawFd,
-) -> Result<(i32, ContainerIo), String> {
+) -> Result<(i32, ContainerIo), StartError> {
     let args = exec.args.into_iter().map(Into::into).collect();
     let mut process = ProcessSpec { args, tty: exec.tty, ..shim_config.process.clone() };
     if process.tty && !process.env.iter().any(|pair| pair.as_encoded_bytes().starts_with(b"TERM=")) {
         process.env.push("TERM=xterm".into());
     }
     let filters = load_filters(&process)?;
-    let failed = |error: io::Error| format!("exec: {error}");
-    let (streams, process_io) = ContainerIo::open(exec.stdin, exec.tty).map_err(failed)?;
-    let (pid_read, pid_write) = syscalls::pipe().map_err(failed)?;
-    let (error_read, error_write) = syscalls::pipe().map_err(failed)?;
+    let (streams, process_io) = ContainerIo::open(exec.stdin, exec.tty).map_err(StartError::Exec)?;
+    let (pid_read, pid_write) = syscalls::pipe().map_err(StartError::Exec)?;
+    let (error_read, error_write) = syscalls::pipe().map_err(StartError::Exec)?;
     // SAFETY: a shim has one thread.
-    let helper = match unsafe { fork::fork(false) }.map_err(failed)? {
+    let helper = match unsafe { fork::fork(false) }.map_err(StartError::Exec)? {
         Fork::Child => {
             let container_init = ContainerInit {
                 process,

@@ -31,10 +31,30 @@ const PROC_MOUNT_POINTS: [&str; 10] = [
     "uptime",
 ];
 
+/// Error of completing the mounts of a container.
+#[derive(Debug, thiserror::Error)]
+pub enum MountPointError {
+    #[error("cannot update {path}: {cause}")]
+    Spec { path: PathBuf, cause: io::Error },
+    #[error("cannot mount {volume} at {target}: {cause}")]
+    Bind { volume: PathBuf, target: PathBuf, cause: io::Error },
+    #[error("cannot create the image's VOLUME {target}: {cause}")]
+    DeclaredVolume { target: PathBuf, cause: io::Error },
+}
+
+/// Mount point at which a volume would replace files of procfs.
+#[derive(Debug, thiserror::Error)]
+pub enum ProcMountError {
+    #[error("a volume cannot be mounted at /, because it would replace /proc; choose a directory")]
+    Root,
+    #[error("a volume cannot be mounted at {0}, because it is inside /proc")]
+    InsideProc(PathBuf),
+}
+
 /// Rewrites `config.json` of the container in `dir`, whose root file system is mounted.
-pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), String> {
+pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), MountPointError> {
     let (file, root) = (dir.join("config.json"), dir.join("rootfs"));
-    let failed = |error: io::Error| format!("cannot update {}: {error}", file.display());
+    let failed = |cause| MountPointError::Spec { path: file.clone(), cause };
     let mut spec: Value = fs::read(&file).and_then(|it| Ok(serde_json::from_slice(&it)?)).map_err(failed)?;
     let Some(mounts) = spec["mounts"].as_array_mut() else { return Ok(()) };
     let mut mounted = Vec::new();
@@ -42,9 +62,8 @@ pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), String> {
         let path = |key: &str| PathBuf::from(mount[key].as_str().unwrap_or_default());
         let (source, mut target) = (path("source"), path("destination"));
         if mount["type"] == "bind" {
-            target = bind_target(&root, &source, &target, &mounted).map_err(|error| {
-                format!("cannot mount {} at {}: {error}", source.display(), target.display())
-            })?;
+            target = bind_target(&root, &source, &target, &mounted)
+                .map_err(|cause| MountPointError::Bind { volume: source, target, cause })?;
             mount["destination"] = json!(target.to_string_lossy());
         }
         mounted.push(target);
@@ -61,7 +80,7 @@ pub fn prepare(dir: &Path, config: &ShimConfig) -> Result<(), String> {
         }
         let source = dir.join(format!("volume-{index}"));
         copy_tree(&content, &source)
-            .map_err(|error| format!("cannot create the image's VOLUME {}: {error}", target.display()))?;
+            .map_err(|cause| MountPointError::DeclaredVolume { target: target.clone(), cause })?;
         let mut options = vec!["rbind", "rprivate"];
         options.extend((!config.image_devices).then_some("rnodev"));
         options.extend(config.user_namespace.as_ref().map(|_| MAP_OWNERS));
@@ -94,11 +113,9 @@ fn bind_target(root: &Path, source: &Path, target: &Path, mounted: &[PathBuf]) -
 
 /// Rejects volumes in `/proc`, as runc does: they could replace what security settings rely on (CVE-2019-16884).
 /// `target` is absolute and normalized.
-pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), String> {
+pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), ProcMountError> {
     if target == Path::new("/") {
-        return Err(
-            "a volume cannot be mounted at /, because it would replace /proc; choose a directory".to_owned()
-        );
+        return Err(ProcMountError::Root);
     }
     let allowed = match target.strip_prefix("/proc") {
         Err(_) => true,
@@ -106,12 +123,7 @@ pub fn check_proc_mount(source: &Path, target: &Path) -> Result<(), String> {
             .is_ok_and(|stat| stat.filesystem_type() == nix::sys::statfs::PROC_SUPER_MAGIC),
         Ok(below) => PROC_MOUNT_POINTS.iter().any(|allowed| below == Path::new(allowed)),
     };
-    match allowed {
-        true => Ok(()),
-        false => {
-            Err(format!("a volume cannot be mounted at {}, because it is inside /proc", target.display()))
-        }
-    }
+    if allowed { Ok(()) } else { Err(ProcMountError::InsideProc(target.to_owned())) }
 }
 
 /// Follows the symlinks in `path` as if `root` were the root directory. The result is absolute, and need not exist.

@@ -4,6 +4,8 @@
 //! process protects the shim from that. When the child exits, the container's init process becomes a child of the
 //! shim, because the shim is a subreaper.
 
+mod error;
+
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -22,6 +24,7 @@ use super::error_log::ErrorLog;
 use super::fork::{self, Fork};
 use super::syscalls::{self, check};
 use super::{mount_points, mounts, pause, pid_namespace};
+pub use error::StartError;
 
 /// Shim's ends of a process's streams.
 #[derive(Debug, Default)]
@@ -75,14 +78,13 @@ impl ContainerIo {
     }
 
     /// With a TTY, receives the PTY master. A process sends it before its program runs.
-    pub fn with_pty_master(mut self) -> Result<ContainerIo, String> {
+    pub fn with_pty_master(mut self) -> Result<ContainerIo, StartError> {
         let Some(socket) = self.console_socket.take() else { return Ok(self) };
         let mut byte = [0u8; 1];
-        let (_, master) =
-            syscalls::receive_fd(socket.as_fd(), &mut byte).map_err(|error| error.to_string())?;
-        let master = master.ok_or_else(|| "the process has not sent its PTY master".to_owned())?;
+        let (_, master) = syscalls::receive_fd(socket.as_fd(), &mut byte).map_err(StartError::Streams)?;
+        let master = master.ok_or(StartError::NoPtyMaster)?;
         let clone = master.try_clone().and_then(|clone| syscalls::set_nonblocking(&clone).map(|()| clone));
-        self.stdin = Some(clone.map_err(|error| error.to_string())?);
+        self.stdin = Some(clone.map_err(StartError::Streams)?);
         self.stdout = Some(master);
         Ok(self)
     }
@@ -122,10 +124,9 @@ fn open_null() -> io::Result<OwnedFd> {
 }
 
 /// Reads the compiled seccomp filters of a process.
-pub fn load_filters(process: &ProcessSpec) -> Result<Vec<Vec<u8>>, String> {
+pub fn load_filters(process: &ProcessSpec) -> Result<Vec<Vec<u8>>, StartError> {
     let load = |path: &std::path::PathBuf| {
-        std::fs::read(path)
-            .map_err(|error| format!("cannot read the seccomp filter {}: {error}", path.display()))
+        std::fs::read(path).map_err(|cause| StartError::SeccompFilter { path: path.clone(), cause })
     };
     process.seccomp.iter().map(load).collect()
 }
@@ -135,8 +136,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates and starts the container in `dir`. Returns the pid of its init process and its streams. After a failure,
 /// processes may be left in the container's cgroup.
-pub fn start(dir: &Path, config: &ShimConfig) -> Result<(i32, ContainerIo), String> {
-    let io_error = |error: io::Error| format!("cannot prepare the container: {error}");
+pub fn start(dir: &Path, config: &ShimConfig) -> Result<(i32, ContainerIo), StartError> {
+    let io_error = StartError::step("prepare the container");
     let filters = load_filters(&config.process)?;
     let (streams, process_io) = ContainerIo::open(config.stdin, config.process.tty).map_err(io_error)?;
     let (pid_read, pid_write) = syscalls::pipe().map_err(io_error)?;
@@ -161,7 +162,7 @@ pub fn start(dir: &Path, config: &ShimConfig) -> Result<(i32, ContainerIo), Stri
                 // A process that joins a PID namespace reports its pid itself.
                 Ok(None) => {}
                 Ok(Some(pid)) => syscalls::report(pid_write.as_raw_fd(), &pid.to_string()),
-                Err(error) => syscalls::report(error_write.as_raw_fd(), &error),
+                Err(error) => syscalls::report(error_write.as_raw_fd(), &error.to_string()),
             }
             fork::exit(0);
         }
@@ -181,25 +182,24 @@ pub fn wait_for_program(
     error_pipe: &OwnedFd,
     deadline: Instant,
     client: Option<RawFd>,
-) -> Result<i32, String> {
+) -> Result<i32, StartError> {
     let kill = |pid: i32| {
         // SAFETY: kill takes integers; our children are not reaped before this function returns.
         unsafe { libc::kill(pid, libc::SIGKILL) };
     };
-    let given_up = |error: io::Error| format!("the container has delayed the start of the process: {error}");
     let pid = syscalls::read_report(pid_pipe, deadline, client).map_err(|error| {
         kill(helper);
-        given_up(error)
+        StartError::Delayed(error)
     })?;
     let pid = pid.parse::<i32>().ok();
     let error = syscalls::read_report(error_pipe, deadline, client).map_err(|error| {
         pid.into_iter().chain([helper]).for_each(kill);
-        given_up(error)
+        StartError::Delayed(error)
     })?;
     match pid {
-        _ if !error.is_empty() => Err(error),
+        _ if !error.is_empty() => Err(StartError::Reported(error)),
         Some(pid) => Ok(pid),
-        None => Err("the process that prepares the container was killed".to_owned()),
+        None => Err(StartError::HelperKilled),
     }
 }
 
@@ -219,9 +219,9 @@ fn create(
     container_init: ContainerInit,
     process_io: &ProcessIo,
     pid_pipe: &OwnedFd,
-) -> Result<Option<i32>, String> {
+) -> Result<Option<i32>, StartError> {
     set_oom_score_adj(config);
-    mounts::mount_root(dir, config).map_err(|error| format!("cannot mount the root file system: {error}"))?;
+    mounts::mount_root(dir, config).map_err(StartError::step("mount the root file system"))?;
     let joined = pid_namespace::open(&config.pid_namespace)
         .and_then(|joined| match (&config.pid_namespace, &joined) {
             (PidNamespace::Container(_), Some(init)) => {
@@ -230,10 +230,10 @@ fn create(
             (PidNamespace::Pod(pin), _) => pause::ensure_procfs(pin).map(|()| joined),
             _ => Ok(joined),
         })
-        .map_err(|error| format!("cannot open the PID namespace: {error}"))?;
+        .map_err(StartError::step("open the PID namespace"))?;
     for volume in &config.image_volumes {
         mounts::mount_image_volume(volume, &config.layers_dir)
-            .map_err(|error| format!("cannot mount the image {:?} as a volume: {error}", volume.reference))?;
+            .map_err(|cause| StartError::ImageVolume { reference: volume.reference.clone(), cause })?;
     }
     mount_points::prepare(dir, config)?;
     let mut bundle = dir.to_owned();
@@ -241,9 +241,9 @@ fn create(
         bundle = namespace
             .prepare_bundle(dir)
             .and_then(|bundle| process_io.chown(namespace.ids.host_id).map(|()| bundle))
-            .map_err(|error| format!("cannot prepare the user namespace: {error}"))?;
+            .map_err(StartError::step("prepare the user namespace"))?;
     }
-    process_io.install().map_err(|error| error.to_string())?;
+    process_io.install().map_err(StartError::Streams)?;
     let executor = InitExecutor {
         container_init: ContainerInit {
             pid_pipe: joined.as_ref().map(|_| pid_pipe.as_raw_fd()),
@@ -254,33 +254,20 @@ fn create(
     let id = dir.file_name().and_then(|name| name.to_str()).unwrap_or("container").to_owned();
     let builder = ContainerBuilder::new(id, SyscallType::Linux)
         .with_executor(executor)
-        .with_root_path(dir.join("libcontainer"))
-        .map_err(|error| error_chain(&error))?
+        .with_root_path(dir.join("libcontainer"))?
         .as_init(&bundle)
         .with_systemd(false)
         .with_detach(true);
-    let log = ErrorLog::new().map_err(|error| format!("cannot prepare the container: {error}"))?;
-    let mut container = log.explain(|| builder.build().map_err(|error| error_chain(&error)))?;
-    container.start().map_err(|error| error_chain(&error))?;
+    let log = ErrorLog::new().map_err(StartError::step("prepare the container"))?;
+    let mut container = log
+        .collect(|| builder.build().map_err(StartError::from))
+        .map_err(|error| log.cause().map_or(error, StartError::Reported))?;
+    container.start()?;
     match container.pid() {
         _ if joined.is_some() => Ok(None),
         Some(pid) => Ok(Some(pid.as_raw())),
-        None => Err("the container has no process".to_owned()),
+        None => Err(StartError::NoProcess),
     }
-}
-
-/// Formats an error with its causes.
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(next) = cause {
-        let next_text = next.to_string();
-        if !text.contains(&next_text) {
-            text = format!("{text}: {next_text}");
-        }
-        cause = next.source();
-    }
-    text
 }
 
 /// Starts the container's program instead of libcontainer's default executor, which supports neither our compiled

@@ -7,8 +7,6 @@ use std::sync::{Mutex, PoisonError};
 use seccompiler::{BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule, TargetArch};
 use serde_json::json;
 
-use super::SeccompError;
-
 /// `AUDIT_ARCH_…` of the host's programs.
 #[cfg(target_arch = "x86_64")]
 const NATIVE: u32 = 0xc000_003e;
@@ -73,11 +71,25 @@ impl Architectures {
     }
 }
 
+/// Error of compiling rules.
+#[derive(Debug, thiserror::Error)]
+pub enum CompileError {
+    /// seccompiler rejects the rules or the architecture.
+    #[error(transparent)]
+    Backend(seccompiler::BackendError),
+    /// seccompiler's output has an unexpected form.
+    #[error("the program does not begin with an architecture check")]
+    NoArchitectureCheck,
+    /// The filter has too many instructions.
+    #[error("{0} instructions; the kernel allows {MAX_INSTRUCTIONS}")]
+    TooLong(usize),
+}
+
 // === impl RuleSet ===
 
 impl RuleSet {
     /// Compiles the rules to one filter per kind of program. Each filter allows the programs of the others.
-    pub fn compile(&self, architectures: Architectures) -> Result<Vec<Vec<u8>>, SeccompError> {
+    pub fn compile(&self, architectures: Architectures) -> Result<Vec<Vec<u8>>, CompileError> {
         let compat = COMPAT.filter(|_| architectures.compat);
         let native = self.program(|name| {
             let number = native_number(name);
@@ -104,8 +116,7 @@ impl RuleSet {
         Ok(filters)
     }
 
-    fn program(&self, numbers: impl Fn(&str) -> Vec<u32>) -> Result<BpfProgram, SeccompError> {
-        let failed = |error: seccompiler::BackendError| SeccompError::Compile(error.to_string());
+    fn program(&self, numbers: impl Fn(&str) -> Vec<u32>) -> Result<BpfProgram, CompileError> {
         // `None`: a rule without conditions.
         let mut by_number: BTreeMap<i64, Option<Vec<SeccompRule>>> = BTreeMap::new();
         for rule in &self.rules {
@@ -113,7 +124,9 @@ impl RuleSet {
                 let alternatives = by_number.entry(i64::from(number)).or_insert_with(|| Some(Vec::new()));
                 match alternatives {
                     _ if rule.conditions.is_empty() => *alternatives = None,
-                    Some(list) => list.push(SeccompRule::new(rule.conditions.clone()).map_err(failed)?),
+                    Some(list) => {
+                        list.push(SeccompRule::new(rule.conditions.clone()).map_err(CompileError::Backend)?)
+                    }
                     None => {}
                 }
             }
@@ -121,7 +134,7 @@ impl RuleSet {
         let rules =
             by_number.into_iter().map(|(number, rules)| (number, rules.unwrap_or_default())).collect();
         let filter = SeccompFilter::new(rules, self.mismatched.clone(), self.matched.clone(), target_arch()?);
-        filter.and_then(TryInto::try_into).map_err(failed)
+        filter.and_then(TryInto::try_into).map_err(CompileError::Backend)
     }
 }
 
@@ -131,18 +144,16 @@ const CHECK_LENGTH: usize = 3;
 const MAX_INSTRUCTIONS: usize = 4096;
 
 /// Replaces the architecture check of a program.
-fn with_check(check: &[[u8; 8]], program: &BpfProgram) -> Result<Vec<u8>, SeccompError> {
+fn with_check(check: &[[u8; 8]], program: &BpfProgram) -> Result<Vec<u8>, CompileError> {
     let old: Vec<[u8; 8]> =
         program.iter().take(CHECK_LENGTH).map(|i| instruction(i.code, i.jt, i.jf, i.k)).collect();
     if old != [load(ARCHITECTURE), jump_if_equal(NATIVE, 1, 0), return_action(KILL_PROCESS)] {
-        return Err(SeccompError::Compile(
-            "the program does not begin with an architecture check".to_owned(),
-        ));
+        return Err(CompileError::NoArchitectureCheck);
     }
     let rest = program.iter().skip(CHECK_LENGTH).map(|i| instruction(i.code, i.jt, i.jf, i.k));
     let whole: Vec<[u8; 8]> = check.iter().copied().chain(rest).collect();
     if whole.len() > MAX_INSTRUCTIONS {
-        return Err(SeccompError::Compile(format!("{} instructions; the kernel allows 4096", whole.len())));
+        return Err(CompileError::TooLong(whole.len()));
     }
     Ok(whole.concat())
 }
@@ -191,8 +202,8 @@ pub fn unknown_syscalls_filter() -> Vec<u8> {
     .concat()
 }
 
-fn target_arch() -> Result<TargetArch, SeccompError> {
-    std::env::consts::ARCH.try_into().map_err(|error| SeccompError::Compile(format!("{error}")))
+fn target_arch() -> Result<TargetArch, CompileError> {
+    std::env::consts::ARCH.try_into().map_err(CompileError::Backend)
 }
 
 /// Returns the number of a system call of the host's architecture.

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::super::bundle::{self, ExecSpec, ExitRecord, PidNamespace, StartRecord};
 use super::super::protocol::{self, FrameType};
-use super::super::start::ContainerIo;
+use super::super::start::{ContainerIo, StartError};
 use super::super::{exec, start, syscalls};
 use super::{ConnectionState, START_TIMEOUT, ShimProcess, ShimServer, flush};
 
@@ -19,7 +19,9 @@ impl ShimServer {
                 Ok(pid) => {
                     self.respond(index, FrameType::Ok, pid.to_string().as_bytes(), ConnectionState::Done)
                 }
-                Err(error) => self.respond(index, FrameType::Error, error.as_bytes(), ConnectionState::Done),
+                Err(error) => {
+                    self.respond(index, FrameType::Error, error.to_string().as_bytes(), ConnectionState::Done)
+                }
             },
             FrameType::Signal => {
                 let signal = body.first().copied().unwrap_or(libc::SIGKILL as u8);
@@ -87,17 +89,18 @@ impl ShimServer {
         }
     }
 
-    pub(super) fn start(&mut self) -> Result<i32, String> {
+    pub(super) fn start(&mut self) -> Result<i32, StartError> {
         if self.next_number != 0 {
-            return self.init_process().map(|init| init.pid).ok_or_else(|| "container has exited".to_owned());
+            return self.init_process().map(|init| init.pid).ok_or(StartError::Exited);
         }
         self.next_number = 1;
         let (pid, streams) = match start::start(&self.dir, &self.config) {
             Ok(started) => started,
             Err(error) => {
-                let error = match super::oom_killed(&self.config) {
-                    true => format!("container init was OOM-killed; increase the memory limit: {error}"),
-                    false => error,
+                let error = if super::oom_killed(&self.config) {
+                    StartError::OomKilled(Box::new(error))
+                } else {
+                    error
                 };
                 // Some steps may have succeeded.
                 self.kill_cgroup();
@@ -105,7 +108,7 @@ impl ShimServer {
                     code: 128,
                     at: syscalls::now_ns(),
                     oom_killed: false,
-                    start_error: Some(error.clone()),
+                    start_error: Some(error.to_string()),
                     lost: false,
                 };
                 self.record_exit(&exited);
@@ -171,7 +174,9 @@ impl ShimServer {
                 // The process may have exited before it was added to the list.
                 self.reap();
             }
-            Err(error) => self.respond(index, FrameType::Error, error.as_bytes(), ConnectionState::Done),
+            Err(error) => {
+                self.respond(index, FrameType::Error, error.to_string().as_bytes(), ConnectionState::Done)
+            }
         }
     }
 }
