@@ -7,25 +7,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use preconditions::programs;
 use serde_json::Value;
 
 use crate::{transcript, wait};
 
-/// Environment variable with the path of kubectl. Default: `kubectl` on `PATH`.
-pub const VARIABLE: &str = "ORLOP_TEST_KUBECTL";
-
-/// Path of kubectl, if it is installed.
-pub fn find() -> Option<PathBuf> {
-    if let Some(named) = std::env::var_os(VARIABLE) {
-        return Some(named.into());
-    }
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join("kubectl")).find(|path| path.is_file())
-}
-
 /// kubectl, and other versions of it in the same folder, with names such as `kubectl.1.30`.
 pub fn all() -> Vec<PathBuf> {
-    let Some(first) = find() else { return Vec::new() };
+    let Some(first) = programs::kubectl() else { return Vec::new() };
     let beside = first.canonicalize().ok().and_then(|path| std::fs::read_dir(path.parent()?).ok());
     let entries = beside.into_iter().flatten().flatten().map(|entry| entry.path());
     let mut others: Vec<PathBuf> = entries.filter(|path| is_version(path)).collect();
@@ -94,7 +83,7 @@ impl Kubectl {
     /// # Errors
     /// If kubectl is not installed.
     pub fn new(kubeconfig: &Path, home: &Path) -> Result<Kubectl> {
-        let program = find().context("kubectl is not installed")?;
+        let program = programs::kubectl().context("kubectl is not installed")?;
         let (kubeconfig, home) = (kubeconfig.to_owned(), home.to_owned());
         Ok(Kubectl { program, kubeconfig, home, namespace: "default".to_owned() })
     }

@@ -1,7 +1,7 @@
 //! Library of the end-to-end tests. They start clusters with the real `orlop` binary and use them with an unmodified
 //! kubectl.
 //!
-//! Each test program runs in its own network namespace without access to the outside: see [`harness::isolate`].
+//! Each test program runs in its own network namespace without access to the outside: see [`harness::run`].
 
 pub mod binary;
 pub mod cluster;

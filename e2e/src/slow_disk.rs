@@ -204,11 +204,8 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn only_syncs_are_delayed() {
-        if !nix::unistd::geteuid().is_root() {
-            println!("needs root");
-            return;
-        }
         let folder = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "read go; sync file; echo well"]).current_dir(folder.path());

@@ -2,7 +2,6 @@
 //! validations.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode};
 use std::time::{Duration, Instant};
 
@@ -11,11 +10,12 @@ use e2e::cluster::ClusterDir;
 use e2e::kubectl::Kubectl;
 use e2e::wait::{eventually, eventually_within};
 use e2e::{harness, manifests};
-use libtest_mimic::Arguments;
 use nix::sys::signal::Signal;
+use preconditions::{CURL, KUBECTL, MOUNT, Need, PEBBLE, UNSHARE, programs};
 use serde_json::json;
 use tempfile::TempDir;
 
+const NEEDS: &[Need] = &[KUBECTL, PEBBLE, CURL, MOUNT, UNSHARE];
 const ANNOTATION: &str = "orlop.dev/acme-issuer=pebble";
 /// Timeout of an order.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -44,21 +44,7 @@ struct Pebble {
 }
 
 fn main() -> ExitCode {
-    let absent = || (!pebble_program().exists()).then(|| "needs Pebble from e2e/clients/prepare".to_owned());
-    let missing = harness::missing(true).or_else(absent);
-    if missing.is_none()
-        && let Err(error) = harness::isolate()
-    {
-        eprintln!("{error:#}");
-        return ExitCode::FAILURE;
-    }
-    let trial = harness::test_or_ignore("one_order_is_served_by_all_nodes", missing.as_deref(), test);
-    libtest_mimic::run(&Arguments::from_args(), vec![trial]).exit_code()
-}
-
-fn pebble_program() -> PathBuf {
-    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/clients");
-    std::env::var_os("ORLOP_TEST_CLIENTS").map_or(default, PathBuf::from).join("pebble/pebble")
+    harness::run_sequentially(&[("one_order_is_served_by_all_nodes", NEEDS, test)])
 }
 
 fn test() -> Result<()> {
@@ -181,7 +167,7 @@ impl Pebble {
                 "-c",
                 "mount --bind hosts /etc/hosts && exec \"$0\" -strict -config config",
             ])
-            .arg(pebble_program())
+            .arg(programs::clients_dir().join("pebble/pebble"))
             .current_dir(&folder)
             .stdout(log.try_clone()?)
             .stderr(log)

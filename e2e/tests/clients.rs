@@ -21,15 +21,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use e2e::cluster::{Cluster, ClusterDir};
+use e2e::harness::{self, Test, Threads};
 use e2e::kubectl::{self, Kubectl};
 use e2e::transcript::{self, TranscriptEnv, Version};
-use e2e::{harness, image, wait};
-use libtest_mimic::{Arguments, Trial};
+use e2e::{image, wait};
 use nix::sys::signal::Signal;
+use preconditions::programs::clients_dir;
+use preconditions::{BASH, CURL, HELM, KUBECTL, NODE, NODE_CLIENT, OPENSSL, PYTHON_CLIENTS};
 
-/// Environment variable with the folder to which `e2e/clients/prepare` downloads the clients. Default:
-/// `target/clients`.
-const VARIABLE: &str = "ORLOP_TEST_CLIENTS";
 /// Folder of the scripts and transcripts.
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
 /// Timeout of a script.
@@ -56,6 +55,9 @@ spec:
 
 /// Versions of kubectl that the transcripts do not support: their output is a mix of that of older and newer versions.
 const UNSUPPORTED_VERSIONS: [RangeInclusive<Version>; 2] = [(1, 21)..=(1, 32), (1, 34)..=(1, 36)];
+/// Reason why the transcripts of kubectl are ignored.
+const NO_KUBECTL: &str =
+    "no kubectl of version 1.20 or older, 1.33, or 1.37 or newer: run e2e/clients/prepare";
 
 struct Shared {
     dir: ClusterDir,
@@ -68,42 +70,21 @@ struct Shared {
 static SHARED: OnceLock<Result<Shared, String>> = OnceLock::new();
 
 fn main() -> ExitCode {
-    let mut arguments = Arguments::from_args();
-    arguments.test_threads = arguments.test_threads.or(Some(THREADS));
-    let missing = harness::missing(true);
-    if missing.is_none()
-        && let Err(error) = harness::isolate()
-    {
-        eprintln!("{error:#}");
-        return ExitCode::FAILURE;
-    }
-    let mut trials = kubectl_trials(missing.as_deref());
-    trials.extend(chart_trials(missing.as_deref()));
-    trials.extend(python_trials(missing.as_deref()));
-    trials.push(node_trial(missing.as_deref()));
-    trials.push(harness::test_or_ignore("kube_rs_runs_a_controller", missing.as_deref(), || {
+    let mut tests = kubectl_tests();
+    tests.extend(chart_tests());
+    tests.extend(python_tests());
+    tests.push(harness::test("node_client", &[KUBECTL, NODE, NODE_CLIENT], node_client));
+    tests.push(harness::test("kube_rs_runs_a_controller", &[KUBECTL], || {
         kube_rs::test(&shared()?.cluster.kubeconfig())
     }));
-    let conclusion = libtest_mimic::run(&arguments, trials);
+    let status = harness::run(Threads::Default(THREADS), tests);
     if let Some(Ok(shared)) = SHARED.get()
         && let Err(error) = shared.cluster.stop(Signal::SIGTERM)
     {
         eprintln!("{error:#}");
         return ExitCode::FAILURE;
     }
-    conclusion.exit_code()
-}
-
-/// Folder of the downloaded clients.
-fn clients_dir() -> PathBuf {
-    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/clients");
-    std::env::var_os(VARIABLE).map_or(default, PathBuf::from)
-}
-
-/// Reason why a test is ignored: `missing`, or that `file` does not exist.
-fn missing_or_absent(missing: Option<&str>, file: &Path) -> Option<String> {
-    let absent = || (!file.exists()).then(|| "needs e2e/clients/prepare".to_owned());
-    missing.map(str::to_owned).or_else(absent)
+    status
 }
 
 fn transcripts(folder: &str) -> Vec<PathBuf> {
@@ -118,73 +99,54 @@ fn name_of(file: &Path) -> String {
     file.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-fn kubectl_trials(missing: Option<&str>) -> Vec<Trial> {
-    let mut kubectls = match missing {
-        Some(_) => Vec::new(),
-        None => kubectl::oldest_and_newest(&[clients_dir().join("bin/kubectl")]),
-    };
+fn kubectl_tests() -> Vec<Test> {
+    let mut kubectls = kubectl::oldest_and_newest(&[clients_dir().join("bin/kubectl")]);
     kubectls.retain(|(version, _)| !UNSUPPORTED_VERSIONS.iter().any(|range| range.contains(version)));
-    let mut trials = Vec::new();
+    let mut tests = Vec::new();
     for file in transcripts("kubectl") {
         for (version, program) in kubectls.clone() {
             let name = format!("kubectl_{}_{}_{}", version.0, version.1, name_of(&file));
             let file = file.clone();
-            trials.push(harness::test_or_ignore(&name, missing, move || {
+            tests.push(harness::test(&name, &[KUBECTL, BASH, CURL, OPENSSL], move || {
                 run_transcript(&file, version, &[("kubectl", &program)])
             }));
         }
         if kubectls.is_empty() {
-            let reason = missing.unwrap_or("needs kubectl 1.20 or older, 1.33, or 1.37 or newer");
-            trials.push(harness::test_or_ignore(
-                &format!("kubectl_{}", name_of(&file)),
-                Some(reason),
-                || Ok(()),
-            ));
+            let test = harness::test(&format!("kubectl_{}", name_of(&file)), &[], || bail!(NO_KUBECTL));
+            tests.push(test.ignored(NO_KUBECTL));
         }
     }
-    trials
+    tests
 }
 
-fn chart_trials(missing: Option<&str>) -> Vec<Trial> {
-    let bin = clients_dir().join("bin");
-    let (helm, kubectl) = (bin.join("helm"), bin.join("kubectl"));
-    let missing = missing_or_absent(missing, &helm);
-    let trial = |file: PathBuf| {
-        let (helm, kubectl) = (helm.clone(), kubectl.clone());
-        harness::test_or_ignore(&format!("helm_{}", name_of(&file)), missing.as_deref(), move || {
+fn chart_tests() -> Vec<Test> {
+    let test = |file: PathBuf| {
+        harness::test(&format!("helm_{}", name_of(&file)), &[KUBECTL, HELM, BASH], move || {
+            let (helm, kubectl) = (clients_dir().join("bin/helm"), clients_dir().join("bin/kubectl"));
             run_transcript(&file, kubectl::version_of(&kubectl)?, &[("helm", &helm), ("kubectl", &kubectl)])
         })
     };
-    transcripts("helm").into_iter().map(trial).collect()
+    transcripts("helm").into_iter().map(test).collect()
 }
 
-fn python_trials(missing: Option<&str>) -> Vec<Trial> {
-    let python = clients_dir().join("python/bin/python");
-    let missing = missing_or_absent(missing, &python);
-    let scripts = ["official", "kr8s_client", "lightkube_client", "operator_kopf"];
-    let trial = |script: &'static str| {
-        let python = python.clone();
-        harness::test_or_ignore(&format!("python_{script}"), missing.as_deref(), move || {
+fn python_tests() -> [Test; 4] {
+    ["official", "kr8s_client", "lightkube_client", "operator_kopf"].map(|script| {
+        harness::test(&format!("python_{script}"), &[KUBECTL, PYTHON_CLIENTS], move || {
             let folder = Path::new(SOURCES).join("python");
-            let mut command = Command::new(python);
+            let mut command = Command::new(clients_dir().join("python/bin/python"));
             command.arg(folder.join(format!("{script}.py"))).env("PYTHONDONTWRITEBYTECODE", "1");
             run_script(command)
         })
-    };
-    scripts.into_iter().map(trial).collect()
+    })
 }
 
-fn node_trial(missing: Option<&str>) -> Trial {
-    let modules = clients_dir().join("node/node_modules");
-    let missing = missing_or_absent(missing, &modules);
-    harness::test_or_ignore("node_client", missing.as_deref(), move || {
-        // Node.js searches for modules beside the script.
-        let script = modules.with_file_name("client.mjs");
-        std::fs::copy(Path::new(SOURCES).join("node/client.mjs"), &script).context("copying the script")?;
-        let mut command = Command::new("node");
-        command.arg(script);
-        run_script(command)
-    })
+fn node_client() -> Result<()> {
+    // Node.js searches for modules beside the script.
+    let script = clients_dir().join("node/client.mjs");
+    std::fs::copy(Path::new(SOURCES).join("node/client.mjs"), &script).context("copying the script")?;
+    let mut command = Command::new("node");
+    command.arg(script);
+    run_script(command)
 }
 
 fn shared() -> Result<&'static Shared> {

@@ -42,12 +42,12 @@ use std::sync::OnceLock;
 
 use anyhow::{Result, anyhow};
 use e2e::cluster::{Cluster, ClusterDir};
-use e2e::harness;
+use e2e::harness::{self, Threads};
 use e2e::kubectl::Kubectl;
 use e2e::leak_check::HostResources;
 use e2e::raw_client::RawClient;
-use libtest_mimic::Arguments;
 use nix::sys::signal::Signal;
+use preconditions::{KUBECTL, LOOP_DEVICES, LOSETUP};
 
 /// Clients and cluster for a test.
 pub struct TestContext {
@@ -72,20 +72,11 @@ struct Shared {
 static SHARED: OnceLock<Result<Shared, String>> = OnceLock::new();
 
 fn main() -> ExitCode {
-    let arguments = Arguments::from_args();
-    let missing = harness::missing(true);
-    if missing.is_none()
-        && let Err(error) = harness::isolate()
-    {
-        eprintln!("{error:#}");
-        return ExitCode::FAILURE;
-    }
     let tests = [
         objects::TESTS,
         output::TESTS,
         deletion::TESTS,
         pods::TESTS,
-        volume_mounts::TESTS,
         workloads::TESTS,
         network::TESTS,
         network_policy::TESTS,
@@ -96,17 +87,19 @@ fn main() -> ExitCode {
         bad_input::TESTS,
         custom_resources::TESTS,
     ];
-    let trials = tests.into_iter().flatten().map(|(name, test)| {
-        harness::test_or_ignore(name, missing.as_deref(), move || run_in_namespace(name, *test))
-    });
-    let conclusion = libtest_mimic::run(&arguments, trials.collect());
+    let tests = tests.into_iter().flatten().map(|test| (test, &[KUBECTL][..]));
+    let with_volumes = volume_mounts::TESTS.iter().map(|test| (test, &[KUBECTL, LOOP_DEVICES, LOSETUP][..]));
+    let tests = with_volumes
+        .chain(tests)
+        .map(|((name, test), needs)| harness::test(name, needs, move || run_in_namespace(name, *test)));
+    let status = harness::run(Threads::PerCore, tests);
     if let Some(Ok(shared)) = SHARED.get()
         && let Err(error) = shared.stop()
     {
         eprintln!("{error:#}");
         return ExitCode::FAILURE;
     }
-    conclusion.exit_code()
+    status
 }
 
 fn shared() -> Result<&'static Shared> {

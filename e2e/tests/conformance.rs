@@ -5,17 +5,17 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
 use e2e::{binary, harness};
-use libtest_mimic::Arguments;
+use preconditions::GO;
+use preconditions::harness::Threads;
 
 fn main() -> ExitCode {
-    let has_go = Command::new("go").arg("version").output().is_ok_and(|output| output.status.success());
-    let reason = if has_go { "slow: run it with --ignored" } else { "needs Go" };
-    let test = harness::test_or_ignore("conformance_suite_passes", Some(reason), || {
+    let test = harness::test("conformance_suite_passes", &[GO], || {
         run_script("build", None)?;
         run_script("images", None)?;
         run_script("run", Some(binary::path()?))
     });
-    libtest_mimic::run(&Arguments::from_args(), vec![test]).exit_code()
+    // The build needs the network. The script `run` creates a network namespace for the cluster.
+    preconditions::harness::run(Threads::One, [test.ignored("long tier")])
 }
 
 fn run_script(name: &str, argument: Option<&Path>) -> Result<()> {

@@ -17,6 +17,7 @@ use e2e::kubectl::Kubectl;
 use e2e::wait::eventually;
 use e2e::{binary, harness};
 use nix::sys::signal::Signal;
+use preconditions::{KUBECTL, TAR};
 use serde_json::Value;
 
 /// Data of each release: see its README.
@@ -29,10 +30,10 @@ const OBSOLETE: [&str; 2] = ["v1beta1.metrics.k8s.io", "system:aggregated-metric
 
 fn main() -> ExitCode {
     harness::run_sequentially(&[
-        ("data_of_each_release_is_served", false, release_data),
-        ("backup_of_each_release_is_restored", false, release_backups),
-        ("manifests_are_applied_and_pruned", true, manifests),
-        ("several_servers_apply_the_same_manifests", true, manifests_of_several_servers),
+        ("data_of_each_release_is_served", &[TAR], release_data),
+        ("backup_of_each_release_is_restored", &[], release_backups),
+        ("manifests_are_applied_and_pruned", &[KUBECTL], manifests),
+        ("several_servers_apply_the_same_manifests", &[KUBECTL], manifests_of_several_servers),
     ])
 }
 

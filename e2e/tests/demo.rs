@@ -5,19 +5,9 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::{Result, ensure};
 use e2e::leak_check::HostResources;
 use e2e::{binary, harness};
-use libtest_mimic::Arguments;
 
 fn main() -> ExitCode {
-    let arguments = Arguments::from_args();
-    let missing = harness::missing(false);
-    if missing.is_none()
-        && let Err(error) = harness::isolate()
-    {
-        eprintln!("{error:#}");
-        return ExitCode::FAILURE;
-    }
-    let tests = vec![harness::test_or_ignore("demo_succeeds", missing.as_deref(), demo)];
-    libtest_mimic::run(&arguments, tests).exit_code()
+    harness::run_sequentially(&[("demo_succeeds", &[], demo)])
 }
 
 fn demo() -> Result<()> {

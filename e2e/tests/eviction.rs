@@ -10,11 +10,12 @@ use e2e::kubectl::Kubectl;
 use e2e::wait::eventually;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
+use preconditions::KUBECTL;
 
 const DISK_PRESSURE: &str = r#"{.status.conditions[?(@.type=="DiskPressure")].status}"#;
 
 fn main() -> ExitCode {
-    harness::run_sequentially(&[("pods_that_write_too_much_are_evicted", true, evicts)])
+    harness::run_sequentially(&[("pods_that_write_too_much_are_evicted", &[KUBECTL], evicts)])
 }
 
 /// Returns a pod that writes a file. It has an `emptyDir` at `/scratch`.

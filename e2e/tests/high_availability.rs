@@ -39,14 +39,14 @@ const MAX_ATTEMPTS: usize = 5;
 
 fn main() -> ExitCode {
     harness::run_sequentially(&[
-        ("no_write_is_lost_if_servers_are_killed", false, killed),
-        ("paused_servers_cause_no_stale_reads", false, paused),
-        ("network_partitions_cause_no_stale_reads", false, partitioned),
-        ("rolling_restart_fails_no_request", false, rolling),
-        ("server_is_replaced", false, replaced),
-        ("last_server_forces_new_cluster", false, force_new_cluster),
-        ("cluster_works_while_one_disk_is_full", false, full_disk),
-        ("leader_with_slow_disk_transfers_leadership", false, slow_disk),
+        ("no_write_is_lost_if_servers_are_killed", &[], killed),
+        ("paused_servers_cause_no_stale_reads", &[], paused),
+        ("network_partitions_cause_no_stale_reads", &[], partitioned),
+        ("rolling_restart_fails_no_request", &[], rolling),
+        ("server_is_replaced", &[], replaced),
+        ("last_server_forces_new_cluster", &[], force_new_cluster),
+        ("cluster_works_while_one_disk_is_full", &[], full_disk),
+        ("leader_with_slow_disk_transfers_leadership", &[], slow_disk),
     ])
 }
 

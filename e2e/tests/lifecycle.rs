@@ -29,6 +29,7 @@ use e2e::manifests;
 use e2e::wait::eventually;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use preconditions::{KUBECTL, LOOP_DEVICES, UNSHARE};
 use serde_json::{Value, json};
 
 /// Number of times that a cluster is killed during writes.
@@ -37,25 +38,33 @@ const WRITERS: usize = 4;
 
 fn main() -> ExitCode {
     harness::run_sequentially(&[
-        ("stopped_cluster_resumes", true, stopped),
-        ("killed_cluster_resumes", true, killed),
-        ("containers_keep_running_if_agent_is_killed", true, agent_killed),
-        ("containers_stop_with_their_grace_period", true, stopped_gracefully),
-        ("local_volume_survives_kills", true, local_volumes::data_survives_kills),
+        ("stopped_cluster_resumes", &[KUBECTL], stopped),
+        ("killed_cluster_resumes", &[KUBECTL], killed),
+        ("containers_keep_running_if_agent_is_killed", &[KUBECTL], agent_killed),
+        ("containers_stop_with_their_grace_period", &[KUBECTL], stopped_gracefully),
+        ("local_volume_survives_kills", &[KUBECTL, LOOP_DEVICES], local_volumes::data_survives_kills),
         (
             "local_volume_is_limited_expanded_copied_and_deleted",
-            true,
+            &[KUBECTL, LOOP_DEVICES],
             local_volumes::limited_expanded_copied_and_deleted,
         ),
-        ("local_volume_is_restored_from_a_snapshot", true, local_volumes::restored_from_a_snapshot),
-        ("volume_is_moved_backed_up_and_restored", true, backups::moved_backed_up_and_restored),
-        ("first_process_of_a_container_reaps_orphans", false, first_process),
-        ("several_servers_on_one_host", true, several_servers),
-        ("no_acknowledged_write_is_lost", false, killed_under_writes),
-        ("second_instance_is_rejected", false, second_instance),
-        ("port_in_use_is_rejected", false, port_in_use),
-        ("non_root_user_is_rejected", false, not_root),
-        ("invalid_data_directory_is_rejected", false, invalid_directory),
+        (
+            "local_volume_is_restored_from_a_snapshot",
+            &[KUBECTL, LOOP_DEVICES],
+            local_volumes::restored_from_a_snapshot,
+        ),
+        (
+            "volume_is_moved_backed_up_and_restored",
+            &[KUBECTL, LOOP_DEVICES],
+            backups::moved_backed_up_and_restored,
+        ),
+        ("first_process_of_a_container_reaps_orphans", &[UNSHARE], first_process),
+        ("several_servers_on_one_host", &[KUBECTL], several_servers),
+        ("no_acknowledged_write_is_lost", &[], killed_under_writes),
+        ("second_instance_is_rejected", &[], second_instance),
+        ("port_in_use_is_rejected", &[], port_in_use),
+        ("non_root_user_is_rejected", &[], not_root),
+        ("invalid_data_directory_is_rejected", &[], invalid_directory),
     ])
 }
 

@@ -13,6 +13,7 @@ use e2e::wait::eventually;
 use e2e::{harness, manifests, netns};
 use hostnet::links::Netlink;
 use nix::sys::signal::Signal;
+use preconditions::KUBECTL;
 
 const NODES: [usize; 3] = [1, 2, 3];
 /// Address of the host in the network of the nodes.
@@ -37,7 +38,7 @@ spec: {gatewayClassName: orlop, listeners: [{name: http, protocol: HTTP, port: 8
 ";
 
 fn main() -> ExitCode {
-    harness::run_sequentially(&[("load_balancers_are_reachable_from_the_host", true, load_balancers)])
+    harness::run_sequentially(&[("load_balancers_are_reachable_from_the_host", &[KUBECTL], load_balancers)])
 }
 
 fn load_balancers() -> Result<()> {

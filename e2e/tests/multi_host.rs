@@ -20,15 +20,16 @@ use e2e::manifests;
 use e2e::multi_host::{PORT, TestHosts};
 use e2e::wait::eventually;
 use nix::sys::signal::Signal;
+use preconditions::KUBECTL;
 
 fn main() -> ExitCode {
     harness::run_sequentially(&[
-        ("hosts_become_nodes", true, join_nodes),
-        ("host_shutdown_ends_the_pods", true, host_shutdown),
-        ("network_policy_survives_the_agent", true, network_policy),
-        ("invalid_joins_are_rejected", false, invalid_joins),
-        ("backup_is_restored_to_a_new_cluster", true, backup),
-        ("key_rotation_interrupts_no_client", true, keys),
+        ("hosts_become_nodes", &[KUBECTL], join_nodes),
+        ("host_shutdown_ends_the_pods", &[KUBECTL], host_shutdown),
+        ("network_policy_survives_the_agent", &[KUBECTL], network_policy),
+        ("invalid_joins_are_rejected", &[], invalid_joins),
+        ("backup_is_restored_to_a_new_cluster", &[KUBECTL], backup),
+        ("key_rotation_interrupts_no_client", &[KUBECTL], keys),
     ])
 }
 

@@ -12,13 +12,14 @@ mod vxlan;
 
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use hostnet::netns;
 use hostnet::ruleset_monitor::RulesetMonitor;
-use libtest_mimic::{Arguments, Failed, Trial};
 use nodes::{DNS, TestNodes, exchange, fetch};
+use preconditions::harness::{self, Failed, Threads};
+use preconditions::{BR_NETFILTER, IP, NF_TABLES, Need, ROOT};
 
 /// Setting that sends the frames of bridges through the chains for IP packets. It is missing without the module
 /// `br_netfilter`.
@@ -42,53 +43,33 @@ const IPTABLES: &[&str] = &["iptables-nft-restore"];
 const IPTABLES_LEGACY: &[&str] = &["iptables-legacy-restore"];
 const NFT: &[&str] = &["nft", "-f", "-"];
 
-fn main() {
-    let mut arguments = Arguments::from_args();
-    // All tests use the network namespace of this program.
-    arguments.test_threads = Some(1);
-    let root = nix::unistd::geteuid().is_root();
-    if root {
-        e2e::netns::isolate().unwrap();
-    }
-    let firewall = |name: &str, program: &'static [&'static str], rules, bridged_frames| {
-        let missing = match (root, is_installed(program[0])) {
-            (false, _) => Some("needs root".to_owned()),
-            (_, false) => Some(format!("needs {}", program[0])),
-            _ => None,
-        };
-        let test = move || beside_firewall(Firewall { program, rules }, bridged_frames);
-        Trial::test(name, test).with_ignored_flag(missing.is_some()).with_kind(missing.unwrap_or_default())
+fn main() -> ExitCode {
+    let test = |name: &str, needs: &[Need], run: fn() -> Result<(), Failed>| {
+        harness::Test::new(name, &[&[ROOT, NF_TABLES], needs].concat(), run)
     };
-    let kind = if root { "" } else { "needs root" };
+    let firewall = |name: &str, program: &'static [&'static str], rules, bridged_frames| {
+        let mut needs = vec![ROOT, NF_TABLES];
+        needs.push(if program == NFT { preconditions::NFT } else { preconditions::IPTABLES });
+        needs.extend(Some(BR_NETFILTER).filter(|_| bridged_frames));
+        harness::Test::new(name, &needs, move || beside_firewall(Firewall { program, rules }, bridged_frames))
+    };
     let mut tests = vec![
-        Trial::test("packets_pass_without_other_firewalls", || {
+        test("packets_pass_without_other_firewalls", &[], || {
             set_bridged_frames(false)?;
             check_all(&TestNodes::create()?)
-        })
-        .with_kind(kind)
-        .with_ignored_flag(!root),
-        Trial::test("pod_cannot_send_from_other_addresses", forged_sources)
-            .with_kind(kind)
-            .with_ignored_flag(!root),
-        Trial::test("pods_stay_connected_when_the_agent_is_upgraded", upgraded_agent)
-            .with_kind(kind)
-            .with_ignored_flag(!root),
+        }),
+        test("pod_cannot_send_from_other_addresses", &[], forged_sources),
+        test("pods_stay_connected_when_the_agent_is_upgraded", &[IP], upgraded_agent),
         firewall("packets_pass_beside_docker", IPTABLES, DOCKER, false),
         firewall("packets_pass_beside_docker_with_br_netfilter", IPTABLES, DOCKER, true),
         firewall("packets_pass_beside_docker_with_ip_tables", IPTABLES_LEGACY, DOCKER, true),
         firewall("packets_pass_beside_ufw", IPTABLES, UFW, true),
         firewall("packets_pass_beside_firewalld", NFT, FIREWALLD, true),
     ];
-    let missing = if root { (!is_installed("nft")).then_some("nft") } else { Some("root") };
-    let kind = missing.map(|missing| format!("needs {missing}")).unwrap_or_default();
-    for (name, test) in [policies::TESTS, vxlan::TESTS].concat() {
-        tests.push(Trial::test(name, test).with_kind(&kind).with_ignored_flag(missing.is_some()));
-    }
-    libtest_mimic::run(&arguments, tests).exit();
-}
-
-fn is_installed(program: &str) -> bool {
-    Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok()
+    tests.extend(policies::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT], *run)));
+    tests.extend(vxlan::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT, IP], *run)));
+    // All tests use the network namespace of this program.
+    e2e::harness::run(Threads::One, tests)
 }
 
 /// Sets whether the frames of this namespace's bridges pass the chains for IP packets.

@@ -16,9 +16,10 @@ use e2e::manifests;
 use e2e::multi_host::{PORT, Process, TestHosts};
 use e2e::wait::eventually;
 use nix::sys::signal::Signal;
+use preconditions::KUBECTL;
 
 fn main() -> ExitCode {
-    harness::run_sequentially(&[("components_run_as_separate_processes", true, separate_processes)])
+    harness::run_sequentially(&[("components_run_as_separate_processes", &[KUBECTL], separate_processes)])
 }
 
 /// Starts a component on a host, with a kubeconfig for its own user.

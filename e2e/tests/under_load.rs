@@ -18,8 +18,8 @@ mod workload;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use e2e::harness::{self, test_or_ignore};
-use libtest_mimic::Arguments;
+use e2e::harness::{self, Threads};
+use preconditions::KUBECTL;
 
 use disruptions::Counts;
 
@@ -28,31 +28,23 @@ fn main() -> Result<ExitCode> {
     match std::env::args().nth(1).as_deref() {
         Some("maps") => print!("{}", std::fs::read_to_string("/proc/self/maps")?),
         Some("serve") => backend::serve()?,
-        _ => return run_tests(),
+        _ => return Ok(run_tests()),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn run_tests() -> Result<ExitCode> {
-    let mut arguments = Arguments::from_args();
-    arguments.test_threads = Some(1);
-    let missing = harness::missing(true);
-    if missing.is_none() {
-        harness::isolate()?;
-    }
-    let missing = missing.as_deref();
-    let measurement = missing.or(Some("measurement: run it with --ignored"));
-    let tests = vec![
-        test_or_ignore("ingress_survives_each_disruption", measurement, || {
+fn run_tests() -> ExitCode {
+    let tests = [
+        harness::test("ingress_survives_each_disruption", &[KUBECTL], || {
             disruptions::through_ingress(100, Counts { rollouts: 1, drains: 1, reloads: 1, crashes: 1 })
         }),
-        test_or_ignore("ingress_survives_many_disruptions", measurement, || {
+        harness::test("ingress_survives_many_disruptions", &[KUBECTL], || {
             disruptions::through_ingress(1000, Counts { rollouts: 50, drains: 10, reloads: 10, crashes: 3 })
         }),
-        test_or_ignore("service_survives_draining_all_nodes", measurement, || {
+        harness::test("service_survives_draining_all_nodes", &[KUBECTL], || {
             disruptions::through_service(1000)
         }),
-        test_or_ignore("replicas_settle_after_a_load_step", measurement, autoscaling::load_step),
+        harness::test("replicas_settle_after_a_load_step", &[KUBECTL], autoscaling::load_step),
     ];
-    Ok(libtest_mimic::run(&arguments, tests).exit_code())
+    harness::run(Threads::One, tests.map(|test| test.ignored("long tier")))
 }

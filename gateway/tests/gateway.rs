@@ -19,8 +19,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use hostnet::links::Netlink;
-use libtest_mimic::{Arguments, Trial};
 use nix::sched::{CloneFlags, unshare};
+use preconditions::ROOT;
+use preconditions::harness::{self, Test, Threads};
 
 macro_rules! trials {
     ($($test:path),* $(,)?) => { vec![$(trial(stringify!($test), $test)),*] };
@@ -62,10 +63,10 @@ fn main() -> ExitCode {
         overload::connections_of_one_client_do_not_lock_out_others,
         overload::streams_of_one_client_do_not_lock_out_others,
     ];
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    harness::run(Threads::PerCore, trials)
 }
 
-fn trial<F: Future<Output = ()> + 'static>(name: &str, test: fn() -> F) -> Trial {
+fn trial<F: Future<Output = ()> + 'static>(name: &str, test: fn() -> F) -> Test {
     let run = move || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -73,10 +74,9 @@ fn trial<F: Future<Output = ()> + 'static>(name: &str, test: fn() -> F) -> Trial
             tokio::time::timeout(Duration::from_secs(180), test()).await.expect("the test hangs");
         });
     };
-    let is_root = nix::unistd::geteuid().is_root();
-    Trial::test(name, move || std::thread::spawn(run).join().map_err(|_| "the test has panicked".into()))
-        .with_kind(if is_root { "" } else { "needs root" })
-        .with_ignored_flag(!is_root)
+    Test::new(name, &[ROOT], move || {
+        std::thread::spawn(run).join().map_err(|_| "the test has panicked".into())
+    })
 }
 
 fn release_memory() {

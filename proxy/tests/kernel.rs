@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +16,9 @@ use hickory_server::proto::rr::{Name, RData, Record, RecordType, rdata};
 use hostnet::links::Netlink;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use libtest_mimic::{Arguments, Failed, Trial};
 use nix::sched::{CloneFlags, unshare};
+use preconditions::harness::{self, Failed, Test, Threads};
+use preconditions::{NF_TABLES, NFT, ROOT};
 use proxy::{ClusterCidrs, Proxier};
 use proxy_core::services::{
     AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity,
@@ -31,14 +32,10 @@ const POD_A: Ipv4Addr = Ipv4Addr::new(10, 244, 0, 2);
 const POD_B: Ipv4Addr = Ipv4Addr::new(10, 244, 0, 3);
 const ANY: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
 
-fn main() {
-    let arguments = Arguments::from_args();
-    let root = nix::unistd::geteuid().is_root();
+fn main() -> ExitCode {
     let trial = |name: &str, test: fn(Node) -> Result<(), Failed>| {
-        let run = move || run_in_namespace(test);
-        Trial::test(name, run).with_kind(if root { "" } else { "needs root" }).with_ignored_flag(!root)
+        Test::new(name, &[ROOT, NF_TABLES], move || run_in_namespace(test))
     };
-    let has_nft = Command::new("nft").arg("--version").output().is_ok();
     let tests = vec![
         trial("service_ip_balances_over_all_backends", service_ip_balances),
         trial("client_stays_with_its_backend_until_it_is_removed", client_ip_affinity),
@@ -51,14 +48,12 @@ fn main() {
             udp_backend_change(node, true)
         }),
         trial("lost_table_is_rebuilt_after_failed_change", rebuilds_lost_table),
-        trial("nft_lists_the_rules", nft_lists_rules)
-            .with_kind(if root && has_nft { "" } else { "needs root and nft" })
-            .with_ignored_flag(!root || !has_nft),
+        Test::new("nft_lists_the_rules", &[ROOT, NF_TABLES, NFT], || run_in_namespace(nft_lists_rules)),
         trial("check_detects_lost_table", check_detects_lost_table),
         trial("remove_deletes_the_rules", remove_deletes_rules),
         trial("dns_resolves_cluster_names_and_forwards_others", dns_queries),
     ];
-    libtest_mimic::run(&arguments, tests).exit();
+    harness::run(Threads::PerCore, tests)
 }
 
 /// Node with two pod IPs on its loopback device.

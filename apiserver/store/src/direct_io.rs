@@ -185,11 +185,12 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs direct I/O"]
     fn synced_data_is_in_file_followed_by_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let capacity = 3 << 20;
         let path = reserved(dir.path(), capacity);
-        let Some(mut file) = DirectFile::open(&path, capacity, 0).unwrap() else { return };
+        let mut file = DirectFile::open(&path, capacity, 0).unwrap().unwrap();
         let mut expected = Vec::new();
         let sizes = [64, 400, 1, 4095, 4096, 4097, 30_000, 0, 300_000, 8, 1 << 20, 70_000, 5];
         for (place, size) in sizes.into_iter().enumerate() {
@@ -210,11 +211,12 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs direct I/O"]
     fn zeros_are_written_in_advance_up_to_capacity() {
         let dir = tempfile::tempdir().unwrap();
         let capacity = ZERO_FILL_BYTES + ZERO_FILL_BYTES / 2;
         let path = reserved(dir.path(), capacity);
-        let Some(mut file) = DirectFile::open(&path, capacity, 0).unwrap() else { return };
+        let mut file = DirectFile::open(&path, capacity, 0).unwrap().unwrap();
         assert_eq!(file.filled, BLOCK as u64);
         file.append(&[1; BLOCK]);
         file.sync().unwrap();

@@ -15,12 +15,7 @@ use crate::webhooks::{Webhook, patch};
 
 /// Returns the path of kubectl.
 fn kubectl() -> PathBuf {
-    let configured = std::env::var_os("ORLOP_TEST_KUBECTL").map(PathBuf::from);
-    let on_path = || {
-        let path = std::env::var_os("PATH")?;
-        std::env::split_paths(&path).map(|dir| dir.join("kubectl")).find(|file| file.is_file())
-    };
-    configured.or_else(on_path).expect("kubectl was found when the tests were built")
+    preconditions::programs::kubectl().expect("kubectl is installed")
 }
 
 struct Kubectl<'a> {
@@ -71,7 +66,7 @@ impl<'a> Kubectl<'a> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(has_kubectl), ignore = "needs kubectl on PATH or in ORLOP_TEST_KUBECTL")]
+#[ignore = "needs kubectl"]
 async fn kubectl_creates_reads_applies_and_deletes() {
     let cluster = Cluster::start().await;
     let kubectl = Kubectl::new(kubectl(), &cluster);
@@ -105,7 +100,7 @@ async fn kubectl_creates_reads_applies_and_deletes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(has_kubectl), ignore = "needs kubectl on PATH or in ORLOP_TEST_KUBECTL")]
+#[ignore = "needs kubectl"]
 async fn kubectl_shows_webhook_results() {
     let cluster = Cluster::start().await;
     let kubectl = Kubectl::new(kubectl(), &cluster);
@@ -145,7 +140,7 @@ async fn kubectl_shows_webhook_results() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(has_kubectl), ignore = "needs kubectl on PATH or in ORLOP_TEST_KUBECTL")]
+#[ignore = "needs kubectl"]
 async fn kubectl_exec_and_logs_work() {
     let cluster = crate::support::cluster_with_pod().await;
     let _agent = Agent::start(&cluster, "node-1").await;

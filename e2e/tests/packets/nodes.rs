@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, netns};
-use libtest_mimic::Failed;
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use network::{ExistingPod, PodNetlink, PodNetwork, PodRoute, firewall_exceptions};
 use nix::sched::CloneFlags;
+use preconditions::harness::Failed;
 use proxy::{ClusterCidrs, Proxier};
 use proxy_core::services::{Backend, BackendPool, Frontend, Protocol, ServiceRules};
 use tempfile::TempDir;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client_core::object::ObjectKey;
 use hostnet::netns;
-use libtest_mimic::Failed;
+use preconditions::harness::Failed;
 use proxy::network_policy::{LocalPod, PolicyFilter};
 use proxy_core::network_policy::PolicyInput;
 use serde_json::{Value, from_value, json};

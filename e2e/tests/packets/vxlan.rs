@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hostnet::{Ipv4Net, netns};
-use libtest_mimic::Failed;
 use network::{PodNetlink, PodNetwork, PodRoute};
 use nix::sched::CloneFlags;
+use preconditions::harness::Failed;
 use tempfile::TempDir;
 
 use crate::Test;

@@ -239,6 +239,7 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "needs e2fsck"]
     fn new_file_systems_are_consistent() {
         for (mib, usable) in [(16, 16), (128, 128), (131, 128), (132, 132), (1024, 1024), (17_000, 17_000)] {
             assert_eq!(check(formatted(mib).path(), &[]), usable);
@@ -246,11 +247,13 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "needs e2fsck"]
     fn backups_of_superblock_and_descriptors_are_usable() {
         check(formatted(17_000).path(), &["-b", "32768", "-B", "4096"]);
     }
 
     #[test]
+    #[ignore = "needs e2fsck"]
     fn grown_file_systems_are_consistent() {
         let image = formatted(16);
         // 8192 MiB is where the second block of descriptors begins.
@@ -262,6 +265,7 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "needs e2fsck"]
     fn interrupted_growth_is_completed() {
         let image = formatted(20);
         let superblock = read_superblock(image.as_file()).unwrap();

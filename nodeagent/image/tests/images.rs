@@ -19,6 +19,8 @@ use std::sync::Arc;
 use cri::Image;
 use image::*;
 use jiff::Timestamp;
+use preconditions::ROOT;
+use preconditions::harness::{self, Test, Threads};
 use serde_json::{Value, json};
 use sha2::Digest;
 
@@ -50,29 +52,13 @@ const TESTS: &[(&str, fn())] = &[
 ];
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    if args.iter().any(|arg| arg == "--list") {
-        TESTS.iter().for_each(|(name, _)| println!("{name}: test"));
-        return ExitCode::SUCCESS;
-    }
-    let name_filter = args.iter().find(|arg| !arg.starts_with('-'));
-    let root = rustix::process::geteuid().is_root();
-    println!("\nrunning {} tests", TESTS.len());
-    let (mut passed, mut failed, mut ignored) = (0, 0, 0);
-    for (name, test) in TESTS
-        .iter()
-        .filter(|(name, _)| name_filter.is_none_or(|name_filter| name.contains(name_filter.as_str())))
-    {
-        let (result, count) = match root {
-            false => ("ignored, needs root", &mut ignored),
-            true if std::panic::catch_unwind(test).is_ok() => ("ok", &mut passed),
-            true => ("FAILED", &mut failed),
-        };
-        *count += 1;
-        println!("test {name} ... {result}");
-    }
-    println!("\ntest result: {passed} passed; {failed} failed; {ignored} ignored\n");
-    ExitCode::from(u8::from(failed > 0))
+    let test = |&(name, test): &(&str, fn())| {
+        Test::new(name, &[ROOT], move || {
+            test();
+            Ok(())
+        })
+    };
+    harness::run(Threads::One, TESTS.iter().map(test))
 }
 
 fn digest_of(bytes: &[u8]) -> String {

@@ -27,6 +27,9 @@ mod workload;
 
 use std::process::ExitCode;
 
+use preconditions::USER_NAMESPACES;
+use preconditions::harness::{self, Threads};
+
 fn main() -> ExitCode {
     if let Some(code) = runtime::shim::dispatch() {
         return code;
@@ -35,43 +38,15 @@ fn main() -> ExitCode {
     if args.first().is_some_and(|arg| arg == "workload") {
         return workload::run(&args[1..]);
     }
-    let tests: Vec<_> =
-        [cases::all(), devices::all(), limits::all(), attacks::all(), userns::all(), rootfs::all()]
-            .into_iter()
-            .flatten()
-            .collect();
-    if args.iter().any(|arg| arg == "--list") {
-        tests.iter().for_each(|(name, _)| println!("{name}: test"));
-        return ExitCode::SUCCESS;
-    }
-    let name_filter = args.iter().find(|arg| !arg.starts_with('-'));
-    let selected: Vec<_> = tests
+    let groups = [
+        (cases::all(), &[][..]),
+        (limits::all(), &[]),
+        (attacks::all(), &[]),
+        (userns::all(), &[USER_NAMESPACES]),
+        (rootfs::all(), &[USER_NAMESPACES]),
+    ];
+    let tests = groups
         .into_iter()
-        .filter(|(name, _)| name_filter.is_none_or(|name_filter| name.contains(name_filter.as_str())))
-        .collect();
-    println!("\nrunning {} tests", selected.len());
-    let missing_requirement = fixture::missing_requirement();
-    let (mut passed, mut failed, mut ignored) = (0, 0, 0);
-    for (name, test) in selected {
-        if let Some(reason) = &missing_requirement {
-            println!("test {name} ... ignored, {reason}");
-            ignored += 1;
-            continue;
-        }
-        match fixture::run(test) {
-            Ok(()) => {
-                println!("test {name} ... ok");
-                passed += 1;
-            }
-            Err(error) => {
-                println!("test {name} ... FAILED\n    {error}");
-                failed += 1;
-            }
-        }
-    }
-    let result = if failed == 0 { "ok" } else { "FAILED" };
-    println!(
-        "\ntest result: {result}. {passed} passed; {failed} failed; {ignored} ignored; 0 measured; 0 filtered out\n"
-    );
-    ExitCode::from(u8::from(failed > 0))
+        .flat_map(|(tests, needs)| tests.into_iter().map(move |(name, run)| fixture::test(name, needs, run)));
+    harness::run(Threads::One, tests.chain(devices::all()))
 }

@@ -61,7 +61,7 @@ fn measure(nodes: usize, name: &str, spec: &Value) {
 }
 
 #[test]
-#[ignore = "a measurement, for release builds"]
+#[ignore = "long tier"]
 fn decisions_per_second() {
     measure_all(1000);
     measure_all(5000);

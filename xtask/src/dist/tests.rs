@@ -35,12 +35,14 @@ fn gunzip(content: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs readelf"]
 fn packages_are_reproducible() {
     let release = release();
     assert!(packages(&release).unwrap() == packages(&release).unwrap());
 }
 
 #[test]
+#[ignore = "needs readelf"]
 fn archive_contains_executable_units_and_examples() {
     let release = release();
     let files = files(&tar(&archive_entries(&release, "orlop-1").unwrap(), release.time).unwrap());
@@ -50,6 +52,7 @@ fn archive_contains_executable_units_and_examples() {
 }
 
 #[test]
+#[ignore = "needs readelf"]
 fn debian_package_has_control_and_data() {
     let package = deb::package(&release()).unwrap();
     let mut rest = package.strip_prefix(b"!<arch>\n").unwrap();
@@ -71,6 +74,7 @@ fn debian_package_has_control_and_data() {
 }
 
 #[test]
+#[ignore = "needs readelf"]
 fn image_has_matching_digests_and_libraries() {
     let files_of_archive = files(&image::archive(&release()).unwrap());
     for (path, (_, content)) in &files_of_archive {

@@ -159,9 +159,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, loop devices"]
     fn volumes_are_copied_at_one_point_in_time() {
         let fixtures = [Fixture::new(Content::Ext4, 64), Fixture::new(Content::Ext4, 64)];
-        let [Some(first), Some(second)] = &fixtures else { return };
+        let [first, second] = &fixtures;
         let mut logs = [first, second].map(|fixture| {
             fixture.mount();
             File::create(fixture.mount_point.join("log")).unwrap()
@@ -192,8 +193,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, loop devices"]
     fn timeout_thaws_and_leaves_no_file() {
-        let Some(fixture) = Fixture::new(Content::Ext4, 64) else { return };
+        let fixture = Fixture::new(Content::Ext4, 64);
         fixture.mount();
         // No machine copies this much in a millisecond.
         fixture.fill("large");
@@ -210,8 +212,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, loop devices"]
     fn stop_thaws_and_fails_the_snapshot() {
-        let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+        let fixture = Fixture::new(Content::Ext4, 16);
         fixture.mount();
         let freezer = Freezer::default();
         let root = File::open(&fixture.mount_point).unwrap().into();
@@ -226,8 +229,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, loop devices"]
     fn recovery_thaws_only_after_an_interrupted_snapshot() {
-        let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+        let fixture = Fixture::new(Content::Ext4, 16);
         fixture.mount();
         let frozen = Frozen::new(File::open(&fixture.mount_point).unwrap().into()).unwrap();
         recover(fixture.node_dir.path()).unwrap();
@@ -239,8 +243,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, loop devices"]
     fn block_volume_must_not_be_in_use() {
-        let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
+        let fixture = Fixture::new(Content::Block, 16);
         fs::write(fixture.volume.attach_block().unwrap(), "sector").unwrap();
         let snapshots = [snapshot_of(&fixture)];
         assert_eq!(

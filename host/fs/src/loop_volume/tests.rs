@@ -18,11 +18,7 @@ pub(super) struct Fixture {
 }
 
 impl Fixture {
-    pub fn new(content: Content, mib: u64) -> Option<Self> {
-        if File::open("/dev/loop-control").is_err() {
-            eprintln!("skipped: needs root and loop devices");
-            return None;
-        }
+    pub fn new(content: Content, mib: u64) -> Self {
         // Mounts are private to this thread, so that no mount namespace that another test creates gets a copy.
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
         nix::mount::mount(
@@ -38,7 +34,7 @@ impl Fixture {
         fs::create_dir(&mount_point).unwrap();
         let volume = LoopVolume::new(node_dir.path(), "pvc-1", content).unwrap();
         volume.create(mib * MIB, &IDENTITY).unwrap();
-        Some(Self { volume, mount_point, node_dir })
+        Self { volume, mount_point, node_dir }
     }
 
     pub fn mount(&self) {
@@ -73,8 +69,9 @@ impl Drop for Fixture {
 }
 
 #[test]
+#[ignore = "needs root, loop devices, e2fsck"]
 fn file_system_is_limited_to_its_size_and_grows_between_mounts() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 32) else { return };
+    let fixture = Fixture::new(Content::Ext4, 32);
     fixture.mount();
     fixture.mount();
     assert_eq!(fs::read_dir(&fixture.mount_point).unwrap().count(), 0);
@@ -94,9 +91,10 @@ fn file_system_is_limited_to_its_size_and_grows_between_mounts() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices, e2fsck"]
 fn mounted_file_system_grows_if_the_kernel_permits_it() {
     const CAP_SYS_RESOURCE: u32 = 24;
-    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let fixture = Fixture::new(Content::Ext4, 16);
     let is_permitted =
         rustix::thread::capabilities(None).unwrap().effective.bits() & (1 << CAP_SYS_RESOURCE) != 0;
     fixture.mount();
@@ -114,8 +112,9 @@ fn mounted_file_system_grows_if_the_kernel_permits_it() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices, e2fsck"]
 fn synced_data_survives_a_power_failure() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
     let mut file = File::create(fixture.mount_point.join("log")).unwrap();
     file.write_all(b"committed").and_then(|()| file.sync_all()).unwrap();
@@ -132,8 +131,9 @@ fn synced_data_survives_a_power_failure() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn user_of_a_block_volume_can_neither_detach_nor_discard_it() {
-    let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
+    let fixture = Fixture::new(Content::Block, 16);
     let path = fixture.volume.attach_block().unwrap();
     let queue = Path::new("/sys/block").join(path.file_name().unwrap()).join("queue");
     assert_eq!(fs::read_to_string(queue.join("discard_max_bytes")).unwrap(), "0\n");
@@ -151,8 +151,9 @@ fn user_of_a_block_volume_can_neither_detach_nor_discard_it() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices, e2fsck"]
 fn copy_has_the_files_of_its_source_and_its_own_size() {
-    let Some(mut fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let mut fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
     fs::write(fixture.mount_point.join("kept"), "data").unwrap();
     let copy = LoopVolume::new(fixture.node_dir.path(), "pvc-2", Content::Ext4).unwrap();
@@ -169,8 +170,9 @@ fn copy_has_the_files_of_its_source_and_its_own_size() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn holes_are_filled() {
-    let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
+    let fixture = Fixture::new(Content::Block, 16);
     let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     rustix::fs::fallocate(fixture.volume.open().unwrap(), punch, MIB, MIB).unwrap();
     assert!(!fixture.is_fully_allocated());
@@ -179,8 +181,9 @@ fn holes_are_filled() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn block_volume_is_never_mounted() {
-    let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
+    let fixture = Fixture::new(Content::Block, 16);
     ext4::format(&fixture.volume.open().unwrap(), &IDENTITY).unwrap();
     let as_ext4 = LoopVolume::new(fixture.node_dir.path(), "pvc-1", Content::Ext4).unwrap();
     for volume in [&fixture.volume, &as_ext4] {
@@ -190,8 +193,9 @@ fn block_volume_is_never_mounted() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn volume_is_deleted_only_when_it_is_not_in_use() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
     assert_eq!(fixture.volume.delete().unwrap_err().kind(), ErrorKind::ResourceBusy);
     fixture.release();

@@ -8,28 +8,21 @@ use cri::*;
 use futures::FutureExt;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+use preconditions::{CGROUP_V1, harness};
 use runtime::EmbeddedRuntime;
-use runtime::cgroup::CgroupManager;
 
-use super::fixture::{Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start};
+use super::fixture::{Outcome, RuntimeFixture, check_contains, check_equal, exec_workload, start, test};
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// Returns all tests. Those in [`on_cgroup_v2`] also run on cgroup v2 if this host uses v1.
-pub fn all() -> Vec<(&'static str, Test)> {
-    let mut tests: Vec<(&'static str, Test)> =
-        vec![("device_filter_allows_only_default_devices", |w| device_nodes(w).boxed_local())];
-    if CgroupManager::detect().is_ok_and(|cgroups| cgroups.version() == "v1") {
-        tests.push(("same_rules_on_cgroup_v2", |w| on_cgroup_v2(w).boxed_local()));
-    } else if !has_memory_controller() {
-        tests.push(("device_filter_host_refuses_limits", |w| refused_limit(w).boxed_local()));
-    }
-    tests
-}
-
-fn has_memory_controller() -> bool {
-    let controllers = std::fs::read_to_string(format!("{CGROUPS}/cgroup.controllers")).unwrap_or_default();
-    controllers.split_whitespace().any(|name| name == "memory")
+pub fn all() -> [harness::Test; 3] {
+    [
+        test("device_filter_allows_only_default_devices", &[], |w| device_nodes(w).boxed_local()),
+        test("same_rules_on_cgroup_v2", &[CGROUP_V1], |w| on_cgroup_v2(w).boxed_local()),
+        test("device_filter_host_refuses_limits", &[], |w| refused_limit(w).boxed_local())
+            .ignored("a part of same_rules_on_cgroup_v2, which runs it without the memory controller"),
+    ]
 }
 
 /// Puts a device node into a container's `/dev`, reads it there, and returns the output.
@@ -74,7 +67,7 @@ async fn device_nodes(fixture: &mut RuntimeFixture) -> Outcome {
 async fn on_cgroup_v2(_: &mut RuntimeFixture) -> Outcome {
     let executable = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = Command::new(executable);
-    command.arg("device_filter");
+    command.args(["--include-ignored", "device_filter"]);
     // SAFETY: only system calls, and no memory that another thread could have locked.
     unsafe {
         command.pre_exec(|| {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -14,6 +14,7 @@ use futures::FutureExt;
 use image::{ImageStore, ImageStoreConfig, SelfImage};
 use network::PodRoute;
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
+use preconditions::{CONTAINERS, Need, harness};
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
 
 /// Result of a test, with an error message on failure.
@@ -27,16 +28,9 @@ pub fn timeout_factor() -> u32 {
     std::env::var("ORLOP_TIMEOUT_FACTOR").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
-/// Returns why the tests cannot run on this host. `None` if they can.
-pub fn missing_requirement() -> Option<String> {
-    if !nix::unistd::geteuid().is_root() {
-        return Some("needs root".to_owned());
-    }
-    if nix::sched::unshare(nix::sched::CloneFlags::empty()).is_err() || !Path::new("/sys/fs/cgroup").exists()
-    {
-        return Some("needs namespaces and cgroups".to_owned());
-    }
-    None
+/// Creates a test that needs [`CONTAINERS`] and `needs`, and runs with a new fixture.
+pub fn test(name: &str, needs: &[Need], test: Test) -> harness::Test {
+    harness::Test::new(name, &[CONTAINERS, needs].concat(), move || Ok(run(test)?))
 }
 
 /// Runtimes and network for one test.
@@ -53,7 +47,7 @@ pub struct RuntimeFixture {
 }
 
 /// Creates a fixture, runs the test, removes the fixture, and fails if there are leftovers.
-pub fn run(test: Test) -> Outcome {
+fn run(test: Test) -> Outcome {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -58,8 +58,9 @@ fn contents(client: &mut Client, volume: &VolumeId) -> Vec<(Entry, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "needs root, loop devices, e2fsck"]
 fn copy_has_the_same_files_and_metadata() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 32) else { return };
+    let fixture = Fixture::new(Content::Ext4, 32);
     fixture.mount();
     let path = |name: &[u8]| fixture.mount_point.join(OsStr::from_bytes(name));
     fs::create_dir_all(path(b"a/empty")).unwrap();
@@ -89,8 +90,9 @@ fn copy_has_the_same_files_and_metadata() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn changed_file_is_detected_and_then_copied_during_the_freeze() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
     let file = File::create(fixture.mount_point.join("file")).unwrap();
     let volumes = [id("pvc-1", Content::Ext4)];
@@ -105,8 +107,9 @@ fn changed_file_is_detected_and_then_copied_during_the_freeze() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn hostile_files_are_refused() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
     let outside = fixture.node_dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
@@ -138,8 +141,9 @@ fn client_entry(path: &[u8], file_type: FileType, target: &[u8]) -> Entry {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn incomplete_volume_leaves_no_file() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let fixture = Fixture::new(Content::Ext4, 16);
     connect(&fixture, |mut client, _| {
         let file = Entry { size: 2, ..client_entry(b"file", FileType::RegularFile, b"") };
         for is_committed in [true, false] {
@@ -153,8 +157,9 @@ fn incomplete_volume_leaves_no_file() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn block_volume_is_copied_only_while_it_is_not_in_use() {
-    let Some(fixture) = Fixture::new(Content::Block, 16) else { return };
+    let fixture = Fixture::new(Content::Block, 16);
     fs::write(fixture.volume.attach_block().unwrap(), "sector").unwrap();
     let (source, target) = (id("pvc-1", Content::Block), id("copy", Content::Block));
     connect(&fixture, |mut first, mut second| {
@@ -166,8 +171,9 @@ fn block_volume_is_copied_only_while_it_is_not_in_use() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn copy_of_an_expanded_volume_has_as_much_space() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let fixture = Fixture::new(Content::Ext4, 16);
     fixture.volume.extend(256 * MIB).unwrap();
     fixture.mount();
     fixture.fill("large");
@@ -177,8 +183,9 @@ fn copy_of_an_expanded_volume_has_as_much_space() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices"]
 fn pod_cannot_delay_a_freeze_beyond_the_timeout() {
-    let Some(fixture) = Fixture::new(Content::Ext4, 16) else { return };
+    let fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
     let (file, (pipe, mut sender)) =
         (File::create(fixture.mount_point.join("file")).unwrap(), std::io::pipe().unwrap());
