@@ -5,6 +5,7 @@
 mod codegen;
 mod dependency_rules;
 mod dist;
+mod docs;
 mod fuzz;
 mod import_cycles;
 mod kind_names;
@@ -20,6 +21,7 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask tidy | layers | licenses | unused-dependencies
        cargo xtask codegen KUBERNETES_VERSION
+       cargo xtask docs
        cargo xtask dist [--arch amd64|arm64|all] [--profile PROFILE] [--binary FILE] [--out DIR]
        cargo xtask release-data
        cargo xtask sim-sweep [--minutes M] [--from SEED] [--jobs N] [--journal FILE]
@@ -37,6 +39,7 @@ fn main() -> ExitCode {
         "licenses" => licenses::check(),
         "unused-dependencies" => unused_dependencies::check(),
         "dist" => dist::run(arguments.get(1..).unwrap_or_default()),
+        "docs" => docs::run(),
         "release-data" => release_data::create().map(|()| Vec::new()),
         "sim-sweep" => sim::sweep(arguments.get(1..).unwrap_or_default()),
         "fuzz" => fuzz::run(arguments.get(1..).unwrap_or_default()),

@@ -17,6 +17,11 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_owned).unwrap_or_default()
 }
 
+/// Folder in which cargo builds.
+pub fn target_dir() -> PathBuf {
+    std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), |folder| root().join(folder))
+}
+
 /// Returns all files of the workspace with one of `extensions`, sorted by path.
 pub fn all(extensions: &[&str]) -> Result<Vec<Source>> {
     let root = root();
