@@ -22,7 +22,10 @@ const USAGE: &str = "\
 usage: cargo xtask tidy | layers | licenses | unused-dependencies
        cargo xtask codegen KUBERNETES_VERSION
        cargo xtask docs
-       cargo xtask dist [--arch amd64|arm64|all] [--profile PROFILE] [--binary FILE] [--out DIR]
+       cargo xtask dist [--arch amd64|arm64|all] [--client darwin-amd64|darwin-arm64|windows-amd64]
+                        [--profile PROFILE] [--binary FILE] [--out DIR]
+       cargo xtask release-notes --tag TAG --repository-url URL --out FILE
+       cargo xtask release-files --repository-url URL [--out DIR]
        cargo xtask release-data
        cargo xtask sim-sweep [--minutes M] [--from SEED] [--jobs N] [--journal FILE]
        cargo xtask sim-mutants [--trials N] [--seeds N] [--minutes M] [--jobs N] [--only NAME,NAME] [--target DIR]
@@ -40,6 +43,8 @@ fn main() -> ExitCode {
         "unused-dependencies" => unused_dependencies::check(),
         "dist" => dist::run(arguments.get(1..).unwrap_or_default()),
         "docs" => docs::run(),
+        "release-notes" => dist::release::write_notes(arguments.get(1..).unwrap_or_default()),
+        "release-files" => dist::release::write_files(arguments.get(1..).unwrap_or_default()),
         "release-data" => release_data::create().map(|()| Vec::new()),
         "sim-sweep" => sim::sweep(arguments.get(1..).unwrap_or_default()),
         "fuzz" => fuzz::run(arguments.get(1..).unwrap_or_default()),

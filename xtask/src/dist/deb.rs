@@ -2,8 +2,9 @@
 
 use anyhow::{Result, bail};
 
+use super::elf::Elf;
 use super::files::{Entry, gzip, tar};
-use super::{Release, VERSION};
+use super::{Build, VERSION};
 use crate::sources;
 
 /// Reloads systemd after the units were installed. None is enabled, because the host's role is not known.
@@ -25,23 +26,23 @@ fi
 ";
 
 /// Returns the package.
-pub fn package(release: &Release) -> Result<Vec<u8>> {
-    let data = data(release)?;
+pub fn package(build: &Build, elf: &Elf) -> Result<Vec<u8>> {
+    let data = data(build)?;
     let control = [
-        Entry::file("control", 0o644, control(release, &data)?),
+        Entry::file("control", 0o644, control(build, elf, &data)?),
         Entry::file("postinst", 0o755, POSTINST),
         Entry::file("postrm", 0o755, POSTINST),
         Entry::file("prerm", 0o755, PRERM),
     ];
     let members = [
         ("debian-binary", b"2.0\n".to_vec()),
-        ("control.tar.gz", gzip(&tar(&control, release.time)?)?),
-        ("data.tar.gz", gzip(&tar(&data, release.time)?)?),
+        ("control.tar.gz", gzip(&tar(&control, build.time)?)?),
+        ("data.tar.gz", gzip(&tar(&data, build.time)?)?),
     ];
     let mut archive = b"!<arch>\n".to_vec();
     for (name, content) in members {
         // Name, time, owner, group, mode and size, each with a fixed width.
-        let header = format!("{name:<16}{:<12}0     0     100644  {:<10}`\n", release.time, content.len());
+        let header = format!("{name:<16}{:<12}0     0     100644  {:<10}`\n", build.time, content.len());
         archive.extend(header.as_bytes());
         archive.extend(&content);
         if content.len() % 2 == 1 {
@@ -52,7 +53,7 @@ pub fn package(release: &Release) -> Result<Vec<u8>> {
 }
 
 /// Returns the installed files.
-fn data(release: &Release) -> Result<Vec<Entry>> {
+fn data(build: &Build) -> Result<Vec<Entry>> {
     let root = sources::root();
     let copyright = format!(
         "Format: https://www.debian.org/doc/packaging-manuals/copyright-format/1.0/\n\
@@ -63,7 +64,7 @@ fn data(release: &Release) -> Result<Vec<Entry>> {
         " On Debian systems, the full text is in /usr/share/common-licenses/Apache-2.0.\n"
     );
     let mut entries = vec![
-        Entry::file("usr/bin/orlop", 0o755, release.binary.clone()),
+        Entry::file("usr/bin/orlop", 0o755, build.binary.clone()),
         // For server.env and agent.env, which contain join tokens.
         Entry::directory("etc/orlop", 0o700),
         Entry::file(
@@ -81,14 +82,14 @@ fn data(release: &Release) -> Result<Vec<Entry>> {
 }
 
 /// Returns the file `control`, with the packages of the libraries that the executable needs.
-fn control(release: &Release, data: &[Entry]) -> Result<String> {
-    let (major, minor) = release.elf.glibc;
+fn control(build: &Build, elf: &Elf, data: &[Entry]) -> Result<String> {
+    let (major, minor) = elf.glibc;
     let mut depends = vec![format!("libc6 (>= {major}.{minor})")];
-    for library in &release.elf.libraries {
+    for library in &elf.libraries {
         match library.as_str() {
             "libgcc_s.so.1" => depends.push("libgcc-s1".to_owned()),
             "libc.so.6" | "libm.so.6" | "libdl.so.2" | "libpthread.so.0" | "librt.so.1" => {}
-            name if release.elf.interpreter.ends_with(name) => {}
+            name if elf.interpreter.ends_with(name) => {}
             name => bail!("unknown Debian package of {name}: add it to {}", file!()),
         }
     }
@@ -106,7 +107,7 @@ fn control(release: &Release, data: &[Entry]) -> Result<String> {
          Description: Kubernetes-compatible cluster in a single binary\n \
          API server, replicated store, scheduler, controllers, container runtime,\n \
          service proxy and DNS. kubectl works unchanged, and its commands are built in.\n",
-        release.architecture.name,
+        build.platform.architecture,
         size.div_ceil(1024),
         depends.join(", ")
     ))

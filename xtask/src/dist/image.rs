@@ -7,19 +7,21 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::elf::Elf;
 use super::files::{Entry, gzip, tar};
-use super::{Architecture, Release, VERSION};
+use super::platform::Platform;
+use super::{Build, VERSION};
 
 /// Certificate authorities of registries, on this host and in the image.
 const CERTIFICATES: &str = "etc/ssl/certs/ca-certificates.crt";
 
 /// Returns the image archive.
-pub fn archive(release: &Release) -> Result<Vec<u8>> {
-    let layer = tar(&layer(release)?, release.time)?;
+pub fn archive(build: &Build, elf: &Elf) -> Result<Vec<u8>> {
+    let layer = tar(&layer(build, elf)?, build.time)?;
     let diff_id = digest(&layer);
     let layer = gzip(&layer)?;
     let config = serde_json::to_vec(&json!({
-        "architecture": release.architecture.name,
+        "architecture": build.platform.architecture,
         "os": "linux",
         "config": {
             "Entrypoint": ["/usr/bin/orlop"],
@@ -55,7 +57,7 @@ pub fn archive(release: &Release) -> Result<Vec<u8>> {
         Entry::file(blob(&manifest), 0o644, manifest),
         Entry::file(blob(&layer), 0o644, layer),
     ];
-    tar(&entries, release.time)
+    tar(&entries, build.time)
 }
 
 fn digest(content: &[u8]) -> String {
@@ -76,9 +78,9 @@ fn descriptor(kind: &str, content: &[u8]) -> Value {
 }
 
 /// Returns the files of the image: the executable, its libraries, and the certificate authorities.
-fn layer(release: &Release) -> Result<Vec<Entry>> {
+fn layer(build: &Build, elf: &Elf) -> Result<Vec<Entry>> {
     let mut entries = vec![
-        Entry::file("usr/bin/orlop", 0o755, release.binary.clone()),
+        Entry::file("usr/bin/orlop", 0o755, build.binary.clone()),
         Entry::file("etc/passwd", 0o644, "root:x:0:0:root:/root:/usr/bin/orlop\n"),
         Entry::file("etc/group", 0o644, "root:x:0:\n"),
         Entry::copy(&Path::new("/").join(CERTIFICATES), CERTIFICATES)
@@ -88,19 +90,19 @@ fn layer(release: &Release) -> Result<Vec<Entry>> {
     entries.extend(["dev", "proc", "root", "run", "sys", "var"].map(|path| Entry::directory(path, 0o755)));
     // The loader has a fixed path. It finds libraries in its own directory, in /lib or in /lib64, which are the same
     // here.
-    let interpreter = release.elf.interpreter.trim_start_matches('/');
+    let interpreter = elf.interpreter.trim_start_matches('/');
     let (directory, loader) = interpreter.rsplit_once('/').context("the loader is not in a directory")?;
     match directory {
         "lib" => entries.push(Entry::link("lib64", "lib")),
         "lib64" => entries.push(Entry::link("lib", "lib64")),
         _ => bail!("unexpected path of the dynamic loader: {interpreter}"),
     }
-    let mut libraries: Vec<&str> = release.elf.libraries.iter().map(String::as_str).collect();
+    let mut libraries: Vec<&str> = elf.libraries.iter().map(String::as_str).collect();
     libraries.push(loader);
     libraries.sort_unstable();
     libraries.dedup();
     for name in libraries {
-        let mut entry = library(release.architecture, name)?;
+        let mut entry = library(build.platform, name)?;
         entry.path = format!("{directory}/{name}");
         entries.push(entry);
     }
@@ -108,9 +110,9 @@ fn layer(release: &Release) -> Result<Vec<Entry>> {
 }
 
 /// Returns the shared library that the C compiler links with.
-fn library(architecture: Architecture, name: &str) -> Result<Entry> {
-    let compiler = architecture.c_compiler();
-    let output = Command::new(&compiler).arg(format!("-print-file-name={name}")).output();
+fn library(platform: Platform, name: &str) -> Result<Entry> {
+    let compiler = platform.c_compiler();
+    let output = Command::new(compiler).arg(format!("-print-file-name={name}")).output();
     let output = output.with_context(|| format!("running {compiler}"))?;
     let path = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     // The compiler prints only the name if it does not know the library.

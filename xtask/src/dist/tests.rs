@@ -3,16 +3,21 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
+use sha2::{Digest, Sha256};
+
 use super::*;
 
-fn release() -> Release {
-    let path = std::env::current_exe().unwrap();
-    Release {
-        architecture: selected(None).unwrap()[0],
-        binary: b"binary".to_vec(),
-        elf: Elf::read(&path).unwrap(),
-        time: 1_700_000_000,
-    }
+fn build(client: Option<&str>) -> Build {
+    let platform = platform::select(None, client).unwrap()[0];
+    Build { platform, binary: b"binary".to_vec(), time: 1_700_000_000 }
+}
+
+fn executable() -> PathBuf {
+    std::env::current_exe().unwrap()
+}
+
+fn elf() -> Elf {
+    Elf::read(&executable()).unwrap()
 }
 
 /// Returns the files of a tar archive with their mode and content.
@@ -37,24 +42,43 @@ fn gunzip(content: &[u8]) -> Vec<u8> {
 #[test]
 #[ignore = "needs readelf"]
 fn packages_are_reproducible() {
-    let release = release();
-    assert!(packages(&release).unwrap() == packages(&release).unwrap());
+    let make = || packages(&build(None), &executable()).unwrap();
+    assert!(make() == make());
 }
 
 #[test]
 #[ignore = "needs readelf"]
 fn archive_contains_executable_units_and_examples() {
-    let release = release();
-    let files = files(&tar(&archive_entries(&release, "orlop-1").unwrap(), release.time).unwrap());
-    assert_eq!(files["orlop-1/orlop"], (0o755, b"binary".to_vec()));
-    assert!(files.contains_key("orlop-1/systemd/orlop-server.service"));
-    assert!(files.contains_key("orlop-1/examples/web.yaml"));
+    let build = build(None);
+    let files = files(&tar(&archive_entries(&build).unwrap(), build.time).unwrap());
+    let folder = archive_name(build.platform);
+    assert_eq!(files[&format!("{folder}/orlop")], (0o755, b"binary".to_vec()));
+    assert!(files.contains_key(&format!("{folder}/systemd/orlop-server.service")));
+    assert!(files.contains_key(&format!("{folder}/examples/web.yaml")));
+}
+
+#[test]
+fn client_has_one_archive_without_units() {
+    let build = build(Some("windows-amd64"));
+    let folder = format!("orlop-{VERSION}-windows-amd64");
+    assert_eq!(package_names(build.platform), [format!("{folder}.tar.gz")]);
+    let [archive] = &packages(&build, Path::new("unused")).unwrap()[..] else { panic!("not one package") };
+    let expected = ["", "CHANGELOG.md", "LICENSE", "orlop.exe"].map(|name| format!("{folder}/{name}"));
+    assert_eq!(files(&gunzip(archive)).into_keys().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn release_workflow_builds_each_platform() {
+    let workflow = fs::read_to_string(sources::root().join(".github/workflows/release.yml")).unwrap();
+    for platform in platform::PLATFORMS {
+        assert!(workflow.contains(&format!("flag: {}", platform.flag())), "{}", platform.name());
+    }
 }
 
 #[test]
 #[ignore = "needs readelf"]
 fn debian_package_has_control_and_data() {
-    let package = deb::package(&release()).unwrap();
+    let package = deb::package(&build(None), &elf()).unwrap();
     let mut rest = package.strip_prefix(b"!<arch>\n").unwrap();
     let mut members = BTreeMap::new();
     while !rest.is_empty() {
@@ -76,7 +100,7 @@ fn debian_package_has_control_and_data() {
 #[test]
 #[ignore = "needs readelf"]
 fn image_has_matching_digests_and_libraries() {
-    let files_of_archive = files(&image::archive(&release()).unwrap());
+    let files_of_archive = files(&image::archive(&build(None), &elf()).unwrap());
     for (path, (_, content)) in &files_of_archive {
         if let Some(digest) = path.strip_prefix("blobs/sha256/").filter(|digest| !digest.is_empty()) {
             assert_eq!(digest, hex::encode(Sha256::digest(content)));
