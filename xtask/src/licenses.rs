@@ -1,6 +1,8 @@
 //! Checks the licenses and sources of all dependencies, with the list of `deny.toml`.
 
-use anyhow::{Context, Result};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
 use cargo_metadata::{Metadata, Package};
 
 use crate::{dependency_rules, sources};
@@ -10,6 +12,15 @@ pub fn check() -> Result<Vec<String>> {
     let rules = std::fs::read_to_string(sources::root().join("deny.toml")).context("reading deny.toml")?;
     let allowed = allowed(&rules).context("deny.toml has no list `allow`")?;
     Ok(violations(&dependency_rules::metadata()?, &allowed))
+}
+
+/// Runs all checks of cargo-deny, which downloads the advisories of RustSec.
+pub fn run_cargo_deny() -> Result<()> {
+    let mut command = Command::new("cargo-deny");
+    command.current_dir(sources::root()).args(["--workspace", "--all-features", "--locked", "check"]);
+    let status = command.status().context("running cargo-deny (install it with `.ci/install cargo-deny`)")?;
+    ensure!(status.success(), "cargo-deny failed");
+    Ok(())
 }
 
 /// Returns the licenses of the list `allow`.

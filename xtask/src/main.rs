@@ -15,12 +15,15 @@ mod sim;
 mod sources;
 mod tidy;
 mod unused_dependencies;
+#[cfg(test)]
+mod workflows;
 
 use std::process::ExitCode;
 
 const USAGE: &str = "\
 usage: cargo xtask tidy | layers | licenses | unused-dependencies
        cargo xtask codegen KUBERNETES_VERSION
+       cargo xtask deny
        cargo xtask docs
        cargo xtask dist [--arch amd64|arm64|all] [--client darwin-amd64|darwin-arm64|windows-amd64]
                         [--profile PROFILE] [--binary FILE] [--out DIR]
@@ -42,6 +45,7 @@ fn main() -> ExitCode {
         "licenses" => licenses::check(),
         "unused-dependencies" => unused_dependencies::check(),
         "dist" => dist::run(arguments.get(1..).unwrap_or_default()),
+        "deny" => licenses::run_cargo_deny().map(|()| Vec::new()),
         "docs" => docs::run(),
         "release-notes" => dist::release::write_notes(arguments.get(1..).unwrap_or_default()),
         "release-files" => dist::release::write_files(arguments.get(1..).unwrap_or_default()),

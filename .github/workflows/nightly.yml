@@ -1,0 +1,36 @@
+# The long tier of tests, each stage on a host of its own.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  stage:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [conformance, gateway-api, vm, simulator, load, fuzz, benchmarks]
+        include:
+          # The virtual machine is made of the packages of its host, which must be Debian.
+          - {stage: vm, container: "rust:bookworm"}
+    runs-on: ubuntu-24.04
+    container:
+      image: ${{ matrix.container }}
+      options: --privileged
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - if: matrix.stage == 'conformance' || matrix.stage == 'gateway-api'
+        uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: .ci/install ${{ matrix.stage }}
+      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask nightly --only ${{ matrix.stage }}
