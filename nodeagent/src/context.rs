@@ -17,7 +17,6 @@ use nodeagent_core::fieldpath::FieldContext;
 use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
 use nodeagent_core::node_status::NodeHealth;
 use nodeagent_core::pod;
-use nodeagent_core::probe_metrics::ProbeMetrics;
 use nodeagent_core::stats::StatsCollector;
 use tokio::sync::watch;
 
@@ -27,6 +26,7 @@ use crate::device_manager::DeviceManager;
 use crate::kubelet_dir::KubeletDir;
 use crate::lazy_informer::LazyInformer;
 use crate::machine;
+use crate::metrics::probes::ProbeMetrics;
 use crate::object_cache::ReferencedObjects;
 use crate::pod_logs::PodLogs;
 use crate::token_manager::TokenManager;

@@ -242,11 +242,12 @@ impl ActionExecutor for PodActionExecutor {
             return record_event(&node.recorder, &pod, event_info);
         }
         let first_seen = self.first_seen;
-        tokio::spawn(async move {
+        let run = async move {
             if let Some(event) = execute(&node, &pods, &pod, action, &events, first_seen).await {
                 events.send(event);
             }
-        });
+        };
+        tokio::spawn(tracing::Instrument::in_current_span(run));
     }
 }
 

@@ -18,6 +18,7 @@ mod kubelet_dir;
 mod lazy_informer;
 mod local_provisioner;
 mod machine;
+mod metrics;
 mod netns_tcp;
 mod node_shutdown;
 mod node_status;

@@ -7,8 +7,9 @@ use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::PodStateMachine;
 use nodeagent_core::lifecycle::{PodAction, PodEvent, PodWorkerState};
 use nodeagent_core::pod_worker::PodWorker;
-use nodeagent_core::saturating_time;
+use nodeagent_core::{pod, saturating_time};
 use tokio::sync::Notify;
+use tracing::Instrument as _;
 
 /// Executes the actions that a pod state machine requests. The results are sent to the pod's event queue.
 pub(crate) trait ActionExecutor: Send + Sync + 'static {
@@ -78,13 +79,16 @@ impl PodHandle {
         executor: Arc<dyn ActionExecutor>,
         on_removed: impl FnOnce() + Send + 'static,
     ) -> Self {
+        let pod = state_machine.pod();
+        let span = tracing::error_span!("pod", namespace = %pod::namespace(pod), pod = %pod::name(pod), uid = %pod::uid(pod));
         let handle =
             Self { state_machine: Arc::new(Mutex::new(state_machine)), events: EventQueue::default() };
         let worker = handle.clone();
-        tokio::spawn(async move {
+        let run = async move {
             worker.run(&*executor).await;
             on_removed();
-        });
+        };
+        tokio::spawn(run.instrument(span));
         handle
     }
 

@@ -1,7 +1,6 @@
 //! HTTP API of the node agent, reached through the tunnel or the kubelet port. It has the kubelet's endpoints for
 //! monitoring, which only read, and in the tunnel also one that transfers volumes.
 
-mod auth;
 pub(crate) mod listener;
 mod volume_transfer;
 
@@ -10,25 +9,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cri::{ContainerState, ContainerStatus};
-use http::{Method, Request, Response, StatusCode, header};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use nodeagent_core::pod;
 use nodeagent_core::stats::{ContainerRef, ContainerRefs};
-use nodeagent_core::{cadvisor, pod};
 use serde_json::json;
+use serving::{TEXT, respond};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::metrics::{self, cadvisor, resource};
 use crate::pod_manager::PodManager;
 use crate::pod_worker::PodHandle;
 
-const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
-const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
-/// Result of `/healthz` as a metric. Its only check is that the agent responds.
-const HEALTH_METRICS: &str = "# HELP kubernetes_healthcheck Result of a health check\n\
-    # TYPE kubernetes_healthcheck gauge\nkubernetes_healthcheck{name=\"ping\",type=\"healthz\"} 1\n";
+const PROMETHEUS: &str = ::metrics::CONTENT_TYPE;
 
 /// Serves one connection of the tunnel until the client closes it.
 pub(crate) async fn serve(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, pods: Arc<PodManager>) {
@@ -62,7 +59,7 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
         }
         "/metrics/resource" => {
             let refs = container_refs(pods).await;
-            respond(StatusCode::OK, PROMETHEUS, pods.node.stats().resource_metrics(&refs))
+            respond(StatusCode::OK, PROMETHEUS, resource::render(pods.node.stats().latest(), &refs))
         }
         "/metrics/cadvisor" => match cadvisor_metrics(pods).await {
             Ok(text) => respond(StatusCode::OK, PROMETHEUS, text),
@@ -73,8 +70,8 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
             respond(StatusCode::OK, PROMETHEUS, (config.gateway_metrics)(config.data_dir.clone()).await)
         }
         "/metrics/probes" => respond(StatusCode::OK, PROMETHEUS, pods.node.probe_metrics().render()),
-        "/metrics/slis" => respond(StatusCode::OK, PROMETHEUS, HEALTH_METRICS.into()),
-        "/metrics" => respond(StatusCode::OK, PROMETHEUS, metrics(pods).await),
+        "/metrics/slis" => respond(StatusCode::OK, PROMETHEUS, metrics::health()),
+        "/metrics" => respond(StatusCode::OK, PROMETHEUS, agent_metrics(pods).await),
         _ => {
             let endpoints =
                 "/healthz, /metrics, /metrics/{cadvisor,gateway,probes,resource,slis}, /pods, /stats/summary";
@@ -85,13 +82,6 @@ async fn handle_request(method: &Method, path: &str, pods: &PodManager) -> Respo
             )
         }
     }
-}
-
-fn respond(status: StatusCode, content_type: &'static str, text: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(text.into()));
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, http::HeaderValue::from_static(content_type));
-    response
 }
 
 /// Returns a PodList of the pods that are bound to the node, as the agent has them.
@@ -129,20 +119,11 @@ async fn container_refs(pods: &PodManager) -> ContainerRefs {
     containers.into_iter().filter(is_running).filter_map(owner).collect()
 }
 
-/// Returns metrics of the agent, with the names of the kubelet's metrics.
-async fn metrics(pods: &PodManager) -> String {
-    let running = container_refs(pods).await;
+/// Returns the text of `/metrics`: the metrics of the kubelet, and those of the whole process with its proxy and DNS.
+async fn agent_metrics(pods: &PodManager) -> String {
+    let containers = container_refs(pods).await.len();
     let active = pods.workers().values().filter(|handle| !pod::is_terminal(&handle.pod())).count();
-    let node = &pods.node.config.node_name;
-    format!(
-        "# HELP kubelet_node_name The node's name. The count is always 1.\n# TYPE kubelet_node_name gauge\n\
-         kubelet_node_name{{node={node:?}}} 1\n\
-         # HELP kubelet_running_pods Number of pods that have not terminated\n# TYPE kubelet_running_pods gauge\n\
-         kubelet_running_pods {active}\n\
-         # HELP kubelet_running_containers Number of containers currently running\n\
-         # TYPE kubelet_running_containers gauge\n\
-         kubelet_running_containers{{container_state=\"running\"}} {}\n{}",
-        running.len(),
-        pods.node.volumes.metrics()
-    )
+    metrics::kubelet(&pods.node.config.node_name, active, containers)
+        + &pods.node.volumes.metrics()
+        + &::metrics::text()
 }

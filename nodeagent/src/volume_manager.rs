@@ -28,7 +28,7 @@ use client::core::object::ObjectKey;
 use nodeagent_core::volume::mount_table::MountTable;
 use nodeagent_core::volume::policy::DriverPolicy;
 use nodeagent_core::volume::spec::{ClaimError, HOST_PATH_DRIVER, LOCAL_DRIVER, NFS_DRIVER};
-use nodeagent_core::volume::usage::{self, VolumeUsage};
+use nodeagent_core::volume::usage::VolumeUsage;
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio_util::task::TaskTracker;
 
@@ -181,7 +181,7 @@ impl VolumeManager {
             let claim = lock(volume.claim.as_ref()?);
             Some((claim.key.clone(), claim.usage?))
         });
-        usage::render(&claims.collect())
+        crate::metrics::volumes::render(&claims.collect())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

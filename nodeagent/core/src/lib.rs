@@ -3,7 +3,6 @@
 
 pub mod admission;
 pub mod backoff;
-pub mod cadvisor;
 pub mod cri_config;
 pub mod devices;
 pub mod env;
@@ -22,7 +21,6 @@ pub mod pod;
 pub mod pod_certificate;
 pub mod pod_fields;
 pub mod pod_worker;
-pub mod probe_metrics;
 pub mod probe_worker;
 pub mod qos;
 pub mod saturating_time;

@@ -1,7 +1,6 @@
 //! Resource usage of a node and its containers, for `/stats/summary` and `/metrics/resource`.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -109,38 +108,9 @@ impl StatsCollector {
             "pods": pods.into_values().collect::<Vec<_>>()})
     }
 
-    /// Returns `/metrics/resource` in Prometheus text format, with the kubelet's metric names.
-    pub fn resource_metrics(&self, owners: &ContainerRefs) -> String {
-        let Some((_, sample)) = &self.last else { return String::new() };
-        let at = sample.at.as_millisecond();
-        let mut out = String::new();
-        let mut write_family = |name: &str, kind: &str, help: &str, lines: Vec<(String, String)>| {
-            // Writing to a string does not fail.
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-            for (labels, value) in lines {
-                let _ = writeln!(out, "{name}{labels} {value} {at}");
-            }
-        };
-        let container_lines = |value: &dyn Fn(&ContainerStats) -> String| {
-            let lines = sample.containers.iter().filter_map(|it| {
-                let ContainerRef { namespace, pod, container, .. } = owners.get(&it.id)?;
-                let labels = format!("{{container={container:?},namespace={namespace:?},pod={pod:?}}}");
-                Some((labels, value(it)))
-            });
-            lines.collect::<Vec<_>>()
-        };
-        let seconds = |it: Duration| it.as_secs_f64().to_string();
-        let cpu = "Cumulative cpu time consumed in core-seconds";
-        let memory = "Current working set in bytes";
-        let containers = container_lines(&|it| seconds(it.cpu_usage));
-        write_family("container_cpu_usage_seconds_total", "counter", cpu, containers);
-        let containers = container_lines(&|it| it.memory_working_set_bytes.to_string());
-        write_family("container_memory_working_set_bytes", "gauge", memory, containers);
-        let node = vec![(String::new(), seconds(sample.node.cpu_usage))];
-        write_family("node_cpu_usage_seconds_total", "counter", cpu, node);
-        let node = vec![(String::new(), sample.node.memory_working_set_bytes.to_string())];
-        write_family("node_memory_working_set_bytes", "gauge", memory, node);
-        out
+    /// Returns the latest sample.
+    pub fn latest(&self) -> Option<&StatsSample> {
+        self.last.as_ref().map(|(_, sample)| sample)
     }
 }
 
@@ -212,15 +182,5 @@ mod tests {
         collector.add_sample(Duration::from_secs(11), sample("2026-01-01T00:00:10Z", 2000, &[("a", 20)]));
         let summary = collector.summary("n", &owners(&["a"]));
         assert!(summary["pods"][0]["containers"][0]["cpu"].get("usageNanoCores").is_none(), "{summary}");
-    }
-
-    #[test]
-    fn metrics_have_prometheus_format() {
-        let mut collector = StatsCollector::default();
-        collector.add_sample(Duration::from_secs(1), sample("2026-01-01T00:00:00Z", 1500, &[("a", 500)]));
-        let text = collector.resource_metrics(&owners(&["a"]));
-        let expected = "container_cpu_usage_seconds_total{container=\"a\",namespace=\"d\",pod=\"p\"} 0.5 1767225600000\n";
-        assert!(text.contains(expected), "{text}");
-        assert!(text.contains("\nnode_memory_working_set_bytes 8192 1767225600000\n"), "{text}");
     }
 }

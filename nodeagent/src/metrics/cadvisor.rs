@@ -1,12 +1,10 @@
 //! `/metrics/cadvisor`: resource usage with the metric names and labels of cAdvisor, which dashboards and alerts use.
 
-use std::fmt::Write as _;
-
 use cri::metrics::{CgroupMetrics, CpuLimitMetrics, DiskMetrics, TrafficMetrics};
 use cri::{ContainerState, ContainerStatus, SandboxStatus};
 use jiff::Timestamp;
-
-use crate::node_status::MachineInfo;
+use metrics::{Labels, Snapshot};
+use nodeagent_core::node_status::MachineInfo;
 
 /// Name without prefix, help text, and value of a metric.
 type Metric<T> = (&'static str, &'static str, fn(&T) -> f64);
@@ -61,7 +59,7 @@ const LAST_SEEN: &[Metric<Timestamp>] =
 ///
 /// Series of a whole pod have no `container` and no `image`, and those of the node have `id="/"`: queries rely on this to
 /// count nothing twice. Cgroups of unknown containers are left out.
-pub fn render(
+pub(crate) fn render(
     machine: &MachineInfo,
     sandboxes: &[SandboxStatus],
     containers: &[ContainerStatus],
@@ -73,13 +71,12 @@ pub fn render(
     for cgroup in metrics {
         let container = containers.iter().find(|it| it.id.0 == cgroup.id);
         let Some(labels) = labels(cgroup, container, sandboxes) else { continue };
-        let with = |name: &str, value: &str| format!("{labels},{name}={}", quoted(value));
-        cpus.push((with("cpu", "total"), cgroup));
+        cpus.push((labels.with("cpu", "total"), cgroup));
         limits.extend(cgroup.cpu_limit.as_ref().map(|limit| (labels.clone(), limit)));
-        disks.extend(cgroup.disks.iter().map(|(device, disk)| (with("device", device), disk)));
+        disks.extend(cgroup.disks.iter().map(|(device, disk)| (labels.with("device", device), disk)));
         for (name, interface) in &cgroup.interfaces {
-            received.push((with("interface", name), &interface.received));
-            transmitted.push((with("interface", name), &interface.transmitted));
+            received.push((labels.with("interface", name), &interface.received));
+            transmitted.push((labels.with("interface", name), &interface.transmitted));
         }
         if let Some(ContainerState::Running { started_at }) = container.map(|it| &it.state) {
             starts.push((labels.clone(), started_at));
@@ -87,53 +84,50 @@ pub fn render(
         cgroups.push((labels, cgroup));
     }
     let seen: Vec<_> = cgroups.iter().map(|(labels, _)| (labels.clone(), &now)).collect();
-    let mut out = String::new();
-    write_families(&mut out, "container", CGROUP, &cgroups);
-    write_families(&mut out, "container", CPU_LIMIT, &limits);
-    write_families(&mut out, "container", START, &starts);
-    write_families(&mut out, "container", LAST_SEEN, &seen);
-    write_families(&mut out, "container_cpu", CPU, &cpus);
-    write_families(&mut out, "container_fs", DISK, &disks);
-    write_families(&mut out, "container_network_receive", TRAFFIC, &received);
-    write_families(&mut out, "container_network_transmit", TRAFFIC, &transmitted);
-    write_families(
+    let mut out = Snapshot::default();
+    add_families(&mut out, "container", CGROUP, &cgroups);
+    add_families(&mut out, "container", CPU_LIMIT, &limits);
+    add_families(&mut out, "container", START, &starts);
+    add_families(&mut out, "container", LAST_SEEN, &seen);
+    add_families(&mut out, "container_cpu", CPU, &cpus);
+    add_families(&mut out, "container_fs", DISK, &disks);
+    add_families(&mut out, "container_network_receive", TRAFFIC, &received);
+    add_families(&mut out, "container_network_transmit", TRAFFIC, &transmitted);
+    add_families(
         &mut out,
         "machine",
         MACHINE,
-        &[(format!("boot_id={}", quoted(&machine.info.boot_id)), machine)],
+        &[(Labels::new([("boot_id", &machine.info.boot_id)]), machine)],
     );
-    out
+    out.text()
 }
 
 fn labels(
     cgroup: &CgroupMetrics,
     container: Option<&ContainerStatus>,
     sandboxes: &[SandboxStatus],
-) -> Option<String> {
+) -> Option<Labels> {
     let sandbox_id = container.map_or(&cgroup.id, |it| &it.sandbox.0);
     let [id, namespace, pod] = match sandboxes.iter().find(|it| it.id.0 == *sandbox_id) {
-        Some(sandbox) => [&*cgroup.cgroup, &sandbox.pod_namespace, &sandbox.pod_name].map(quoted),
-        None if cgroup.id.is_empty() => ["/", "", ""].map(quoted),
+        Some(sandbox) => [&*cgroup.cgroup, &sandbox.pod_namespace, &sandbox.pod_name],
+        None if cgroup.id.is_empty() => ["/", "", ""],
         None => return None,
     };
-    let [container, image, name] =
-        container.map_or([""; 3], |it| [&*it.name, &it.image, &it.id.0]).map(quoted);
-    Some(format!("container={container},id={id},image={image},name={name},namespace={namespace},pod={pod}"))
+    let [container, image, name] = container.map_or([""; 3], |it| [&*it.name, &it.image, &it.id.0]);
+    Some(Labels::new([
+        ("container", container),
+        ("id", id),
+        ("image", image),
+        ("name", name),
+        ("namespace", namespace),
+        ("pod", pod),
+    ]))
 }
 
-/// Quotes the value of a label. The format has only these three escape sequences.
-fn quoted(value: &str) -> String {
-    format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
-}
-
-fn write_families<T>(out: &mut String, prefix: &str, families: &[Metric<T>], series: &[(String, &T)]) {
+fn add_families<T>(out: &mut Snapshot, prefix: &str, families: &[Metric<T>], series: &[(Labels, &T)]) {
     for (name, help, value) in families {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        // Writing to a string does not fail.
-        let _ = writeln!(out, "# HELP {prefix}_{name} {help}\n# TYPE {prefix}_{name} {kind}");
-        for (labels, source) in series {
-            let _ = writeln!(out, "{prefix}_{name}{{{labels}}} {}", value(source));
-        }
+        let series = series.iter().map(|(labels, source)| (labels.clone(), value(source)));
+        out.add(&format!("{prefix}_{name}"), help, series);
     }
 }
 

@@ -1,0 +1,9 @@
+//! Ports on which components serve metrics: that of the kubelet, and those of scheduler, controller manager and proxy
+//! as separate processes. As in Kubernetes, the API server authenticates and authorizes their clients.
+
+mod auth;
+pub mod component;
+mod listener;
+
+pub use auth::{DelegatingAuth, Permission, Refusal};
+pub use listener::{Endpoint, Response, TEXT, respond, serve};
