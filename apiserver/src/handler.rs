@@ -17,11 +17,11 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts}
 use http_body_util::BodyExt as _;
 use hyper::body::Body as HttpBody;
 use jiff::Timestamp;
+use tracing::Instrument as _;
 
 use crate::admin_handlers;
 use crate::health::{self, HealthChecks};
 use crate::http_response::IntoHttp as _;
-use crate::metrics;
 use crate::request_body::{BodyReadError, collect};
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
@@ -83,7 +83,9 @@ impl ServerState {
         B::Error: Into<BodyError>,
     {
         let mut audited = None;
-        let mut response = self.serve_request(request, peer, &mut audited).await;
+        // The query is left out, because it can contain the arguments of a command.
+        let span = tracing::error_span!("request", method = %request.method(), path = %request.uri().path());
+        let mut response = self.serve_request(request, peer, &mut audited).instrument(span).await;
         if let Some(audited) = &audited {
             Box::pin(self.audit_response(audited, &mut response)).await;
         }
@@ -310,14 +312,9 @@ impl ServerState {
             return error.into_http();
         }
         if info.path == "/metrics" {
-            return match self.metrics.text() {
-                Ok(text) => CoreResponse {
-                    content_type: metrics::CONTENT_TYPE,
-                    ..CoreResponse::text(StatusCode::OK, text)
-                }
-                .into_http(),
-                Err(error) => errors::internal(&error.to_string()).into_http(),
-            };
+            let raft = *self.store.leadership().borrow();
+            let text = CoreResponse::text(StatusCode::OK, crate::metrics::text(raft));
+            return CoreResponse { content_type: metrics::CONTENT_TYPE, ..text }.into_http();
         }
         if admin_handlers::is_admin_path(&info.path) {
             return self.handle_admin(request, caller).await;
@@ -337,7 +334,7 @@ impl ServerState {
     }
 }
 
-struct GaugeGuard<'a>(&'a prometheus_client::metrics::gauge::Gauge);
+struct GaugeGuard<'a>(&'a metrics::Gauge);
 
 impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {

@@ -1,47 +1,37 @@
 //! Metrics, with the names of kube-apiserver. Recording a request does not allocate once its labels are known.
 
-use std::{
-    cell::RefCell,
-    collections::HashMap,
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use apiserver_core::RequestInfo;
 use apiserver_core::request::RequestVerb;
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric, text::encode},
-    metrics::{
-        counter::{ConstCounter, Counter},
-        family::Family,
-        gauge::{ConstGauge, Gauge},
-        histogram::Histogram,
-    },
-    registry::Registry,
-};
+use metrics::{Counter, Counters, Gauge, Gauges, Histogram, Histograms, Labels, Snapshot};
+use parking_lot::RwLock;
 use store::LeaderStatus;
-use tokio::sync::watch;
 
 use crate::audit_log::RequestAudit;
 
-/// Content type of `/metrics`.
-pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
 /// Maximum number of label sets. Clients choose the paths, so further requests are counted as "other".
 const MAX_LABEL_SETS: usize = 4096;
+
+/// Maximum length of a group, which is the longest name in a label.
+const MAX_NAME_LENGTH: usize = 253;
 
 const BUCKETS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
     20.0, 30.0, 45.0, 60.0,
 ];
 
+/// Metrics of the API server in this process.
+pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::register);
+
 /// The API server's metrics.
 pub(crate) struct Metrics {
-    registry: Registry,
-    requests: Family<RequestLabels, Counter>,
-    durations: Family<DurationLabels, Histogram, fn() -> Histogram>,
-    longrunning: Family<LongRunningLabels, Gauge>,
+    requests: Counters,
+    durations: Histograms,
+    longrunning: Gauges,
     pub(crate) reading: Gauge,
     pub(crate) mutating: Gauge,
     pub(crate) connections: Gauge,
@@ -56,47 +46,6 @@ struct RequestRecorder {
     duration: Histogram,
 }
 
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct RequestLabels {
-    code: u16,
-    component: &'static str,
-    dry_run: &'static str,
-    group: String,
-    resource: String,
-    scope: &'static str,
-    subresource: String,
-    verb: &'static str,
-    version: String,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct DurationLabels {
-    component: &'static str,
-    dry_run: &'static str,
-    group: String,
-    resource: String,
-    scope: &'static str,
-    subresource: String,
-    verb: &'static str,
-    version: String,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct LongRunningLabels {
-    component: &'static str,
-    group: String,
-    resource: String,
-    scope: &'static str,
-    subresource: String,
-    verb: &'static str,
-    version: String,
-}
-
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct KindLabels {
-    request_kind: &'static str,
-}
-
 /// Counts a long-running request until it is dropped.
 pub(crate) struct LongRunningGuard {
     gauge: Gauge,
@@ -104,68 +53,40 @@ pub(crate) struct LongRunningGuard {
     _audit: Option<Arc<RequestAudit>>,
 }
 
-/// Exports the Raft state of this server.
-#[derive(Debug)]
-struct RaftCollector(watch::Receiver<LeaderStatus>);
-
 // === impl Metrics ===
 
 impl Metrics {
-    /// Returns the metrics of a server; `leadership` is the Raft state of its store.
-    pub(crate) fn new(leadership: watch::Receiver<LeaderStatus>) -> Metrics {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(RaftCollector(leadership)));
-        let requests = Family::<RequestLabels, Counter>::default();
-        let durations = Family::<DurationLabels, Histogram, fn() -> Histogram>::new_with_constructor(|| {
-            Histogram::new(BUCKETS)
-        });
-        let longrunning = Family::<LongRunningLabels, Gauge>::default();
-        let inflight = Family::<KindLabels, Gauge>::default();
-        let reading = inflight.get_or_create_owned(&KindLabels { request_kind: "readOnly" });
-        let mutating = inflight.get_or_create_owned(&KindLabels { request_kind: "mutating" });
-        let (connections, handshake_errors, rejected) =
-            (Gauge::default(), Counter::default(), Counter::default());
-        registry.register(
-            "apiserver_request",
-            "Counter of API requests by verb, resource and response code",
-            requests.clone(),
-        );
-        registry.register(
-            "apiserver_request_duration_seconds",
-            "Response latency in seconds, from request headers to response headers",
-            durations.clone(),
-        );
-        registry.register(
-            "apiserver_longrunning_requests",
-            "Gauge of active long-running requests",
-            longrunning.clone(),
-        );
-        registry.register(
+    fn register() -> Metrics {
+        let inflight: Gauges = metrics::register(
             "apiserver_current_inflight_requests",
             "Number of requests currently being processed",
-            inflight,
         );
-        registry.register("orlop_apiserver_open_connections", "Open client connections", connections.clone());
-        registry.register(
-            "apiserver_tls_handshake_errors",
-            "Number of failed TLS handshakes",
-            handshake_errors.clone(),
-        );
-        registry.register(
-            "apiserver_request_terminations",
-            "Requests rejected by the per-user concurrency limit",
-            rejected.clone(),
-        );
+        let inflight = |kind| inflight.get_or_create_owned(&Labels::new([("request_kind", kind)]));
         Metrics {
-            registry,
-            requests,
-            durations,
-            longrunning,
-            reading,
-            mutating,
-            connections,
-            handshake_errors,
-            rejected,
+            requests: metrics::register(
+                "apiserver_request_total",
+                "Counter of API requests by verb, resource and response code",
+            ),
+            durations: metrics::register_histograms(
+                "apiserver_request_duration_seconds",
+                "Response latency in seconds, from request headers to response headers",
+                BUCKETS,
+            ),
+            longrunning: metrics::register(
+                "apiserver_longrunning_requests",
+                "Gauge of active long-running requests",
+            ),
+            reading: inflight("readOnly"),
+            mutating: inflight("mutating"),
+            connections: metrics::register("orlop_apiserver_open_connections", "Open client connections"),
+            handshake_errors: metrics::register(
+                "apiserver_tls_handshake_errors_total",
+                "Number of failed TLS handshakes",
+            ),
+            rejected: metrics::register(
+                "apiserver_request_terminations_total",
+                "Requests rejected by the per-user concurrency limit",
+            ),
             recorders: RwLock::default(),
         }
     }
@@ -190,9 +111,8 @@ impl Metrics {
             }
             // Every status code is a valid char.
             key.extend(char::from_u32(code.into()));
-            let recorders =
-                self.recorders.read().unwrap_or_else(PoisonError::into_inner).get(key.as_str()).cloned();
-            let recorder = recorders.unwrap_or_else(|| self.recorder(key, info, code));
+            let recorder = self.recorders.read().get(key.as_str()).cloned();
+            let recorder = recorder.unwrap_or_else(|| self.recorder(key, info, code));
             recorder.requests.inc();
             recorder.duration.observe(duration.as_secs_f64());
         });
@@ -204,80 +124,27 @@ impl Metrics {
         info: &RequestInfo,
         audit: Option<Arc<RequestAudit>>,
     ) -> LongRunningGuard {
-        let labels = LongRunningLabels {
-            component: "apiserver",
-            group: info.group.clone(),
-            resource: info.resource.clone(),
-            scope: scope(info),
-            subresource: info.subresource.clone(),
-            verb: if info.verb == RequestVerb::Watch { "WATCH" } else { "CONNECT" },
-            version: info.version.clone(),
-        };
-        let gauge = self.longrunning.get_or_create_owned(&labels);
+        let verb = if info.verb == RequestVerb::Watch { "WATCH" } else { "CONNECT" };
+        let gauge = self.longrunning.get_or_create_owned(&labels(info, verb, true));
         gauge.inc();
         LongRunningGuard { gauge, _audit: audit }
     }
 
-    /// Returns all metrics in the OpenMetrics text format.
-    pub(crate) fn text(&self) -> Result<String, std::fmt::Error> {
-        let mut text = String::with_capacity(16 * 1024);
-        encode(&mut text, &self.registry)?;
-        Ok(text)
-    }
-
     #[cold]
     fn recorder(&self, key: &str, info: &RequestInfo, code: u16) -> Arc<RequestRecorder> {
-        let mut recorders = self.recorders.write().unwrap_or_else(PoisonError::into_inner);
-        let has_room = recorders.len() < MAX_LABEL_SETS;
-        let name = |text: &str| if has_room { text.to_owned() } else { "other".to_owned() };
-        let labels = DurationLabels {
-            component: "apiserver",
-            dry_run: if info.options.dry_run { "All" } else { "" },
-            group: name(&info.group),
-            resource: name(&info.resource),
-            scope: scope(info),
-            subresource: name(&info.subresource),
-            verb: verb(info),
-            version: name(&info.version),
-        };
-        let request_labels = RequestLabels {
-            code,
-            component: labels.component,
-            dry_run: labels.dry_run,
-            group: labels.group.clone(),
-            resource: labels.resource.clone(),
-            scope: labels.scope,
-            subresource: labels.subresource.clone(),
-            verb: labels.verb,
-            version: labels.version.clone(),
-        };
+        let mut recorders = self.recorders.write();
+        let names = [&info.group, &info.version, &info.resource, &info.subresource];
+        let has_names = recorders.len() < MAX_LABEL_SETS && names.iter().all(|name| is_name(name));
+        let dry_run = if info.options.dry_run { "All" } else { "" };
+        let labels = labels(info, verb(info), has_names).with("dry_run", dry_run);
         let recorder = Arc::new(RequestRecorder {
-            requests: self.requests.get_or_create_owned(&request_labels),
+            requests: self.requests.get_or_create_owned(&labels.with("code", &code.to_string())),
             duration: self.durations.get_or_create_owned(&labels),
         });
-        if has_room {
+        if has_names {
             recorders.insert(key.into(), recorder.clone());
         }
         recorder
-    }
-}
-
-impl Collector for RaftCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let now = *self.0.borrow();
-        let leads = ConstGauge::new(i64::from(now.leads()));
-        let help = "1 if this server is the Raft leader, otherwise 0";
-        let kind = leads.metric_type();
-        leads.encode(encoder.encode_descriptor("orlop_store_is_leader", help, None, kind)?)?;
-        let leader_transfers = ConstCounter::new(now.leader_transfers);
-        let help = "Leadership transfers because of a slow or full disk";
-        let kind = leader_transfers.metric_type();
-        leader_transfers.encode(encoder.encode_descriptor(
-            "orlop_store_leader_transfers",
-            help,
-            None,
-            kind,
-        )?)
     }
 }
 
@@ -285,6 +152,38 @@ impl Drop for LongRunningGuard {
     fn drop(&mut self) {
         self.gauge.dec();
     }
+}
+
+/// Returns the text of `/metrics`: the metrics of the whole process, and the Raft state of its store.
+pub(crate) fn text(raft: LeaderStatus) -> String {
+    let mut store = Snapshot::default();
+    let help = "1 if this server is the Raft leader, otherwise 0";
+    store.add_value("orlop_store_is_leader", help, f64::from(raft.leads()));
+    let help = "Leadership transfers because of a slow or full disk";
+    store.add_value("orlop_store_leader_transfers_total", help, raft.leader_transfers as f64);
+    metrics::text() + &store.text()
+}
+
+/// Returns the labels of a request. Without `has_names`, the parts that the client has chosen are "other".
+fn labels(info: &RequestInfo, verb: &str, has_names: bool) -> Labels {
+    let [group, version, resource, subresource] =
+        [&info.group, &info.version, &info.resource, &info.subresource]
+            .map(|name| if has_names { name.as_str() } else { "other" });
+    Labels::new([
+        ("component", "apiserver"),
+        ("group", group),
+        ("resource", resource),
+        ("scope", scope(info)),
+        ("subresource", subresource),
+        ("verb", verb),
+        ("version", version),
+    ])
+}
+
+/// Returns whether a part of a path can be the name of a group, version, resource or subresource.
+fn is_name(text: &str) -> bool {
+    text.len() <= MAX_NAME_LENGTH
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
 }
 
 fn verb(info: &RequestInfo) -> &'static str {
@@ -316,26 +215,35 @@ fn scope(info: &RequestInfo) -> &'static str {
 mod tests {
     use super::*;
 
+    /// Records a request twice, and returns the line of its counter. No other test uses the status code.
+    fn record_twice(path: &str, code: u16) -> String {
+        let info = RequestInfo::parse(&http::Method::GET, path, "").unwrap_or_else(|_| panic!("parsed"));
+        METRICS.record(&info, code, Duration::from_millis(1));
+        METRICS.record(&info, code, Duration::from_millis(1));
+        let (text, code) = (text(LeaderStatus::default()), format!("code=\"{code}\""));
+        assert!(text.contains("apiserver_request_duration_seconds_bucket{"), "{text}");
+        let mut lines = text.lines().filter(|line| line.starts_with("apiserver_request_total{"));
+        lines.find(|line| line.contains(&code)).expect("a line").to_owned()
+    }
+
     #[test]
     fn requests_are_counted_under_upstream_names() {
-        let (_, leadership) = watch::channel(LeaderStatus::default());
-        let metrics = Metrics::new(leadership);
-        let info = RequestInfo::parse(&http::Method::GET, "/api/v1/namespaces/default/pods/web", "")
-            .unwrap_or_else(|_| panic!("parsed"));
-        metrics.record(&info, 200, Duration::from_millis(1));
-        metrics.record(&info, 200, Duration::from_millis(1));
-        let text = metrics.text().expect("encoded");
-        let line = text.lines().find(|line| line.starts_with("apiserver_request_total{")).expect("a line");
+        let line = record_twice("/api/v1/namespaces/default/pods/web", 298);
         assert!(line.contains("verb=\"GET\"") && line.contains("resource=\"pods\""), "{line}");
-        assert!(line.contains("code=\"200\"") && line.ends_with(" 2"), "{line}");
-        assert!(text.contains("apiserver_request_duration_seconds_bucket{"), "{text}");
+        assert!(line.ends_with(" 2"), "{line}");
+    }
+
+    #[test]
+    fn text_that_is_no_name_does_not_become_a_label() {
+        for (resource, code) in [("a%22b".to_owned(), 497), ("a".repeat(254), 498)] {
+            let line = record_twice(&format!("/api/v1/{resource}"), code);
+            assert!(line.contains(",resource=\"other\"") && line.ends_with(" 2"), "{line}");
+        }
     }
 
     #[test]
     fn raft_state_is_exported() {
-        let now = LeaderStatus { member: 2, leader: Some(2), term: 7, leader_transfers: 3 };
-        let (_, leadership) = watch::channel(now);
-        let text = Metrics::new(leadership).text().expect("encoded");
+        let text = text(LeaderStatus { member: 2, leader: Some(2), term: 7, leader_transfers: 3 });
         assert!(text.contains("\norlop_store_is_leader 1\n"), "{text}");
         assert!(text.contains("\norlop_store_leader_transfers_total 3\n"), "{text}");
     }

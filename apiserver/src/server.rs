@@ -27,7 +27,7 @@ use crate::conversion_cache::ConversionCache;
 use crate::in_process::InProcessService;
 use crate::inflight_limit::InflightLimiter;
 use crate::keyed_mutex::KeyedMutex;
-use crate::metrics::Metrics;
+use crate::metrics::METRICS;
 use crate::oidc_authenticator::{OidcAuthenticator, OidcSetupError};
 use crate::openapi::OpenApiCache;
 use crate::pki::CertificateAuthority;
@@ -154,7 +154,6 @@ impl Server {
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
         let (derived, hub) = observe_store(&store, &stop, &tasks);
-        let metrics = Metrics::new(store.leadership());
         let state = Arc::new(ServerState {
             tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
             stats: StatsCache::default(),
@@ -168,7 +167,7 @@ impl Server {
             join_info,
             derived,
             hub,
-            metrics,
+            metrics: &METRICS,
             limits: limits.clone(),
             limiter: InflightLimiter::default(),
             workers: Arc::default(),

@@ -56,7 +56,7 @@ pub(crate) struct ServerState {
     pub(crate) webhooks: WebhookClients,
     pub(crate) aggregator: AggregatorClients,
     pub(crate) conversions: ConversionCache,
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: &'static Metrics,
     pub(crate) limits: ConnectionLimits,
     pub(crate) limiter: InflightLimiter,
     /// Threads for expensive requests.

@@ -177,7 +177,7 @@ impl TunnelRegistry {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (requests, receiver) = mpsc::channel(REQUEST_BUFFER);
         self.state().listeners.entry(node.clone()).or_default().push(AgentListener { id, requests });
-        tracing::info!(node = &*node, "node agent connected");
+        tracing::info!(target: "orlop::membership", node = &*node, "node agent connected");
         (ListenerGuard { registry: self.clone(), node, id }, receiver)
     }
 
@@ -221,7 +221,7 @@ impl Drop for ListenerGuard {
             }
         }
         drop(state);
-        tracing::info!(node = &*self.node, "node agent disconnected");
+        tracing::info!(target: "orlop::membership", node = &*self.node, "node agent disconnected");
     }
 }
 
