@@ -20,6 +20,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
 
+use crate::cluster_log::ClusterLog;
 use crate::cluster_status::{LeaderStatus, MemberView};
 use crate::completions::{Completion, CompletionSender};
 use crate::peer_client::{PeerAddresses, PeerClients};
@@ -58,6 +59,7 @@ struct StoreThread {
     members: Arc<ArcSwap<Membership>>,
     addresses: Arc<PeerAddresses>,
     leadership: watch::Sender<LeaderStatus>,
+    cluster_log: ClusterLog,
     conf_changes: HashMap<u64, oneshot::Sender<Result<u64, ConfChangeError>>>,
     closing: Option<Shutdown>,
     shared_state: Arc<SharedState>,
@@ -343,6 +345,7 @@ impl StoreThread {
         let status = LeaderStatus { member: self.member, leader, term, leader_transfers };
         self.leadership.send_if_modified(|current| std::mem::replace(current, status) != status);
         let members = node.state().members();
+        self.cluster_log.update(status, members, &node.conf_state().learners);
         if **self.members.load() != *members {
             self.members.store(Arc::new(members.clone()));
             self.addresses.set_from_log(members);

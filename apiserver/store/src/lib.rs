@@ -6,6 +6,7 @@
 
 mod background_jobs;
 pub mod backup;
+mod cluster_log;
 mod cluster_status;
 mod completions;
 mod connector;

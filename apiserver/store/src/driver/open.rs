@@ -17,6 +17,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::watch;
 
 use super::{StoreThread, now_ms};
+use crate::cluster_log::ClusterLog;
 use crate::cluster_status::LeaderStatus;
 use crate::completions::CompletionSender;
 use crate::driver::StoreHandles;
@@ -77,6 +78,7 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
         members,
         addresses: addresses.clone(),
         leadership,
+        cluster_log: ClusterLog::default(),
         conf_changes: HashMap::new(),
         closing: None,
         shared_state: shared_state.clone(),
