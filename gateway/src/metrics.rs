@@ -1,8 +1,12 @@
-//! Metrics in the text format of Prometheus. Recording takes no lock and does not allocate.
+//! Metrics of the gateway. Recording takes no lock and does not allocate.
+//!
+//! The values are atomics, and not the metrics of the registry: all threads would contend for the lock of a histogram,
+//! and the series of a route must end with the route.
 
-use std::fmt::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use metrics::{HistogramSample, Labels, Snapshot};
 
 /// Upper bounds of the histogram of durations, in milliseconds.
 const BUCKETS: [u64; 13] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 60_000];
@@ -71,20 +75,14 @@ impl RouteMetrics {
         self.microseconds.add(microseconds);
     }
 
-    /// Returns the label of this route. Names consist of object names, which need no escapes.
-    fn label(&self) -> String {
-        format!("route={:?}", self.name)
+    fn labels(&self) -> Labels {
+        Labels::new([("route", &self.name)])
     }
 
-    fn write_durations(&self, name: &str, out: &mut String) -> fmt::Result {
-        let (label, mut count) = (self.label(), 0);
-        let bounds = BUCKETS.iter().map(|bound| (*bound as f64 / 1e3).to_string()).chain(["+Inf".to_owned()]);
-        for (bound, bucket) in bounds.zip(&self.buckets) {
-            count += bucket.get();
-            writeln!(out, "{name}_bucket{{{label},le=\"{bound}\"}} {count}")?;
-        }
-        writeln!(out, "{name}_sum{{{label}}} {}", self.microseconds.get() as f64 / 1e6)?;
-        writeln!(out, "{name}_count{{{label}}} {count}")
+    fn durations(&self) -> HistogramSample {
+        let bounds = BUCKETS.iter().map(|bound| *bound as f64 / 1e3).chain([f64::MAX]);
+        let buckets = bounds.zip(self.buckets.iter().map(Counter::get)).collect();
+        HistogramSample { sum: self.microseconds.get() as f64 / 1e6, buckets }
     }
 }
 
@@ -98,13 +96,13 @@ impl Metrics {
         memory: (u64, u64),
     ) -> String {
         let routes: Vec<&RouteMetrics> = routes.chain([&self.unrouted]).collect();
-        let mut text = String::new();
-        // Writing to a string cannot fail.
-        let _ = self.write_process(memory, &mut text).and_then(|()| write_routes(&routes, &mut text));
-        text
+        let mut snapshot = Snapshot::default();
+        self.add_process(memory, &mut snapshot);
+        add_routes(&routes, &mut snapshot);
+        snapshot.text()
     }
 
-    fn write_process(&self, (used, limit): (u64, u64), out: &mut String) -> fmt::Result {
+    fn add_process(&self, (used, limit): (u64, u64), snapshot: &mut Snapshot) {
         for (name, help, value) in [
             ("connections_total", "Accepted connections", self.connections.get()),
             ("open_connections", "Open connections of clients", self.open_connections.get()),
@@ -127,45 +125,34 @@ impl Metrics {
             ("memory_bytes", "Anonymous resident memory", used),
             ("memory_limit_bytes", "Memory limit", limit),
         ] {
-            let name = describe(name, help, out)?;
-            writeln!(out, "{name} {value}")?;
+            snapshot.add_value(&format!("orlop_gateway_{name}"), help, value as f64);
         }
-        Ok(())
     }
 }
 
-fn write_routes(routes: &[&RouteMetrics], out: &mut String) -> fmt::Result {
-    let name = describe("requests_total", "Finished requests", out)?;
-    for route in routes {
-        for (class, counter) in (1..).zip(&route.requests).filter(|(_, counter)| counter.get() > 0) {
-            writeln!(out, "{name}{{{},code=\"{class}xx\"}} {}", route.label(), counter.get())?;
-        }
-    }
-    let mut write_counter = |name, help, counter: fn(&RouteMetrics) -> &Counter| {
-        let name = describe(name, help, out)?;
-        let mut used = routes.iter().filter(|route| counter(route).get() > 0);
-        used.try_for_each(|route| writeln!(out, "{name}{{{}}} {}", route.label(), counter(route).get()))
+/// Adds the metrics of routes. Series that are still zero are left out.
+fn add_routes(routes: &[&RouteMetrics], snapshot: &mut Snapshot) {
+    let requests = routes.iter().flat_map(|route| {
+        let used = (1..).zip(&route.requests).filter(|(_, counter)| counter.get() > 0);
+        used.map(|(class, counter)| {
+            (route.labels().with("code", &format!("{class}xx")), counter.get() as f64)
+        })
+    });
+    snapshot.add("orlop_gateway_requests_total", "Finished requests", requests);
+    let mut add_counter = |name, help, counter: fn(&RouteMetrics) -> &Counter| {
+        let used = routes.iter().filter(|route| counter(route).get() > 0);
+        let series = used.map(|route| (route.labels(), counter(route).get() as f64));
+        snapshot.add(&format!("orlop_gateway_{name}"), help, series);
     };
-    write_counter("response_bytes_total", "Bytes in bodies of responses", |route| &route.response_bytes)?;
-    write_counter("retries_total", "Attempts after the first", |route| &route.retries)?;
-    write_counter("relayed_connections_total", "Connections of TLS and TCP routes", |route| {
-        &route.connections
-    })?;
-    let name = describe("request_duration_seconds", "Time until the end of the response", out)?;
-    let mut used = routes.iter().filter(|route| route.requests.iter().any(|counter| counter.get() > 0));
-    used.try_for_each(|route| route.write_durations(&name, out))
-}
-
-/// Writes the description of a metric, whose type follows from its suffix. Returns its full name.
-fn describe(name: &str, help: &str, out: &mut String) -> Result<String, fmt::Error> {
-    let kind = match name.rsplit('_').next() {
-        Some("total") => "counter",
-        Some("seconds") => "histogram",
-        _ => "gauge",
-    };
-    let name = format!("orlop_gateway_{name}");
-    writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}")?;
-    Ok(name)
+    add_counter("response_bytes_total", "Bytes in bodies of responses", |route| &route.response_bytes);
+    add_counter("retries_total", "Attempts after the first", |route| &route.retries);
+    add_counter("relayed_connections_total", "Connections of TLS and TCP routes", |route| &route.connections);
+    let used = routes.iter().filter(|route| route.requests.iter().any(|counter| counter.get() > 0));
+    snapshot.add_histograms(
+        "orlop_gateway_request_duration_seconds",
+        "Time until the end of the response",
+        used.map(|route| (route.labels(), route.durations())),
+    );
 }
 
 #[cfg(test)]
@@ -182,9 +169,9 @@ mod tests {
         for line in [
             r#"requests_total{route="web",code="2xx"} 2"#,
             r#"requests_total{route="web",code="5xx"} 1"#,
-            r#"request_duration_seconds_bucket{route="web",le="0.005"} 1"#,
-            r#"request_duration_seconds_bucket{route="web",le="60"} 2"#,
-            r#"request_duration_seconds_bucket{route="web",le="+Inf"} 3"#,
+            r#"request_duration_seconds_bucket{le="0.005",route="web"} 1"#,
+            r#"request_duration_seconds_bucket{le="60.0",route="web"} 2"#,
+            r#"request_duration_seconds_bucket{le="+Inf",route="web"} 3"#,
             r#"request_duration_seconds_sum{route="web"} 61.011"#,
         ] {
             assert!(text.contains(&format!("\norlop_gateway_{line}\n")), "{line} is missing from {text}");

@@ -19,8 +19,8 @@ use crate::control::{Channel, Command, Launch, SocketDir};
 use crate::settings::Settings;
 
 const EXECUTABLE: &str = "/proc/self/exe";
-/// The only environment variable that the process inherits. Others can have credentials, such as the join token.
-const LOG_VARIABLE: &str = "ORLOP_LOG";
+/// The only environment variables that the process inherits. Others can have credentials, such as the join token.
+const LOG_VARIABLES: [&str; 2] = ["ORLOP_LOG", "ORLOP_LOG_FORMAT"];
 
 pub(super) struct Process {
     pid: u32,
@@ -54,7 +54,7 @@ impl Process {
             .arg0("orlop")
             .args(["internal", "gateway", &argument(settings)?])
             .env_clear()
-            .envs(std::env::var_os(LOG_VARIABLE).map(|level| (LOG_VARIABLE, level)))
+            .envs(LOG_VARIABLES.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
             .stdin(OwnedFd::from(theirs.into_std()?))
             .stdout(access_log(settings)?)
             .spawn()?;
