@@ -10,7 +10,7 @@ use http::{Request, Response, StatusCode, Uri};
 use kube::client::Body;
 use kube::config::AuthInfo;
 
-use crate::ConnectError;
+use crate::{ConnectError, request_metrics};
 
 /// Timeout for connecting to a server, if there are several.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -120,9 +120,11 @@ impl ServerPool {
         loop {
             attempts_left -= 1;
             let mut attempt = RequestAttempt::new(self);
-            let (_, client) = &servers[attempt.server % servers.len()];
+            let (url, client) = &servers[attempt.server % servers.len()];
             let body_copy = if attempts_left > 0 { body.try_clone() } else { None };
             let response = client.send(Request::from_parts(parts.clone(), body)).await;
+            let status = response.as_ref().ok().map(Response::status);
+            request_metrics::record(&parts.method, url.authority(), status, attempt.sent_at);
             attempt.served = Some(match &response {
                 Ok(response) => response.status() != StatusCode::SERVICE_UNAVAILABLE,
                 Err(_) => false,

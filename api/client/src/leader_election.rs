@@ -1,15 +1,22 @@
 //! Runs a leader election until shutdown.
 
+use std::sync::LazyLock;
+
 use client_core::leader_election::{
     ElectionAction, ElectionEvent, LeaderElectionConfig, LeaderElector, LeaderRole,
 };
 use k8s_openapi::api::coordination::v1::Lease;
+use metrics::{Gauges, Labels};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::Client;
+
+static MASTER_STATUS: LazyLock<Gauges> = LazyLock::new(|| {
+    metrics::register("leader_election_master_status", "1 if this process holds the Lease, otherwise 0")
+});
 
 /// Starts a candidate and returns a channel with its role. On shutdown the candidate releases its Lease; the channel
 /// closes when it has stopped.
@@ -31,6 +38,7 @@ async fn run(
 ) {
     let mut rng = StdRng::from_os_rng();
     let lease = config.lease.clone();
+    let status = MASTER_STATUS.get_or_create_owned(&Labels::new([("name", &lease.name)]));
     let mut elector = LeaderElector::new(config);
     let mut request: Option<futures::future::BoxFuture<'static, ElectionEvent>> = None;
     let mut stopping = false;
@@ -57,10 +65,27 @@ async fn run(
         role.send_if_modified(|known| {
             let changed = known != elector.role();
             if changed {
+                log_role(&lease, known, elector.role());
                 known.clone_from(elector.role());
+                status.set(matches!(known, LeaderRole::Leader { .. }).into());
             }
             changed
         });
+    }
+}
+
+fn log_role(lease: &client_core::object::ObjectKey, before: &LeaderRole, now: &LeaderRole) {
+    match (before, now) {
+        (_, LeaderRole::Leader { transitions }) => {
+            tracing::info!(target: "orlop::leadership", %lease, transitions, "acquired the Lease");
+        }
+        (_, LeaderRole::Follower { leader: Some(holder) }) => {
+            tracing::info!(target: "orlop::leadership", %lease, holder, "another process holds the Lease");
+        }
+        (LeaderRole::Leader { .. }, LeaderRole::Follower { leader: None }) => {
+            tracing::info!(target: "orlop::leadership", %lease, "no longer holds the Lease");
+        }
+        (LeaderRole::Follower { .. }, LeaderRole::Follower { leader: None }) => {}
     }
 }
 

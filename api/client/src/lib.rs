@@ -7,6 +7,7 @@ mod connect;
 mod connection_pool;
 mod dynamic;
 mod failover;
+mod request_metrics;
 mod transport;
 mod typed;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use client_core::leader_election::LeaderTerm;
@@ -16,6 +16,7 @@ use tower::{BoxError, Service, ServiceExt};
 
 use crate::ClientError;
 use crate::failover::ServerPool;
+use crate::request_metrics;
 
 /// Header with the leader term of an elected writer.
 const LEADER_TERM_HEADER: HeaderName = HeaderName::from_static("orlop-leader-term");
@@ -233,7 +234,12 @@ impl Client {
                 let response = network.send(request).await.map_err(ClientError::transport)?;
                 Ok(response.map(|body| body.map_err(|error| -> BoxError { Box::new(error) }).boxed_unsync()))
             }
-            ClientTransport::InProcess(send) => send(request).await.map_err(ClientError::Transport),
+            ClientTransport::InProcess(send) => {
+                let (method, start) = (request.method().clone(), Instant::now());
+                let response = send(request).await;
+                request_metrics::record(&method, None, response.as_ref().ok().map(Response::status), start);
+                response.map_err(ClientError::Transport)
+            }
         }
     }
 
