@@ -7,6 +7,7 @@
 mod discovery;
 mod explain;
 mod informers;
+mod queue_metrics;
 mod workers;
 
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use client::event_recorder::EventRecorder;
@@ -18,9 +19,11 @@ use rand::rngs::StdRng;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use crate::Config;
 use crate::explain::ReconcileReasons;
+use crate::queue_metrics::QueueMetrics;
 
 /// Workers of all controllers.
 pub(crate) struct Workers {
@@ -38,6 +41,7 @@ struct ControllerContext {
     added: Notify,
     client: Client,
     recorder: EventRecorder,
+    metrics: QueueMetrics,
 }
 
 // === impl Workers ===
@@ -48,7 +52,8 @@ impl Workers {
         let contexts = controllers.map(|controller| {
             let client = clients(controller.name);
             let recorder = EventRecorder::new(&client, controller.event_source, None);
-            ControllerContext { name: controller.name, added: Notify::new(), client, recorder }
+            let metrics = QueueMetrics::new(controller.name);
+            ControllerContext { name: controller.name, added: Notify::new(), client, recorder, metrics }
         });
         Workers {
             contexts: contexts.collect(),
@@ -64,7 +69,9 @@ impl Workers {
     }
 
     fn wake(&self, controllers: &[ControllerIndex]) {
-        for context in controllers.iter().filter_map(|controller| self.contexts.get(*controller)) {
+        for &controller in controllers {
+            let Some(context) = self.contexts.get(controller) else { continue };
+            context.metrics.update(|| self.manager.queue_stats(controller), Instant::now());
             context.added.notify_one();
         }
     }
@@ -83,9 +90,11 @@ impl Workers {
             let Ok(permit) = permit else { break };
             let (key, wake_at) = self.manager.next_key(controller, clock::monotonic_now());
             if let Some(key) = key {
+                context.metrics.update(|| self.manager.queue_stats(controller), Instant::now());
+                let span = tracing::error_span!("reconcile", controller = %context.name, %key);
                 let workers = Arc::clone(&self);
                 tasks.spawn(async move {
-                    workers.reconcile(controller, key).await;
+                    workers.reconcile(controller, key).instrument(span).await;
                     drop(permit);
                 });
                 continue;
@@ -103,6 +112,7 @@ impl Workers {
     /// Reconciles one key and returns it to the queue.
     async fn reconcile(&self, controller: ControllerIndex, key: Key) {
         let Some(context) = self.contexts.get(controller) else { return };
+        let start = Instant::now();
         let mut attempt = Attempt::new(&self.manager, controller, key.clone());
         let mut responses = FuturesUnordered::new();
         loop {
@@ -112,7 +122,7 @@ impl Workers {
                 std::iter::from_fn(|| attempt.next_request(Timestamp::now(), &mut rng)).collect::<Vec<_>>()
             }));
             let Ok(requests) = next else {
-                tracing::error!(controller = context.name, %key, "controller panicked, will retry");
+                tracing::error!("controller panicked, will retry");
                 break;
             };
             responses.extend(requests.into_iter().map(|request| context.send(request)));
@@ -122,7 +132,8 @@ impl Workers {
         }
         self.reasons.record(context.name, key, Timestamp::now(), attempt.reasons().to_vec());
         attempt.finish(clock::now());
-        context.added.notify_one();
+        context.metrics.record_work(start.elapsed());
+        self.wake(&[controller]);
     }
 }
 
@@ -140,7 +151,7 @@ impl ControllerContext {
                 let target = write.key();
                 let response = self.client.write(write, &self.recorder).await;
                 if let Err(error) = &response {
-                    tracing::debug!(controller = self.name, object = %target, %error, "write failed");
+                    tracing::debug!(object = %target, %error, "write failed");
                 }
                 response
             }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api::rbac::Rule;
 use client_core::clock::{ClockReading, MonotonicTime};
-use client_core::work_queue::WorkQueue;
+use client_core::work_queue::{WorkQueue, WorkQueueStats};
 use jiff::Timestamp;
 
 pub use self::cache_update::CacheUpdate;
@@ -131,6 +131,11 @@ impl ControllerManager {
         let Some(controller) = self.controllers.get(index) else { return (None, None) };
         let mut queue = lock(&controller.queue);
         (queue.pop(now), queue.poll_timeout())
+    }
+
+    /// Returns the counters of a controller's queue.
+    pub fn queue_stats(&self, index: ControllerIndex) -> WorkQueueStats {
+        self.controllers.get(index).map(|controller| lock(&controller.queue).stats()).unwrap_or_default()
     }
 
     /// Returns a key to the queue. A failed key is retried with exponential backoff, others at `requeue_at` if set.

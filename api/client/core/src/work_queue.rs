@@ -22,6 +22,19 @@ pub struct WorkQueue<K> {
     failures: BTreeMap<K, u32>,
     initial: Duration,
     limit: Duration,
+    adds: u64,
+    retries: u64,
+}
+
+/// Counters of a [`WorkQueue`], for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WorkQueueStats {
+    /// Number of ready keys.
+    pub depth: usize,
+    /// Number of times that a key became ready. Keys are popped in this order.
+    pub adds: u64,
+    /// Number of failures.
+    pub retries: u64,
 }
 
 // === impl WorkQueue ===
@@ -45,6 +58,8 @@ impl<K: Ord + Clone> WorkQueue<K> {
             failures: BTreeMap::new(),
             initial,
             limit,
+            adds: 0,
+            retries: 0,
         }
     }
 
@@ -55,6 +70,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
         }
         if !self.processing.contains(&key) {
             self.ready.push_back(key);
+            self.adds += 1;
         }
     }
 
@@ -81,6 +97,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
         let failures = self.failures.entry(key.clone()).or_insert(0);
         let delay = exponential(self.initial, self.limit, *failures);
         *failures = failures.saturating_add(1);
+        self.retries += 1;
         self.add_after(key, delay, now);
         delay
     }
@@ -108,6 +125,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
     pub fn done(&mut self, key: &K) {
         if self.processing.remove(key) && self.dirty.contains(key) {
             self.ready.push_back(key.clone());
+            self.adds += 1;
         }
     }
 
@@ -119,6 +137,11 @@ impl<K: Ord + Clone> WorkQueue<K> {
     /// Returns the number of ready keys.
     pub fn len(&self) -> usize {
         self.ready.len()
+    }
+
+    /// Returns the counters.
+    pub fn stats(&self) -> WorkQueueStats {
+        WorkQueueStats { depth: self.ready.len(), adds: self.adds, retries: self.retries }
     }
 
     /// Whether no key is ready (some may be delayed or processing).
@@ -163,6 +186,7 @@ mod tests {
         queue.done(&"a");
         queue.done(&"b");
         assert!(queue.is_idle());
+        assert_eq!(queue.stats(), WorkQueueStats { depth: 0, adds: 3, retries: 0 });
     }
 
     #[test]
@@ -187,5 +211,6 @@ mod tests {
         assert_eq!(queue.add_rate_limited("b", MonotonicTime::ZERO), 10 * MS);
         queue.forget(&"a");
         assert_eq!(queue.add_rate_limited("a", MonotonicTime::ZERO), 10 * MS);
+        assert_eq!(queue.stats().retries, 6);
     }
 }
