@@ -20,13 +20,15 @@ use rand::rngs::StdRng;
 use scheduler_core::binding::{BindAttempt, BindOutcome};
 use scheduler_core::preemption::{NoPreemption, Preemption};
 use scheduler_core::{
-    ClusterEvents, Diagnosis, NodeEvent, PodInfo, ScheduleResult, SchedulerCache, SchedulingQueue,
-    StorageChange, VolumePatch, VolumeWaitResult,
+    ClusterEvents, Diagnosis, NodeEvent, PodInfo, ScheduleResult, SchedulerCache, SchedulingAttempts,
+    SchedulingQueue, StorageChange, VolumePatch, VolumeWaitResult,
 };
 use serde_json::json;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
+use tracing::{Instrument as _, Span};
 
+use crate::scheduling_metrics::{AttemptResult, SchedulerMetrics};
 use crate::storage_changes::StorageChanges;
 use crate::{Config, Error};
 
@@ -62,12 +64,18 @@ pub(crate) struct Scheduler {
     binding_sender: mpsc::UnboundedSender<BindingResult>,
     binding_results: mpsc::UnboundedReceiver<BindingResult>,
     status_updates: Arc<Semaphore>,
+    metrics: SchedulerMetrics,
 }
 
 /// Result of a request in flight.
 enum BindingResult {
     /// Result of binding a pod to a node.
-    Pod { pod: Arc<PodInfo>, node: Arc<str>, result: Result<(), client::ClientError> },
+    Pod {
+        pod: Arc<PodInfo>,
+        node: Arc<str>,
+        attempts: Option<SchedulingAttempts>,
+        result: Result<(), client::ClientError>,
+    },
     /// Result of a patch that binds a claim of a pod.
     Volume { pod: Arc<PodInfo>, patch: Box<VolumePatch>, result: Result<(), client::ClientError> },
 }
@@ -89,6 +97,7 @@ impl Scheduler {
             binding_sender,
             binding_results,
             status_updates: Arc::new(Semaphore::new(MAX_CONCURRENT_STATUS_UPDATES)),
+            metrics: SchedulerMetrics::new(&config.name),
         }
     }
 
@@ -101,6 +110,7 @@ impl Scheduler {
         while !shutdown.is_cancelled() {
             self.process_pending_events(&mut sources);
             self.schedule_batch(&sources);
+            self.metrics.set_pending_pods(&self.queue);
             if self.can_schedule() {
                 tokio::task::yield_now().await;
                 continue;
@@ -152,9 +162,11 @@ impl Scheduler {
             self.on_binding_finished(outcome);
         }
         for VolumeWaitResult { pod, node, result } in self.cluster.poll_volume_waits(clock::monotonic_now()) {
+            let _span = attempt_span(&pod).entered();
             match result {
                 Ok(()) => self.bind(pod, node),
                 Err(message) => {
+                    self.metrics.record_attempt(AttemptResult::Error, self.queue.attempts(&pod.key));
                     self.retry(&pod, &node);
                     self.record_event(&pod, EventType::Warning, "FailedScheduling", "Scheduling", message);
                 }
@@ -239,7 +251,9 @@ impl Scheduler {
             if self.in_flight >= self.max_in_flight {
                 return;
             }
-            let Some(pod) = self.queue.pop(clock::monotonic_now()) else { return };
+            let start = clock::monotonic_now();
+            let Some(pod) = self.queue.pop(start) else { return };
+            let _span = attempt_span(&pod).entered();
             let nominated = self.cluster.nominated_node(&pod.key).cloned();
             match self.cluster.schedule(&pod, &mut self.rng) {
                 (ScheduleResult::Bind { node }, _) => self.assume(Arc::clone(&pod), node),
@@ -247,6 +261,7 @@ impl Scheduler {
                     self.on_unschedulable(&pod, &diagnosis, sources)
                 }
             }
+            self.metrics.record_algorithm(clock::monotonic_now().saturating_sub(start));
             if nominated.is_some() && self.cluster.nominated_node(&pod.key) != nominated.as_ref() {
                 self.requeue_pods(ClusterEvents::POD_REMOVED, nominated.as_deref(), clock::monotonic_now());
             }
@@ -258,7 +273,10 @@ impl Scheduler {
         let now = clock::monotonic_now();
         let mut message = diagnosis.message();
         let budgets = sources.budgets.store();
-        match self.cluster.preempt(pod, budgets.iter().map(|budget| &**budget)) {
+        let preemption = self.cluster.preempt(pod, budgets.iter().map(|budget| &**budget));
+        self.metrics.record_preemption(preemption.as_ref().ok().map(|preemption| preemption.victims.len()));
+        self.metrics.record_attempt(AttemptResult::Unschedulable, self.queue.attempts(&pod.key));
+        match preemption {
             Ok(preemption) => {
                 self.delete_victims(pod, preemption);
                 // The next attempt repeats deletions that have failed.
@@ -280,11 +298,11 @@ impl Scheduler {
             let message = format!("Preempted by pod {} on node {}", preemptor.uid, preemption.node);
             self.record_event(&victim, EventType::Normal, "Preempted", "Preempting", message);
             let (client, scheduler) = (self.client.clone(), self.name.clone());
-            tokio::spawn(async move {
+            spawn_in_span(async move {
                 if let Err(error) = delete_victim(&client, &victim, &scheduler).await
                     && !error.is_not_found()
                 {
-                    tracing::warn!(pod = %victim.key, %error, "cannot delete preempted pod");
+                    tracing::warn!(victim = %victim.key, %error, "cannot delete preempted pod");
                 }
             });
         }
@@ -299,7 +317,7 @@ impl Scheduler {
         for patch in patches {
             self.in_flight += 1;
             let (client, sender, pod) = (self.client.clone(), self.binding_sender.clone(), Arc::clone(&pod));
-            tokio::spawn(async move {
+            spawn_in_span(async move {
                 let request = Patch::new(PatchType::Merge, patch.body.clone());
                 let result = client.patch_object(&patch.target, &request).await.map(drop);
                 // An error means that the scheduler has exited.
@@ -312,22 +330,26 @@ impl Scheduler {
         self.in_flight += 1;
         let client = self.client.clone();
         let sender = self.binding_sender.clone();
-        tokio::spawn(async move {
+        // Read now, because the pod can leave the queue before the result arrives.
+        let attempts = self.queue.attempts(&pod.key);
+        spawn_in_span(async move {
             let result = bind(&client, &pod, &node, &sender).await;
             // An error means that the scheduler has exited.
-            let _ = sender.send(BindingResult::Pod { pod, node, result });
+            let _ = sender.send(BindingResult::Pod { pod, node, attempts, result });
         });
     }
 
     fn on_binding_finished(&mut self, outcome: BindingResult) {
         self.in_flight = self.in_flight.saturating_sub(1);
         let (pod, error) = match outcome {
-            BindingResult::Pod { pod, node, result: Ok(()) } => {
+            BindingResult::Pod { pod, node, attempts, result: Ok(()) } => {
+                self.metrics.record_attempt(AttemptResult::Scheduled, attempts);
                 self.queue.bound(&pod.key, &pod.uid);
                 let message = format!("Successfully assigned {} to {node}", pod.key);
                 return self.record_event(&pod, EventType::Normal, "Scheduled", "Binding", message);
             }
-            BindingResult::Pod { pod, node, result: Err(error) } => {
+            BindingResult::Pod { pod, node, attempts, result: Err(error) } => {
+                self.metrics.record_attempt(AttemptResult::Error, attempts);
                 self.retry(&pod, &node);
                 (pod, error)
             }
@@ -357,14 +379,14 @@ impl Scheduler {
         let nominated = self.cluster.nominated_node(&pod.key).cloned();
         self.record_event(pod, EventType::Warning, "FailedScheduling", "Scheduling", message.clone());
         let Some(current) = pods.find(&pod.key) else { return };
-        let (client, key, permits) = (self.client.clone(), pod.key.clone(), Arc::clone(&self.status_updates));
-        tokio::spawn(async move {
+        let (client, permits) = (self.client.clone(), Arc::clone(&self.status_updates));
+        spawn_in_span(async move {
             let Ok(_permit) = permits.acquire().await else { return };
             let result = write_condition(&client, current, &message, nominated.as_deref()).await;
             if let Err(error) = result
                 && !error.is_not_found()
             {
-                tracing::info!(pod = %key, %error, "cannot update PodScheduled condition");
+                tracing::info!(%error, "cannot update PodScheduled condition");
             }
         });
     }
@@ -378,6 +400,15 @@ impl Scheduler {
             message,
         });
     }
+}
+
+/// Returns the span of an attempt to schedule a pod.
+fn attempt_span(pod: &PodInfo) -> Span {
+    tracing::error_span!("schedule", namespace = %pod.key.namespace, pod = %pod.key.name, uid = %pod.uid)
+}
+
+fn spawn_in_span(request: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(request.in_current_span());
 }
 
 /// Binds a pod. Retries while the result is unknown, until the scheduler exits.

@@ -1,6 +1,7 @@
 //! Scheduler: watches pods, nodes, namespaces and storage, selects nodes with `scheduler-core`, and binds the pods.
 
 mod event_loop;
+mod scheduling_metrics;
 mod storage_changes;
 
 use std::time::Duration;

@@ -25,5 +25,5 @@ pub use self::cache::{
 };
 pub use self::diagnosis::{ClusterEvents, Diagnosis, Reason};
 pub use self::pod::PodInfo;
-pub use self::queue::SchedulingQueue;
+pub use self::queue::{SchedulingAttempts, SchedulingQueue};
 pub use self::schedule::ScheduleResult;

@@ -27,7 +27,20 @@ pub struct SchedulingQueue {
     active: BTreeSet<(Reverse<i32>, u64, ObjectKey)>,
     backoff: BTreeSet<(MonotonicTime, ObjectKey)>,
     unschedulable: BTreeSet<(MonotonicTime, ObjectKey)>,
+    /// Number of pods in the state `Gated`.
+    gated: usize,
     sequence: u64,
+}
+
+/// Scheduling attempts of a pod, for metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SchedulingAttempts {
+    /// Number of attempts, including the current one.
+    pub count: u32,
+    /// When the pod entered the queue, or lost its last scheduling gate.
+    pub queued_at: MonotonicTime,
+    /// Start of the latest attempt.
+    pub started_at: MonotonicTime,
 }
 
 #[derive(Debug)]
@@ -36,6 +49,7 @@ struct QueuedPodInfo {
     /// Order of arrival.
     arrival: u64,
     failures: u32,
+    attempts: SchedulingAttempts,
     /// End of the backoff.
     not_before: MonotonicTime,
     /// Cluster changes after which the pod may fit.
@@ -77,11 +91,13 @@ impl SchedulingQueue {
                 pod,
                 arrival: self.sequence,
                 failures: 0,
+                attempts: SchedulingAttempts { count: 0, queued_at: now, started_at: now },
                 not_before: now,
                 resolved_by: ClusterEvents::none(),
                 state: QueueState::Gated,
             };
             self.entries.insert(key.clone(), entry);
+            self.gated += 1;
             if !gated {
                 self.move_to(&key, QueueState::Active);
             }
@@ -99,7 +115,10 @@ impl SchedulingQueue {
         }
         entry.pod = pod;
         match state {
-            QueueState::Gated if !gated => self.move_to(&key, QueueState::Active),
+            QueueState::Gated if !gated => {
+                entry.attempts.queued_at = now;
+                self.move_to(&key, QueueState::Active);
+            }
             QueueState::Unschedulable(_) if changed => self.requeue(&key, now),
             _ => {}
         }
@@ -116,7 +135,10 @@ impl SchedulingQueue {
         self.advance(now);
         let (_, _, key) = self.active.first()?.clone();
         self.move_to(&key, QueueState::InFlight);
-        self.entries.get(&key).map(|entry| Arc::clone(&entry.pod))
+        let entry = self.entries.get_mut(&key)?;
+        entry.attempts.count = entry.attempts.count.saturating_add(1);
+        entry.attempts.started_at = now;
+        Some(Arc::clone(&entry.pod))
     }
 
     /// Records that the pod fits on no node. It waits for one of the cluster changes in `resolved_by`.
@@ -190,6 +212,16 @@ impl SchedulingQueue {
         (self.active.len(), self.backoff.len(), self.unschedulable.len())
     }
 
+    /// Returns the number of pods with scheduling gates.
+    pub fn gated_count(&self) -> usize {
+        self.gated
+    }
+
+    /// Returns the attempts of a pod in the queue.
+    pub fn attempts(&self, key: &ObjectKey) -> Option<SchedulingAttempts> {
+        self.entries.get(key).map(|entry| entry.attempts)
+    }
+
     /// Returns whether there are active pods.
     pub fn has_ready(&self) -> bool {
         !self.active.is_empty()
@@ -232,7 +264,8 @@ impl SchedulingQueue {
             QueueState::Unschedulable(since) => {
                 self.unschedulable.remove(&(since, key.clone()));
             }
-            QueueState::InFlight | QueueState::Gated => {}
+            QueueState::Gated => self.gated -= 1,
+            QueueState::InFlight => {}
         }
         entry.state = state;
         match state {
@@ -245,7 +278,8 @@ impl SchedulingQueue {
             QueueState::Unschedulable(since) => {
                 self.unschedulable.insert((since, key.clone()));
             }
-            QueueState::InFlight | QueueState::Gated => {}
+            QueueState::Gated => self.gated += 1,
+            QueueState::InFlight => {}
         }
     }
 }

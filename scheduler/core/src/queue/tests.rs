@@ -113,9 +113,11 @@ fn gated_pod_waits_for_removal_of_gates() {
     gated.gated = true;
     let mut queue = SchedulingQueue::new();
     queue.set(Arc::new(gated), MonotonicTime::ZERO);
-    assert_eq!(pop(&mut queue, MonotonicTime::ZERO), None);
-    queue.set(pod("a", 0), MonotonicTime::ZERO);
-    assert_eq!(pop(&mut queue, MonotonicTime::ZERO).as_deref(), Some("a"));
+    assert_eq!((pop(&mut queue, MonotonicTime::ZERO), queue.gated_count()), (None, 1));
+    let [queued_at, started_at] = [5, 7].map(Duration::from_secs);
+    queue.set(pod("a", 0), queued_at);
+    assert_eq!((pop(&mut queue, started_at).as_deref(), queue.gated_count()), (Some("a"), 0));
+    assert_eq!(queue.attempts(&key("a")), Some(SchedulingAttempts { count: 1, queued_at, started_at }));
 }
 
 #[test]
