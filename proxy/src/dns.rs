@@ -1,10 +1,12 @@
 //! Cluster DNS server of one node. It resolves cluster names from the local zone and forwards all other queries to the
 //! host's DNS servers.
 
+mod query_metrics;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, str};
 
 use arc_swap::ArcSwap;
@@ -22,6 +24,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tracing::debug;
+
+use self::query_metrics::Query;
 
 type DnsRecord = hickory_server::proto::rr::Record;
 
@@ -86,6 +90,8 @@ struct DnsHandler {
 struct DnsResponse {
     code: ResponseCode,
     authoritative: bool,
+    /// Whether the query itself was sent to the upstream servers.
+    forwarded: bool,
     answers: Vec<DnsRecord>,
     authorities: Vec<DnsRecord>,
     additionals: Vec<DnsRecord>,
@@ -98,7 +104,15 @@ impl RequestHandler for DnsHandler {
         request: &Request,
         mut response: R,
     ) -> ResponseInfo {
+        let start = Instant::now();
         let sections = self.resolve(request).await;
+        let query = Query {
+            is_udp: request.protocol() == Protocol::Udp,
+            kind: request.request_info().ok().map(|info| info.query.query_type()),
+            code: sections.code,
+            forwarded: sections.forwarded,
+        };
+        query.record(request.as_slice().len(), start.elapsed());
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.response_code = sections.code;
         metadata.authoritative = sections.authoritative;
@@ -143,7 +157,7 @@ impl DnsHandler {
         let (local, external_name) = self.local(query.name(), kind);
         let Some(external_name) = external_name else { return local };
         if local.answers.is_empty() {
-            return self.forward(request.as_slice(), info.protocol).await;
+            return DnsResponse { forwarded: true, ..self.forward(request.as_slice(), info.protocol).await };
         }
         self.resolve_cname(local, external_name, kind).await
     }
@@ -205,14 +219,18 @@ impl DnsHandler {
                     _ => query_tcp(*server, request).await,
                 }
             };
-            match tokio::time::timeout(UPSTREAM_TIMEOUT, query).await {
+            let start = Instant::now();
+            let response = tokio::time::timeout(UPSTREAM_TIMEOUT, query).await;
+            let code = response.iter().flatten().next().map(|message| message.metadata.response_code);
+            query_metrics::record_forward(*server, code, start.elapsed());
+            match response {
                 Ok(Ok(message)) => {
                     return DnsResponse {
                         code: message.metadata.response_code,
-                        authoritative: false,
                         answers: message.answers,
                         authorities: message.authorities,
                         additionals: message.additionals,
+                        ..DnsResponse::default()
                     };
                 }
                 Ok(Err(error)) => debug!(%error, %server, "DNS query to upstream server failed"),

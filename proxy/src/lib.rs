@@ -16,13 +16,14 @@ mod load_balancers;
 mod nft_rules;
 mod proxier;
 mod service_device;
+mod sync_metrics;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use client::event_recorder::EventRecorder;
@@ -45,6 +46,7 @@ use tracing::warn;
 use crate::load_balancers::LoadBalancers;
 pub use crate::nft_rules::ClusterCidrs;
 pub use crate::proxier::Proxier;
+use crate::sync_metrics::TriggerTimes;
 
 /// Label with the name of an EndpointSlice's Service.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -237,6 +239,7 @@ impl ProxyServer {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
+            changes.trigger_times.record_programmed(jiff::Timestamp::now());
             self.synced_revision.send_if_modified(|published| {
                 std::mem::replace(published, synced_revision) != synced_revision
             });
@@ -300,6 +303,7 @@ impl ProxyServer {
         if dirty.is_empty() && pods.is_empty() && self.data_plane.is_synced() {
             return true;
         }
+        let start = Instant::now();
         let (services, slices, local_pods) = (self.services.store(), self.slices.store(), self.pods.store());
         // A port can move from one Service to another.
         for key @ (namespace, name) in &dirty {
@@ -332,7 +336,9 @@ impl ProxyServer {
             // Cannot collide with the key of a service, which has only one slash.
             (format!("pod/{namespace}/{name}"), rules.unwrap_or_default())
         }));
-        match self.data_plane.apply(updates).await {
+        let result = self.data_plane.apply(updates).await;
+        sync_metrics::record_sync(start.elapsed(), result.is_ok());
+        match result {
             Ok(()) => true,
             Err(error) => {
                 warn!(error = &error as &dyn std::error::Error, "failed to apply service rules, will retry");
@@ -364,6 +370,7 @@ struct ChangeTracker {
     host_ports: bool,
     /// Highest resource version of Services and EndpointSlices received so far.
     latest_revision: u64,
+    trigger_times: TriggerTimes,
 }
 
 impl ChangeTracker {
@@ -375,6 +382,7 @@ impl ChangeTracker {
     }
 
     fn slice(&mut self, change: &CacheChange<EndpointSlice>) {
+        self.trigger_times.add(change);
         for slice in affected_objects(change) {
             self.services.extend(slice_key(slice));
             self.record_revision(slice);
