@@ -6,8 +6,6 @@ use crate::json::fields::{object_in, set_default};
 use crate::registry::Resource;
 use crate::schema::{self, DefaultsTooLarge, Schemas};
 
-pub(crate) mod pod;
-
 /// Sets all defaults of an object, including those of its schema.
 ///
 /// # Errors

@@ -4,22 +4,20 @@
 
 use serde_json::Value;
 
+use crate::checks::ErrorList;
+use crate::columns::Columns;
 use crate::json::JsonObject;
 use crate::names;
-use crate::printers::Columns;
-use crate::quota::QuotaUsage;
-use crate::registry::{ALL_VERBS, ResourceScope, ResourceVerb};
-use crate::validation::ErrorList;
+use crate::quota_usage::QuotaUsage;
 
 mod access;
-pub(crate) mod prelude;
 mod subresource;
-#[cfg(test)]
-pub(crate) mod testing;
+mod verb;
 
 pub use access::{Access, DefaultRole};
 pub use subresource::{Action, Subresource};
-pub(crate) use subresource::{SCALE, STATUS};
+pub(crate) use subresource::{PROXY_VERBS, SCALE, STATUS, STATUS_ONLY, WORKLOAD_STATUS};
+pub use verb::{ALL_VERBS, ResourceVerb};
 
 /// An API kind.
 #[derive(Debug)]
@@ -98,6 +96,15 @@ pub struct Kind {
     pub selectable_fields: &'static [SelectableField],
     /// Path of the pod template. Empty if objects have none.
     pub pod_template: &'static [&'static str],
+}
+
+/// Whether objects of a resource live in a namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResourceScope {
+    /// Names are unique in the cluster.
+    Cluster,
+    /// Names are unique in a namespace.
+    Namespaced,
 }
 
 /// Group, version and names of a kind.

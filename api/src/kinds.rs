@@ -10,6 +10,10 @@ use crate::kind::Kind;
 pub use core::persistent_volume_claim::storage_class_name;
 pub use core::volumes::modes as short_access_modes;
 
+mod prelude;
+#[cfg(test)]
+pub(crate) mod testing;
+
 mod admissionregistration {
     pub mod match_rules;
     pub mod mutating_admission_policy;

@@ -3,22 +3,15 @@
 //! The API server uses this on each write, to add the usage of the object. The quota controller uses it to recalculate
 //! the total usage of a namespace.
 
-use std::collections::BTreeMap;
-
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use crate::kinds;
-use crate::quantity::{Quantity, QuantityFormat};
+use crate::quota_usage::{QuotaUsage, quantity_of, scope};
 
-pub(crate) mod pod;
-mod scope;
-
-pub use pod::{counted_until, missing_requests};
-pub use scope::QuotaScope;
-
-/// Quantities by quota resource name, such as `pods`, `requests.cpu` or `count/deployments.apps`.
-pub type ResourceList = BTreeMap<String, Quantity>;
+pub use crate::quota_usage::ResourceList;
+pub use crate::quota_usage::pod::{counted_until, missing_requests};
+pub use crate::quota_usage::scope::QuotaScope;
 
 /// Group and plural of a resource, which quotas use to identify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,30 +33,6 @@ pub struct Quota {
     pub used: ResourceList,
     /// Scopes. The quota counts an object only if all scopes match.
     pub scopes: Vec<QuotaScope>,
-}
-
-/// How quotas count the objects of a kind.
-#[derive(Debug)]
-pub enum QuotaUsage {
-    /// Not at all.
-    Uncounted,
-    /// Only as `count/RESOURCE`, such as `count/deployments.apps`.
-    Count,
-    /// Also by the plural name, such as `secrets`.
-    Name,
-    /// Also by names and amounts of its own.
-    Measured(MeasuredUsage),
-}
-
-/// Usage that depends on the content of an object.
-#[derive(Debug)]
-pub struct MeasuredUsage {
-    /// Whether objects count towards the quota resource with this name.
-    pub counts_as: fn(&str) -> bool,
-    /// Adds the usage of an object at a time.
-    pub add: fn(&Value, Timestamp, &mut ResourceList),
-    /// Whether an object is in a scope.
-    pub is_in_scope: fn(&QuotaScope, &Value) -> bool,
 }
 
 // === impl QuotaResource ===
@@ -116,11 +85,6 @@ impl QuotaResource<'_> {
             _ => false,
         }
     }
-}
-
-/// Converts a number of objects.
-pub(crate) fn quantity_of(value: usize) -> Quantity {
-    Quantity::from_value(i64::try_from(value).unwrap_or(i64::MAX), QuantityFormat::DecimalSi)
 }
 
 // === impl Quota ===

@@ -5,56 +5,14 @@
 use std::sync::Arc;
 use std::{borrow::Cow, cmp::Ordering, sync::LazyLock};
 
-use crate::crd::CrdVersion;
 use crate::kind::{self, Kind, ServedVersion};
-use crate::schema::{self, Schemas, TypeId};
+use crate::schema::{self, CowStr, Schemas, TypeId};
 
 mod builtin;
+mod crd_version;
 
-/// Name of a built-in resource (borrowed) or custom resource (owned).
-pub type CowStr = Cow<'static, str>;
-
-/// Whether objects of a resource live in a namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ResourceScope {
-    /// Names are unique in the cluster.
-    Cluster,
-    /// Names are unique in a namespace.
-    Namespaced,
-}
-
-/// API verb of a resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ResourceVerb {
-    /// POST of a new object.
-    Create,
-    /// DELETE of one object.
-    Delete,
-    /// DELETE of a whole collection.
-    DeleteCollection,
-    /// GET of one object.
-    Get,
-    /// GET of a collection.
-    List,
-    /// PATCH of one object.
-    Patch,
-    /// PUT of one object.
-    Update,
-    /// GET of a collection's changes.
-    Watch,
-}
-
-/// All verbs of a regular stored resource, in the order of discovery documents.
-pub const ALL_VERBS: &[ResourceVerb] = &[
-    ResourceVerb::Create,
-    ResourceVerb::Delete,
-    ResourceVerb::DeleteCollection,
-    ResourceVerb::Get,
-    ResourceVerb::List,
-    ResourceVerb::Patch,
-    ResourceVerb::Update,
-    ResourceVerb::Watch,
-];
+pub use crate::kind::{ResourceScope, ResourceVerb};
+pub use crd_version::{CrdVersion, PrinterColumn, ScalePaths};
 
 /// Subresource, such as `status`.
 #[derive(Clone, Debug)]
@@ -130,24 +88,6 @@ pub struct ResourceRegistry {
     /// Indexes in `resources`, sorted by group, version and kind.
     by_kind: Vec<usize>,
     groups: Vec<ApiGroup>,
-}
-
-// === impl ResourceVerb ===
-
-impl ResourceVerb {
-    /// Returns the name of the verb in discovery and RBAC.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            ResourceVerb::Create => "create",
-            ResourceVerb::Delete => "delete",
-            ResourceVerb::DeleteCollection => "deletecollection",
-            ResourceVerb::Get => "get",
-            ResourceVerb::List => "list",
-            ResourceVerb::Patch => "patch",
-            ResourceVerb::Update => "update",
-            ResourceVerb::Watch => "watch",
-        }
-    }
 }
 
 // === impl Resource ===

@@ -1,11 +1,9 @@
 //! Schemas of all types. Pruning, type checks, defaults, patches, field ownership, OpenAPI and the protobuf
 //! conversion use the same table.
 
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
 
 use serde_json::Value;
-
-use crate::registry::CowStr;
 
 mod defaulting;
 mod normalize;
@@ -14,6 +12,9 @@ mod type_table;
 
 pub use normalize::{DecodeReport, TypeError};
 pub use structural::DefaultsTooLarge;
+
+/// Name of a built-in resource (borrowed) or custom resource (owned).
+pub type CowStr = Cow<'static, str>;
 
 /// Index of a type in its table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -210,11 +211,6 @@ impl Schemas {
     /// Returns the structural schema if `id` is the root type of a custom resource.
     pub(crate) fn structural_schema(&self, id: TypeId) -> Option<&structural::StructuralSchema> {
         self.root.as_deref().filter(|_| id == Schemas::first_custom())
-    }
-
-    /// Validates a custom resource; `old` is the object before the update.
-    pub(crate) fn check(&self, object: &Value, old: Option<&Value>) -> Vec<crate::field_error::FieldError> {
-        self.root.as_ref().map(|root| root.check(object, old)).unwrap_or_default()
     }
 
     /// Returns all types with their ids.

@@ -7,9 +7,8 @@ use crate::json::JsonObject;
 use crate::json::fields::{object_in, restore_field};
 use crate::kind::{Action, CreateContext, Generation, Subresource};
 use crate::registry::Resource;
-use crate::schema;
+use crate::{disabled_fields, schema};
 
-pub(crate) mod disabled_fields;
 pub mod scale;
 
 /// Metadata fields that an update cannot change.

@@ -3,50 +3,27 @@
 //! Error messages are those of Kubernetes, because users and programs search for them. Objects must first be pruned,
 //! decoded and defaulted.
 
-mod cel_cost;
-mod containers;
-pub(crate) mod endpoints;
-mod environment;
-mod field;
 pub mod finalizers;
-pub(crate) mod immutable;
-pub(crate) mod labels;
 mod metadata;
-pub(crate) mod pod_annotations;
-mod pod_os;
-mod pod_security_context;
-pub(crate) mod pod_spec;
-pub(crate) mod pod_warnings;
-mod probes;
-pub(crate) mod resources;
-pub(crate) mod scheduling;
-pub(crate) mod signer;
-pub(crate) mod structural_schema;
-pub(crate) mod volume_claims;
-pub(crate) mod volume_drivers;
-mod volume_files;
-mod volume_mounts;
-pub(crate) mod volumes;
 
-pub use resources::is_extended as is_extended_resource;
+pub use crate::checks::resources::is_extended as is_extended_resource;
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use serde_json::Value;
 
+use crate::checks::{ErrorList, Field, FieldPath, pod_spec, pod_warnings};
+use crate::crd;
 use crate::field_error::FieldError;
 use crate::kind::Subresource;
-use crate::registry::Resource;
-
-pub(crate) use field::{CONTAINER_LISTS, Field};
+use crate::registry::{CrdVersion, Resource};
 
 /// Validates a new object.
 pub fn create(resource: &Resource, object: &Value) -> Vec<FieldError> {
     let mut errors = ErrorList::default();
     metadata::check(resource, object, &mut errors);
     if let Some(crd_version) = &resource.crd_version {
-        errors.0.extend(crd_version.check(object, None));
+        errors.0.extend(check_custom_resource(crd_version, object, None));
     }
     (resource.behavior.validate)(object, &mut errors);
     (resource.behavior.validate_create)(object, &mut errors);
@@ -59,7 +36,7 @@ pub fn update(resource: &Resource, new: &Value, old: &Value) -> Vec<FieldError> 
     metadata::check(resource, new, &mut errors);
     metadata::check_update(new, old, &mut errors);
     if let Some(crd_version) = &resource.crd_version {
-        errors.0.extend(crd_version.check(new, Some(old)));
+        errors.0.extend(check_custom_resource(crd_version, new, Some(old)));
     }
     let kind = resource.behavior;
     if !kind.accepts_unchanged_spec || new["spec"] != old["spec"] {
@@ -94,7 +71,7 @@ pub fn subresource_update(
     metadata::check(resource, new, &mut errors);
     metadata::check_update(new, old, &mut errors);
     if let Some(crd_version) = &resource.crd_version {
-        errors.0.extend(crd_version.check(new, Some(old)));
+        errors.0.extend(check_custom_resource(crd_version, new, Some(old)));
     }
     (subresource.validate_update)(new, old, &mut errors);
     errors.0
@@ -113,126 +90,19 @@ pub fn warnings(resource: &Resource, new: &Value, old: Option<&Value>) -> Vec<St
     warnings
 }
 
+/// Validates a custom resource; `old` is the existing object in an update.
+fn check_custom_resource(version: &CrdVersion, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = version.check(object, old);
+    for path in version.scale.iter().flat_map(|scale| [&scale.spec, &scale.status]) {
+        if let Some(number) = crd::at(object, path).and_then(Value::as_i64).filter(|number| *number < 0) {
+            errors.push(FieldError::invalid(path.join("."), number, "should be a non-negative integer"));
+        }
+    }
+    errors
+}
+
 fn pod_template<'a>(resource: &Resource, object: &'a Value) -> &'a Value {
     resource.behavior.pod_template.iter().fold(object, |parent, name| &parent[name])
-}
-
-/// Message for an invalid IP network.
-pub(crate) const NOT_A_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-
-/// Path of a field in an object. Formatted only for errors.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum FieldPath<'a> {
-    Root(&'a str),
-    Field(&'a FieldPath<'a>, &'a str),
-    Index(&'a FieldPath<'a>, usize),
-    /// Entry of a map, in brackets.
-    Entry(&'a FieldPath<'a>, &'a str),
-}
-
-impl<'a> FieldPath<'a> {
-    pub(crate) fn root(name: &'a str) -> FieldPath<'a> {
-        FieldPath::Root(name)
-    }
-
-    pub(crate) fn field(&'a self, name: &'a str) -> FieldPath<'a> {
-        FieldPath::Field(self, name)
-    }
-
-    pub(crate) fn index(&'a self, index: usize) -> FieldPath<'a> {
-        FieldPath::Index(self, index)
-    }
-
-    pub(crate) fn entry(&'a self, key: &'a str) -> FieldPath<'a> {
-        FieldPath::Entry(self, key)
-    }
-}
-
-impl fmt::Display for FieldPath<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FieldPath::Root(name) => f.write_str(name),
-            FieldPath::Field(parent, name) => write!(f, "{parent}.{name}"),
-            FieldPath::Index(parent, index) => write!(f, "{parent}[{index}]"),
-            FieldPath::Entry(parent, key) => write!(f, "{parent}[{key}]"),
-        }
-    }
-}
-
-/// Errors found so far.
-#[derive(Debug, Default)]
-pub struct ErrorList(pub(crate) Vec<FieldError>);
-
-impl ErrorList {
-    pub(crate) fn add(&mut self, error: FieldError) {
-        self.0.push(error);
-    }
-
-    pub(crate) fn required(&mut self, path: &FieldPath<'_>, detail: &str) {
-        self.add(FieldError::required(path.to_string(), detail));
-    }
-
-    pub(crate) fn invalid(
-        &mut self,
-        path: &FieldPath<'_>,
-        value: impl Into<Value>,
-        detail: impl Into<String>,
-    ) {
-        self.add(FieldError::invalid(path.to_string(), value, detail));
-    }
-
-    pub(crate) fn forbidden(&mut self, path: &FieldPath<'_>, detail: impl Into<String>) {
-        self.add(FieldError::forbidden(path.to_string(), detail));
-    }
-
-    pub(crate) fn duplicate(&mut self, path: &FieldPath<'_>, value: impl Into<Value>) {
-        self.add(FieldError::duplicate(path.to_string(), value));
-    }
-
-    /// Adds an `Invalid value` error for each of the `reasons`, which a function of [`crate::names`] has returned.
-    pub(crate) fn reasons(&mut self, path: &FieldPath<'_>, value: &str, reasons: Vec<String>) {
-        for reason in reasons {
-            self.invalid(path, value, reason);
-        }
-    }
-
-    /// Checks that a string is one of the `accepted` values. An empty string counts as missing.
-    pub(crate) fn one_of(&mut self, path: &FieldPath<'_>, value: &Value, accepted: &[&str]) {
-        match value.as_str() {
-            None | Some("") => self.required(path, ""),
-            Some(text) if accepted.contains(&text) => {}
-            Some(text) => self.add(FieldError::not_supported(path.to_string(), text, accepted)),
-        }
-    }
-
-    /// Checks that a string is one of the `accepted` values, if it is set.
-    pub(crate) fn optional_one_of(&mut self, path: &FieldPath<'_>, value: &Value, accepted: &[&str]) {
-        if value.as_str().is_some_and(|text| !text.is_empty()) {
-            self.one_of(path, value, accepted);
-        }
-    }
-
-    /// Checks that a number is not negative, if it is set.
-    pub(crate) fn not_negative(&mut self, path: &FieldPath<'_>, value: &Value) {
-        if value.as_i64().is_some_and(|number| number < 0) {
-            self.invalid(path, value.clone(), "must be greater than or equal to 0");
-        }
-    }
-
-    /// Checks that a number is a valid port, if it is set.
-    pub(crate) fn port(&mut self, path: &FieldPath<'_>, value: &Value) {
-        if value.as_i64().is_some_and(|number| !(1..=65535).contains(&number)) {
-            self.invalid(path, value.clone(), "must be between 1 and 65535, inclusive");
-        }
-    }
-
-    /// Checks a port number or port name.
-    pub(crate) fn port_or_name(&mut self, path: &FieldPath<'_>, value: &Value) {
-        match value {
-            Value::String(name) => self.reasons(path, name, crate::names::port_name(name)),
-            _ => self.port(path, value),
-        }
-    }
 }
 
 #[cfg(test)]

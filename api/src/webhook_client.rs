@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
+use crate::checks::{ErrorList, FieldPath};
 use crate::json::JsonObject;
 use crate::json::fields::{existing_child, set_default, text};
-use crate::validation::{ErrorList, FieldPath};
 
 /// Sets the defaults of the `clientConfig` in `parent`.
 pub fn set_defaults(parent: &mut JsonObject) {

@@ -13,7 +13,7 @@ const TESTS: &[&str] = &["e2e/", "xtask/", "/tests/", "/tests.rs", "/fake_cluste
 
 /// Files and folders that may compare names, with the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
-    ("api/src/quota/scope.rs", "the names of scopes look like kinds"),
+    ("api/src/quota_usage/scope.rs", "the names of scopes look like kinds"),
     ("apiserver/core/src/admission/limit_ranger.rs", "the types of limits look like kinds"),
     ("apiserver/core/src/admission/node_restriction.rs", "pods refer to objects by plural names"),
     ("apiserver/core/src/authz/node.rs", "rules for nodes name resources, as RBAC roles do"),

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use super::json_values::escape_field_name;
 use super::types::{CelObjectType, CelType, DeclType};
-use crate::registry::Resource;
 use crate::schema::structural::{AdditionalProperties, JsonType, StructuralSchema};
 use crate::schema::{FieldType, Schemas, TypeId};
 
@@ -136,13 +135,12 @@ fn max_map_entries(bytes: u64) -> u64 {
     (MAX_REQUEST_BYTES - 2) / (bytes + 6)
 }
 
-/// Returns the declared type of a resource's objects. Built-in types have no size limits, because policies are not
+/// Returns the declared type of the objects of a kind, whose type is `id`. Built-in types have no size limits, because policies are not
 /// rejected for their estimated cost.
-pub fn resource_decl_type(resource: &Resource) -> Option<DeclType> {
-    let schemas = resource.schemas();
-    match schemas.structural_schema(resource.schema) {
-        Some(root) => schema_decl_type(root, &resource.kind, true),
-        None => Some(DeclType::plain(builtin_type(schemas, resource.schema, &resource.kind, 0))),
+pub fn resource_decl_type(schemas: &Schemas, id: TypeId, kind: &str) -> Option<DeclType> {
+    match schemas.structural_schema(id) {
+        Some(root) => schema_decl_type(root, kind, true),
+        None => Some(DeclType::plain(builtin_type(schemas, id, kind, 0))),
     }
 }
 

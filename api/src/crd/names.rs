@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::{Approval, items, text};
+use crate::api_approval::Approval;
+use crate::json::fields::{list, text};
 
 /// Names that a CRD uses within its API group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +23,7 @@ impl CrdNames {
     pub fn of(names: &Value) -> CrdNames {
         let name = |field: &str| Some(text(&names[field])).filter(|name| !name.is_empty()).map(Into::into);
         let mut resources: BTreeSet<Box<str>> = ["plural", "singular"].into_iter().filter_map(name).collect();
-        resources.extend(items(&names["shortNames"]).iter().map(|name| text(name).into()));
+        resources.extend(list(&names["shortNames"]).iter().map(|name| text(name).into()));
         CrdNames { resources, kinds: ["kind", "listKind"].into_iter().filter_map(name).collect() }
     }
 
@@ -35,7 +36,7 @@ impl CrdNames {
 
 /// Whether a condition of a CRD is true.
 pub(super) fn is_condition_true(definition: &Value, kind: &str) -> bool {
-    items(&definition["status"]["conditions"])
+    list(&definition["status"]["conditions"])
         .iter()
         .any(|condition| condition["type"] == kind && condition["status"] == "True")
 }
@@ -109,7 +110,7 @@ fn set_condition(definition: &mut Value, kind: &str, state: (&str, &str, &str), 
     if !definition["status"].is_object() {
         definition["status"] = Value::Object(Map::new());
     }
-    let mut conditions = items(&definition["status"]["conditions"]).to_vec();
+    let mut conditions = list(&definition["status"]["conditions"]).to_vec();
     let new = |time: Value| {
         json!({"type": kind, "status": status, "reason": reason, "message": message,
         "lastTransitionTime": time})

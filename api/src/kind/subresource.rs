@@ -2,9 +2,8 @@
 
 use serde_json::Value;
 
-use super::Access;
-use crate::registry::ResourceVerb;
-use crate::validation::ErrorList;
+use super::{Access, ResourceVerb};
+use crate::checks::ErrorList;
 
 /// Verbs of subresources that are part of the stored object.
 const READ_WRITE: &[ResourceVerb] = &[ResourceVerb::Get, ResourceVerb::Patch, ResourceVerb::Update];

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::OpenApiVersion;
 use super::definitions::{META, kind};
-use crate::{crd::CrdVersion, registry::Resource};
+use crate::registry::{CrdVersion, Resource};
 
 /// Keywords that OpenAPI v2 does not support.
 const V3_ONLY: [&str; 6] = ["allOf", "anyOf", "oneOf", "not", "nullable", "default"];

@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::cell;
-use crate::crd::CrdVersion;
+use crate::columns::cell;
+use crate::registry::CrdVersion;
 
 pub(super) fn columns(version: &CrdVersion) -> Value {
     let name = json!({"name": "Name", "type": "string", "format": "name", "priority": 0,

@@ -1,8 +1,9 @@
 //! Registry entries of the built-in kinds.
 
-use super::{CowStr, Resource, Subresource};
+use super::{Resource, Subresource};
 use crate::kind::{self, Kind};
-use crate::{kinds, schema};
+use crate::kinds;
+use crate::schema::{self, CowStr};
 
 /// Returns all built-in resources. A kind with several versions has one in each; those in which it is not stored come
 /// last in discovery.

@@ -9,17 +9,18 @@ use serde_json::{Map, Value};
 use super::ListType;
 use crate::work;
 
-mod cel_rules;
 mod formats;
 mod properties;
 mod pruning;
 mod to_types;
 mod validate;
+mod validation_rule;
 
-pub(crate) use cel_rules::{CompiledRule, RuleError, ValidationRule};
 pub(crate) use formats::has as has_format;
 pub(crate) use properties::Properties;
 pub use pruning::DefaultsTooLarge;
+pub(crate) use validate::{NO_FIELD, SchemaPath};
+pub(crate) use validation_rule::ValidationRule;
 
 /// JSON type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@
 use serde_json::{Value, json};
 
 use super::{FieldDef, FieldType, ListType, ObjectType, PatchStrategy, ProtoField, Schemas, TypeId};
-use crate::registry::CowStr;
+use crate::schema::CowStr;
 
 /// Parses the table. Malformed lines are skipped; a test compares the counts.
 pub(super) fn load(text: &'static str) -> Schemas {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath};
+use crate::checks::{ErrorList, FieldPath};
 use crate::json::fields::{list, text};
 use crate::names;
 use crate::registry::Resource;

@@ -2,13 +2,11 @@
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath, labels};
-use crate::json::fields::{entries, is_set, list, text};
+use crate::checks::{ErrorList, FieldPath, annotations, labels};
+use crate::json::fields::{is_set, list, text};
 use crate::names;
 use crate::registry::Resource;
 
-/// Maximum total size of the annotations of an object, keys and values.
-const MAX_ANNOTATIONS_BYTES: usize = 256 << 10;
 const IMMUTABLE: &str = "field is immutable";
 
 pub fn check(resource: &Resource, object: &Value, errors: &mut ErrorList) {
@@ -27,7 +25,7 @@ pub fn check(resource: &Resource, object: &Value, errors: &mut ErrorList) {
         errors.forbidden(&root.field("namespace"), "not allowed on this type");
     }
     labels::check(&metadata["labels"], &root.field("labels"), errors);
-    check_annotations(&metadata["annotations"], &root.field("annotations"), errors);
+    annotations::check(&metadata["annotations"], &root.field("annotations"), errors);
     check_owners(&metadata["ownerReferences"], &root.field("ownerReferences"), errors);
     super::finalizers::check(resource, object, errors);
 }
@@ -56,19 +54,6 @@ pub fn check_update(new: &Value, old: &Value, errors: &mut ErrorList) {
             );
             errors.forbidden(&root.field("finalizers"), detail);
         }
-    }
-}
-
-/// Checks the keys and the total size of annotations.
-pub fn check_annotations(annotations: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    let mut size = 0;
-    for (key, value) in entries(annotations) {
-        // The prefix of an annotation key can contain upper case letters.
-        errors.reasons(path, key, names::qualified_name(&key.to_ascii_lowercase()));
-        size += key.len() + text(value).len();
-    }
-    if size > MAX_ANNOTATIONS_BYTES {
-        errors.add(crate::field_error::FieldError::too_long(path.to_string(), MAX_ANNOTATIONS_BYTES));
     }
 }
 

@@ -3,7 +3,8 @@
 //! The transaction that writes a CRD also assigns its names; there is no separate controller. So a CRD is served as
 //! soon as its write returns. Concurrent writes of names in one group conflict on a key of that group.
 
-use api::crd::{Approval, CLEANUP_FINALIZER, CrdNames, GROUP, PLURAL, accept_names, set_terminating};
+use api::api_approval::Approval;
+use api::crd::{CLEANUP_FINALIZER, CrdNames, GROUP, PLURAL, accept_names, set_terminating};
 use api::status::Status;
 use serde_json::Value;
 use store_core::{Compare, Condition, Op, Txn, Value as Stored};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 

@@ -2,7 +2,7 @@
 
 use super::policies;
 use crate::admission_policy;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,7 +1,7 @@
 //! MutatingAdmissionPolicyBinding: says where a MutatingAdmissionPolicy applies.
 
 use super::policies;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,7 +1,7 @@
 //! What both kinds of admission policies, and their bindings, share.
 
 use super::match_rules;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const BINDING_COLUMNS: Columns = Columns {
     definitions: &[NAME, Column::text("PolicyName"), Column::text("ParamRef"), AGE],

@@ -1,7 +1,7 @@
 //! ValidatingAdmissionPolicyBinding: says where a ValidatingAdmissionPolicy applies.
 
 use super::policies;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,7 +1,7 @@
 //! ValidatingWebhookConfiguration: webhooks that check objects before they are stored.
 
 use super::webhooks;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

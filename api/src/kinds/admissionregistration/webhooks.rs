@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::match_rules;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const COLUMNS: Columns = Columns { definitions: &[NAME, Column::number("Webhooks"), AGE], cells };
 

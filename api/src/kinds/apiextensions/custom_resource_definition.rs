@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::crd::Approval;
-use crate::kind::prelude::*;
-use crate::validation::structural_schema;
+use crate::api_approval::Approval;
+use crate::checks::structural_schema;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! APIService: server that serves a version of an API group.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,7 +1,7 @@
 //! ControllerRevision: previous state of a DaemonSet or StatefulSet.
 
 use crate::component;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,7 +1,7 @@
 //! DaemonSet: runs one pod on each node.
 
 use super::workload::{check_rolling, check_selector, check_template, template};
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -118,7 +118,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn strategy_without_rolling_update_has_no_limits() {

@@ -1,7 +1,7 @@
 //! Deployment: updates the pods of an application without interruption.
 
 use super::workload::{check_rolling, check_selector, check_template, template};
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -108,7 +108,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn updates_a_quarter_of_the_pods_by_default() {

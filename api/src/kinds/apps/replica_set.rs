@@ -1,7 +1,7 @@
 //! ReplicaSet: keeps a number of pods running.
 
 use super::workload::{check_selector, check_template, template};
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -71,7 +71,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn selector_is_immutable() {

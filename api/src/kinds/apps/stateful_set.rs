@@ -1,8 +1,8 @@
 //! StatefulSet: runs pods with stable names and storage.
 
 use super::workload::{check_rolling, check_selector, check_template};
-use crate::kind::prelude::*;
 use crate::kinds::core::persistent_volume_claim;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! What the workloads of this group share: selector, template, rolling update.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub fn template(object: &Value) -> [Value; 3] {
     let [names, images] = cell::containers(&object["spec"]["template"]["spec"]);

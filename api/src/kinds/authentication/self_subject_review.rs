@@ -1,6 +1,6 @@
 //! SelfSubjectReview: returns the user of the request.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! TokenReview: checks a token and returns its user.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! LocalSubjectAccessReview: checks a permission of any user in one namespace.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! SelfSubjectAccessReview: checks a permission of the user of the request.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! SelfSubjectRulesReview: returns the permissions of the user of the request in a namespace.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

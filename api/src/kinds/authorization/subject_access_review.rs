@@ -1,6 +1,6 @@
 //! SubjectAccessReview: checks a permission of any user.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

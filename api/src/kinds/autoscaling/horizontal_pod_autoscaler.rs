@@ -1,6 +1,6 @@
 //! HorizontalPodAutoscaler: adapts the number of pods to their load.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 mod v1;
 

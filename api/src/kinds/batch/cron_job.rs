@@ -1,7 +1,7 @@
 //! CronJob: creates Jobs on a schedule.
 
 use super::job;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

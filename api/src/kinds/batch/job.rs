@@ -2,7 +2,7 @@
 
 mod policies;
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -267,7 +267,7 @@ fn add_job_selector(map: &mut JsonObject, uid: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     /// Checks the errors of an update that changes these fields of the pod template's spec.
     fn check_update(suspended: bool, status: Value, fields: Value, expected: &[&str]) {

@@ -1,9 +1,9 @@
 //! CertificateSigningRequest: request for an X.509 certificate.
 
-use crate::validation::signer::check_signer;
+use crate::checks::signer::check_signer;
 use base64::Engine as _;
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

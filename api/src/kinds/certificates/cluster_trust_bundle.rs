@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::kind::prelude::*;
-use crate::validation::signer::check_signer;
+use crate::checks::signer::check_signer;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -7,8 +7,8 @@ use x509_parser::error::X509Error;
 use x509_parser::prelude::{FromDer, X509CertificationRequest};
 use x509_parser::public_key::PublicKey;
 
-use crate::kind::prelude::*;
-use crate::validation::signer::{check_signer, check_user_annotations, max_expiration_seconds};
+use crate::checks::signer::{check_signer, check_user_annotations, max_expiration_seconds};
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

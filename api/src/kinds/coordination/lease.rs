@@ -1,6 +1,6 @@
 //! Lease: lock that expires, for leader election and heartbeats.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! Binding of a pod to a node. Creating one is the same as creating `binding` of the pod.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

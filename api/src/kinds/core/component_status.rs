@@ -1,6 +1,6 @@
 //! ComponentStatus: health of the control plane, computed on request.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

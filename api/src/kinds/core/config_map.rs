@@ -1,7 +1,7 @@
 //! ConfigMap: configuration data for pods.
 
 use super::data::{MAX_DATA_BYTES, check_immutable_flag, check_key, decoded_length, key_count};
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -51,7 +51,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn checks_keys_and_immutable_data() {

@@ -1,6 +1,6 @@
 //! What ConfigMaps and Secrets share: keys and size of their data.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 /// Maximum total size of the values of a ConfigMap or Secret.
 pub const MAX_DATA_BYTES: usize = 1 << 20;

@@ -1,6 +1,6 @@
 //! Event: report of something that happened to an object. Served in the core group and in `events.k8s.io`.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -166,7 +166,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
     use crate::registry::ResourceRegistry;
     use crate::{conversion, schema};
 

@@ -1,6 +1,6 @@
 //! Namespace: scope for the names of other objects.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -97,7 +97,7 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn new_namespace_is_active() {

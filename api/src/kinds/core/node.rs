@@ -1,6 +1,6 @@
 //! Node: host that runs pods.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names { group: "", version: "v1", kind: "Node", plural: "nodes", short: &["no"], categories: &[] },
@@ -115,7 +115,7 @@ fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn prints_state_and_roles() {

@@ -1,11 +1,11 @@
 //! PersistentVolume: storage that a claim can use.
 
 use super::volumes::{class, modes, phase};
+use crate::checks::volume_claims::{check_modes, check_positive};
+use crate::checks::{Field, volume_drivers, volumes};
 use crate::component::storage::BETA_TOPOLOGY_LABELS;
 use crate::component::storage::LOCAL_DRIVER;
-use crate::kind::prelude::*;
-use crate::validation::volume_claims::{check_modes, check_positive};
-use crate::validation::{Field, volume_drivers, volumes};
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

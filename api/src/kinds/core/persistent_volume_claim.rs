@@ -1,9 +1,9 @@
 //! PersistentVolumeClaim: request for storage.
 
 use super::volumes::{class, modes, phase};
+use crate::checks::{Field, volume_claims};
 use crate::component::storage::BETA_STORAGE_CLASS;
-use crate::kind::prelude::*;
-use crate::validation::{Field, volume_claims};
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

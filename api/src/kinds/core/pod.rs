@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::kind::prelude::*;
-use crate::strategy::disabled_fields;
-use crate::validation::{Field, pod_annotations};
+use crate::checks::{Field, pod_annotations};
+use crate::disabled_fields;
+use crate::kinds::prelude::*;
 
 mod columns;
 mod creation;
@@ -31,7 +31,7 @@ pub const KIND: Kind = Kind {
     accepts_unchanged_spec: true,
     returns_deleted: true,
     columns: columns::COLUMNS,
-    quota: QuotaUsage::Measured(crate::quota::pod::USAGE),
+    quota: QuotaUsage::Measured(crate::quota_usage::pod::USAGE),
     row_conditions: columns::conditions,
     selectable_fields: &[
         SelectableField::new("spec.nodeName"),
@@ -205,7 +205,7 @@ fn check_deadline_update(new: &Value, old: &Value, path: &FieldPath<'_>, errors:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn pod_defaults() {

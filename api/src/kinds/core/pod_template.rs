@@ -1,6 +1,6 @@
 //! PodTemplate: stored template of a pod, which nothing uses by itself.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

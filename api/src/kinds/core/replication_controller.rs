@@ -1,6 +1,6 @@
 //! ReplicationController: keeps a number of pods running. Replaced by ReplicaSet.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

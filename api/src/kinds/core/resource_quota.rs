@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -3,7 +3,7 @@
 use super::data::{MAX_DATA_BYTES, check_immutable_flag, check_key, decoded_length, key_count};
 use base64::Engine as _;
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names { group: "", version: "v1", kind: "Secret", plural: "secrets", short: &[], categories: &[] },
@@ -90,7 +90,7 @@ fn is_json(value: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn strings_replace_data() {

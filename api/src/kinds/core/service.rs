@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 mod allocated_fields;
 mod load_balancer;
@@ -277,7 +277,7 @@ fn add_usage(service: &Value, _: Timestamp, usage: &mut ResourceList) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn defaults_depend_on_the_type() {

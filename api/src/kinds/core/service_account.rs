@@ -1,6 +1,6 @@
 //! ServiceAccount: identity of the processes in a pod.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

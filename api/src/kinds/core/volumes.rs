@@ -1,7 +1,7 @@
 //! What PersistentVolumes and PersistentVolumeClaims share.
 
 use crate::component::storage::BETA_STORAGE_CLASS;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 /// Returns the short names of access modes, in a fixed order.
 pub fn modes(value: &Value) -> Value {

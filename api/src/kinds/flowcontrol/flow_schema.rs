@@ -1,6 +1,6 @@
 //! FlowSchema: assigns requests to a priority level.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! PriorityLevelConfiguration: share of the API server for a group of requests.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

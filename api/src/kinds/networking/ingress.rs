@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! IngressClass: selects the controller that implements an Ingress.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

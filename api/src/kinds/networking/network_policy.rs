@@ -1,6 +1,6 @@
 //! NetworkPolicy: connections that pods accept and open.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

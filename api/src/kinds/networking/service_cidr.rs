@@ -1,6 +1,6 @@
 //! ServiceCIDR: range of IP addresses for Services.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! RuntimeClass: selects the container runtime of a pod.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,7 +1,7 @@
 //! PodDisruptionBudget: limits how many pods may be evicted at the same time.
 
 use crate::int_or_string::IntOrString;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

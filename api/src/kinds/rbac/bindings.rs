@@ -1,6 +1,6 @@
 //! What RoleBindings and ClusterRoleBindings share.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const COLUMNS: Columns = Columns {
     definitions: &[

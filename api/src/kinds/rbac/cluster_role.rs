@@ -1,7 +1,7 @@
 //! ClusterRole: permissions in the whole cluster, or in each namespace with a binding.
 
 use super::roles;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

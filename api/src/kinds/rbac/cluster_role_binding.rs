@@ -1,7 +1,7 @@
 //! ClusterRoleBinding: grants a ClusterRole in the whole cluster.
 
 use super::bindings;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

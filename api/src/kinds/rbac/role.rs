@@ -1,7 +1,7 @@
 //! Role: permissions in one namespace.
 
 use super::roles;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -23,7 +23,7 @@ pub const KIND: Kind = Kind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn rule_needs_verbs() {

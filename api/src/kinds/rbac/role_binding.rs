@@ -1,7 +1,7 @@
 //! RoleBinding: grants a role in one namespace.
 
 use super::bindings;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -26,7 +26,7 @@ pub const KIND: Kind = Kind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn users_have_an_api_group() {

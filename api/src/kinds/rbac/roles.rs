@@ -1,6 +1,6 @@
 //! What Roles and ClusterRoles share.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub fn check_role(object: &Value, namespaced: bool, errors: &mut ErrorList) {
     let rules = FieldPath::root("rules");

@@ -1,6 +1,6 @@
 //! What ResourceClaims and their templates share: the requested devices.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub fn set_defaults(spec: &mut JsonObject) {
     let Some(devices) = existing_child(spec, "devices") else { return };

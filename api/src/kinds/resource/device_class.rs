@@ -1,7 +1,7 @@
 //! DeviceClass: selects and configures devices for claims.
 
 use super::device_claims::check_selectors;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! DeviceTaintRule: taints devices, so that no pod uses them.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -67,7 +67,7 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn time_added_is_that_of_the_effect() {

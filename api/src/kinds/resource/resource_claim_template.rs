@@ -1,7 +1,7 @@
 //! ResourceClaimTemplate: template for the ResourceClaims of pods.
 
 use super::device_claims;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

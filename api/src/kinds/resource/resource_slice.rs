@@ -1,6 +1,6 @@
 //! ResourceSlice: devices that a driver offers.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! CSIDriver: capabilities of a storage driver.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::kind::prelude::*;
-use crate::validation::{Field, volume_drivers};
+use crate::checks::{Field, volume_drivers};
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! CSIStorageCapacity: free storage of a driver in one part of the cluster.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

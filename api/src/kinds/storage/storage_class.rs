@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::checks::Field;
 use crate::component::storage::IS_DEFAULT_CLASS;
-use crate::kind::prelude::*;
-use crate::validation::Field;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! VolumeAttachment: attaches a volume to a node.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

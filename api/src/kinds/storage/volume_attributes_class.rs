@@ -1,6 +1,6 @@
 //! VolumeAttributesClass: changeable parameters of volumes.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {

@@ -1,6 +1,6 @@
 //! StorageVersionMigration: stores all objects of a resource again, in its current version.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -33,7 +33,7 @@ fn cells(object: &Value, _: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn row_has_the_last_state() {

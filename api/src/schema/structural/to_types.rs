@@ -1,7 +1,7 @@
 //! Converts a structural schema to object types, which field ownership and merging use.
 
 use super::{AdditionalProperties, JsonType, StructuralSchema};
-use crate::registry::CowStr;
+use crate::schema::CowStr;
 use crate::schema::{FieldDef, FieldType, ListType, ObjectType, PatchStrategy, Schemas, TypeId};
 
 /// Returns the object types of a custom resource. The first one is the type of the object itself.

@@ -7,7 +7,6 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
-use super::cel_rules::{RuleBudget, RuleInput};
 use super::{Bound, CountRange, JsonType, StructuralSchema, ValueValidation, formats};
 use crate::field_error::{ErrorKind, FieldError, quote};
 use crate::json::path_list::MAX_PATHS;
@@ -15,17 +14,14 @@ use crate::schema::ListType;
 
 /// Path of a value, formatted only for errors.
 #[derive(Clone, Copy)]
-enum SchemaPath<'a> {
+pub(crate) enum SchemaPath<'a> {
     Root,
     Field(&'a SchemaPath<'a>, &'a str),
     Index(&'a SchemaPath<'a>, usize),
 }
 
 /// Path in errors that belong to no single field.
-pub(super) const NO_FIELD: &str = "<nil>";
-
-/// Error when validation rules are skipped.
-const RULES_SKIPPED: &str = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
+pub(crate) const NO_FIELD: &str = "<nil>";
 
 // === impl SchemaPath ===
 
@@ -47,7 +43,8 @@ fn truncate(name: &str) -> &str {
 }
 
 impl SchemaPath<'_> {
-    fn field_path(&self) -> String {
+    /// Returns the path for a field error.
+    pub fn field_path(&self) -> String {
         match self {
             SchemaPath::Root => NO_FIELD.to_owned(),
             path => path.to_string(),
@@ -56,70 +53,15 @@ impl SchemaPath<'_> {
 }
 
 impl StructuralSchema {
-    /// Validates an object; `old` is the object before the update.
+    /// Validates an object, without the validation rules; `old` is the object before the update.
     pub fn check(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut errors = Vec::new();
         self.check_value(object, old, &SchemaPath::Root, &mut errors);
-        // Validation rules rely on valid types and on required fields, so these errors skip them.
-        let blocking = |error: &FieldError| {
-            use ErrorKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
-            matches!(error.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid)
-        };
-        match errors.iter().any(blocking) {
-            true if self.has_validation_rules => {
-                errors.push(FieldError::invalid(NO_FIELD, Value::Null, RULES_SKIPPED))
-            }
-            true => {}
-            false => self.check_validation_rules(
-                (object, old),
-                &SchemaPath::Root,
-                &mut RuleBudget::default(),
-                &mut errors,
-            ),
-        }
         errors
     }
 
-    /// Evaluates the validation rules of a value and of the values in it.
-    fn check_validation_rules(
-        &self,
-        (value, old): (&Value, Option<&Value>),
-        path: &SchemaPath<'_>,
-        budget: &mut RuleBudget,
-        errors: &mut Vec<FieldError>,
-    ) {
-        if !self.has_validation_rules || value.is_null() {
-            return;
-        }
-        let is_unchanged = old == Some(value);
-        let is_resource = self.embedded_resource || matches!(path, SchemaPath::Root);
-        for rule in &self.validation_rules {
-            let input = RuleInput { value, old, path: &path.field_path(), is_resource, is_unchanged };
-            errors.extend(rule.check(self, input, budget));
-        }
-        match value {
-            Value::Object(map) => {
-                for (name, value) in map {
-                    let Some(node) = self.member(name) else { continue };
-                    let old = old.and_then(|old| old.get(name));
-                    node.check_validation_rules((value, old), &SchemaPath::Field(path, name), budget, errors);
-                }
-            }
-            // Only the items of a list of type map can have transition rules.
-            Value::Array(items) if !is_unchanged || self.list_type == ListType::Map => {
-                let Some(node) = &self.items else { return };
-                let old_items = self.old_items(old);
-                for (at, item) in items.iter().enumerate() {
-                    let old = old_items.get(&self.item_key(item).to_string()).copied();
-                    node.check_validation_rules((item, old), &SchemaPath::Index(path, at), budget, errors);
-                }
-            }
-            _ => {}
-        }
-    }
-
     /// Returns the items before the update by their key. Items of atomic lists have none.
-    fn old_items<'v>(&self, old: Option<&'v Value>) -> BTreeMap<String, &'v Value> {
+    pub fn old_items<'v>(&self, old: Option<&'v Value>) -> BTreeMap<String, &'v Value> {
         let items = old.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
         match self.list_type {
             ListType::Map => items.iter().map(|item| (self.item_key(item).to_string(), item)).collect(),
@@ -234,7 +176,7 @@ impl StructuralSchema {
     }
 
     /// Returns the key fields of an item in a list of type map.
-    fn item_key(&self, item: &Value) -> Value {
+    pub fn item_key(&self, item: &Value) -> Value {
         let default = |key: &str| self.items.as_ref()?.properties.get(key)?.default.as_deref().cloned();
         let keys = self.list_keys.iter().filter_map(|key| {
             let value = item.get(&**key).cloned().or_else(|| default(key))?;

@@ -105,7 +105,7 @@ fn apply_patch(
 }
 
 /// Returns the paths of the replica fields in a custom resource.
-fn scale_paths<'a>(call: &RequestContext<'a>) -> Option<&'a crd::ScalePaths> {
+fn scale_paths<'a>(call: &RequestContext<'a>) -> Option<&'a api::registry::ScalePaths> {
     call.resource.crd_version.as_ref()?.scale.as_ref()
 }
 

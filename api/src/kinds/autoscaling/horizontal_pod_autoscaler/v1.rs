@@ -2,7 +2,7 @@
 //!
 //! v1 has a field only for CPU utilization. Annotations hold the other v2 fields.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 

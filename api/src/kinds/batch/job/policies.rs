@@ -1,6 +1,6 @@
 //! Validates the pod failure policy, the success policy, and the limits of indexed Jobs.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 /// Maximum number of rules of a policy, and of conditions in a rule.
 const MAX_RULES: usize = 20;

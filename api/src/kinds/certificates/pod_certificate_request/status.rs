@@ -3,7 +3,7 @@
 use x509_parser::prelude::{GeneralName, X509Certificate, parse_x509_certificate};
 
 use super::{HOUR, invalid, requested_key};
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const SUBRESOURCE: Subresource = Subresource { validate_update, reads_spec: true, ..STATUS_ONLY };
 

@@ -1,7 +1,7 @@
 //! Columns of pods, with the status that kubectl shows, such as `Running`, `CrashLoopBackOff` or `Init:0/1`.
 
 use crate::component;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 pub const COLUMNS: Columns = Columns {
     definitions: &[
@@ -196,7 +196,7 @@ fn count_restarts(container: &Value, summary: &mut ContainerSummary) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     fn check_pod(status: &str, expected: &str) {
         let object = format!(

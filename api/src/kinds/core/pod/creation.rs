@@ -1,11 +1,11 @@
 //! Completes a new pod after admission, like `PrepareForCreate` of Kubernetes' pod strategy.
 
+use crate::checks::resources::{HUGE_PAGES, is_pod_level};
+use crate::checks::{CONTAINER_LISTS, pod_annotations};
 use crate::component::json::{pod_resources, qos_class};
 use crate::component::resources::ResourceKind;
-use crate::kind::prelude::*;
-use crate::strategy::disabled_fields;
-use crate::validation::resources::{HUGE_PAGES, is_pod_level};
-use crate::validation::{CONTAINER_LISTS, pod_annotations};
+use crate::disabled_fields;
+use crate::kinds::prelude::*;
 
 pub fn prepare(pod: &mut JsonObject, context: &CreateContext<'_>) {
     disabled_fields::remove(pod, None, &[]);

@@ -1,9 +1,9 @@
 //! Subresources of pods.
 
+use crate::checks::pod_annotations::MIRROR;
 use crate::component::json;
-use crate::kind::prelude::*;
-use crate::strategy::disabled_fields;
-use crate::validation::pod_annotations::MIRROR;
+use crate::disabled_fields;
+use crate::kinds::prelude::*;
 
 const CONNECT_VERBS: &[ResourceVerb] = &[ResourceVerb::Create, ResourceVerb::Get];
 const CREATE: &[ResourceVerb] = &[ResourceVerb::Create];

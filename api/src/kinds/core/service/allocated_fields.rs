@@ -1,6 +1,6 @@
 //! Updates of Services keep allocated cluster IPs and node ports that the request does not contain.
 
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 fn needs_cluster_ip(spec: &JsonObject) -> bool {
     text_in(spec, "type") != "ExternalName"
@@ -119,7 +119,7 @@ fn remove_unused(new: &mut JsonObject, old: &JsonObject) {
 mod tests {
     use super::super::KIND;
     use super::*;
-    use crate::kind::testing::*;
+    use crate::kinds::testing::*;
 
     #[test]
     fn update_keeps_allocated_ips_and_ports() {

@@ -1,7 +1,7 @@
 //! Validation of the fields that only load balancers have.
 
 use super::allocated_fields::needs_health_check_port;
-use crate::kind::prelude::*;
+use crate::kinds::prelude::*;
 
 const ONLY_LOAD_BALANCER: &str = "may only be used when `type` is 'LoadBalancer'";
 

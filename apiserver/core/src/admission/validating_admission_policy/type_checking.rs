@@ -73,5 +73,5 @@ fn param_type(call: &RequestContext<'_>, spec: &Value) -> Option<Arc<DeclType>> 
 }
 
 fn cel_type(resource: &Resource) -> Option<Arc<DeclType>> {
-    cel::resource_decl_type(resource).map(Arc::new)
+    cel::resource_decl_type(resource.schemas(), resource.schema, &resource.kind).map(Arc::new)
 }

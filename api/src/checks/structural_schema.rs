@@ -6,6 +6,7 @@ use super::{ErrorList, FieldPath, cel_cost};
 use crate::field_error::FieldError;
 use crate::json::fields::{entries, is_set, list, text};
 use crate::schema::structural::{StructuralSchema, regex_error};
+use crate::validation_rules::Validator;
 
 const TYPES: &[&str] = &["array", "boolean", "integer", "number", "object", "string"];
 const LIST_TYPES: &[&str] = &["atomic", "map", "set"];
@@ -163,7 +164,7 @@ fn check_default(schema: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
         let detail = format!("must not have unknown fields, found {}", unknown.join(", "));
         errors.invalid(&path, default.clone(), detail);
     }
-    for error in node.check(default, None) {
+    for error in Validator::new(&node).check(&node, default, None) {
         errors.invalid(&path, error.value, error.detail);
     }
 }

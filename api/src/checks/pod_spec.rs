@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use serde_json::Value;
 
 use super::{
-    ErrorList, Field, FieldPath, containers, labels, metadata, pod_annotations, pod_os, pod_security_context,
-    resources, scheduling, volumes,
+    ErrorList, Field, FieldPath, annotations, containers, labels, pod_annotations, pod_os,
+    pod_security_context, resources, scheduling, volumes,
 };
 use crate::json::fields::{is_set, list, text};
 use crate::names;
@@ -45,7 +45,7 @@ pub fn check_template(template: &Value, path: &FieldPath<'_>, errors: &mut Error
     let template = Field::new(template, path);
     let (annotations, spec) = (metadata.get("annotations"), template.get("spec"));
     labels::check(&metadata.value["labels"], &path.field("labels"), errors);
-    metadata::check_annotations(annotations.value, &annotations, errors);
+    annotations::check(annotations.value, &annotations, errors);
     pod_annotations::check(annotations, spec, errors);
     check_spec(spec, &Value::Null, errors);
     pod_annotations::check_profiles_match(template, errors);

@@ -5,9 +5,11 @@ use serde_json::Value;
 use super::{ErrorList, Field, FieldPath, labels};
 use crate::field_error::FieldError;
 use crate::json::fields::{list, text};
+use crate::names;
 use crate::quantity::Quantity;
-use crate::{kinds, names};
 
+/// The only kind of the core group that can be a data source.
+const CORE_DATA_SOURCE: &str = "PersistentVolumeClaim";
 const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
 /// Checks the spec of a claim.
@@ -23,7 +25,7 @@ pub fn check_spec(spec: Field<'_, '_>, errors: &mut ErrorList) {
         source.get("kind").require(errors);
         if !source.text_of("apiGroup").is_empty() {
             source.get("apiGroup").check(names::dns1123_subdomain, errors);
-        } else if source.text_of("kind") != kinds::PERSISTENT_VOLUME_CLAIM.names.kind {
+        } else if source.text_of("kind") != CORE_DATA_SOURCE {
             errors.invalid(
                 &source,
                 source.text_of("kind"),

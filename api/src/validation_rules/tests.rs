@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::schema::structural::ValidationRule;
 
 fn check(rule: Value, spec: Value, old: Option<Value>, expected: &[&str]) {
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object",
@@ -12,7 +13,11 @@ fn check(rule: Value, spec: Value, old: Option<Value>, expected: &[&str]) {
             "port": {"x-kubernetes-int-or-string": true},
             "labels": {"type": "object", "additionalProperties": {"type": "string"}}}}}});
     let node = StructuralSchema::read(&schema);
-    let errors = node.check(&json!({"spec": spec}), old.map(|old| json!({"spec": old})).as_ref());
+    let errors = Validator::new(&node).check(
+        &node,
+        &json!({"spec": spec}),
+        old.map(|old| json!({"spec": old})).as_ref(),
+    );
     let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
     assert_eq!(errors, expected);
 }
@@ -94,13 +99,34 @@ fn rules_see_the_name_but_no_null_fields() {
     let node = StructuralSchema::read(&json!({"type": "object",
         "x-kubernetes-validations": [{"rule": "self.metadata.name == 'a' && !has(self.note) && self == self"}],
         "properties": {"metadata": {"type": "object"}, "note": {"type": "string", "nullable": true}}}));
-    assert_eq!(node.check(&json!({"metadata": {"name": "a"}, "note": null}), None), []);
+    assert_eq!(
+        Validator::new(&node).check(&node, &json!({"metadata": {"name": "a"}, "note": null}), None),
+        []
+    );
+}
+
+#[test]
+fn evaluates_the_rules_of_list_items_and_map_values() {
+    let number = |rule: &str| json!({"type": "integer", "x-kubernetes-validations": [{"rule": rule}]});
+    let node = StructuralSchema::read(&json!({"type": "object", "properties": {
+        "list": {"type": "array", "items": number("self > 0")},
+        "map": {"type": "object", "additionalProperties": number("self < 0")}}}));
+    let object = json!({"list": [1, -1], "map": {"a": 1, "b": -1}});
+    let errors = Validator::new(&node).check(&node, &object, None);
+    assert_eq!(
+        errors.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        [
+            "list[1]: Invalid value: -1: failed rule: self > 0",
+            "map.a: Invalid value: 1: failed rule: self < 0"
+        ]
+    );
 }
 
 #[test]
 fn reports_compile_errors() {
     let node = StructuralSchema::read(&json!({"type": "object", "properties": {"min": {"type": "integer"}}}));
-    let compile_error = |rule: Value| ValidationRule::read(&rule).unwrap().compile(&node, false).unwrap_err();
+    let compile_error =
+        |rule: Value| compile(&ValidationRule::read(&rule).unwrap(), &node, false).unwrap_err();
     assert_eq!(
         compile_error(json!({"rule": "self.max > 1"})),
         RuleError::Rule(

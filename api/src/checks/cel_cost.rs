@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::{ErrorList, FieldPath};
 use crate::json::fields::{entries, is_set, list, text};
-use crate::schema::structural::{CompiledRule, RuleError, StructuralSchema, ValidationRule};
+use crate::schema::structural::{StructuralSchema, ValidationRule};
+use crate::validation_rules::{self, CompiledRule, RuleError};
 
 /// Maximum estimated cost of a rule, for all values in an object to which it applies.
 const RULE_LIMIT: u64 = 10_000_000;
@@ -123,7 +124,7 @@ fn check_rules(
             continue;
         }
         let Some(parsed) = ValidationRule::read(rule) else { continue };
-        match parsed.compile(&node, context.is_resource) {
+        match validation_rules::compile(&parsed, &node, context.is_resource) {
             Err(RuleError::Rule(error)) => errors.invalid(&rule_path, text(&rule["rule"]), error),
             Err(RuleError::Message(error)) => {
                 errors.invalid(&message_path, text(&rule["messageExpression"]), error);

@@ -30,7 +30,7 @@ pub enum ScopeOperator {
 }
 
 /// Returns the scopes of a quota: those in `scopes` and those in `scopeSelector`.
-pub(super) fn from_spec(spec: &Value) -> Vec<QuotaScope> {
+pub(crate) fn from_spec(spec: &Value) -> Vec<QuotaScope> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let named = list(&spec["scopes"]).iter().map(|scope| QuotaScope::exists(text(scope))).collect::<Vec<_>>();

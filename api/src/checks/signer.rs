@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{ErrorList, FieldPath, metadata};
+use super::{ErrorList, FieldPath, annotations};
 use crate::field_error::{FieldError, quote};
 use crate::json::fields::entries;
 use crate::names;
@@ -48,7 +48,7 @@ pub fn max_expiration_seconds(signer: &str) -> i64 {
 
 /// Checks the annotations that a pod passes to a signer.
 pub fn check_user_annotations(annotations: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
-    metadata::check_annotations(annotations, path, errors);
+    annotations::check(annotations, path, errors);
     for (key, _) in entries(annotations).filter(|(key, _)| !key.contains('/')) {
         errors.invalid(path, key.to_lowercase(), "must be a domain-prefixed key (such as \"acme.io/foo\")");
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{CreateContext, Kind};
+use crate::kind::{CreateContext, Kind};
 use crate::registry::{Resource, ResourceRegistry};
 use crate::{defaults, printers, strategy, validation};
 

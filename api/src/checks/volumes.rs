@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{
-    ErrorList, Field, containers, labels, metadata, volume_claims, volume_drivers as drivers,
+    ErrorList, Field, annotations, containers, labels, volume_claims, volume_drivers as drivers,
     volume_files as files,
 };
 use crate::field_error::quote;
@@ -142,7 +142,7 @@ fn check_ephemeral(source: Field<'_, '_>, errors: &mut ErrorList) {
     let metadata = template.get("metadata");
     for (name, value) in entries(metadata.value) {
         match name {
-            "annotations" => metadata::check_annotations(value, &metadata.field(name), errors),
+            "annotations" => annotations::check(value, &metadata.field(name), errors),
             "labels" => labels::check(value, &metadata.field(name), errors),
             _ => errors.forbidden(&metadata.field(name), "cannot be set"),
         }

@@ -4,8 +4,8 @@
 
 use serde_json::Value;
 
-use super::text;
 use crate::field_error::{FieldError, quote};
+use crate::json::fields::text;
 
 const ANNOTATION: &str = "api-approved.kubernetes.io";
 const SOURCE: &str = "https://github.com/kubernetes/enhancements/pull/1111";
@@ -46,7 +46,7 @@ impl<'d> Approval<'d> {
     }
 
     /// Returns status, reason and message of the condition `KubernetesAPIApprovalPolicyConformant`.
-    pub(super) fn condition(&self) -> Option<(&'static str, &'static str, String)> {
+    pub(crate) fn condition(&self) -> Option<(&'static str, &'static str, String)> {
         Some(match self {
             Approval::NotNeeded => return None,
             Approval::Approved(url) => ("True", "ApprovedAnnotation", format!("approved in {url}")),

@@ -8,7 +8,7 @@ use crate::json::fields::is_set;
 /// Path below a pod spec. A segment has alternative names, and lists are passed through.
 type Pattern = [&'static [&'static str]];
 
-const CONTAINERS: &[&str] = &crate::validation::CONTAINER_LISTS;
+const CONTAINERS: &[&str] = &crate::checks::CONTAINER_LISTS;
 const PROBES: &[&str] = &["livenessProbe", "readinessProbe", "startupProbe"];
 const FILE_SOURCES: &[&str] = &[
     "clusterTrustBundle",
