@@ -61,6 +61,21 @@ pub struct Program {
     max_cost: u64,
 }
 
+/// Syntax or type errors of an expression, each with its line and column, in Kubernetes' wording.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{issues}")]
+pub struct CompileError {
+    issues: String,
+}
+
+// === impl CompileError ===
+
+impl CompileError {
+    fn new(text: &str, issues: &[ast::Issue]) -> CompileError {
+        CompileError { issues: ast::render(text, issues) }
+    }
+}
+
 // === impl Environment ===
 
 impl Environment {
@@ -94,10 +109,10 @@ impl Environment {
     /// # Errors
     ///
     /// Returns the compile errors, in Kubernetes' wording.
-    pub fn compile(&self, text: &str) -> Result<Program, String> {
-        let expr = parser::parse(text).map_err(|error| ast::render(text, &[error]))?;
+    pub fn compile(&self, text: &str) -> Result<Program, CompileError> {
+        let expr = parser::parse(text).map_err(|error| CompileError::new(text, &[error]))?;
         let (mut root, used_variables) =
-            type_checker::check(self, &expr).map_err(|errors| ast::render(text, &errors))?;
+            type_checker::check(self, &expr).map_err(|errors| CompileError::new(text, &errors))?;
         let max_cost = cost_estimate::max_cost(self, &root);
         let result = root.result.clone();
         root.forget_types();

@@ -24,6 +24,23 @@ pub(super) enum TokenKind {
     End,
 }
 
+/// Why text is not a token.
+#[derive(Debug, thiserror::Error)]
+enum TokenError {
+    #[error("Syntax error: token recognition error at: '{0}'")]
+    Unrecognized(String),
+    #[error("Syntax error: unable to unescape string")]
+    Escape,
+    #[error("invalid double literal")]
+    Double,
+    #[error("invalid int literal")]
+    Int,
+    #[error("invalid uint literal")]
+    Uint,
+    #[error("invalid unicode")]
+    Unicode,
+}
+
 /// Symbols that start with another symbol come first.
 const SYMBOLS: &[&str] = &[
     "&&", "||", "==", "!=", "<=", ">=", "(", ")", "[", "]", "{", "}", ".", ",", ":", "?", "!", "-", "+", "*",
@@ -44,7 +61,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<CelToken>, Issue> {
             at += rest.find('\n').unwrap_or(rest.len());
             continue;
         }
-        let (kind, length) = token(rest).map_err(|message| Issue { at, message })?;
+        let (kind, length) = token(rest).map_err(|error| Issue { at, message: error.to_string() })?;
         tokens.push(CelToken { at, kind });
         at += length;
     }
@@ -52,7 +69,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<CelToken>, Issue> {
     Ok(tokens)
 }
 
-fn token(rest: &str) -> Result<(TokenKind, usize), String> {
+fn token(rest: &str) -> Result<(TokenKind, usize), TokenError> {
     let first = rest.as_bytes()[0];
     if let Some(found) = quoted(rest)? {
         return Ok(found);
@@ -81,14 +98,11 @@ fn token(rest: &str) -> Result<(TokenKind, usize), String> {
     }
     match SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
         Some(symbol) => Ok((TokenKind::Symbol(symbol), symbol.len())),
-        None => {
-            let ch: String = rest.chars().take(1).collect();
-            Err(format!("Syntax error: token recognition error at: '{ch}'"))
-        }
+        None => Err(TokenError::Unrecognized(rest.chars().take(1).collect())),
     }
 }
 
-fn number(rest: &str) -> Result<(TokenKind, usize), String> {
+fn number(rest: &str) -> Result<(TokenKind, usize), TokenError> {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     if let Some(hex) = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X")) {
         let count = hex.bytes().take_while(u8::is_ascii_hexdigit).count();
@@ -110,28 +124,28 @@ fn number(rest: &str) -> Result<(TokenKind, usize), String> {
         }
     }
     if fraction {
-        let parsed = rest[..end].parse::<f64>().map_err(|_| "invalid double literal".to_owned())?;
+        let parsed = rest[..end].parse::<f64>().map_err(|_| TokenError::Double)?;
         return Ok((TokenKind::Literal(CelValue::Double(parsed)), end));
     }
     integer(rest[..end].parse::<u64>().ok(), &rest[end..], end)
 }
 
 /// Integer literal. 2^63 becomes `i64::MIN`, because only a minus sign before it makes it valid.
-fn integer(parsed: Option<u64>, after: &str, length: usize) -> Result<(TokenKind, usize), String> {
+fn integer(parsed: Option<u64>, after: &str, length: usize) -> Result<(TokenKind, usize), TokenError> {
     if after.starts_with(['u', 'U']) {
-        let value = parsed.ok_or("invalid uint literal")?;
+        let value = parsed.ok_or(TokenError::Uint)?;
         return Ok((TokenKind::Literal(CelValue::Uint(value)), length + 1));
     }
     const MIN_MAGNITUDE: u64 = 1 << 63;
     match parsed {
         Some(MIN_MAGNITUDE) => Ok((TokenKind::Literal(CelValue::Int(i64::MIN)), length)),
         Some(value) if value < MIN_MAGNITUDE => Ok((TokenKind::Literal(CelValue::Int(value as i64)), length)),
-        _ => Err("invalid int literal".to_owned()),
+        _ => Err(TokenError::Int),
     }
 }
 
 /// String or bytes literal with its prefix: `r` for raw, `b` for bytes.
-fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
+fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, TokenError> {
     let prefix_length = rest.bytes().take_while(|ch| b"rRbB".contains(ch)).count();
     let (prefix, body) = rest.split_at(prefix_length.min(2));
     let quote = match body.as_bytes().first() {
@@ -143,9 +157,8 @@ fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
     let raw = prefix.contains(['r', 'R']);
     let bytes = prefix.contains(['b', 'B']);
     let inner = &body[delimiter.len()..];
-    let length = content_length(inner, &delimiter, raw).ok_or_else(|| {
-        format!("Syntax error: token recognition error at: '{}'", rest.lines().next().unwrap_or_default())
-    })?;
+    let length = content_length(inner, &delimiter, raw)
+        .ok_or_else(|| TokenError::Unrecognized(rest.lines().next().unwrap_or_default().to_owned()))?;
     let content = inner[..length].replace("\r\n", "\n");
     let total = prefix.len() + 2 * delimiter.len() + length;
     let literal = match (raw, bytes) {
@@ -153,8 +166,7 @@ fn quoted(rest: &str) -> Result<Option<(TokenKind, usize)>, String> {
         (true, false) => CelValue::text(content),
         (false, true) => CelValue::bytes(unescaped(&content, true)?),
         (false, false) => {
-            let text =
-                String::from_utf8(unescaped(&content, false)?).map_err(|_| "invalid unicode".to_owned())?;
+            let text = String::from_utf8(unescaped(&content, false)?).map_err(|_| TokenError::Unicode)?;
             CelValue::text(text)
         }
     };
@@ -180,7 +192,7 @@ fn content_length(inner: &str, delimiter: &str, raw: bool) -> Option<usize> {
     }
 }
 
-fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, String> {
+fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, TokenError> {
     let mut out = Vec::with_capacity(text.len());
     let mut chars = text.char_indices().peekable();
     let mut utf8 = [0; 4];
@@ -189,8 +201,7 @@ fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, String> {
             out.extend(ch.encode_utf8(&mut utf8).bytes());
             continue;
         }
-        let error = || "Syntax error: unable to unescape string".to_owned();
-        let (_, escape) = chars.next().ok_or_else(error)?;
+        let (_, escape) = chars.next().ok_or(TokenError::Escape)?;
         let simple = match escape {
             'a' => Some(7),
             'b' => Some(8),
@@ -213,11 +224,11 @@ fn unescaped(text: &str, bytes: bool) -> Result<Vec<u8>, String> {
             '0'..='3' => digits(&mut chars, 2, 8, escape.to_digit(8).unwrap_or_default()),
             _ => None,
         };
-        let code = code.ok_or_else(error)?;
+        let code = code.ok_or(TokenError::Escape)?;
         if bytes {
             out.push(code as u8);
         } else {
-            let ch = char::from_u32(code).ok_or_else(error)?;
+            let ch = char::from_u32(code).ok_or(TokenError::Escape)?;
             out.extend(ch.encode_utf8(&mut utf8).bytes());
         }
     }

@@ -52,6 +52,7 @@ fn evaluate(text: &str) -> String {
     let program = match environment.compile(text) {
         Ok(program) => program,
         Err(error) => {
+            let error = error.to_string();
             let line = error.lines().next().unwrap_or_default();
             let message = line.splitn(5, ':').nth(4).unwrap_or_default();
             return format!("compile error:{message}");
@@ -88,7 +89,7 @@ fn expressions_have_the_expected_results() {
 #[test]
 fn compile_errors_show_line_and_column() {
     let environment = Environment::new().with("x", DeclType::plain(CelType::Int));
-    let errors = environment.compile("x > 1 &&\n  y == 2").unwrap_err();
+    let errors = environment.compile("x > 1 &&\n  y == 2").unwrap_err().to_string();
     assert_eq!(
         errors,
         "ERROR: <input>:2:3: undeclared reference to 'y' (in container '')\n |   y == 2\n | ..^"

@@ -4,6 +4,8 @@
 use std::net::IpAddr;
 
 use jiff::Timestamp;
+use x509_parser::error::{PEMError, X509Error};
+use x509_parser::nom;
 use x509_parser::oid_registry::{
     OID_X509_COUNTRY_NAME, OID_X509_LOCALITY_NAME, OID_X509_ORGANIZATIONAL_UNIT,
     OID_X509_STATE_OR_PROVINCE_NAME,
@@ -49,6 +51,52 @@ pub enum AlternativeName {
     Uri(String),
 }
 
+/// Why a request cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    /// It is not PEM.
+    #[error(transparent)]
+    Pem(nom::Err<PEMError>),
+    /// It is not a PKCS#10 request.
+    #[error(transparent)]
+    Der(nom::Err<X509Error>),
+    /// It is not signed with the key that it contains.
+    #[error("cannot verify the signature: {0}")]
+    Signature(X509Error),
+    /// A common name or organization is not text.
+    #[error(transparent)]
+    Subject(X509Error),
+}
+
+/// Rule of a built-in signer that a request violates.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SignerError {
+    /// The signer is not one of [`BUILT_IN_SIGNERS`].
+    #[error("{0} is not a built-in signer")]
+    UnknownSigner(String),
+    /// The signer does not issue certificates with this usage.
+    #[error("usage {0:?} is not allowed")]
+    UsageNotAllowed(String),
+    /// The signer only issues certificates with this usage.
+    #[error("usage {0:?} is required")]
+    UsageRequired(&'static str),
+    /// The certificate of a node has other groups than that of nodes.
+    #[error("subject organization is not system:nodes")]
+    NodeOrganization,
+    /// The certificate of a node does not have the user name of a node.
+    #[error("subject common name does not begin with system:node:")]
+    NodeCommonName,
+    /// The client certificate of a node has alternative names.
+    #[error("subjectAltNames are not allowed")]
+    AlternativeNames,
+    /// The server certificate of a node has alternative names that are not those of a host.
+    #[error("email and URI subjectAltNames are not allowed")]
+    EmailOrUri,
+    /// The server certificate of a node has no alternative name.
+    #[error("DNS or IP subjectAltName is required")]
+    MissingHost,
+}
+
 /// Returns the end of the validity of the first certificate in `status.certificate`; `None` if it is malformed.
 pub fn not_after(pem: &[u8]) -> Option<Timestamp> {
     let (_, pem) = parse_x509_pem(pem).ok()?;
@@ -63,7 +111,7 @@ impl CertificateRequest {
     ///
     /// # Errors
     /// The reason why it is malformed.
-    pub fn parse(pem: &[u8]) -> Result<Self, String> {
+    pub fn parse(pem: &[u8]) -> Result<Self, ParseError> {
         Self::read(pem, false)
     }
 
@@ -71,21 +119,20 @@ impl CertificateRequest {
     ///
     /// # Errors
     /// The reason why it is malformed, or that its signature is wrong.
-    pub fn parse_verified(pem: &[u8]) -> Result<Self, String> {
+    pub fn parse_verified(pem: &[u8]) -> Result<Self, ParseError> {
         Self::read(pem, true)
     }
 
-    fn read(pem: &[u8], verify: bool) -> Result<Self, String> {
-        let (_, pem) = parse_x509_pem(pem).map_err(|error| error.to_string())?;
-        let (_, request) =
-            X509CertificationRequest::from_der(&pem.contents).map_err(|error| error.to_string())?;
+    fn read(pem: &[u8], verify: bool) -> Result<Self, ParseError> {
+        let (_, pem) = parse_x509_pem(pem).map_err(ParseError::Pem)?;
+        let (_, request) = X509CertificationRequest::from_der(&pem.contents).map_err(ParseError::Der)?;
         if verify {
-            request.verify_signature().map_err(|error| format!("cannot verify the signature: {error}"))?;
+            request.verify_signature().map_err(ParseError::Signature)?;
         }
         let info = &request.certification_request_info;
         // An unknown string type is an error: a signer might be able to read it.
         let text = |value: &AttributeTypeAndValue<'_>| {
-            value.as_str().map(str::to_owned).map_err(|error| error.to_string())
+            value.as_str().map(str::to_owned).map_err(ParseError::Subject)
         };
         let others = [
             OID_X509_COUNTRY_NAME,
@@ -117,39 +164,34 @@ impl CertificateRequest {
     ///
     /// # Errors
     /// The rule that the request violates.
-    pub fn check(&self, signer: &str, usages: &[String]) -> Result<(), String> {
-        let required: &[&str] = match signer {
+    pub fn check(&self, signer: &str, usages: &[String]) -> Result<(), SignerError> {
+        let required: &[&'static str] = match signer {
             CLIENT_SIGNER => &["client auth"],
             NODE_CLIENT_SIGNER => &["client auth", "digital signature"],
             NODE_SERVING_SIGNER => &["server auth", "digital signature"],
-            _ => return Err(format!("{signer} is not a built-in signer")),
+            _ => return Err(SignerError::UnknownSigner(signer.to_owned())),
         };
         let is_allowed = |usage: &str| {
             required.contains(&usage) || matches!(usage, "digital signature" | "key encipherment")
         };
         if let Some(usage) = usages.iter().find(|usage| !is_allowed(usage)) {
-            return Err(format!("usage {usage:?} is not allowed"));
+            return Err(SignerError::UsageNotAllowed(usage.clone()));
         }
         if let Some(usage) = required.iter().find(|required| !usages.iter().any(|usage| usage == *required)) {
-            return Err(format!("usage {usage:?} is required"));
+            return Err(SignerError::UsageRequired(usage));
         }
         let names = &self.alternative_names;
         let is_host =
             |name: &AlternativeName| matches!(name, AlternativeName::Dns(_) | AlternativeName::Ip(_));
-        Err(match signer {
-            CLIENT_SIGNER => return Ok(()),
-            _ if self.organizations != ["system:nodes"] => "subject organization is not system:nodes",
-            _ if !self.common_name.starts_with("system:node:") => {
-                "subject common name does not begin with system:node:"
-            }
-            NODE_CLIENT_SIGNER if !names.is_empty() => "subjectAltNames are not allowed",
-            NODE_SERVING_SIGNER if !names.iter().all(is_host) => {
-                "email and URI subjectAltNames are not allowed"
-            }
-            NODE_SERVING_SIGNER if names.is_empty() => "DNS or IP subjectAltName is required",
-            _ => return Ok(()),
+        match signer {
+            CLIENT_SIGNER => Ok(()),
+            _ if self.organizations != ["system:nodes"] => Err(SignerError::NodeOrganization),
+            _ if !self.common_name.starts_with("system:node:") => Err(SignerError::NodeCommonName),
+            NODE_CLIENT_SIGNER if !names.is_empty() => Err(SignerError::AlternativeNames),
+            NODE_SERVING_SIGNER if !names.iter().all(is_host) => Err(SignerError::EmailOrUri),
+            NODE_SERVING_SIGNER if names.is_empty() => Err(SignerError::MissingHost),
+            _ => Ok(()),
         }
-        .to_owned())
     }
 }
 

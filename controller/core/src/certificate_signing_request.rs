@@ -147,8 +147,9 @@ fn deletion_time(request: &CertificateSigningRequest) -> Timestamp {
 
 /// Returns the contents of a request that follows the rules of its built-in signer, or the reason why it does not.
 fn checked_contents(request: &CertificateSigningRequest) -> Result<CertificateRequest, String> {
-    let contents = CertificateRequest::parse_verified(&request.spec.request.0)?;
-    contents.check(&request.spec.signer_name, usages(request))?;
+    let contents =
+        CertificateRequest::parse_verified(&request.spec.request.0).map_err(|error| error.to_string())?;
+    contents.check(&request.spec.signer_name, usages(request)).map_err(|error| error.to_string())?;
     Ok(contents)
 }
 

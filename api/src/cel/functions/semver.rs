@@ -6,6 +6,27 @@ use std::sync::Arc;
 use super::super::value::{CelValue, EvalError, EvalResult};
 use super::{Cost, FunctionDef, ONE, OpaqueValue, opaque, text};
 
+/// Why text is not a semantic version.
+#[derive(Debug, thiserror::Error)]
+enum SemverError {
+    #[error("Version string empty")]
+    Empty,
+    #[error("No Major.Minor.Patch elements found")]
+    MissingNumbers,
+    #[error("short version cannot contain PreRelease/Build meta data")]
+    ShortWithSuffix,
+    #[error("Invalid character(s) found in prerelease {0:?}")]
+    InvalidPrerelease(Box<str>),
+    #[error("Numeric PreRelease version must not contain leading zeroes {0:?}")]
+    PrereleaseLeadingZero(Box<str>),
+    #[error("Invalid character(s) found in {part} number {text:?}")]
+    InvalidNumber { part: &'static str, text: Box<str> },
+    #[error("{part} number must not contain leading zeroes {text:?}")]
+    LeadingZero { part: &'static str, text: Box<str> },
+    #[error("{part} number {text:?} is too large")]
+    TooLarge { part: &'static str, text: Box<str> },
+}
+
 /// Semantic version.
 #[derive(Debug)]
 pub struct Semver {
@@ -30,10 +51,10 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("Semver.compareTo(Semver) int", ONE, |a| Ok(CelValue::Int(compare(a)? as i64))),
 ];
 
-fn semver_value<'a>(parsed: Result<Semver, String>) -> EvalResult<'a> {
+fn semver_value<'a>(parsed: Result<Semver, SemverError>) -> EvalResult<'a> {
     match parsed {
         Ok(version) => Ok(CelValue::Opaque(OpaqueValue::Semver(Arc::new(version)))),
-        Err(error) => EvalError::other(error),
+        Err(error) => EvalError::other(error.to_string()),
     }
 }
 
@@ -49,7 +70,7 @@ fn compare(a: &[CelValue<'_>]) -> Result<Ordering, EvalError> {
 }
 
 /// Parses a version. With `normalize`, removes a leading `v` and leading zeros and adds missing numbers first.
-fn parse_as(text: &str, normalize: &CelValue<'_>) -> Result<Result<Semver, String>, EvalError> {
+fn parse_as(text: &str, normalize: &CelValue<'_>) -> Result<Result<Semver, SemverError>, EvalError> {
     match normalize {
         CelValue::Bool(true) => Ok(normalized(text).and_then(|text| Semver::parse(&text))),
         CelValue::Bool(false) => Ok(Semver::parse(text)),
@@ -57,7 +78,7 @@ fn parse_as(text: &str, normalize: &CelValue<'_>) -> Result<Result<Semver, Strin
     }
 }
 
-fn normalized(text: &str) -> Result<String, String> {
+fn normalized(text: &str) -> Result<String, SemverError> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = text
         .splitn(3, '.')
@@ -71,7 +92,7 @@ fn normalized(text: &str) -> Result<String, String> {
         })
         .collect();
     if parts.len() < 3 && parts.last().is_some_and(|last| last.contains(['+', '-'])) {
-        return Err("short version cannot contain PreRelease/Build meta data".to_owned());
+        return Err(SemverError::ShortWithSuffix);
     }
     parts.resize(3, "0".to_owned());
     Ok(parts.join("."))
@@ -80,9 +101,9 @@ fn normalized(text: &str) -> Result<String, String> {
 // === impl Semver ===
 
 impl Semver {
-    fn parse(text: &str) -> Result<Semver, String> {
+    fn parse(text: &str) -> Result<Semver, SemverError> {
         if text.is_empty() {
-            return Err("Version string empty".to_owned());
+            return Err(SemverError::Empty);
         }
         let (rest, build) = match text.split_once('+') {
             Some((rest, build)) => (rest, Some(build)),
@@ -94,7 +115,7 @@ impl Semver {
         };
         let parts: Vec<&str> = core.split('.').collect();
         let [major, minor, patch] = parts[..] else {
-            return Err("No Major.Minor.Patch elements found".to_owned());
+            return Err(SemverError::MissingNumbers);
         };
         let numbers = [number(major, "major")?, number(minor, "minor")?, number(patch, "patch")?];
         let prerelease: Vec<Box<str>> =
@@ -106,7 +127,7 @@ impl Semver {
         for identifier in identifiers {
             let is_valid = |ch: char| ch.is_ascii_alphanumeric() || ch == '-';
             if identifier.is_empty() || !identifier.chars().all(is_valid) {
-                return Err(format!("Invalid character(s) found in prerelease {identifier:?}"));
+                return Err(SemverError::InvalidPrerelease(identifier.into()));
             }
         }
         let is_number = |identifier: &str| identifier.bytes().all(|digit| digit.is_ascii_digit());
@@ -114,7 +135,7 @@ impl Semver {
             .iter()
             .find(|identifier| is_number(identifier) && identifier.len() > 1 && identifier.starts_with('0'))
         {
-            return Err(format!("Numeric PreRelease version must not contain leading zeroes {identifier:?}"));
+            return Err(SemverError::PrereleaseLeadingZero(identifier.clone()));
         }
         Ok(Semver { text: text.into(), numbers, prerelease })
     }
@@ -135,14 +156,14 @@ impl Semver {
     }
 }
 
-fn number(text: &str, part: &str) -> Result<u64, String> {
+fn number(text: &str, part: &'static str) -> Result<u64, SemverError> {
     if text.is_empty() || !text.bytes().all(|digit| digit.is_ascii_digit()) {
-        return Err(format!("Invalid character(s) found in {part} number {text:?}"));
+        return Err(SemverError::InvalidNumber { part, text: text.into() });
     }
     if text.len() > 1 && text.starts_with('0') {
-        return Err(format!("{part} number must not contain leading zeroes {text:?}"));
+        return Err(SemverError::LeadingZero { part, text: text.into() });
     }
-    text.parse().map_err(|_| format!("{part} number {text:?} is too large"))
+    text.parse().map_err(|_| SemverError::TooLarge { part, text: text.into() })
 }
 
 /// Numeric identifiers are lower than alphanumeric ones.

@@ -15,6 +15,35 @@ pub struct Url {
     query: String,
 }
 
+/// Text that is not a URL.
+#[derive(Debug, thiserror::Error)]
+#[error("parse {text:?}: {reason}")]
+pub(super) struct UrlError {
+    text: Box<str>,
+    reason: Malformed,
+}
+
+/// What is wrong with a URL.
+#[derive(Debug, thiserror::Error)]
+enum Malformed {
+    #[error("empty url")]
+    Empty,
+    #[error("net/url: invalid control character in URL")]
+    ControlCharacter,
+    #[error("missing protocol scheme")]
+    MissingScheme,
+    #[error("invalid URI for request")]
+    Relative,
+    #[error("missing ']' in host")]
+    MissingBracket,
+    #[error("invalid port {0:?} after host")]
+    Port(String),
+    #[error("invalid character {0:?} in host name")]
+    HostCharacter(String),
+    #[error("invalid URL escape {0:?}")]
+    Escape(String),
+}
+
 const TRAVERSE: Cost = Cost::Traverse { argument: 0, times: 1.0 };
 
 pub(super) const FUNCTIONS: &[FunctionDef] = &[
@@ -46,23 +75,23 @@ fn part<'a>(a: &[CelValue<'a>], part: fn(&Url) -> String) -> EvalResult<'a> {
 
 impl Url {
     /// Parses an absolute URI or an absolute path. Errors have the wording of Go's `net/url`.
-    pub(super) fn parse(text: &str) -> Result<Url, String> {
-        let error = |why: &str| Err(format!("parse {text:?}: {why}"));
+    pub(super) fn parse(text: &str) -> Result<Url, UrlError> {
+        Url::read(text).map_err(|reason| UrlError { text: text.into(), reason })
+    }
+
+    fn read(text: &str) -> Result<Url, Malformed> {
         if text.is_empty() {
-            return error("empty url");
+            return Err(Malformed::Empty);
         }
         if text.chars().any(char::is_control) {
-            return error("net/url: invalid control character in URL");
+            return Err(Malformed::ControlCharacter);
         }
         let without_fragment = text.split('#').next().unwrap_or_default();
-        let (scheme, rest) = match split_scheme(without_fragment) {
-            Ok(split) => split,
-            Err(why) => return error(why),
-        };
+        let (scheme, rest) = split_scheme(without_fragment)?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let relative = !rest.starts_with('/');
         if relative && (scheme.is_empty() || rest.is_empty()) {
-            return error("invalid URI for request");
+            return Err(Malformed::Relative);
         }
         let (host, path) = match rest.strip_prefix("//").filter(|_| !scheme.is_empty()) {
             Some(rest) => {
@@ -73,14 +102,9 @@ impl Url {
             }
             None => (String::new(), rest),
         };
-        if let Err(why) = check_host(&host) {
-            return error(&why);
-        }
+        check_host(&host)?;
         if let Some(at) = find_invalid_escape(path) {
-            return error(&format!(
-                "invalid URL escape {:?}",
-                path[at..].chars().take(3).collect::<String>()
-            ));
+            return Err(Malformed::Escape(path[at..].chars().take(3).collect()));
         }
         Ok(Url {
             text: text.into(),
@@ -92,12 +116,12 @@ impl Url {
     }
 }
 
-fn split_scheme(text: &str) -> Result<(&str, &str), &'static str> {
+fn split_scheme(text: &str) -> Result<(&str, &str), Malformed> {
     for (at, ch) in text.char_indices() {
         match ch {
             'a'..='z' | 'A'..='Z' => {}
             '0'..='9' | '+' | '-' | '.' if at > 0 => {}
-            ':' if at == 0 => return Err("missing protocol scheme"),
+            ':' if at == 0 => return Err(Malformed::MissingScheme),
             ':' => return Ok((&text[..at], &text[at + 1..])),
             _ => return Ok(("", text)),
         }
@@ -105,21 +129,21 @@ fn split_scheme(text: &str) -> Result<(&str, &str), &'static str> {
     Ok(("", text))
 }
 
-fn check_host(host: &str) -> Result<(), String> {
+fn check_host(host: &str) -> Result<(), Malformed> {
     let after = match host.strip_prefix('[') {
         Some(rest) => match rest.rfind(']') {
             Some(end) => &rest[end + 1..],
-            None => return Err("missing ']' in host".to_owned()),
+            None => return Err(Malformed::MissingBracket),
         },
         None => host.find(':').map_or("", |at| &host[at..]),
     };
     let is_port = after.is_empty()
         || after.strip_prefix(':').is_some_and(|port| port.bytes().all(|digit| digit.is_ascii_digit()));
     if !is_port {
-        return Err(format!("invalid port {after:?} after host"));
+        return Err(Malformed::Port(after.to_owned()));
     }
     match host.chars().find(|ch| " <>\"{}|\\^`".contains(*ch)) {
-        Some(ch) => Err(format!("invalid character {:?} in host name", ch.to_string())),
+        Some(ch) => Err(Malformed::HostCharacter(ch.to_string())),
         None => Ok(()),
     }
 }

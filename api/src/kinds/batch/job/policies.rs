@@ -168,19 +168,28 @@ fn check_success_rules(rules: &Value, completions: i64, path: &FieldPath<'_>, er
     }
 }
 
+/// Why a list of indexes is invalid.
+#[derive(Debug, thiserror::Error)]
+enum IndexesError {
+    #[error("cannot convert string to integer for index: {0:?}")]
+    NotANumber(String),
+    #[error("too large index: {0:?}")]
+    TooLarge(String),
+    #[error("non-increasing order, previous: {previous}, current: {index}")]
+    NotIncreasing { previous: i64, index: i64 },
+}
+
 /// Returns the number of indexes in a list such as `1,3-5`, or why it is invalid.
-fn count_indexes(indexes: &str, completions: i64) -> Result<i64, String> {
+fn count_indexes(indexes: &str, completions: i64) -> Result<i64, IndexesError> {
     let (mut total, mut previous) = (0, -1);
     for interval in indexes.split(',').filter(|_| !indexes.is_empty()) {
         for (position, digits) in interval.splitn(2, '-').enumerate() {
-            let index: i64 = digits
-                .parse()
-                .map_err(|_| format!("cannot convert string to integer for index: {digits:?}"))?;
+            let index: i64 = digits.parse().map_err(|_| IndexesError::NotANumber(digits.to_owned()))?;
             if index >= completions {
-                return Err(format!("too large index: {digits:?}"));
+                return Err(IndexesError::TooLarge(digits.to_owned()));
             }
             if index <= previous {
-                return Err(format!("non-increasing order, previous: {previous}, current: {index}"));
+                return Err(IndexesError::NotIncreasing { previous, index });
             }
             total += if position == 0 { 1 } else { index - previous };
             previous = index;

@@ -37,8 +37,17 @@ pub(crate) fn check_signer_permission(
     }
 }
 
+/// Why `spec.request` cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error(transparent)]
+    Base64(#[from] base64::DecodeError),
+    #[error(transparent)]
+    Parse(#[from] api::component::certificate_request::ParseError),
+}
+
 /// Parses `spec.request` of a CertificateSigningRequest.
-pub(crate) fn parse_request(request: &Value) -> Result<CertificateRequest, String> {
+pub(crate) fn parse_request(request: &Value) -> Result<CertificateRequest, RequestError> {
     let encoded = request["spec"]["request"].as_str().unwrap_or_default();
-    CertificateRequest::parse(&BASE64.decode(encoded).map_err(|error| error.to_string())?)
+    Ok(CertificateRequest::parse(&BASE64.decode(encoded)?)?)
 }
