@@ -165,9 +165,10 @@ impl Scheduler {
             let _span = attempt_span(&pod).entered();
             match result {
                 Ok(()) => self.bind(pod, node),
-                Err(message) => {
+                Err(error) => {
                     self.metrics.record_attempt(AttemptResult::Error, self.queue.attempts(&pod.key));
                     self.retry(&pod, &node);
+                    let message = error.to_string();
                     self.record_event(&pod, EventType::Warning, "FailedScheduling", "Scheduling", message);
                 }
             }

@@ -15,14 +15,14 @@ pub mod queue;
 pub mod resources;
 pub mod selector;
 
+mod cluster;
 mod equivalence;
 mod plugins;
 mod schedule;
 mod score;
 
-pub use self::cache::{
-    NodeEvent, SchedulerCache, StorageChange, StorageObject, VolumePatch, VolumeWaitResult,
-};
+pub use self::cache::{SchedulerCache, VolumePatch, VolumeWaitError, VolumeWaitResult};
+pub use self::cluster::{NodeEvent, StorageChange, StorageObject};
 pub use self::diagnosis::{ClusterEvents, Diagnosis, Reason};
 pub use self::pod::PodInfo;
 pub use self::queue::{SchedulingAttempts, SchedulingQueue};

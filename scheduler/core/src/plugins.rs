@@ -5,7 +5,7 @@
 
 use std::fmt::Debug;
 
-use crate::cache::{ImageStates, NodeState, SchedulerCache};
+use crate::cluster::{ClusterState, ImageStates, NodeState};
 use crate::diagnosis::Reason;
 use crate::node::NodeInfo;
 use crate::pod::{EquivalenceClass, PodInfo};
@@ -25,10 +25,10 @@ pub(crate) trait Plugin {
     }
 
     /// Requests counts of pods and domains of nodes, which the cache then updates with each change.
-    fn request_counts(_: &mut SchedulerCache, _: &PodInfo) {}
+    fn request_counts(_: &mut ClusterState, _: &PodInfo) {}
 
     /// Returns the reason why the pod fits on no node at all.
-    fn check_pod(_: &SchedulerCache, _: &PodInfo) -> Option<Reason> {
+    fn check_pod(_: &ClusterState, _: &PodInfo) -> Option<Reason> {
         None
     }
 
@@ -51,7 +51,7 @@ pub(crate) trait Plugin {
 
 /// Pod to schedule, and the cluster.
 pub(crate) struct SchedulingCycle<'a> {
-    pub(crate) cluster: &'a SchedulerCache,
+    pub(crate) cluster: &'a ClusterState,
     pub(crate) pod: &'a PodInfo,
     /// Nodes, by index. Deleted ones are not `live`.
     pub(crate) nodes: &'a [NodeState],
@@ -110,12 +110,12 @@ macro_rules! plugins {
         }
 
         /// Requests the counts that the decision for this pod needs.
-        pub(crate) fn request_counts(cluster: &mut SchedulerCache, pod: &PodInfo) {
+        pub(crate) fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
             $($module::$plugin::request_counts(cluster, pod);)+
         }
 
         /// Returns the first reason why the pod fits on no node at all.
-        pub(crate) fn check_pod(cluster: &SchedulerCache, pod: &PodInfo) -> Option<Reason> {
+        pub(crate) fn check_pod(cluster: &ClusterState, pod: &PodInfo) -> Option<Reason> {
             None$(.or_else(|| $module::$plugin::check_pod(cluster, pod)))+
         }
 

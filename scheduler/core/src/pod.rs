@@ -1,5 +1,8 @@
 //! Pod data for scheduling, extracted once per pod version.
 
+mod affinity;
+mod spread;
+
 use std::sync::Arc;
 
 use api::component::host_ports::HostPort;
@@ -10,8 +13,8 @@ use client_core::object::{Object, ObjectKey};
 use client_core::storage::pod_claims;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 
-use crate::plugins::inter_pod_affinity::PodAffinity;
-use crate::plugins::pod_topology_spread::SpreadConstraint;
+pub use self::affinity::PodAffinity;
+pub use self::spread::SpreadConstraint;
 use crate::resources::PodRequests;
 use crate::selector::Labels;
 

@@ -67,8 +67,9 @@ impl SchedulerCache {
         if let Some(nomination) = self.nominations.get_mut(&pod.key) {
             nomination.node = None;
         }
-        let has_victims = |index: &usize| self.slots[*index].pods.iter().any(|it| it.priority < pod.priority);
-        let nodes: Vec<usize> = self.names.values().copied().filter(has_victims).collect();
+        let has_victims =
+            |index: &usize| self.cluster.slots[*index].pods.iter().any(|it| it.priority < pod.priority);
+        let nodes: Vec<usize> = self.cluster.names.values().copied().filter(has_victims).collect();
         if nodes.is_empty() {
             return Err(NoPreemption::NoVictims);
         }
@@ -91,12 +92,12 @@ impl SchedulerCache {
 
     /// Returns a terminating pod of the nominated node, if the pod will fit there once all of these are gone.
     fn terminating_victim(&mut self, pod: &PodInfo) -> Option<Arc<PodInfo>> {
-        let index = *self.names.get(self.nominated_node(&pod.key)?)?;
-        let mut terminating = self.slots[index].pods.clone();
+        let index = *self.cluster.names.get(self.nominated_node(&pod.key)?)?;
+        let mut terminating = self.cluster.slots[index].pods.clone();
         terminating.retain(|other| other.terminating);
-        terminating.iter().for_each(|other| self.subtract_usage(other, index));
+        terminating.iter().for_each(|other| self.cluster.subtract_usage(other, index));
         let will_fit = self.check_node(pod, index).is_empty();
-        terminating.iter().for_each(|other| self.add_usage(other, index));
+        terminating.iter().for_each(|other| self.cluster.add_usage(other, index));
         terminating.into_iter().min_by_key(|other| other.key.clone()).filter(|_| will_fit)
     }
 
@@ -105,11 +106,11 @@ impl SchedulerCache {
         if self.check_node(pod, index).iter().any(|reason| !reason.rule.resolved_by_preemption) {
             return None;
         }
-        let mut others = self.slots[index].pods.clone();
+        let mut others = self.cluster.slots[index].pods.clone();
         others.retain(|other| other.priority < pod.priority);
-        others.iter().for_each(|other| self.subtract_usage(other, index));
+        others.iter().for_each(|other| self.cluster.subtract_usage(other, index));
         if !self.check_node(pod, index).is_empty() {
-            others.iter().for_each(|other| self.add_usage(other, index));
+            others.iter().for_each(|other| self.cluster.add_usage(other, index));
             return None;
         }
         // The least important pods come first, and use up the budgets.
@@ -120,16 +121,20 @@ impl SchedulerCache {
         others.sort_by_key(|(exceeds_budget, _)| *exceeds_budget);
         let mut victims = Vec::new();
         for (_, other) in others.into_iter().rev() {
-            self.add_usage(&other, index);
+            self.cluster.add_usage(&other, index);
             if !self.check_node(pod, index).is_empty() {
-                self.subtract_usage(&other, index);
+                self.cluster.subtract_usage(&other, index);
                 victims.push(other);
             }
         }
-        victims.iter().for_each(|victim| self.add_usage(victim, index));
+        victims.iter().for_each(|victim| self.cluster.add_usage(victim, index));
         let budget_violations =
             exceed_budgets(&victims, budgets).into_iter().filter(|exceeds| *exceeds).count();
-        Some(Preemption { node: Arc::clone(&self.slots[index].info.name), victims, budget_violations })
+        Some(Preemption {
+            node: Arc::clone(&self.cluster.slots[index].info.name),
+            victims,
+            budget_violations,
+        })
     }
 }
 

@@ -35,7 +35,7 @@ pub enum ScheduleResult {
 impl SchedulerCache {
     /// Selects a node for a pod. Changes only cached results; call [`SchedulerCache::assume`] to apply the decision.
     pub fn schedule(&mut self, pod: &PodInfo, rng: &mut impl Rng) -> (ScheduleResult, Diagnosis) {
-        let pod_reason = plugins::check_pod(self, pod);
+        let pod_reason = plugins::check_pod(&self.cluster, pod);
         let mut diagnosis = Diagnosis { nodes: self.node_count(), pod_reason, ..Diagnosis::default() };
         if diagnosis.pod_reason.is_some() {
             return (ScheduleResult::Unschedulable, diagnosis);
@@ -44,7 +44,7 @@ impl SchedulerCache {
         let reserved = self.reserved_nodes(pod);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
-        let nominated = self.nominated_node(&pod.key).and_then(|name| self.names.get(name)).copied();
+        let nominated = self.nominated_node(&pod.key).and_then(|name| self.cluster.names.get(name)).copied();
         let first = match nominated {
             _ if cycle.nodes.len() <= MIN_NODES_TO_CHECK => 0,
             Some(index) => index,
@@ -69,9 +69,9 @@ impl SchedulerCache {
 
     fn cycle<'a>(&'a self, pod: &'a PodInfo) -> SchedulingCycle<'a> {
         SchedulingCycle {
-            cluster: self,
+            cluster: &self.cluster,
             pod,
-            nodes: &self.slots,
+            nodes: &self.cluster.slots,
             node_fits: self.node_fits.of(&pod.equivalence_class),
         }
     }
@@ -80,7 +80,7 @@ impl SchedulerCache {
     fn nominated_pods(&self, pod: &PodInfo) -> impl Iterator<Item = (usize, &Arc<PodInfo>)> {
         let others =
             self.nominations.values().filter(|it| it.pod.priority >= pod.priority && it.pod.key != pod.key);
-        others.filter_map(|other| Some((*self.names.get(other.node.as_ref()?)?, &other.pod)))
+        others.filter_map(|other| Some((*self.cluster.names.get(other.node.as_ref()?)?, &other.pod)))
     }
 
     /// Returns the nominated nodes of other pods on which the pod does not fit, with the reasons.
@@ -101,18 +101,18 @@ impl SchedulerCache {
             return reasons;
         }
         for other in &nominated {
-            other.affinity.anti_affinity.iter().for_each(|term| self.number_domains(&term.topology));
-            self.add_usage(other, index);
+            other.affinity.anti_affinity.iter().for_each(|term| self.cluster.number_domains(&term.topology));
+            self.cluster.add_usage(other, index);
         }
         let reasons = self.run_filters(pod, index);
-        nominated.iter().for_each(|other| self.subtract_usage(other, index));
+        nominated.iter().for_each(|other| self.cluster.subtract_usage(other, index));
         reasons
     }
 
     fn run_filters(&self, pod: &PodInfo, index: usize) -> Vec<Reason> {
         let cycle = self.cycle(pod);
         let (node, fit) = (&cycle.nodes[index], &cycle.node_fits[index]);
-        let reason = fit.reason.as_deref().cloned().or_else(|| plugins::check_pod(self, pod));
+        let reason = fit.reason.as_deref().cloned().or_else(|| plugins::check_pod(&self.cluster, pod));
         let mut reasons: Vec<Reason> = reason.into_iter().collect();
         if reasons.is_empty() {
             let candidate = Candidate { index, node, cached: &fit.cached };
@@ -129,9 +129,9 @@ impl SchedulerCache {
         if resolved_by.intersects(ClusterEvents::NODE_REMOVED) {
             return true;
         }
-        let node = self.names.get(node).and_then(|index| self.slots.get(*index));
+        let node = self.cluster.names.get(node).and_then(|index| self.cluster.slots.get(*index));
         node.is_some_and(|node| {
-            let fit = NodeFit::of(&pod.equivalence_class, &node.info, &self.images);
+            let fit = NodeFit::of(&pod.equivalence_class, &node.info, &self.cluster.images);
             let candidate = Candidate { index: 0, node, cached: &fit.cached };
             let has_victims =
                 || pod.may_preempt && node.pods.iter().any(|other| other.priority < pod.priority);

@@ -2,8 +2,6 @@
 
 use rand::Rng;
 
-use crate::plugins::Candidate;
-
 /// Returns the position of the highest score, and the score. Chooses randomly among equal ones, by reservoir sampling.
 pub(crate) fn choose(scores: &[i64], rng: &mut impl Rng) -> Option<(usize, i64)> {
     let best = *scores.iter().max()?;
@@ -19,11 +17,11 @@ pub(crate) fn choose(scores: &[i64], rng: &mut impl Rng) -> Option<(usize, i64)>
 }
 
 /// Adds the value of each node as a percentage of the maximum, times the weight.
-pub(crate) fn add_relative_to_max(
+pub(crate) fn add_relative_to_max<N>(
     totals: &mut [i64],
-    nodes: &[Candidate<'_>],
+    nodes: &[N],
     weight: i64,
-    value: impl Fn(&Candidate<'_>) -> i64,
+    value: impl Fn(&N) -> i64,
 ) {
     let max = nodes.iter().map(&value).max().unwrap_or(0);
     if max == 0 {
@@ -35,11 +33,11 @@ pub(crate) fn add_relative_to_max(
 }
 
 /// Adds the value of each node as a percentage of the range from minimum to maximum, times the weight.
-pub(crate) fn add_relative_to_range(
+pub(crate) fn add_relative_to_range<N>(
     totals: &mut [i64],
-    nodes: &[Candidate<'_>],
+    nodes: &[N],
     weight: i64,
-    value: impl Fn(&Candidate<'_>) -> i64,
+    value: impl Fn(&N) -> i64,
 ) {
     let values: Vec<i64> = nodes.iter().map(value).collect();
     let min = values.iter().min().copied().unwrap_or(0);

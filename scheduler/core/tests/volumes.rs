@@ -96,7 +96,7 @@ impl Cluster {
                 Ok(()) => format!("{} ready", wait.pod.key.name),
                 Err(why) => {
                     self.cache.forget(&wait.pod.key, &wait.pod.uid);
-                    why.replace(
+                    why.to_string().replace(
                         "running PreBind plugin \"VolumeBinding\": binding volumes",
                         &wait.pod.key.name,
                     )

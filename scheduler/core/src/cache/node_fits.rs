@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{ImageStates, NodeState};
+use crate::cluster::ClusterState;
 use crate::plugins::NodeFit;
 use crate::pod::EquivalenceClass;
 
@@ -30,14 +30,9 @@ struct CachedClass {
 // === impl EquivalenceCache ===
 
 impl EquivalenceCache {
-    /// Updates the results of a class. `version` is the newest version of all nodes.
-    pub(super) fn refresh(
-        &mut self,
-        class: &EquivalenceClass,
-        slots: &[NodeState],
-        version: u64,
-        images: &ImageStates,
-    ) {
+    /// Updates the results of a class.
+    pub(super) fn refresh(&mut self, class: &EquivalenceClass, cluster: &ClusterState) {
+        let (slots, version, images) = (&cluster.slots, cluster.version, &cluster.images);
         self.clock += 1;
         if !self.classes.contains_key(&class.id) && self.classes.len() >= MAX_CLASSES {
             let oldest =

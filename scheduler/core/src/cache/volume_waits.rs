@@ -14,8 +14,9 @@ use client_core::storage::{bound_volume_name, claim_uid, reference_to, reservati
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
-use super::{SchedulerCache, StorageChange};
-use crate::plugins::volume_binding::{Assignment, PodVolumes, usable_claim};
+use super::SchedulerCache;
+use crate::cluster::StorageChange;
+use crate::plugins::volume_binding::{Assignment, PodVolumes, UnusableClaim, usable_claim};
 use crate::pod::PodInfo;
 
 /// Time after which a waiting pod is scheduled again, like kube-scheduler's `bindTimeoutSeconds`.
@@ -45,8 +46,30 @@ pub struct VolumeWaitResult {
     pub pod: Arc<PodInfo>,
     /// Its node.
     pub node: Arc<str>,
-    /// `Ok` if the pod can be bound. Otherwise the message for the event; forget the pod, and schedule it again.
-    pub result: Result<(), String>,
+    /// `Ok` if the pod can be bound. Otherwise record an event, forget the pod, and schedule it again.
+    pub result: Result<(), VolumeWaitError>,
+}
+
+/// Failure of a pod's wait for its claims, in the words of kube-scheduler's event.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("running PreBind plugin \"VolumeBinding\": binding volumes: {0}")]
+pub struct VolumeWaitError(WaitFailure);
+
+/// Why the claims of a pod were not bound.
+#[derive(Clone, Debug, thiserror::Error)]
+enum WaitFailure {
+    #[error("timed out waiting for the claims to be bound")]
+    TimedOut,
+    #[error("pod does not exist any more")]
+    PodDeleted,
+    #[error("node {0:?} does not exist any more")]
+    NodeDeleted(String),
+    #[error(transparent)]
+    Claim(#[from] UnusableClaim),
+    #[error("pv {volume:?} node affinity doesn't match node {node:?}")]
+    NodeAffinity { volume: String, node: String },
+    #[error("provisioning failed for PVC {0:?}")]
+    Provisioning(String),
 }
 
 // === impl SchedulerCache ===
@@ -54,7 +77,7 @@ pub struct VolumeWaitResult {
 impl SchedulerCache {
     /// Applies a change of a storage object.
     pub fn apply_storage(&mut self, change: &StorageChange) {
-        self.storage.apply(change);
+        self.cluster.storage.apply(change);
         self.volume_waits.check_soon();
     }
 
@@ -69,9 +92,9 @@ impl SchedulerCache {
         if pod.claims.is_empty() {
             return None;
         }
-        let info = &self.slots.get(*self.names.get(node)?)?.info;
+        let info = &self.cluster.slots.get(*self.cluster.names.get(node)?)?.info;
         let assignments =
-            PodVolumes::of(&self.storage, pod).assign(info).ok().filter(|all| !all.is_empty())?;
+            PodVolumes::of(&self.cluster.storage, pod).assign(info).ok().filter(|all| !all.is_empty())?;
         let (mut patches, mut volumes, mut claims) = (Vec::new(), Vec::new(), Vec::new());
         for Assignment { claim, volume, .. } in assignments {
             match volume.map(|volume| &*volume.object) {
@@ -97,8 +120,10 @@ impl SchedulerCache {
                 _ => {}
             }
         }
-        volumes.into_iter().for_each(|volume| self.storage.assume_volume(&volume.key().name, Some(volume)));
-        claims.into_iter().for_each(|claim| self.storage.assume_claim(&claim.key(), Some(claim)));
+        volumes
+            .into_iter()
+            .for_each(|volume| self.cluster.storage.assume_volume(&volume.key().name, Some(volume)));
+        claims.into_iter().for_each(|claim| self.cluster.storage.assume_claim(&claim.key(), Some(claim)));
         let wait = (Arc::clone(pod), Arc::clone(node), now.saturating_add(BIND_TIMEOUT));
         self.volume_waits.pods.insert(pod.key.clone(), wait);
         self.volume_waits.check_soon();
@@ -109,8 +134,8 @@ impl SchedulerCache {
     pub fn forget_volume_patch(&mut self, patch: &VolumePatch) {
         let key = &patch.target.key;
         match key.namespace_opt() {
-            Some(_) => self.storage.assume_claim(key, None),
-            None => self.storage.assume_volume(&key.name, None),
+            Some(_) => self.cluster.storage.assume_claim(key, None),
+            None => self.cluster.storage.assume_volume(&key.name, None),
         }
         self.volume_waits.check_soon();
     }
@@ -130,11 +155,10 @@ impl SchedulerCache {
         waits.retain(|_, (pod, node, deadline)| {
             let result = match self.are_claims_bound(pod, node) {
                 Ok(false) if now < *deadline => return true,
-                Ok(false) => Err("timed out waiting for the claims to be bound".to_owned()),
+                Ok(false) => Err(WaitFailure::TimedOut),
                 result => result.map(drop),
             };
-            let result = result
-                .map_err(|why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}"));
+            let result = result.map_err(VolumeWaitError);
             ended.push(VolumeWaitResult { pod: Arc::clone(pod), node: Arc::clone(node), result });
             false
         });
@@ -144,26 +168,26 @@ impl SchedulerCache {
     }
 
     /// Returns whether all claims of a pod are bound, or why the pod cannot run on the node any more.
-    fn are_claims_bound(&self, pod: &PodInfo, node: &str) -> Result<bool, String> {
-        let placed = self.pods.get(&pod.key).filter(|placed| placed.assumed && placed.info.uid == pod.uid);
-        let slot = placed.ok_or("pod does not exist any more")?.slot.and_then(|index| self.slots.get(index));
-        let labels = &slot.ok_or_else(|| format!("node {node:?} does not exist any more"))?.info.labels;
+    fn are_claims_bound(&self, pod: &PodInfo, node: &str) -> Result<bool, WaitFailure> {
+        let placed =
+            self.cluster.pods.get(&pod.key).filter(|placed| placed.assumed && placed.info.uid == pod.uid);
+        let slot =
+            placed.ok_or(WaitFailure::PodDeleted)?.slot.and_then(|index| self.cluster.slots.get(index));
+        let labels = &slot.ok_or_else(|| WaitFailure::NodeDeleted(node.to_owned()))?.info.labels;
         let mut are_bound = true;
         for used in &pod.claims {
-            let claim = usable_claim(&self.storage, pod, used)?;
+            let claim = usable_claim(&self.cluster.storage, pod, used)?;
             let is_in_progress = bound_volume_name(claim).is_some()
                 || selected_node(claim) == Some(node)
-                || self.storage.reserved_for(claim).next().is_some();
-            match self.storage.volume_of(claim) {
+                || self.cluster.storage.reserved_for(claim).next().is_some();
+            match self.cluster.storage.volume_of(claim) {
                 Some(volume) if volume.affinity.matches(node, labels) => {}
                 Some(volume) => {
-                    return Err(format!(
-                        "pv {:?} node affinity doesn't match node {node:?}",
-                        volume.object.name()
-                    ));
+                    let volume = volume.object.name().to_owned();
+                    return Err(WaitFailure::NodeAffinity { volume, node: node.to_owned() });
                 }
                 None if is_in_progress => are_bound = false,
-                None => return Err(format!("provisioning failed for PVC {:?}", claim.name())),
+                None => return Err(WaitFailure::Provisioning(claim.name().to_owned())),
             }
         }
         Ok(are_bound)

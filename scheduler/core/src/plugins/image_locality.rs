@@ -1,7 +1,7 @@
 //! ImageLocality: prefers nodes that already have the images of a pod.
 
 use super::{Candidate, Plugin};
-use crate::cache::ImageStates;
+use crate::cluster::ImageStates;
 use crate::diagnosis::Reason;
 use crate::node::NodeInfo;
 use crate::pod::{EquivalenceClass, PodInfo};

@@ -3,16 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::selector::LabelSelector;
-use client_core::component;
-use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
-
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cache::{NO_DOMAIN, SchedulerCache, TermEffect, TopologyDomains};
+use crate::cluster::{NO_DOMAIN, ClusterState, TermEffect, TopologyDomains};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
-use crate::pod::PodInfo;
+use crate::pod::{PodAffinity, PodInfo};
 use crate::score::add_relative_to_range;
-use crate::selector::{AffinityTerm, Labels, NamespaceSelector, PodSelector, with_label_keys};
+use crate::selector::{AffinityTerm, PodSelector};
 
 const NAME: &str = "InterPodAffinity";
 
@@ -43,19 +39,6 @@ static EXISTING_ANTI_AFFINITY: Rule = Rule {
     resolved_by: RESOLVED_BY,
     resolved_by_preemption: true,
 };
-
-/// Affinity of a pod to other pods.
-#[derive(Clone, Debug, Default)]
-pub struct PodAffinity {
-    /// Required affinity terms. Each has its own topology, but a pod only counts if it matches all terms.
-    pub affinity: Vec<AffinityTerm>,
-    /// Selector for pods that match all required affinity terms.
-    pub affinity_all: Option<Arc<PodSelector>>,
-    /// Required anti-affinity terms.
-    pub anti_affinity: Vec<AffinityTerm>,
-    /// Preferred terms with their weights; negative for anti-affinity.
-    pub preferred: Vec<(i64, AffinityTerm)>,
-}
 
 /// Affinity data for one pod to schedule, by domain.
 #[derive(Default)]
@@ -89,7 +72,7 @@ impl Plugin for InterPodAffinity {
     type Cached = ();
     type State<'a> = AffinityState<'a>;
 
-    fn request_counts(cluster: &mut SchedulerCache, pod: &PodInfo) {
+    fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
         let PodAffinity { affinity, affinity_all, anti_affinity, preferred } = &pod.affinity;
         for term in anti_affinity.iter().chain(preferred.iter().map(|(_, term)| term)) {
             cluster.count_pods(&term.pods);
@@ -197,52 +180,4 @@ impl DomainSums<'_> {
         let domain = usize::try_from(self.topology.domain(index)).unwrap_or(usize::MAX);
         self.sums.get(domain).copied().unwrap_or(0)
     }
-}
-
-// === impl PodAffinity ===
-
-impl PodAffinity {
-    /// Compiles the affinity and anti-affinity of a pod.
-    pub fn read(spec: &PodSpec, namespace: &str, labels: &Labels) -> Self {
-        let Some(affinity) = &spec.affinity else { return Self::default() };
-        let condition = |term: &PodAffinityTerm| condition(term, namespace, labels);
-        let read = |term: &PodAffinityTerm| AffinityTerm {
-            pods: Arc::new(PodSelector::new(vec![condition(term)], false)),
-            topology: Arc::from(term.topology_key.as_str()),
-        };
-        let weigh = |sign: i64| {
-            move |one: &WeightedPodAffinityTerm| (sign * i64::from(one.weight), read(&one.pod_affinity_term))
-        };
-        let (near, far) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());
-        let required = near.and_then(|near| near.required_during_scheduling_ignored_during_execution.as_deref());
-        let forbidden = far.and_then(|far| far.required_during_scheduling_ignored_during_execution.as_deref());
-        let preferred =
-            near.and_then(|near| near.preferred_during_scheduling_ignored_during_execution.as_deref());
-        let avoided = far.and_then(|far| far.preferred_during_scheduling_ignored_during_execution.as_deref());
-        let required = required.unwrap_or_default();
-        let all = || Arc::new(PodSelector::new(required.iter().map(condition).collect(), false));
-        let preferred = preferred.unwrap_or_default().iter().map(weigh(1));
-        Self {
-            affinity: required.iter().map(read).collect(),
-            affinity_all: (!required.is_empty()).then(all),
-            anti_affinity: forbidden.unwrap_or_default().iter().map(read).collect(),
-            preferred: preferred.chain(avoided.unwrap_or_default().iter().map(weigh(-1))).collect(),
-        }
-    }
-
-    /// Returns whether there are no terms.
-    pub fn is_empty(&self) -> bool {
-        self.affinity.is_empty() && self.anti_affinity.is_empty() && self.preferred.is_empty()
-    }
-}
-
-fn condition(
-    term: &PodAffinityTerm,
-    namespace: &str,
-    labels: &Labels,
-) -> (NamespaceSelector, LabelSelector) {
-    let selector = component::label_selector(term.label_selector.as_ref());
-    let selector = with_label_keys(selector, term.match_label_keys.as_ref(), labels, true);
-    let selector = with_label_keys(selector, term.mismatch_label_keys.as_ref(), labels, false);
-    (NamespaceSelector::read(term.namespaces.as_ref(), term.namespace_selector.as_ref(), namespace), selector)
 }

@@ -1,7 +1,7 @@
 //! NodeAffinity: selects nodes by label, with `nodeSelector` and `nodeAffinity`.
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cache::ImageStates;
+use crate::cluster::ImageStates;
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;

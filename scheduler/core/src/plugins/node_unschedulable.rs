@@ -3,7 +3,7 @@
 use api::component::taints::{NO_SCHEDULE, Taint};
 
 use super::Plugin;
-use crate::cache::ImageStates;
+use crate::cluster::ImageStates;
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;

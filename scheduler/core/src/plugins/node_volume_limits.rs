@@ -7,7 +7,7 @@ use client_core::object::Object;
 use client_core::storage::csi_source;
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cache::{StorageCache, VolumeInfo};
+use crate::cluster::{StorageCache, VolumeInfo};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::pod::PodInfo;
 

@@ -2,25 +2,13 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
-use k8s_openapi::Resource as _;
-use api::selector::LabelSelector;
-use client_core::component;
-use client_core::object::controller_of;
-use k8s_openapi::api::core::v1::{PodSpec, ReplicationController, TopologySpreadConstraint};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cache::{NO_DOMAIN, SchedulerCache, TopologyDomains, domain_of};
+use crate::cluster::{NO_DOMAIN, ClusterState, TopologyDomains, domain_of};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
-use crate::pod::PodInfo;
+use crate::pod::{PodInfo, SpreadConstraint};
 use crate::score::percent;
-use crate::selector::{AffinityTerm, Labels, NamespaceSelector, PodSelector, with_label_keys};
 
 const NAME: &str = "PodTopologySpread";
-
-/// Labels that differ between the replicas of a workload.
-const PER_REPLICA_LABELS: [&str; 2] = ["statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"];
 
 static TOO_MANY_IN_DOMAIN: Rule = Rule {
     plugin: NAME,
@@ -39,25 +27,6 @@ static NO_TOPOLOGY_LABEL: Rule = Rule {
     resolved_by: ClusterEvents::NODE_LABELS,
     resolved_by_preemption: false,
 };
-
-/// Topology spread constraint.
-#[derive(Clone, Debug)]
-pub struct SpreadConstraint {
-    /// Pods to spread, and the topology.
-    pub term: AffinityTerm,
-    /// Maximum difference to the domain with the fewest pods.
-    pub max_skew: i64,
-    /// With fewer domains than this, the minimum number of pods counts as 0.
-    pub min_domains: Option<i64>,
-    /// Whether the constraint is required (`DoNotSchedule`).
-    pub required: bool,
-    /// Whether to ignore nodes that do not match the pod's node affinity.
-    pub honor_affinity: bool,
-    /// Whether to ignore nodes with taints that the pod does not tolerate.
-    pub honor_taints: bool,
-    /// Whether the pod itself matches the selector.
-    pub matches_self: bool,
-}
 
 /// Constraint with the pod counts of its domains.
 struct DomainCounts<'a> {
@@ -85,7 +54,7 @@ impl Plugin for PodTopologySpread {
     type Cached = ();
     type State<'a> = Vec<RequiredSpread<'a>>;
 
-    fn request_counts(cluster: &mut SchedulerCache, pod: &PodInfo) {
+    fn request_counts(cluster: &mut ClusterState, pod: &PodInfo) {
         for spread in &pod.spread {
             cluster.count_pods(&spread.term.pods);
             cluster.number_domains(&spread.term.topology);
@@ -217,58 +186,4 @@ impl<'a> DomainCounts<'a> {
         let domains = u32::try_from(seen.iter().filter(|seen| **seen).count()).unwrap_or(u32::MAX);
         (self, (f64::from(domains) + 2.0).ln())
     }
-}
-
-// === impl SpreadConstraint ===
-
-impl SpreadConstraint {
-    /// Compiles the constraints of a pod. Without any, the default one applies.
-    pub fn read_all(spec: &PodSpec, meta: &ObjectMeta, labels: &Labels) -> Vec<Self> {
-        let namespace = meta.namespace.as_deref().unwrap_or_default();
-        match spec.topology_spread_constraints.as_deref() {
-            None | Some([]) => Self::default_for_replicas(meta, namespace, labels).into_iter().collect(),
-            Some(constraints) => constraints.iter().map(|one| Self::read(one, namespace, labels)).collect(),
-        }
-    }
-
-    /// Returns the default constraint: replicas of a workload are spread over nodes as a preference. `None` if the
-    /// pod belongs to no such workload.
-    fn default_for_replicas(meta: &ObjectMeta, namespace: &str, labels: &Labels) -> Option<Self> {
-        let owner = controller_of(meta)?;
-        if ![ReplicaSet::KIND, StatefulSet::KIND, ReplicationController::KIND].contains(&&*owner.kind) {
-            return None;
-        }
-        let common =
-            labels.keys().filter(|key| !PER_REPLICA_LABELS.contains(&key.as_str())).cloned().collect();
-        let selector = with_label_keys(LabelSelector::everything(), Some(&common), labels, true);
-        Some(Self {
-            term: term(namespace, selector, "kubernetes.io/hostname"),
-            max_skew: 3,
-            min_domains: None,
-            required: false,
-            honor_affinity: true,
-            honor_taints: false,
-            matches_self: true,
-        })
-    }
-
-    fn read(constraint: &TopologySpreadConstraint, namespace: &str, labels: &Labels) -> Self {
-        let selector = component::label_selector(constraint.label_selector.as_ref());
-        let selector = with_label_keys(selector, constraint.match_label_keys.as_ref(), labels, true);
-        Self {
-            matches_self: selector.matches(labels),
-            term: term(namespace, selector, &constraint.topology_key),
-            max_skew: i64::from(constraint.max_skew),
-            min_domains: constraint.min_domains.map(i64::from),
-            required: constraint.when_unsatisfiable != "ScheduleAnyway",
-            honor_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
-            honor_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
-        }
-    }
-}
-
-/// Pods that are being deleted do not count.
-fn term(namespace: &str, selector: LabelSelector, topology: &str) -> AffinityTerm {
-    let pods = PodSelector::new(vec![(NamespaceSelector::only(namespace), selector)], true);
-    AffinityTerm { pods: Arc::new(pods), topology: Arc::from(topology) }
 }

@@ -3,7 +3,7 @@
 use api::component::taints::PREFER_NO_SCHEDULE;
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cache::ImageStates;
+use crate::cluster::ImageStates;
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::node::NodeInfo;
 use crate::pod::EquivalenceClass;

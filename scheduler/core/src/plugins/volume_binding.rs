@@ -3,7 +3,7 @@
 //! <https://kubernetes.io/docs/concepts/storage/storage-classes/#volume-binding-mode>
 
 use client_core::local_volume::Placement;
-use client_core::object::{Object, is_controlled_by};
+use client_core::object::{Object, ObjectKey, is_controlled_by};
 use client_core::storage::{
     bound_volume_name, capacity_bytes, check_match, claim_phase, foreign_claim_message, is_available, match_rank,
     requested_bytes, selected_node, volume_name, waits_for_first_consumer,
@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::{Candidate, Plugin, SchedulingCycle};
-use crate::cache::{Capacity, SchedulerCache, StorageCache, VolumeInfo};
+use crate::cluster::{Capacity, ClusterState, StorageCache, VolumeInfo};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
 use crate::node::NodeInfo;
 use crate::pod::{ClaimUse, PodInfo};
@@ -64,16 +64,31 @@ pub(crate) struct Assignment<'a> {
     capacity: Option<i64>,
 }
 
+/// Why a pod cannot use one of its claims.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum UnusableClaim {
+    #[error("waiting for ephemeral volume controller to create the persistentvolumeclaim {0:?}")]
+    NotCreated(String),
+    #[error("persistentvolumeclaim {0:?} not found")]
+    NotFound(String),
+    #[error("persistentvolumeclaim {claim:?} bound to non-existent persistentvolume {volume:?}")]
+    Lost { claim: String, volume: String },
+    #[error("persistentvolumeclaim {0:?} is being deleted")]
+    Terminating(String),
+    #[error("{}", foreign_claim_message(.pod, .claim))]
+    Foreign { pod: ObjectKey, claim: String },
+}
+
 impl Plugin for VolumeBinding {
     type Cached = ();
     type State<'a> = PodVolumes<'a>;
 
-    fn check_pod(cluster: &SchedulerCache, pod: &PodInfo) -> Option<Reason> {
+    fn check_pod(cluster: &ClusterState, pod: &PodInfo) -> Option<Reason> {
         let storage = &cluster.storage;
         let unusable = pod.claims.iter().find_map(|used| match usable_claim(storage, pod, used) {
             Ok(claim) if bound_volume_name(claim).is_some() || is_delayed(storage, claim) => None,
             Ok(_) => Some("pod has unbound immediate PersistentVolumeClaims".to_owned()),
-            Err(message) => Some(message),
+            Err(error) => Some(error.to_string()),
         });
         unusable.map(|message| UNUSABLE_CLAIM.violated_for(message))
     }
@@ -105,20 +120,21 @@ impl Plugin for VolumeBinding {
 }
 
 /// Returns a claim of a pod, or the reason why the pod cannot use it.
-pub(crate) fn usable_claim<'a>(storage: &'a StorageCache, pod: &PodInfo, used: &ClaimUse) -> Result<&'a PersistentVolumeClaim, String> {
-    let name = &*used.key.name;
+pub(crate) fn usable_claim<'a>(
+    storage: &'a StorageCache,
+    pod: &PodInfo,
+    used: &ClaimUse,
+) -> Result<&'a PersistentVolumeClaim, UnusableClaim> {
+    let name = || used.key.name.to_string();
     match storage.claim(&used.key) {
-        None if used.is_ephemeral => {
-            Err(format!("waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"))
-        }
-        None => Err(format!("persistentvolumeclaim {name:?} not found")),
+        None if used.is_ephemeral => Err(UnusableClaim::NotCreated(name())),
+        None => Err(UnusableClaim::NotFound(name())),
         Some(claim) if claim_phase(claim) == "Lost" => {
-            let volume = volume_name(claim).unwrap_or_default();
-            Err(format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"))
+            Err(UnusableClaim::Lost { claim: name(), volume: volume_name(claim).unwrap_or_default().to_owned() })
         }
-        Some(claim) if claim.is_terminating() => Err(format!("persistentvolumeclaim {name:?} is being deleted")),
+        Some(claim) if claim.is_terminating() => Err(UnusableClaim::Terminating(name())),
         Some(claim) if used.is_ephemeral && !is_controlled_by(&claim.metadata, &pod.uid) => {
-            Err(foreign_claim_message(&pod.key, name))
+            Err(UnusableClaim::Foreign { pod: pod.key.clone(), claim: name() })
         }
         Some(claim) => Ok(claim),
     }

@@ -117,7 +117,7 @@ impl StorageChange {
 // === impl StorageCache ===
 
 impl StorageCache {
-    pub(super) fn apply(&mut self, change: &StorageChange) {
+    pub(crate) fn apply(&mut self, change: &StorageChange) {
         fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V, is_deleted: bool) {
             if is_deleted {
                 map.remove(&key)
@@ -215,14 +215,14 @@ impl StorageCache {
     }
 
     /// Sets or removes the assumed state of a claim.
-    pub(super) fn assume_claim(&mut self, key: &ObjectKey, assumed: Option<PersistentVolumeClaim>) {
+    pub(crate) fn assume_claim(&mut self, key: &ObjectKey, assumed: Option<PersistentVolumeClaim>) {
         if let Some(claim) = self.claims.get_mut(key) {
             claim.assumed = assumed.map(Arc::new);
         }
     }
 
     /// Sets or removes the assumed state of a volume.
-    pub(super) fn assume_volume(&mut self, name: &str, assumed: Option<PersistentVolume>) {
+    pub(crate) fn assume_volume(&mut self, name: &str, assumed: Option<PersistentVolume>) {
         self.update_volume(name, |volumes| {
             if let Some(volume) = volumes.get_mut(name) {
                 volume.assumed = assumed.map(|assumed| VolumeInfo::new(Arc::new(assumed)));

@@ -1,0 +1,304 @@
+//! What the plugins see of the cluster: nodes, the pods on them, including assumed pods, and storage.
+
+mod pod_counts;
+mod storage;
+mod topology;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::component::host_ports::HostPort;
+use client_core::object::ObjectKey;
+
+pub(crate) use self::pod_counts::{PodCounts, TermEffect};
+pub(crate) use self::storage::{Capacity, StorageCache, VolumeInfo};
+pub use self::storage::{StorageChange, StorageObject};
+pub(crate) use self::topology::{NO_DOMAIN, TopologyCache, TopologyDomains, domain_of};
+use crate::diagnosis::ClusterEvents;
+use crate::node::NodeInfo;
+use crate::pod::PodInfo;
+use crate::resources::Resources;
+use crate::selector::{Labels, PodSelector};
+
+/// Nodes and placed pods, with the counts that plugins have requested.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterState {
+    /// Nodes by index. Indexes of deleted nodes are reused.
+    pub(crate) slots: Vec<NodeState>,
+    pub(crate) names: BTreeMap<Arc<str>, usize>,
+    /// Indexes of deleted nodes.
+    free: Vec<usize>,
+    pub(crate) pods: BTreeMap<ObjectKey, PlacedPod>,
+    /// Placed pods whose node does not exist (yet), by node name.
+    pods_without_node: BTreeMap<Arc<str>, BTreeSet<ObjectKey>>,
+    pub(crate) namespaces: BTreeMap<String, Labels>,
+    pub(crate) counts: PodCounts,
+    pub(crate) topologies: TopologyCache,
+    pub(crate) images: ImageStates,
+    pub(crate) storage: StorageCache,
+    /// Incremented with each change of a node.
+    pub(crate) version: u64,
+}
+
+/// State of one node. Unused after the node was deleted, until another node takes its index.
+#[derive(Debug, Default)]
+pub(crate) struct NodeState {
+    /// Whether the node exists.
+    pub(crate) live: bool,
+    pub(crate) info: NodeInfo,
+    /// Cache version at the last change of `info`.
+    pub(crate) version: u64,
+    /// Sum of the pods' requests.
+    pub(crate) used: Resources,
+    /// CPU for scoring: containers without a request count with a default.
+    pub(crate) scored_cpu: i64,
+    /// Memory for scoring.
+    pub(crate) scored_memory: i64,
+    pub(crate) pods: Vec<Arc<PodInfo>>,
+    pub(crate) ports: Vec<HostPort>,
+}
+
+/// Pod that uses resources of a node.
+#[derive(Debug)]
+pub(crate) struct PlacedPod {
+    pub(crate) info: Arc<PodInfo>,
+    pub(crate) node: Arc<str>,
+    pub(crate) slot: Option<usize>,
+    /// Assumed: scheduled, but not yet seen as bound.
+    pub(crate) assumed: bool,
+}
+
+/// Images on the nodes, for the ImageLocality score.
+#[derive(Debug, Default)]
+pub(crate) struct ImageStates {
+    /// Size and number of nodes by image name.
+    pub(crate) known: BTreeMap<String, (i64, i64)>,
+    /// Number of all nodes.
+    pub(crate) nodes: i64,
+    /// Incremented with each change of an image.
+    pub(crate) version: u64,
+}
+
+/// Effect of a node change on unschedulable pods.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeEvent {
+    /// Node name.
+    pub node: Arc<str>,
+    /// Changes of the node that may make pods schedulable.
+    pub changes: ClusterEvents,
+}
+
+// === impl ClusterState ===
+
+impl ClusterState {
+    /// Adds or updates a node from its [`NodeInfo`].
+    pub(crate) fn set_node_info(&mut self, info: NodeInfo) -> NodeEvent {
+        let name = Arc::clone(&info.name);
+        let Some(&index) = self.names.get(&name) else {
+            self.add_node(info);
+            return NodeEvent { node: name, changes: ClusterEvents::all() };
+        };
+        let Some(old) = self.slots.get(index).map(|slot| &slot.info).filter(|old| **old != info) else {
+            return NodeEvent { node: name, changes: ClusterEvents::none() };
+        };
+        let changes = changes(old, &info);
+        if old.images != info.images {
+            let old = old.images.clone();
+            self.images.change(&old, &info.images);
+        }
+        if labels_changed(self.slots.get(index), &info) {
+            self.topologies.set(index, Some(&info.labels));
+        }
+        self.version += 1;
+        if let Some(slot) = self.slots.get_mut(index) {
+            slot.info = info;
+            slot.version = self.version;
+        }
+        NodeEvent { node: name, changes }
+    }
+
+    /// Removes a node. Its pods are kept, because the node may come back.
+    pub(crate) fn remove_node(&mut self, name: &str) -> NodeEvent {
+        let Some((name, index)) = self.names.remove_entry(name) else {
+            return NodeEvent { node: Arc::from(name), changes: ClusterEvents::none() };
+        };
+        let orphaned: Vec<ObjectKey> =
+            self.pods.iter().filter(|(_, pod)| pod.slot == Some(index)).map(|(key, _)| key.clone()).collect();
+        for key in &orphaned {
+            self.detach(key);
+        }
+        self.pods_without_node.entry(Arc::clone(&name)).or_default().extend(orphaned);
+        if let Some(slot) = self.slots.get_mut(index) {
+            let old = std::mem::take(slot);
+            self.images.change(&old.info.images, &BTreeMap::new());
+        }
+        self.topologies.set(index, None);
+        self.images.nodes -= 1;
+        self.free.push(index);
+        NodeEvent { node: name, changes: ClusterEvents::NODE_REMOVED }
+    }
+
+    /// Adds or updates a namespace. Affinity terms can select namespaces by label.
+    pub(crate) fn set_namespace(&mut self, name: &str, labels: Labels) -> ClusterEvents {
+        if self.namespaces.get(name) == Some(&labels) {
+            return ClusterEvents::none();
+        }
+        self.namespaces.insert(name.to_owned(), labels);
+        self.counts.clear_namespace_selectors();
+        ClusterEvents::NAMESPACE_LABELS
+    }
+
+    /// Removes a namespace.
+    pub(crate) fn remove_namespace(&mut self, name: &str) {
+        self.namespaces.remove(name);
+        self.counts.clear_namespace_selectors();
+    }
+
+    fn add_node(&mut self, info: NodeInfo) {
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(NodeState::default());
+            self.slots.len() - 1
+        });
+        self.version += 1;
+        self.images.change(&BTreeMap::new(), &info.images);
+        self.images.nodes += 1;
+        self.topologies.set(index, Some(&info.labels));
+        let name = Arc::clone(&info.name);
+        self.names.insert(Arc::clone(&name), index);
+        if let Some(slot) = self.slots.get_mut(index) {
+            *slot = NodeState { live: true, info, version: self.version, ..NodeState::default() };
+        }
+        for key in self.pods_without_node.remove(&name).unwrap_or_default() {
+            self.attach(&key, index);
+        }
+    }
+
+    /// Puts a pod on a node, which need not exist yet.
+    pub(crate) fn place(&mut self, info: Arc<PodInfo>, node: Arc<str>, assumed: bool) {
+        let key = info.key.clone();
+        let index = self.names.get(&node).copied();
+        if index.is_none() {
+            self.pods_without_node.entry(Arc::clone(&node)).or_default().insert(key.clone());
+        }
+        self.pods.insert(key.clone(), PlacedPod { info, node, slot: None, assumed });
+        if let Some(index) = index {
+            self.attach(&key, index);
+        }
+    }
+
+    /// Removes a placed pod.
+    pub(crate) fn remove_pod(&mut self, key: &ObjectKey) {
+        self.detach(key);
+        if let Some(placed) = self.pods.remove(key)
+            && let Some(others) = self.pods_without_node.get_mut(&placed.node)
+        {
+            others.remove(key);
+            if others.is_empty() {
+                self.pods_without_node.remove(&placed.node);
+            }
+        }
+    }
+
+    fn attach(&mut self, key: &ObjectKey, index: usize) {
+        let Some(placed) = self.pods.get_mut(key) else { return };
+        placed.slot = Some(index);
+        let pod = Arc::clone(&placed.info);
+        self.add_usage(&pod, index);
+    }
+
+    fn detach(&mut self, key: &ObjectKey) {
+        let Some(placed) = self.pods.get_mut(key) else { return };
+        let Some(index) = placed.slot.take() else { return };
+        let pod = Arc::clone(&placed.info);
+        self.subtract_usage(&pod, index);
+    }
+
+    /// Makes the plugins see a pod on a node.
+    pub(crate) fn add_usage(&mut self, pod: &Arc<PodInfo>, index: usize) {
+        let Some(slot) = self.slots.get_mut(index) else { return };
+        slot.add(pod);
+        self.storage.add_user(pod);
+        self.counts.update(pod, index, 1, &self.namespaces);
+    }
+
+    /// Reverses [`Self::add_usage`].
+    pub(crate) fn subtract_usage(&mut self, pod: &Arc<PodInfo>, index: usize) {
+        let Some(slot) = self.slots.get_mut(index) else { return };
+        slot.subtract(pod);
+        self.storage.remove_user(pod);
+        self.counts.update(pod, index, -1, &self.namespaces);
+    }
+
+    /// Counts the pods per node that match a selector, from now on.
+    pub(crate) fn count_pods(&mut self, pods: &Arc<PodSelector>) {
+        self.counts.ensure(pods, &self.pods, &self.namespaces);
+    }
+
+    /// Numbers the domains of a topology, from now on.
+    pub(crate) fn number_domains(&mut self, topology: &Arc<str>) {
+        self.topologies.ensure(topology, &self.slots);
+    }
+}
+
+fn labels_changed(slot: Option<&NodeState>, new: &NodeInfo) -> bool {
+    slot.is_some_and(|slot| slot.info.labels != new.labels)
+}
+
+fn changes(old: &NodeInfo, new: &NodeInfo) -> ClusterEvents {
+    let changes = [
+        (old.unschedulable && !new.unschedulable, ClusterEvents::NODE_UNCORDONED),
+        (old.taints != new.taints, ClusterEvents::NODE_TAINTS),
+        (old.labels != new.labels, ClusterEvents::NODE_LABELS),
+        (old.allocatable != new.allocatable || old.max_pods != new.max_pods, ClusterEvents::NODE_CAPACITY),
+    ];
+    let happened = changes.into_iter().filter(|(happened, _)| *happened);
+    happened.fold(ClusterEvents::none(), |all, (_, change)| all.with(change))
+}
+
+// === impl NodeState ===
+
+impl NodeState {
+    fn add(&mut self, pod: &Arc<PodInfo>) {
+        self.used.add(&pod.requests.exact);
+        self.scored_cpu = self.scored_cpu.saturating_add(pod.requests.non_zero_cpu);
+        self.scored_memory = self.scored_memory.saturating_add(pod.requests.non_zero_memory);
+        self.pods.push(Arc::clone(pod));
+        self.ports.extend(pod.ports.iter().cloned());
+    }
+
+    fn subtract(&mut self, pod: &Arc<PodInfo>) {
+        self.used.subtract(&pod.requests.exact);
+        self.scored_cpu = self.scored_cpu.saturating_sub(pod.requests.non_zero_cpu);
+        self.scored_memory = self.scored_memory.saturating_sub(pod.requests.non_zero_memory);
+        self.pods.retain(|other| !Arc::ptr_eq(other, pod));
+        for port in &pod.ports {
+            if let Some(index) = self.ports.iter().position(|taken| taken == port) {
+                self.ports.swap_remove(index);
+            }
+        }
+    }
+}
+
+// === impl ImageStates ===
+
+impl ImageStates {
+    fn change(&mut self, old: &BTreeMap<String, i64>, new: &BTreeMap<String, i64>) {
+        if old.is_empty() && new.is_empty() {
+            return;
+        }
+        self.version += 1;
+        for (name, size) in new.iter().filter(|(name, _)| !old.contains_key(*name)) {
+            let known = self.known.entry(name.clone()).or_insert((*size, 0));
+            known.0 = *size;
+            known.1 += 1;
+        }
+        for name in old.keys().filter(|name| !new.contains_key(*name)) {
+            if let Some(known) = self.known.get_mut(name) {
+                known.1 -= 1;
+                if known.1 <= 0 {
+                    self.known.remove(name);
+                }
+            }
+        }
+    }
+}
