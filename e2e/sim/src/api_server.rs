@@ -3,12 +3,10 @@
 
 use std::rc::Rc;
 
-use apiserver_core::jwt::SigningKey;
 use apiserver_core::request::RequestVerb;
 use apiserver_core::{
-    ApiServerConfig, ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch,
-    DeletionCursor, IdGenerator, ParsedRequest, PlanProgress, RequestInfo, RequestPlan, User, bootstrap,
-    fencing, resume_request,
+    ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch, DeletionCursor, IdGenerator,
+    ParsedRequest, PlanProgress, RequestInfo, RequestPlan, User, bootstrap, fencing, resume_request,
 };
 use bytes::Bytes;
 use futures::channel::mpsc;
@@ -57,17 +55,6 @@ pub enum ApiResponse {
     },
     /// Stream of watch events.
     Watch(mpsc::UnboundedReceiver<Line>),
-}
-
-/// Returns the configuration of the simulated API servers.
-pub fn config() -> Option<ApiServerConfig> {
-    let mut config = ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).ok()?]);
-    // Small ranges, so that addresses and ports are reused often.
-    config.service_cidr = "10.96.0.0/26".parse().ok()?;
-    config.node_ports = (30000, 30007);
-    config.event_ttl = jiff::SignedDuration::from_secs(60);
-    config.component_roles = controller_core::registry::roles();
-    Some(config)
 }
 
 /// Handles a request.
@@ -125,7 +112,8 @@ pub async fn handle_request(
                     return failure(410, "Expired", "the resourceVersion is too old");
                 };
                 let host_id = server.host_id();
-                let lines = server.watchers(|watchers| watchers.add(&cluster, host_id, from, *plan, &past));
+                let lines =
+                    server.watchers(|watchers| watchers.add(&cluster.network, host_id, from, *plan, &past));
                 return lines.map_or_else(|| unavailable("the server is shutting down"), ApiResponse::Watch);
             }
             RequestPlan::DeleteBatch(batch) => {

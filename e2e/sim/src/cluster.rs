@@ -8,14 +8,16 @@ use std::pin::Pin;
 use std::rc::Rc;
 
 use apiserver_core::ApiServerConfig;
+use apiserver_core::jwt::SigningKey;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
+use raft::eraftpb::ConfState;
 use store_core::raft_node::RaftSettings;
 
 use crate::checkers::Checkers;
 use crate::event_loop::{MS, ProcessId, SECOND, Sim, Time};
 use crate::network::{HostId, Network};
-use crate::server::SimServer;
+use crate::server::{Environment, SimServer};
 use membership::MembershipState;
 
 /// Future that handles a request on a server.
@@ -35,7 +37,7 @@ pub struct SimCluster {
     /// Configuration of the API servers; `None` if it is invalid.
     pub config: Option<ApiServerConfig>,
     /// Raft settings of all members. Each one sets its own ID.
-    pub settings: RaftSettings,
+    settings: RaftSettings,
     /// Share of requests that servers reject with 429.
     rejection_rate: Cell<f64>,
     servers: RefCell<Vec<Rc<SimServer>>>,
@@ -52,7 +54,7 @@ impl SimCluster {
             sim: sim.clone(),
             network: Network::new(sim),
             checkers: Checkers::new(sim),
-            config: crate::api_server::config(),
+            config: api_server_config(),
             settings: membership::settings(sim),
             rejection_rate: Cell::new(0.0),
             servers: RefCell::default(),
@@ -82,11 +84,6 @@ impl SimCluster {
         self.on_start.borrow_mut().push(Box::new(run));
     }
 
-    /// Calls the functions of [`SimCluster::on_start`].
-    pub fn started(&self, server: &Rc<SimServer>, process_id: ProcessId) {
-        self.on_start.borrow().iter().for_each(|run| run(server, process_id));
-    }
-
     /// Isolates a server from the others. The partition ends after a random time of at most `within`.
     pub fn cut_off(self: &Rc<Self>, server: &SimServer, within: Time) {
         for other in self.servers() {
@@ -111,14 +108,6 @@ impl SimCluster {
     pub fn heal_later(self: &Rc<Self>, within: Time) {
         let cluster = self.clone();
         self.sim.after(self.sim.between(SECOND / 2, within), move || cluster.network.heal());
-    }
-
-    /// Restarts a server that exited because of a disk error. Data that was not synced is lost.
-    pub fn restart_after_failure(&self, server: &Rc<SimServer>) {
-        server.cut_power();
-        let server = server.clone();
-        let longest = if self.sim.chance(0.5) { SECOND } else { 10 * SECOND };
-        self.sim.after(self.sim.between(SECOND / 100, longest), move || server.start());
     }
 
     /// Sends a request to a server over the network. Returns `None` if there is no response; then the outcome is
@@ -180,4 +169,64 @@ impl SimCluster {
             }
         });
     }
+}
+
+impl Environment for SimCluster {
+    fn network(&self) -> &Network {
+        &self.network
+    }
+
+    fn checkers(&self) -> &Checkers {
+        &self.checkers
+    }
+
+    fn settings(&self) -> RaftSettings {
+        self.settings
+    }
+
+    fn peer(&self, member: u64) -> Option<Rc<SimServer>> {
+        self.server(member)
+    }
+
+    fn started(&self, server: &Rc<SimServer>, process_id: ProcessId) {
+        self.on_start.borrow().iter().for_each(|run| run(server, process_id));
+    }
+
+    fn config_applied(&self, member: u64, applied: u64, config: &ConfState) {
+        self.observe(member, applied, config);
+    }
+
+    fn config_synced(&self, member: u64, config: &ConfState) {
+        self.remember(member, config);
+    }
+
+    fn retire_if_leaving(&self, server: &SimServer) -> bool {
+        let is_leaving = self.is_leaving(server.member);
+        if is_leaving {
+            self.retire(server);
+        }
+        is_leaving
+    }
+
+    fn restart_after_failure(&self, server: &Rc<SimServer>) {
+        server.cut_power();
+        let server = server.clone();
+        let longest = if self.sim.chance(0.5) { SECOND } else { 10 * SECOND };
+        self.sim.after(self.sim.between(SECOND / 100, longest), move || server.start());
+    }
+
+    fn isolate(self: Rc<Self>, server: &SimServer, within: Time) {
+        self.cut_off(server, within);
+    }
+}
+
+/// Returns the configuration of the simulated API servers.
+fn api_server_config() -> Option<ApiServerConfig> {
+    let mut config = ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).ok()?]);
+    // Small ranges, so that addresses and ports are reused often.
+    config.service_cidr = "10.96.0.0/26".parse().ok()?;
+    config.node_ports = (30000, 30007);
+    config.event_ttl = jiff::SignedDuration::from_secs(60);
+    config.component_roles = controller_core::registry::roles();
+    Some(config)
 }

@@ -54,6 +54,11 @@ impl Network {
         }
     }
 
+    /// Returns the event loop.
+    pub fn sim(&self) -> &Sim {
+        &self.sim
+    }
+
     /// Sets loss, duplication and delay.
     pub fn set_conditions(&self, conditions: NetworkConditions) {
         *self.conditions.borrow_mut() = conditions;

@@ -1,5 +1,6 @@
 //! Simulated server: a store replica on a simulated disk. This code takes the role of the store thread.
 
+mod environment;
 mod lifecycle;
 mod peers;
 
@@ -18,8 +19,8 @@ use store_core::recovery::Bootstrap;
 use store_core::replica::{BackgroundJob, Replica, ReplicaFailure, ReplicaOutput};
 use store_core::{Snapshot, Txn, TxnOutcome};
 
+pub use self::environment::Environment;
 use crate::clock::Clock;
-use crate::cluster::SimCluster;
 use crate::event_loop::{MS, ProcessId, SECOND, Sim, Time};
 use crate::network::HostId;
 use crate::watch_hub::Watchers;
@@ -39,7 +40,7 @@ pub struct SimServer {
     /// Clocks.
     pub clock: Clock,
     sim: Sim,
-    cluster: Weak<SimCluster>,
+    cluster: Weak<dyn Environment>,
     start: Bootstrap,
     running: RefCell<Option<ServerProcess>>,
     /// Events that arrived while the process is paused; `None` if it is not paused.
@@ -105,13 +106,13 @@ pub enum CommitError {
 
 impl SimServer {
     /// Creates a server with an empty disk. Its process is not started.
-    pub fn new(sim: &Sim, cluster: &Weak<SimCluster>, member: u64, start: Bootstrap) -> Rc<Self> {
+    pub fn new(sim: &Sim, cluster: Weak<dyn Environment>, member: u64, start: Bootstrap) -> Rc<Self> {
         Rc::new(Self {
             member,
             disk: SimDisk::new(),
             clock: Clock::new(sim),
             sim: sim.clone(),
-            cluster: cluster.clone(),
+            cluster,
             start,
             running: RefCell::default(),
             backlog: RefCell::default(),
@@ -301,8 +302,8 @@ impl SimServer {
         self.sim.trace(format_args!("server {} fails: {failure}", self.member));
         let cluster = self.cluster.upgrade();
         if let ReplicaFailure::Halted { reason } = failure {
-            if let Some(cluster) = cluster.as_ref().filter(|cluster| cluster.is_leaving(self.member)) {
-                return cluster.retire(self);
+            if cluster.as_ref().is_some_and(|cluster| cluster.retire_if_leaving(self)) {
+                return;
             }
             // A joining member that was never contacted by the group may give up, and is restarted.
             let is_joining =
@@ -395,7 +396,7 @@ impl SimServer {
         let (running, cluster) = (self.running.borrow(), self.cluster.upgrade());
         if let (Some(running), Some(cluster)) = (running.as_ref(), cluster) {
             let node = running.replica.node();
-            cluster.observe(self.member, node.state().applied().index, node.conf_state());
+            cluster.config_applied(self.member, node.state().applied().index, node.conf_state());
         }
     }
 
@@ -403,7 +404,7 @@ impl SimServer {
     fn remember_configuration(&self) {
         let (running, cluster) = (self.running.borrow(), self.cluster.upgrade());
         if let (Some(running), Some(cluster)) = (running.as_ref(), cluster) {
-            cluster.remember(self.member, running.replica.node().conf_state());
+            cluster.config_synced(self.member, running.replica.node().conf_state());
         }
     }
 
@@ -415,7 +416,7 @@ impl SimServer {
         let revision = snapshot.revision();
         self.sim.trace(format_args!("server {} installs a snapshot at revision {revision}", self.member));
         let snapshot = snapshot.with_compacted_revision(revision);
-        cluster.checkers.replicas.state(self.member, &snapshot);
+        cluster.checkers().replicas.state(self.member, &snapshot);
         running.history = EventHistory::new(revision, HISTORY);
         running.watchers = Watchers::default();
         running.published = View { derived: StateIndexes::build(&snapshot), snapshot };
@@ -436,8 +437,8 @@ impl SimServer {
                 running.published.derived.apply(new.map(|event| &**event));
                 running.published.snapshot = snapshot.clone();
             }
-            cluster.checkers.published(self.member, &batch.events, &snapshot);
-            running.watchers.deliver(&cluster, self.host_id(), &batch.events);
+            cluster.checkers().published(self.member, &batch.events, &snapshot);
+            running.watchers.deliver(cluster.network(), self.host_id(), &batch.events);
             let revision = snapshot.revision();
             running.wake_waiting(revision);
         }
@@ -487,7 +488,7 @@ impl SimServer {
             loop {
                 sim.sleep(SECOND).await;
                 let Some(cluster) = server.cluster.upgrade() else { return };
-                server.watchers(|watchers| watchers.tick(&cluster, server.host_id()));
+                server.watchers(|watchers| watchers.tick(cluster.network(), server.host_id()));
             }
         });
     }

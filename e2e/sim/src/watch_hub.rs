@@ -8,9 +8,8 @@ use bytes::Bytes;
 use futures::channel::mpsc;
 use store_core::KvEvent;
 
-use crate::cluster::SimCluster;
 use crate::event_loop::{SECOND, Time};
-use crate::network::HostId;
+use crate::network::{HostId, Network};
 
 const BOOKMARK_INTERVAL: Time = 60 * SECOND;
 /// Time until a client notices that a connection is dead.
@@ -50,15 +49,15 @@ impl Watchers {
     /// Starts a watch. `past` contains the events between the requested resourceVersion and now.
     pub fn add(
         &mut self,
-        cluster: &SimCluster,
+        network: &Network,
         server: HostId,
         client: HostId,
         mut plan: WatchPlan,
         past: &[Arc<KvEvent>],
     ) -> mpsc::UnboundedReceiver<Line> {
         let (lines, receiver) = mpsc::unbounded();
-        let now = cluster.sim.now();
-        let default_timeout = cluster.sim.between(60, 120) * SECOND;
+        let now = network.sim().now();
+        let default_timeout = network.sim().between(60, 120) * SECOND;
         let timeout = plan.timeout.map_or(default_timeout, |timeout| timeout.as_micros() as Time);
         let initial = std::mem::take(&mut plan.initial);
         let mut watcher = Watcher {
@@ -71,32 +70,32 @@ impl Watchers {
             arrives: now,
             broken: false,
         };
-        initial.into_iter().for_each(|line| watcher.send(cluster, server, Line::Event(line)));
-        past.iter().for_each(|event| watcher.handle(cluster, server, event));
+        initial.into_iter().for_each(|line| watcher.send(network, server, Line::Event(line)));
+        past.iter().for_each(|event| watcher.handle(network, server, event));
         self.all.push(watcher);
         receiver
     }
 
     /// Sends events to the watches that select them.
-    pub fn deliver(&mut self, cluster: &SimCluster, server: HostId, events: &[Arc<KvEvent>]) {
+    pub fn deliver(&mut self, network: &Network, server: HostId, events: &[Arc<KvEvent>]) {
         for watcher in &mut self.all {
-            events.iter().for_each(|event| watcher.handle(cluster, server, event));
+            events.iter().for_each(|event| watcher.handle(network, server, event));
         }
         self.all.retain(|watcher| !watcher.broken);
     }
 
     /// Sends due bookmarks, and ends watches that have timed out.
-    pub fn tick(&mut self, cluster: &SimCluster, server: HostId) {
-        let now = cluster.sim.now();
+    pub fn tick(&mut self, network: &Network, server: HostId) {
+        let now = network.sim().now();
         for watcher in &mut self.all {
             let has_timed_out = watcher.end_at <= now;
             if watcher.plan.bookmarks && (has_timed_out || watcher.bookmark_at <= now) {
                 watcher.bookmark_at = now + BOOKMARK_INTERVAL;
                 let line = watcher.plan.bookmark(watcher.known);
-                watcher.send(cluster, server, Line::Event(line));
+                watcher.send(network, server, Line::Event(line));
             }
             if has_timed_out {
-                watcher.send(cluster, server, Line::End);
+                watcher.send(network, server, Line::End);
                 watcher.broken = true;
             }
         }
@@ -107,26 +106,26 @@ impl Watchers {
 // === impl Watcher ===
 
 impl Watcher {
-    fn handle(&mut self, cluster: &SimCluster, server: HostId, event: &KvEvent) {
+    fn handle(&mut self, network: &Network, server: HostId, event: &KvEvent) {
         if event.revision <= self.known {
             return;
         }
         self.known = event.revision;
         if let Some(line) = self.plan.line(event) {
-            self.send(cluster, server, Line::Event(line));
+            self.send(network, server, Line::Event(line));
         }
     }
 
-    fn send(&mut self, cluster: &SimCluster, server: HostId, line: Line) {
+    fn send(&mut self, network: &Network, server: HostId, line: Line) {
         if self.broken {
             return;
         }
         let lines = self.lines.clone();
-        let now = cluster.sim.now();
-        match cluster.network.delay_in_order(server, self.client) {
+        let now = network.sim().now();
+        match network.delay_in_order(server, self.client) {
             Some(delay) => {
                 self.arrives = self.arrives.max(now + delay);
-                cluster.sim.at(self.arrives, move || {
+                network.sim().at(self.arrives, move || {
                     // Fails if the client has closed the watch.
                     let _ = lines.unbounded_send(line);
                 });
@@ -134,7 +133,7 @@ impl Watcher {
             None => {
                 self.broken = true;
                 // Keep the channel open until the client notices the broken connection.
-                cluster.sim.at(self.arrives.max(now + DEAD_CONNECTION_TIMEOUT), move || drop(lines));
+                network.sim().at(self.arrives.max(now + DEAD_CONNECTION_TIMEOUT), move || drop(lines));
             }
         }
     }

@@ -275,7 +275,7 @@ impl SimCluster {
         if self.server(member).is_some() {
             return;
         }
-        let server = SimServer::new(&self.sim, &Rc::downgrade(self), member, start);
+        let server = SimServer::new(&self.sim, Rc::<Self>::downgrade(self), member, start);
         server.clock.drift(self.sim.between(0, 400).cast_signed() - 200);
         self.servers.borrow_mut().push(server.clone());
         server.start();

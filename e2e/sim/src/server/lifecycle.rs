@@ -29,7 +29,7 @@ impl SimServer {
         self.starts.set(self.starts.get() + 1);
         let now_ms = self.clock.wall_ms();
         let Some(cluster) = self.cluster.upgrade() else { return };
-        let node = RaftSettings { member: self.member, ..cluster.settings };
+        let node = RaftSettings { member: self.member, ..cluster.settings() };
         let seed = self.sim.rng(rand::Rng::random);
         let incarnation = now_ms.max(1).cast_unsigned();
         let settings = ReplicaSettings {
@@ -78,7 +78,7 @@ impl SimServer {
         });
         self.perform(outputs);
         if let Some(view) = self.view() {
-            cluster.checkers.replicas.state(self.member, &view.snapshot);
+            cluster.checkers().replicas.state(self.member, &view.snapshot);
         }
         self.schedule_tick();
         self.run_watchers(process_id);

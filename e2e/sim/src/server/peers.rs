@@ -8,8 +8,8 @@ use store_core::checkpoint::{self, CheckpointData, ChunkEncoder};
 use store_core::raft_node::RaftEvent;
 
 use super::{CrashTrigger, SimServer};
-use crate::cluster::SimCluster;
 use crate::event_loop::{MS, SECOND, Time};
+use crate::network::Network;
 
 /// Share of lost messages for which the sender gets an error, as if the connection had failed.
 const NOTICED_LOSS: f64 = 0.2;
@@ -22,8 +22,8 @@ impl SimServer {
     pub(super) fn send(self: &Rc<Self>, messages: Vec<Message>) {
         let Some(cluster) = self.cluster.upgrade() else { return };
         for message in messages {
-            let Some(to) = cluster.server(message.to) else { continue };
-            let delays = cluster.network.delays(self.host_id(), to.host_id());
+            let Some(to) = cluster.peer(message.to) else { continue };
+            let delays = cluster.network().delays(self.host_id(), to.host_id());
             if delays.is_empty() && self.sim.chance(NOTICED_LOSS) {
                 self.handle_event_later(
                     self.sim.between(MS, SECOND / 2),
@@ -56,7 +56,7 @@ impl SimServer {
                     server.cut_power();
                     server.sim.after(server.sim.between(MS, SECOND / 4), move || restarted.start());
                 }
-                (CrashTrigger::CutOff, Some(cluster)) => cluster.cut_off(&server, 10 * SECOND),
+                (CrashTrigger::CutOff, Some(cluster)) => cluster.isolate(&server, 10 * SECOND),
                 (CrashTrigger::CutOff, None) => {}
             }
         });
@@ -93,7 +93,7 @@ impl SimServer {
         let cluster = self.cluster.upgrade();
         let delay = cluster
             .filter(|_| rejected)
-            .and_then(|it| it.network.delay_in_order(peer.host_id(), self.host_id()));
+            .and_then(|it| it.network().delay_in_order(peer.host_id(), self.host_id()));
         if let Some(delay) = delay {
             self.handle_event_later(delay, RaftEvent::Removed);
         }
@@ -103,8 +103,8 @@ impl SimServer {
     pub(super) fn send_snapshot(self: &Rc<Self>, message: Box<Message>, checkpoint: CheckpointData) {
         let Some(cluster) = self.cluster.upgrade() else { return };
         let duration = self.sim.between(MS, MAX_TRANSFER_TIME);
-        let to = cluster.server(message.to);
-        let delay = to.as_ref().and_then(|to| cluster.network.delay_in_order(self.host_id(), to.host_id()));
+        let to = cluster.peer(message.to);
+        let delay = to.as_ref().and_then(|to| cluster.network().delay_in_order(self.host_id(), to.host_id()));
         let (Some(to), Some(delay)) = (to, delay) else {
             return self
                 .handle_event_later(duration, RaftEvent::SnapshotSent { member: message.to, ok: false });
@@ -116,7 +116,8 @@ impl SimServer {
         let (from, process_id) = (self.clone(), self.process_id());
         self.sim.after(delay + duration, move || {
             // The transfer fails if the sender has exited.
-            let ok = from.process_id() == process_id && from.transfer(&cluster, &to, message, checkpoint);
+            let ok =
+                from.process_id() == process_id && from.transfer(cluster.network(), &to, message, checkpoint);
             from.handle_event_later(MS, RaftEvent::SnapshotSent { member: to.member, ok });
         });
     }
@@ -124,12 +125,12 @@ impl SimServer {
     /// Transfers a snapshot to a peer. Returns whether the sender gets a success response.
     fn transfer(
         self: &Rc<Self>,
-        cluster: &SimCluster,
+        network: &Network,
         to: &Rc<SimServer>,
         message: Box<Message>,
         checkpoint: CheckpointData,
     ) -> bool {
-        if to.is_paused() || cluster.network.is_cut(self.host_id(), to.host_id()) || self.is_rejected_by(to) {
+        if to.is_paused() || network.is_cut(self.host_id(), to.host_id()) || self.is_rejected_by(to) {
             return false;
         }
         let receiver = {
