@@ -4,9 +4,9 @@ use std::io::Write as _;
 
 use clap::Args;
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs};
 use super::error::{Result, message};
+use super::printers::print_line;
 use super::{flag_help, tabwriter};
 
 /// Print the supported API resources

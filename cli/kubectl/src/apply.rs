@@ -9,7 +9,7 @@ use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::flag_help;
 use super::manifest::{self, FilenameArgs, ManifestObject};
-use super::printers::{OutputFormat, list_of, name_of, without_managed_fields};
+use super::printers::{OutputFormat, list_of, name_of, print_line, without_managed_fields};
 use super::resource_builder::{DryRun, is_builtin_group};
 use super::three_way_merge::{self, MergeInput};
 use crate::help::examples;
@@ -111,13 +111,6 @@ pub async fn run(arguments: &ApplyArgs) -> Result<()> {
         output.print(&value, &mut std::io::stdout().lock())?;
     }
     Error::all(errors)
-}
-
-/// Prints a line to stdout.
-pub fn print_line(line: &str) -> Result<()> {
-    use std::io::Write as _;
-    writeln!(std::io::stdout(), "{line}")?;
-    Ok(())
 }
 
 fn matches_labels(selector: &api::selector::LabelSelector, value: &Value) -> bool {

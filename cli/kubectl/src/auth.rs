@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::printers::print_line;
 use super::{flag_help, tabwriter};
 
 /// Show your permissions and identity

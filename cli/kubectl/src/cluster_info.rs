@@ -5,9 +5,9 @@ use client::core::object::RestMapping;
 use client::params::ListParams;
 use serde_json::Value;
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::Result;
+use super::printers::print_line;
 
 /// Show the addresses of the control plane and cluster services
 #[derive(Args, Debug)]

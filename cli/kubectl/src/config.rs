@@ -6,10 +6,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::apply::print_line;
 use super::client_config::{GlobalArgs, text_at};
 use super::error::{Error, Result, message};
-use super::printers::OutputFormat;
+use super::printers::{OutputFormat, print_line};
 use super::{flag_help, tabwriter, yaml};
 
 /// Show and change the kubeconfig

@@ -6,12 +6,12 @@ use clap::{Args, Subcommand};
 use client::params::WriteParams;
 use serde_json::Value;
 
-use super::apply::{LAST_APPLIED, field_validation, print_line, with_last_applied};
+use super::apply::{LAST_APPLIED, field_validation, with_last_applied};
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::flag_help;
 use super::manifest::{self, Document, FilenameArgs};
-use super::printers::{OutputFormat, name_of, without_managed_fields};
+use super::printers::{OutputFormat, name_of, print_line, without_managed_fields};
 use super::resource_builder::DryRun;
 use crate::help::examples;
 

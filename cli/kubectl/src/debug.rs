@@ -5,11 +5,11 @@ use client::core::writes::PatchType;
 use client::params::{DeleteOptions, Patch, WriteParams};
 use serde_json::{Value, json};
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::exec::{self, StreamArgs};
 use super::manifest::FilenameArgs;
+use super::printers::print_line;
 use super::resource_builder::{ResourceInfo, ResourceNameArgs};
 use super::watch_until::watch_until;
 use super::{logs, pod_lookup, yaml};

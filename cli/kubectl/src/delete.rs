@@ -8,10 +8,10 @@ use client::core::writes::{Precondition, Propagation};
 use client::params::DeleteOptions;
 use serde_json::Value;
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::discovery::ApiResource;
 use super::error::{Error, Result, message};
+use super::printers::print_line;
 use super::resource_builder::{DryRun, ResourceArgs};
 use super::{flag_help, watch_until};
 use crate::duration::parse_duration;

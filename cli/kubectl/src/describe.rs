@@ -74,10 +74,10 @@ pub async fn run(arguments: &DescribeArgs) -> Result<()> {
     for info in find(arguments, &session, &mut errors).await? {
         let related = related_objects(&session, &info, arguments.show_events).await?;
         if !std::mem::take(&mut first) {
-            super::apply::print_line("\n")?;
+            super::printers::print_line("\n")?;
         }
         let text = describe(&info, &related, Timestamp::now());
-        super::apply::print_line(tabwriter::align(&text, tabwriter::DESCRIPTION).trim_end_matches('\n'))?;
+        super::printers::print_line(tabwriter::align(&text, tabwriter::DESCRIPTION).trim_end_matches('\n'))?;
     }
     Error::all(errors)
 }
@@ -219,7 +219,7 @@ async fn list_owned(
     owner: &Value,
 ) -> Vec<Value> {
     let resource = RestMapping::new(group, "v1", kind, plural, true);
-    let selector = super::rollout::history::selector_of(owner);
+    let selector = super::pod_lookup::selector_of(owner);
     let params = ListParams { label_selector: selector, ..ListParams::all() };
     let mut found = list(session, &resource, namespace, params).await;
     found.retain(|object| owned_by(object, owner));

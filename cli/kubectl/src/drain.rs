@@ -11,9 +11,9 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::printers::print_line;
 use super::resource_builder::{DryRun, ResourceArgs, ResourceInfo, ResourceNameArgs, SelectorArgs};
 use super::{delete, flag_help, pod_lookup};
 use crate::duration::parse_duration;

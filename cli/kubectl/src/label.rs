@@ -4,11 +4,10 @@ use clap::Args;
 use client::core::writes::PatchType;
 use serde_json::{Map, Value, json};
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs};
 use super::error::{Error, Result, message};
 use super::flag_help;
-use super::printers::{OutputFormat, without_managed_fields};
+use super::printers::{OutputFormat, print_line, without_managed_fields};
 use super::resource_builder::{DryRun, ResourceArgs, ResourceInfo};
 use crate::help::examples;
 

@@ -5,12 +5,12 @@ use client::core::writes::{PatchType, Precondition, Propagation};
 use client::params::{DeleteOptions, Patch as Request, WriteParams};
 use serde_json::Value;
 
-use super::apply::{field_validation, print_line};
+use super::apply::field_validation;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::flag_help;
 use super::manifest::{self, FilenameArgs};
-use super::printers::{OutputFormat, list_of, name_of, without_managed_fields};
+use super::printers::{OutputFormat, list_of, name_of, print_line, without_managed_fields};
 use super::resource_builder::{DryRun, ResourceInfo, ResourceNameArgs, merge_kind};
 use super::yaml;
 

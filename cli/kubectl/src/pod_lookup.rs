@@ -6,7 +6,6 @@ use serde_json::Value;
 
 use super::client_config::{CliSession, text_at};
 use super::error::{Result, message};
-use super::rollout::history::selector_of;
 
 /// Annotation with the name of a pod's default container.
 const DEFAULT_CONTAINER: &str = "/metadata/annotations/kubectl.kubernetes.io~1default-container";
@@ -71,6 +70,12 @@ pub async fn of(session: &CliSession, object: &Value) -> Result<Vec<Value>> {
         return message(format!("{} has no selector for pods", text_at(object, "/kind").to_lowercase()));
     };
     list(session, Some(text_at(object, "/metadata/namespace")), ListParams::all().labels(selector)).await
+}
+
+/// Returns the selector of a workload as text.
+pub fn selector_of(object: &Value) -> Option<String> {
+    let selector = object.pointer("/spec/selector")?;
+    api::selector::LabelSelector::from_object(selector).ok().map(|selector| selector.to_string())
 }
 
 /// Lists pods.

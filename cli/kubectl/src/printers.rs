@@ -95,6 +95,12 @@ impl OutputFormat {
     }
 }
 
+/// Prints a line to stdout.
+pub fn print_line(line: &str) -> Result<()> {
+    writeln!(std::io::stdout(), "{line}")?;
+    Ok(())
+}
+
 impl From<jsonpath::Error> for Error {
     fn from(error: jsonpath::Error) -> Self {
         Self::Message(match error {

@@ -6,9 +6,9 @@ use clap::{Args, Subcommand};
 use client::core::writes::PatchType;
 use serde_json::{Value, json};
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::printers::print_line;
 use super::resource_builder::{DryRun, ResourceArgs, ResourceInfo};
 use super::{flag_help, watch_until};
 use crate::duration::parse_duration;

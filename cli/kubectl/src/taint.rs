@@ -4,10 +4,10 @@ use clap::Args;
 use client::core::writes::PatchType;
 use serde_json::{Value, json};
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::flag_help;
+use super::printers::print_line;
 use super::resource_builder::{DryRun, ResourceArgs, ResourceInfo};
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];

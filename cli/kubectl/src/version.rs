@@ -3,10 +3,9 @@
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Result, message};
-use super::printers::write_json;
+use super::printers::{print_line, write_json};
 use super::yaml;
 
 /// Print the versions of client and server

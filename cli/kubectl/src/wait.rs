@@ -5,10 +5,10 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 
-use super::apply::print_line;
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
 use super::jsonpath::{Template, text_of};
+use super::printers::print_line;
 use super::resource_builder::ResourceArgs;
 use super::watch_until;
 use crate::duration::parse_duration;

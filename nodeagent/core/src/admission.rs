@@ -6,7 +6,6 @@ use api::component::resources::{ResourceKind, ResourceList};
 use client_core::component;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use crate::lifecycle::ResizeError;
 use crate::{pod, qos};
 
 /// Rejection of a pod. The pod becomes Failed with this reason.
@@ -16,6 +15,17 @@ pub struct AdmitRejection {
     pub reason: String,
     /// Human-readable message.
     pub message: String,
+}
+
+/// Reason why a container was not resized.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ResizeError {
+    /// The node can never provide these resources.
+    Infeasible(String),
+    /// The node does not have enough free resources now.
+    Deferred(String),
+    /// The runtime failed.
+    Failed(String),
 }
 
 /// Checks whether a new pod is made for Linux.

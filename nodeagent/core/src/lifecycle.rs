@@ -28,10 +28,11 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use self::container::ManagedContainer;
 pub use self::interface::{
     CreateContainerError, ImagePullError, LifecycleHook, NodeSettings, NodeStopReason, PodAction, PodEvent,
-    PodEventInfo, PodWorkerState, ResizeError, RuntimePodStatus, StatusPatchError,
+    PodEventInfo, PodWorkerState, RuntimePodStatus, StatusPatchError,
 };
 use self::retry::RetryState;
 pub use self::status_patch::{status_patch, strategic_list};
+pub use crate::admission::ResizeError;
 use crate::{pod, saturating_time};
 
 /// Failure of the whole pod that does not come from its containers.

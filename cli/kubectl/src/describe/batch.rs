@@ -6,7 +6,7 @@ use super::pod::write_template;
 use super::text::{PrefixWriter, age_of, long_time, number, plain};
 use super::workload::controlled_by;
 use crate::client_config::text_at;
-use crate::rollout::history::selector_of;
+use crate::pod_lookup::selector_of;
 
 /// Length after which a list of indexes is cut at the next comma.
 const MAX_INDEXES_LENGTH: usize = 50;

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::pod::write_template;
 use super::text::{PrefixWriter, long_time, number, plain};
 use crate::client_config::text_at;
-use crate::rollout::history::selector_of;
+use crate::pod_lookup::selector_of;
 
 const CONDITIONS: &[(&str, &str)] = &[("Type", "/type"), ("Status", "/status"), ("Reason", "/reason")];
 

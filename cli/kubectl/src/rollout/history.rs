@@ -7,10 +7,11 @@ use client::params::ListParams;
 use serde_json::{Value, json};
 
 use super::revision_of;
-use crate::apply::print_line;
 use crate::client_config::{CliSession, text_at};
 use crate::describe::template_text;
 use crate::error::{Result, message};
+use crate::pod_lookup::selector_of;
+use crate::printers::print_line;
 use crate::resource_builder::{DryRun, ResourceInfo, visit_list};
 use crate::tabwriter;
 
@@ -186,12 +187,6 @@ async fn revisions(session: &CliSession, found: &ResourceInfo) -> Result<Vec<Rev
     revisions.retain(|revision| revision.number > 0);
     revisions.sort_by_key(|revision| revision.number);
     Ok(revisions)
-}
-
-/// Returns the selector of a workload as text.
-pub fn selector_of(object: &Value) -> Option<String> {
-    let selector = object.pointer("/spec/selector")?;
-    api::selector::LabelSelector::from_object(selector).ok().map(|selector| selector.to_string())
 }
 
 #[cfg(test)]

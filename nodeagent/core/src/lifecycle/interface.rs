@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
+use crate::admission::ResizeError;
 use crate::eviction::Eviction;
 use crate::probe_worker::{ProbeResult, ProbeType};
 
@@ -221,17 +222,6 @@ pub enum StatusPatchError {
     Gone,
     /// Temporary error; retry.
     Transient,
-}
-
-/// Reason why a container was not resized.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ResizeError {
-    /// The node can never provide these resources.
-    Infeasible(String),
-    /// The node does not have enough free resources now.
-    Deferred(String),
-    /// The runtime failed.
-    Failed(String),
 }
 
 /// Type of a lifecycle hook.
