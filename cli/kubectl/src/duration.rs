@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
+/// Text that is not a duration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid duration {0:?}")]
+pub struct InvalidDuration(String);
+
 /// Parses a duration in Go's format, such as `90s`, `1h30m` or `250ms`. A plain number is in seconds. A minus sign is
 /// ignored.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("invalid duration {text:?}");
+pub fn parse_duration(text: &str) -> Result<Duration, InvalidDuration> {
+    let invalid = || InvalidDuration(text.to_owned());
     if let Ok(seconds) = text.parse::<f64>() {
         return Duration::try_from_secs_f64(seconds.abs()).map_err(|_| invalid());
     }

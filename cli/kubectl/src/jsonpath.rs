@@ -5,6 +5,9 @@ use serde_json::Value;
 mod eval;
 mod parse;
 
+pub use eval::EvalError;
+use parse::SyntaxError;
+
 /// Parsed template.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Template(Vec<TemplateNode>);
@@ -64,11 +67,11 @@ pub enum Error {
         /// Text of the template.
         template: String,
         /// Description of the syntax error.
-        reason: String,
+        reason: SyntaxError,
     },
     /// Error while applying the template to a value.
-    #[error("{0}")]
-    Eval(String),
+    #[error(transparent)]
+    Eval(EvalError),
 }
 
 // === impl Template ===
@@ -84,8 +87,7 @@ impl Template {
         let inner = text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text);
         let inner = inner.strip_prefix('.').unwrap_or(inner);
         if inner.is_empty() || inner.contains(['{', '}']) {
-            let reason = "it must be one path such as .metadata.name".to_owned();
-            return Err(Error::Parse { template: text.to_owned(), reason });
+            return Err(Error::Parse { template: text.to_owned(), reason: SyntaxError::NotOnePath });
         }
         let dot = if inner.starts_with('[') { "" } else { "." };
         Self::parse(&format!("{{{dot}{inner}}}"))

@@ -142,7 +142,7 @@ pub fn sort(rows: &mut [Row], path: &Template) -> Result<(), jsonpath::Error> {
         keyed.push((key, at));
     }
     if !found_any {
-        return Err(jsonpath::Error::Eval("couldn't find any field with that path".to_owned()));
+        return Err(jsonpath::Error::Eval(jsonpath::EvalError::NotFound));
     }
     keyed.sort_by(|(left, _), (right, _)| compare(left.as_ref(), right.as_ref()));
     let mut order: Vec<usize> = vec![0; rows.len()];

@@ -55,7 +55,7 @@ pub async fn run(arguments: &WaitArgs) -> Result<()> {
     let condition = parse(&arguments.condition)?;
     let timeout = match arguments.timeout.starts_with('-') {
         true => ONE_WEEK,
-        false => parse_duration(&arguments.timeout).map_err(Error::Message)?,
+        false => parse_duration(&arguments.timeout).map_err(|error| Error::Message(error.to_string()))?,
     };
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     let targets =

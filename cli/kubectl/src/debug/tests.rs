@@ -65,7 +65,10 @@ fn custom_profile_is_merged_and_cannot_change_the_image() {
         json!({"runAsUser": 0, "capabilities": {"add": ["SYS_PTRACE"]}})
     );
     std::fs::write(path, "image: other").unwrap();
-    assert_eq!(read_custom_profile(path).unwrap_err(), "image is not modifiable via custom profile");
+    assert_eq!(
+        read_custom_profile(path).unwrap_err().to_string(),
+        "image is not modifiable via custom profile"
+    );
 }
 
 #[test]

@@ -9,7 +9,20 @@ use super::{Comparison, Operand, PathSegment, TemplateNode, text_of};
 /// Maximum number of values that a path may find.
 const MAX_VALUES: usize = 1_000_000;
 
-pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) -> Result<(), String> {
+/// Why a template cannot be applied to a value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EvalError {
+    #[error("the path finds too many values")]
+    TooManyValues,
+    #[error("array index out of bounds: index {index}, length {length}")]
+    OutOfBounds { index: i64, length: usize },
+    #[error("can only compare one element at a time")]
+    SeveralOperands,
+    #[error("couldn't find any field with that path")]
+    NotFound,
+}
+
+pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) -> Result<(), EvalError> {
     for node in nodes {
         match node {
             TemplateNode::Text(text) => out.push_str(text),
@@ -31,14 +44,14 @@ pub(super) fn render(nodes: &[TemplateNode], value: &Value, out: &mut String) ->
     Ok(())
 }
 
-pub(super) fn walk<'a>(steps: &[PathSegment], start: Vec<&'a Value>) -> Result<Vec<&'a Value>, String> {
+pub(super) fn walk<'a>(steps: &[PathSegment], start: Vec<&'a Value>) -> Result<Vec<&'a Value>, EvalError> {
     let mut values = start;
     for step in steps {
         let mut next = Vec::new();
         for value in values {
             apply(step, value, &mut next)?;
             if next.len() > MAX_VALUES {
-                return Err("the path finds too many values".to_owned());
+                return Err(EvalError::TooManyValues);
             }
         }
         values = next;
@@ -46,7 +59,7 @@ pub(super) fn walk<'a>(steps: &[PathSegment], start: Vec<&'a Value>) -> Result<V
     Ok(values)
 }
 
-fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) -> Result<(), String> {
+fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) -> Result<(), EvalError> {
     match step {
         PathSegment::Field(name) => next.extend(value.get(name)),
         PathSegment::Wildcard => children(value, next),
@@ -56,9 +69,7 @@ fn apply<'a>(step: &PathSegment, value: &'a Value, next: &mut Vec<&'a Value>) ->
             let position = from_start(*index, items.len());
             let found = usize::try_from(position).ok().and_then(|at| items.get(at));
             let length = items.len();
-            next.push(
-                found.ok_or_else(|| format!("array index out of bounds: index {index}, length {length}"))?,
-            );
+            next.push(found.ok_or(EvalError::OutOfBounds { index: *index, length })?);
         }
         PathSegment::Slice(from, to, step) => {
             let Value::Array(items) = value else { return Ok(()) };
@@ -109,7 +120,11 @@ fn descend<'a>(value: &'a Value, next: &mut Vec<&'a Value>) {
     }
 }
 
-fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, item: &Value) -> Result<bool, String> {
+fn matches(
+    left: &Operand,
+    comparison: Option<&(Comparison, Operand)>,
+    item: &Value,
+) -> Result<bool, EvalError> {
     let left = operand(left, item)?;
     let Some((comparison, right)) = comparison else { return Ok(left.is_some()) };
     let right = operand(right, item)?;
@@ -125,7 +140,7 @@ fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, item: &Va
     })
 }
 
-fn operand<'a>(operand: &'a Operand, item: &'a Value) -> Result<Option<&'a Value>, String> {
+fn operand<'a>(operand: &'a Operand, item: &'a Value) -> Result<Option<&'a Value>, EvalError> {
     match operand {
         Operand::Literal(value) => Ok(Some(value)),
         Operand::Path(steps) => {
@@ -133,7 +148,7 @@ fn operand<'a>(operand: &'a Operand, item: &'a Value) -> Result<Option<&'a Value
             match found.as_slice() {
                 [] => Ok(None),
                 [one] => Ok(Some(*one)),
-                _ => Err("can only compare one element at a time".to_owned()),
+                _ => Err(EvalError::SeveralOperands),
             }
         }
     }

@@ -4,7 +4,42 @@ use serde_json::Value;
 
 use super::{Comparison, Operand, PathSegment, TemplateNode};
 
-type Parsed<T> = Result<T, String>;
+type Parsed<T> = Result<T, SyntaxError>;
+
+/// What is wrong with the text of a template.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SyntaxError {
+    #[error("unclosed action")]
+    UnclosedAction,
+    #[error("not in range, nothing to end")]
+    EndWithoutRange,
+    #[error("too many nested ranges")]
+    NestedRanges,
+    #[error("unclosed range: {{end}} is missing")]
+    UnclosedRange,
+    #[error("a field name is missing")]
+    MissingField,
+    #[error("unterminated quoted string")]
+    UnterminatedString,
+    #[error("unterminated array")]
+    UnterminatedArray,
+    #[error("too many nested filters")]
+    NestedFilters,
+    #[error("unterminated filter")]
+    UnterminatedFilter,
+    #[error("step must be > 0")]
+    Step,
+    #[error("unrecognized text in action: {0:?}")]
+    Text(String),
+    #[error("unrecognized character in action: U+{code:04X} '{0}'", code = u32::from(*.0))]
+    Character(char),
+    #[error("unrecognized identifier {0:?}")]
+    Identifier(String),
+    #[error("invalid array index {0}")]
+    Index(String),
+    #[error("it must be one path such as .metadata.name")]
+    NotOnePath,
+}
 
 /// Maximum nesting of ranges and filters, because the parser is recursive.
 const MAX_DEPTH: usize = 32;
@@ -23,18 +58,18 @@ pub(super) fn template(text: &str) -> Parsed<Vec<TemplateNode>> {
         if !before.is_empty() {
             nodes.push(TemplateNode::Text(before.to_owned()));
         }
-        let end = action_end(action).ok_or("unclosed action")?;
+        let end = action_end(action).ok_or(SyntaxError::UnclosedAction)?;
         let inside = action.get(1..end).unwrap_or_default();
         rest = action.get(end + 1..).unwrap_or_default();
         match inside.trim() {
             "end" => {
-                let (steps, outer) = open.pop().ok_or("not in range, nothing to end")?;
+                let (steps, outer) = open.pop().ok_or(SyntaxError::EndWithoutRange)?;
                 let body = std::mem::replace(&mut nodes, outer);
                 nodes.push(TemplateNode::Range(steps, body));
             }
             word if word == "range" || word.starts_with("range ") => {
                 if open.len() >= MAX_DEPTH {
-                    return Err("too many nested ranges".to_owned());
+                    return Err(SyntaxError::NestedRanges);
                 }
                 let mut cursor = Cursor::new(word.get(5..).unwrap_or_default(), 0);
                 let steps = cursor.path()?;
@@ -44,7 +79,7 @@ pub(super) fn template(text: &str) -> Parsed<Vec<TemplateNode>> {
             _ => nodes.append(&mut action_nodes(inside)?),
         }
     }
-    if open.is_empty() { Ok(nodes) } else { Err("unclosed range: {end} is missing".to_owned()) }
+    if open.is_empty() { Ok(nodes) } else { Err(SyntaxError::UnclosedRange) }
 }
 
 /// Returns the position of the brace that closes the action at the start of `text`. Ignores braces in quotes.
@@ -111,11 +146,7 @@ impl<'a> Cursor<'a> {
 
     fn expect_end(&mut self) -> Parsed<()> {
         self.skip_blanks();
-        if self.rest.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("unrecognized text in action: {:?}", self.rest))
-        }
+        if self.rest.is_empty() { Ok(()) } else { Err(SyntaxError::Text(self.rest.to_owned())) }
     }
 
     /// Parses a path up to a blank or an operator.
@@ -143,9 +174,7 @@ impl<'a> Cursor<'a> {
             }
         }
         match self.peek() {
-            Some(c) if steps.is_empty() && !rooted && !terminates(c) => {
-                Err(format!("unrecognized character in action: U+{:04X} '{c}'", c as u32))
-            }
+            Some(c) if steps.is_empty() && !rooted && !terminates(c) => Err(SyntaxError::Character(c)),
             _ => Ok(steps),
         }
     }
@@ -166,14 +195,14 @@ impl<'a> Cursor<'a> {
         }
         self.rest = self.rest.get(end..).unwrap_or_default();
         match &*name {
-            "" => Err("a field name is missing".to_owned()),
+            "" => Err(SyntaxError::MissingField),
             "*" => Ok(PathSegment::Wildcard),
             _ => Ok(PathSegment::Field(name)),
         }
     }
 
     fn quoted(&mut self) -> Parsed<String> {
-        let quote = self.peek().ok_or("unterminated quoted string")?;
+        let quote = self.peek().ok_or(SyntaxError::UnterminatedString)?;
         let mut text = String::new();
         let mut rest = self.rest.char_indices().skip(1);
         while let Some((at, c)) = rest.next() {
@@ -192,14 +221,14 @@ impl<'a> Cursor<'a> {
                 c => text.push(c),
             }
         }
-        Err("unterminated quoted string".to_owned())
+        Err(SyntaxError::UnterminatedString)
     }
 
     fn bracket(&mut self) -> Parsed<PathSegment> {
         if self.rest.starts_with("[?(") {
             return self.filter();
         }
-        let end = bracket_end(self.rest).ok_or("unterminated array")?;
+        let end = bracket_end(self.rest).ok_or(SyntaxError::UnterminatedArray)?;
         let inside = self.rest.get(1..end).unwrap_or_default();
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
         let parts = split_commas(inside);
@@ -215,11 +244,11 @@ impl<'a> Cursor<'a> {
 
     fn filter(&mut self) -> Parsed<PathSegment> {
         if self.depth >= MAX_DEPTH {
-            return Err("too many nested filters".to_owned());
+            return Err(SyntaxError::NestedFilters);
         }
-        let end = bracket_end(self.rest).ok_or("unterminated filter")?;
+        let end = bracket_end(self.rest).ok_or(SyntaxError::UnterminatedFilter)?;
         let inside = self.rest.get(3..end).unwrap_or_default();
-        let inside = inside.trim_end().strip_suffix(')').ok_or("unterminated filter")?;
+        let inside = inside.trim_end().strip_suffix(')').ok_or(SyntaxError::UnterminatedFilter)?;
         self.rest = self.rest.get(end + 1..).unwrap_or_default();
         let mut cursor = Cursor::new(inside, self.depth + 1);
         let left = cursor.operand()?;
@@ -254,7 +283,7 @@ impl<'a> Cursor<'a> {
                 let (word, rest) = self.rest.split_at(end);
                 self.rest = rest;
                 let literal: Option<Value> = serde_json::from_str(word).ok();
-                literal.map(Operand::Literal).ok_or_else(|| format!("unrecognized identifier {word:?}"))
+                literal.map(Operand::Literal).ok_or_else(|| SyntaxError::Identifier(word.to_owned()))
             }
         }
     }
@@ -307,7 +336,7 @@ fn split_commas(text: &str) -> Vec<&str> {
 /// Parses one part of `[…]`: an index, a slice, a quoted field name or `*`.
 fn subscript(text: &str, depth: usize) -> Parsed<PathSegment> {
     let text = text.trim();
-    let invalid = || format!("invalid array index {text}");
+    let invalid = || SyntaxError::Index(text.to_owned());
     if text == "*" {
         return Ok(PathSegment::Wildcard);
     }
@@ -327,7 +356,7 @@ fn subscript(text: &str, depth: usize) -> Parsed<PathSegment> {
         [from, to] => Ok(PathSegment::Slice(number(from)?, number(to)?, 1)),
         [from, to, step] => match number(step)?.unwrap_or(1) {
             step if step > 0 => Ok(PathSegment::Slice(number(from)?, number(to)?, step)),
-            _ => Err("step must be > 0".to_owned()),
+            _ => Err(SyntaxError::Step),
         },
         _ => Err(invalid()),
     }
