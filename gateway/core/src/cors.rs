@@ -6,6 +6,7 @@ use http::request::Parts;
 
 use crate::message::remove_matching;
 use crate::model::Cors;
+use crate::route_error::RouteError;
 
 /// Compiled [`Cors`].
 #[derive(Debug)]
@@ -19,12 +20,12 @@ pub(crate) struct CorsPolicy {
 }
 
 impl CorsPolicy {
-    /// Compiles a policy. The error says what is invalid.
-    pub(crate) fn new(cors: &Cors) -> Result<CorsPolicy, String> {
+    /// Compiles a policy.
+    pub(crate) fn new(cors: &Cors) -> Result<CorsPolicy, RouteError> {
         let list = |items: &[String]| {
             let text = if items.iter().any(|item| item == "*") { "*".to_owned() } else { items.join(", ") };
-            let value = HeaderValue::try_from(&text).map_err(|_| format!("invalid CORS list {text:?}"))?;
-            Ok::<_, String>(Some(value).filter(|value| !value.is_empty()))
+            let value = HeaderValue::try_from(&text).map_err(|_| RouteError::CorsList(text.to_owned()))?;
+            Ok::<_, RouteError>(Some(value).filter(|value| !value.is_empty()))
         };
         Ok(CorsPolicy {
             origins: cors.allow_origins.iter().map(|origin| origin.to_ascii_lowercase()).collect(),

@@ -8,6 +8,7 @@ use http::{Response, StatusCode, Uri};
 use crate::cors::CorsPolicy;
 use crate::message::{Failure, empty_response, is_hop_by_hop, with_path};
 use crate::model::{self, HeaderModifier, Mirror, PathModifier, Redirect};
+use crate::route_error::RouteError;
 
 /// Compiled [`model::Filter`].
 #[derive(Debug)]
@@ -57,8 +58,8 @@ enum ResponseChange<'a> {
 // === impl Filter ===
 
 impl Filter {
-    /// Compiles a filter. The error says what is invalid.
-    pub(crate) fn new(filter: &model::Filter) -> Result<Filter, String> {
+    /// Compiles a filter.
+    pub(crate) fn new(filter: &model::Filter) -> Result<Filter, RouteError> {
         Ok(match filter {
             model::Filter::RequestHeaders(changes) => Filter::RequestHeaders(HeaderChanges::new(changes)?),
             model::Filter::ResponseHeaders(changes) => Filter::ResponseHeaders(HeaderChanges::new(changes)?),
@@ -73,18 +74,18 @@ impl Filter {
     }
 }
 
-fn header_value(text: &str) -> Result<HeaderValue, String> {
-    text.parse().map_err(|_| format!("invalid header value {text:?}"))
+fn header_value(text: &str) -> Result<HeaderValue, RouteError> {
+    text.parse().map_err(|_| RouteError::HeaderValue(text.to_owned()))
 }
 
 // === impl HeaderChanges ===
 
 impl HeaderChanges {
     /// Omits changes of the headers that delimit messages: with them, a route could make one message look like two.
-    fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, String> {
+    fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, RouteError> {
         let name = |text: &String| {
-            let name: HeaderName = text.parse().map_err(|_| format!("invalid header name {text:?}"))?;
-            Ok::<_, String>(
+            let name: HeaderName = text.parse().map_err(|_| RouteError::HeaderName(text.to_owned()))?;
+            Ok::<_, RouteError>(
                 Some(name).filter(|name| name != header::CONTENT_LENGTH && !is_hop_by_hop(name.as_str())),
             )
         };
@@ -93,7 +94,7 @@ impl HeaderChanges {
             for (key, value) in pairs {
                 headers.extend(name(key)?.zip(Some(header_value(value)?)));
             }
-            Ok::<_, String>(headers)
+            Ok::<_, RouteError>(headers)
         };
         let remove =
             modifier.remove.iter().filter_map(|key| name(key).transpose()).collect::<Result<_, _>>()?;

@@ -16,5 +16,6 @@ mod path;
 pub mod plan;
 pub mod proxy_protocol;
 pub mod retry;
+pub mod route_error;
 pub mod router;
 pub mod watchdog;

@@ -7,6 +7,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use crate::message::join_values;
 use crate::model::{Match, PathMatch, ValueMatch};
 use crate::path;
+use crate::route_error::RouteError;
 
 /// Maximum size of a compiled regular expression, and of its cache in each thread, in bytes.
 const REGEX_SIZE_LIMIT: usize = 256 << 10;
@@ -40,8 +41,8 @@ impl Match {
     /// Checks that the gateway can use the match.
     ///
     /// # Errors
-    /// The message that says what is invalid.
-    pub fn validate(&self) -> Result<(), String> {
+    /// The first value that is invalid.
+    pub fn validate(&self) -> Result<(), RouteError> {
         Matcher::new(self).map(drop)
     }
 }
@@ -49,8 +50,8 @@ impl Match {
 // === impl Matcher ===
 
 impl Matcher {
-    /// Compiles a match. The error says what is invalid.
-    pub(crate) fn new(conditions: &Match) -> Result<Matcher, String> {
+    /// Compiles a match.
+    pub(crate) fn new(conditions: &Match) -> Result<Matcher, RouteError> {
         let normal = |text: &String| path::normalize(text).map_or_else(|| text.clone(), String::from);
         let path = match &conditions.path {
             PathMatch::Exact(path) => PathMatcher::Whole(ValueMatcher::Exact(normal(path))),
@@ -58,11 +59,11 @@ impl Matcher {
             PathMatch::Prefix(path) => PathMatcher::Prefix(normal(path).trim_end_matches('/').to_owned()),
             PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),
         };
-        let method = |name: &String| name.parse().map_err(|_| format!("invalid method {name:?}"));
+        let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.to_owned()));
         let method = conditions.method.as_ref().map(method).transpose()?;
         let mut matcher = Matcher { path, method, headers: Vec::new(), query: Vec::new() };
         for (name, value) in &conditions.headers {
-            let name = name.parse().map_err(|_| format!("invalid header name {name:?}"))?;
+            let name = name.parse().map_err(|_| RouteError::HeaderName(name.to_owned()))?;
             matcher.headers.push((name, ValueMatcher::new(value)?));
         }
         for (name, value) in &conditions.query {
@@ -119,19 +120,18 @@ impl Matcher {
 // === impl ValueMatcher ===
 
 impl ValueMatcher {
-    fn new(value: &ValueMatch) -> Result<ValueMatcher, String> {
+    fn new(value: &ValueMatch) -> Result<ValueMatcher, RouteError> {
         match value {
             ValueMatch::Exact(text) => Ok(ValueMatcher::Exact(text.clone())),
             ValueMatch::Regex(pattern) => ValueMatcher::regex(pattern),
         }
     }
 
-    fn regex(pattern: &str) -> Result<ValueMatcher, String> {
+    fn regex(pattern: &str) -> Result<ValueMatcher, RouteError> {
         // Paths are ASCII. With Unicode, a few `\w` would exceed the size limit.
         let mut builder = RegexBuilder::new(&format!("^(?:{pattern})$"));
         builder.unicode(false).size_limit(REGEX_SIZE_LIMIT).dfa_size_limit(REGEX_SIZE_LIMIT);
-        let regex =
-            builder.build().map_err(|_| format!("invalid or too large regular expression {pattern:?}"))?;
+        let regex = builder.build().map_err(|_| RouteError::Regex(pattern.to_owned()))?;
         Ok(ValueMatcher::Regex(regex))
     }
 

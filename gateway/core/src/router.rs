@@ -11,6 +11,7 @@ use crate::filter::Filter;
 use crate::hostname::HostnameMap;
 use crate::matcher::Matcher;
 use crate::model::{self, Match, Protocol, Retry, ServerTls, Timeouts};
+use crate::route_error::RouteError;
 
 /// All listeners of a configuration.
 #[derive(Debug, Default)]
@@ -181,7 +182,7 @@ impl Router {
     }
 
     /// Records the error of a result as a problem of `route`.
-    fn check<T>(&mut self, route: &model::Route, result: Result<T, String>) -> Option<T> {
+    fn check<T>(&mut self, route: &model::Route, result: Result<T, RouteError>) -> Option<T> {
         result.map_err(|error| self.problems.insert(format!("{}: {error}", route.name))).ok()
     }
 }

@@ -238,7 +238,7 @@ fn request_match(spec: &MatchSpec) -> Result<Match, String> {
         }
         None => {}
     }
-    result.validate()?;
+    result.validate().map_err(|error| error.to_string())?;
     Ok(result)
 }
 
