@@ -5,6 +5,7 @@ use std::sync::Arc;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::{AppliedBatch, RaftAction, RaftNode};
+use crate::codec::DecodeError;
 use crate::command::{self, Command, RaftRequest};
 use crate::corruption_check::HashCheckResult;
 use crate::event::KvEvent;
@@ -18,6 +19,28 @@ struct ApplyResult {
     outcomes: Vec<(u64, TxnOutcome)>,
     /// State hashes for the corruption check, to be proposed.
     reports: Vec<RaftRequest>,
+}
+
+/// Why a committed entry cannot be applied. The member stops.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApplyError {
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error(transparent)]
+    ConfChangeEncoding(#[from] protobuf::ProtobufError),
+    #[error(transparent)]
+    ConfChange(#[from] raft::Error),
+    #[error("joint consensus (ConfChangeV2) is not supported")]
+    JointConsensus,
+    #[error(
+        "data corruption: this member's state at log index {index} differs from the majority. Remove it from the \
+         cluster, delete its data directory and join again"
+    )]
+    Corrupt { index: u64 },
+    #[error(
+        "data corruption: members have different states at log index {index}, without a majority; restore a backup"
+    )]
+    NoMajority { index: u64 },
 }
 
 // === impl RaftNode ===
@@ -34,7 +57,7 @@ impl RaftNode {
                 EntryType::EntryNormal if entry.data.is_empty() => Ok(()),
                 EntryType::EntryNormal => self.apply_commands(&entry, &mut batch),
                 EntryType::EntryConfChange => self.apply_change(&entry),
-                EntryType::EntryConfChangeV2 => Err("joint consensus (ConfChangeV2) is not supported".into()),
+                EntryType::EntryConfChangeV2 => Err(ApplyError::JointConsensus),
             };
             if let Err(reason) = result {
                 self.fail(format!("cannot apply log entry {}: {reason}", entry.index));
@@ -59,8 +82,8 @@ impl RaftNode {
         }
     }
 
-    fn apply_commands(&mut self, entry: &Entry, batch: &mut ApplyResult) -> Result<(), String> {
-        let commands = command::decode(&entry.data).map_err(|error| error.to_string())?;
+    fn apply_commands(&mut self, entry: &Entry, batch: &mut ApplyResult) -> Result<(), ApplyError> {
+        let commands = command::decode(&entry.data)?;
         for command in &commands {
             // No outcomes: this command is a duplicate. Its clients got their response when it was applied first, or
             // never will.
@@ -77,7 +100,7 @@ impl RaftNode {
         command: &Command,
         index: u64,
         batch: &mut ApplyResult,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApplyError> {
         for request in &command.requests {
             match request {
                 RaftRequest::ComputeHash => {
@@ -88,16 +111,10 @@ impl RaftNode {
                     match self.state.corruption_checker().result(*check_index, &self.conf_state().voters) {
                         HashCheckResult::Pending | HashCheckResult::Consistent => {}
                         HashCheckResult::Corrupt => {
-                            return Err(format!(
-                                "data corruption: this member's state at log index {check_index} differs from \
-                                 the majority. Remove it from the cluster, delete its data directory and join again"
-                            ));
+                            return Err(ApplyError::Corrupt { index: *check_index });
                         }
                         HashCheckResult::NoMajority => {
-                            return Err(format!(
-                                "data corruption: members have different states at log index {check_index}, without a \
-                                 majority; restore a backup"
-                            ));
+                            return Err(ApplyError::NoMajority { index: *check_index });
                         }
                     }
                 }

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry};
 
+use super::apply::ApplyError;
 use super::{ConfChangeError, ConfChangeRequest, RaftAction, RaftNode};
 use crate::membership::{ConfChangeContext, Member};
 
@@ -207,17 +208,17 @@ impl RaftNode {
     }
 
     /// Applies a membership change. All members ignore it if it is not valid any more.
-    pub(super) fn apply_change(&mut self, entry: &Entry) -> Result<(), String> {
+    pub(super) fn apply_change(&mut self, entry: &Entry) -> Result<(), ApplyError> {
         let mut change = ConfChange::default();
-        change.merge_from_bytes(&entry.data).map_err(|error| error.to_string())?;
+        change.merge_from_bytes(&entry.data)?;
         let context = match change.context.is_empty() {
             true => ConfChangeContext::default(),
-            false => ConfChangeContext::decode(&change.context).map_err(|error| error.to_string())?,
+            false => ConfChangeContext::decode(&change.context)?,
         };
         let (id, kind) = (change.node_id, change.get_change_type());
         let is_valid = self.is_valid_change(kind, id, &context.member);
         if is_valid {
-            let conf_state = self.raft.apply_conf_change(&change).map_err(|error| error.to_string())?;
+            let conf_state = self.raft.apply_conf_change(&change)?;
             self.raft.mut_store().conf_state = conf_state;
             match kind {
                 ConfChangeType::AddLearnerNode => self.state.members.set(id, context.member),
