@@ -260,21 +260,40 @@ fn read(
     checked.collect()
 }
 
+/// How a converted object differs from what was requested.
+#[derive(Debug, thiserror::Error)]
+enum InvalidObject {
+    #[error("invalid groupVersion (expected {expected}, received {found})")]
+    Version { expected: String, found: String },
+    #[error("invalid kind (expected {expected}, received {found})")]
+    Kind { expected: String, found: String },
+    #[error("must have the same {word}: {expected} != {found}")]
+    Identity { word: &'static str, expected: String, found: String },
+    #[error("metadata.{field} must be a map of strings")]
+    NotStrings { field: &'static str },
+    #[error("converted item is not a JSON object")]
+    NotAnObject,
+}
+
 /// Checks a converted object against the original. Only labels and annotations may differ in the metadata.
-fn check_converted(mut object: Value, original: &Value, target_version: &str) -> Result<Value, String> {
+fn check_converted(
+    mut object: Value,
+    original: &Value,
+    target_version: &str,
+) -> Result<Value, InvalidObject> {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     if version != target_version {
-        return Err(format!("invalid groupVersion (expected {target_version}, received {version})"));
+        return Err(InvalidObject::Version { expected: target_version.into(), found: version.into() });
     }
     let text = |object: &Value, field: &str| object[field].as_str().unwrap_or_default().to_owned();
     let kinds = (text(original, "kind"), text(&object, "kind"));
     if kinds.0 != kinds.1 {
-        return Err(format!("invalid kind (expected {}, received {})", kinds.0, kinds.1));
+        return Err(InvalidObject::Kind { expected: kinds.0, found: kinds.1 });
     }
     for (field, word) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let (expected, found) = (meta(original, field), meta(&object, field));
         if expected != found {
-            return Err(format!("must have the same {word}: {expected} != {found}"));
+            return Err(InvalidObject::Identity { word, expected: expected.into(), found: found.into() });
         }
     }
     let mut metadata = original["metadata"].clone();
@@ -282,7 +301,7 @@ fn check_converted(mut object: Value, original: &Value, target_version: &str) ->
         let value = object["metadata"][field].clone();
         let texts = value.as_object().is_some_and(|map| map.values().all(Value::is_string));
         if !value.is_null() && !texts {
-            return Err(format!("metadata.{field} must be a map of strings"));
+            return Err(InvalidObject::NotStrings { field });
         }
         if let Value::Object(metadata) = &mut metadata {
             object::set_or_remove(metadata, field, value);
@@ -290,7 +309,7 @@ fn check_converted(mut object: Value, original: &Value, target_version: &str) ->
     }
     match &mut object {
         Value::Object(map) => map.insert("metadata".to_owned(), metadata),
-        _ => return Err("converted item is not a JSON object".to_owned()),
+        _ => return Err(InvalidObject::NotAnObject),
     };
     Ok(object)
 }
@@ -310,7 +329,7 @@ mod tests {
         change(&mut converted);
         let found =
             check_converted(converted, &object("v1", "w"), "example.com/v2").map(|it| it["metadata"].clone());
-        assert_eq!(found, expected.map_err(str::to_owned));
+        assert_eq!(found.map_err(|error| error.to_string()), expected.map_err(str::to_owned));
     }
 
     #[test]

@@ -29,6 +29,19 @@ pub(crate) struct ServiceRef<'a> {
     pub name: &'a str,
 }
 
+/// Why a Service cannot have the address that it requests.
+#[derive(Debug, thiserror::Error)]
+enum AddressError {
+    #[error("failed to allocate IP: not an IPv4 address")]
+    NotIpv4,
+    #[error(
+        "failed to allocate IP {address}: the provided IP is not in the valid range. The range of valid IPs is {range}"
+    )]
+    OutOfRange { address: Ipv4Addr, range: ipnet::Ipv4Net },
+    #[error("failed to allocate IP {address}: provided IP is already allocated")]
+    Allocated { address: Ipv4Addr },
+}
+
 // === impl ServiceRef ===
 
 impl<'a> ServiceRef<'a> {
@@ -224,7 +237,11 @@ impl ServiceAllocation<'_, '_> {
             text => match self.check_requested_address(text) {
                 Ok(address) => address,
                 Err(why) => {
-                    return self.errors.push(FieldError::invalid("spec.clusterIPs", json!([text]), why));
+                    return self.errors.push(FieldError::invalid(
+                        "spec.clusterIPs",
+                        json!([text]),
+                        why.to_string(),
+                    ));
                 }
             },
         };
@@ -242,18 +259,15 @@ impl ServiceAllocation<'_, '_> {
         set_ip_families(spec);
     }
 
-    fn check_requested_address(&self, text: &str) -> Result<String, String> {
+    fn check_requested_address(&self, text: &str) -> Result<String, AddressError> {
         let range = self.call.state.config.service_cidr;
-        let address: Ipv4Addr =
-            text.parse().map_err(|_| "failed to allocate IP: not an IPv4 address".to_owned())?;
+        let address: Ipv4Addr = text.parse().map_err(|_| AddressError::NotIpv4)?;
         if !range.contains(&address) {
-            return Err(format!(
-                "failed to allocate IP {text}: the provided IP is not in the valid range. The range of valid IPs is {range}"
-            ));
+            return Err(AddressError::OutOfRange { address, range });
         }
         match self.is_free(&storage_keys::service_ip(text)) {
             true => Ok(address.to_string()),
-            false => Err(format!("failed to allocate IP {text}: provided IP is already allocated")),
+            false => Err(AddressError::Allocated { address }),
         }
     }
 

@@ -18,7 +18,7 @@ use crate::http_response::IntoHttp as _;
 use crate::metrics::LongRunningGuard;
 use crate::response_body::ServerBody;
 use crate::server_state::ServerState;
-use crate::tunnel::{TunnelRegistry, TunnelSession};
+use crate::tunnel::{SessionOpenError, TunnelRegistry, TunnelSession};
 
 mod spdy;
 mod websocket_channels;
@@ -137,7 +137,7 @@ impl ForwardTransport {
 // === impl PodConnector ===
 
 impl PodConnector {
-    async fn dial(&self, port: u16) -> Result<TunnelSession, String> {
+    async fn dial(&self, port: u16) -> Result<TunnelSession, SessionOpenError> {
         let PodTarget { node, namespace, name, uid } = &*self.pod;
         let request = session_request::Request::PortForward(PortForward {
             namespace: namespace.clone(),
@@ -145,7 +145,7 @@ impl PodConnector {
             uid: uid.clone(),
             port: port.into(),
         });
-        self.tunnels.open(node, request).await.map_err(|error| self.failure(port, &error))
+        self.tunnels.open(node, request).await
     }
 
     /// Formats an error like the kubelet does.
@@ -164,7 +164,7 @@ impl PodConnector {
     ) {
         let session = match self.dial(port).await {
             Ok(session) => session,
-            Err(message) => return output.fail(&message).await,
+            Err(error) => return output.fail(&self.failure(port, &error)).await,
         };
         let (sender, mut receiver) = session.split();
         // Completes when the client's direction has ended. Returns `false` if the client has reset the connection.

@@ -4,18 +4,39 @@ use api::admission_policy::{CompiledPolicy, Mutation};
 use api::managed_fields;
 
 use super::dynamic::admission_request::RequestKind;
-use super::dynamic::evaluate::{CelBudget, CelInput};
+use super::dynamic::evaluate::{CelBudget, CelInput, ConditionErrors, ExpressionError};
 use super::dynamic::reinvocation::Mutator;
 use super::dynamic::versions::VersionedObjects;
 use super::dynamic::{Matcher, params};
 use super::plugin::prelude::*;
-use crate::cluster_state::admission_policies::{AdmissionPolicy, PolicyBinding};
+use crate::cluster_state::admission_policies::{AdmissionPolicy, InvalidExpression, PolicyBinding};
 
 pub const PLUGIN: Plugin = Plugin {
     handles: |admission| !admission.call.state.derived.policies().mutating.is_empty(),
     mutate,
     ..Plugin::NO_OP
 };
+
+/// Why a policy cannot change an object, in the wording of Kubernetes.
+#[derive(Debug, thiserror::Error)]
+enum MutationError {
+    #[error("failed to configure policy: {0}")]
+    Policy(#[from] InvalidExpression),
+    #[error("failed to configure binding: {0}")]
+    Binding(#[from] params::ParamsError),
+    #[error(transparent)]
+    Conditions(#[from] ConditionErrors),
+    #[error(transparent)]
+    Expression(#[from] ExpressionError),
+    #[error("result cannot be converted to JSON")]
+    NotJson,
+    #[error("error applying patch: {0}")]
+    Patch(#[from] api::patch::PatchError),
+    #[error("error applying patch: no corresponding type for {group}/{version}, Kind={kind}")]
+    NoType { group: String, version: String, kind: String },
+    #[error("error applying patch: name, namespace, uid, apiVersion and kind may not be changed")]
+    Identity,
+}
 
 fn mutate(admission: &mut Admission<'_>, object: &mut Value) -> PlanResult<()> {
     if object.is_null() {
@@ -53,10 +74,9 @@ fn apply(
     policy: &AdmissionPolicy,
     binding: &PolicyBinding,
     objects: VersionedObjects<'_>,
-) -> Result<Value, String> {
-    let compiled = policy.compiled().map_err(|error| format!("failed to configure policy: {error}"))?;
-    let parameters = params::collect(matcher.call, policy, binding)
-        .map_err(|error| format!("failed to configure binding: {error}"))?;
+) -> Result<Value, MutationError> {
+    let compiled = policy.compiled()?;
+    let parameters = params::collect(matcher.call, policy, binding)?;
     let request_kind = RequestKind::of(matcher.call, objects.resource);
     let mut input = CelInput::of_policy(matcher, objects);
     for params in &parameters {
@@ -71,7 +91,7 @@ fn apply_mutations(
     input: &mut CelInput<'_>,
     params: &Value,
     request_kind: RequestKind<'_>,
-) -> Result<(), String> {
+) -> Result<(), MutationError> {
     if !input.variables(compiled, params).all_hold(&compiled.conditions)? {
         return Ok(());
     }
@@ -79,7 +99,6 @@ fn apply_mutations(
     for mutation in &compiled.mutations {
         let patch = evaluate_patch(mutation, compiled, input, params, &mut budget)?;
         let object = input.object_mut();
-        let patch_error = |why: String| format!("error applying patch: {why}");
         match mutation.is_patch {
             true => {
                 let mut patched = object.clone();
@@ -87,25 +106,22 @@ fn apply_mutations(
                     Ok(()) => *object = patched,
                     // A `test` operation is a condition for the whole patch.
                     Err(api::patch::PatchError::TestFailed(_)) => {}
-                    Err(error) => return Err(patch_error(error.to_string())),
+                    Err(error) => return Err(error.into()),
                 }
             }
             false => {
                 let names = ["apiVersion", "kind", "metadata"].map(|field| object[field].clone());
-                let schema = request_kind.schema.ok_or_else(|| patch_error(no_type(&request_kind)))?;
+                let schema = request_kind.schema.ok_or_else(|| MutationError::NoType {
+                    group: request_kind.group.to_owned(),
+                    version: request_kind.version.to_owned(),
+                    kind: request_kind.kind.to_owned(),
+                })?;
                 *object = managed_fields::merge_only(request_kind.schemas, schema, object, &patch);
-                check_identity(&names, object).map_err(patch_error)?;
+                check_identity(&names, object)?;
             }
         }
     }
     Ok(())
-}
-
-fn no_type(request_kind: &RequestKind<'_>) -> String {
-    format!(
-        "no corresponding type for {}/{}, Kind={}",
-        request_kind.group, request_kind.version, request_kind.kind
-    )
 }
 
 fn evaluate_patch(
@@ -114,16 +130,16 @@ fn evaluate_patch(
     input: &CelInput<'_>,
     params: &Value,
     budget: &mut CelBudget,
-) -> Result<Value, String> {
+) -> Result<Value, MutationError> {
     let variables = input.variables(compiled, params);
     let value = variables.value(&mutation.expression.program, &mutation.expression.text, budget)?;
-    value.to_json().ok_or_else(|| "result cannot be converted to JSON".to_owned())
+    value.to_json().ok_or(MutationError::NotJson)
 }
 
 /// Checks that a policy has not changed the identity of an object.
-fn check_identity([version, kind, metadata]: &[Value; 3], object: &Value) -> Result<(), String> {
+fn check_identity([version, kind, metadata]: &[Value; 3], object: &Value) -> Result<(), MutationError> {
     let same = object["apiVersion"] == *version
         && object["kind"] == *kind
         && ["name", "namespace", "uid"].iter().all(|field| object["metadata"][*field] == metadata[*field]);
-    if same { Ok(()) } else { Err("name, namespace, uid, apiVersion and kind may not be changed".to_owned()) }
+    if same { Ok(()) } else { Err(MutationError::Identity) }
 }

@@ -38,18 +38,25 @@ fn class_of(admission: &Admission<'_>, pod: &Value) -> PlanResult<Value> {
     class.ok_or_else(|| admission.forbidden(pod, format!("pod rejected: RuntimeClass {name:?} not found")))
 }
 
+/// Label for which a pod and its class select different values.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {required}; pod.spec.nodeSelector[{key}] = {own}"
+)]
+struct SelectorConflict {
+    key: String,
+    required: String,
+    own: String,
+}
+
 /// Merges the node selector and the tolerations of a class into a pod.
-fn merge_scheduling(scheduling: &Value, pod: &mut Value) -> Result<(), String> {
+fn merge_scheduling(scheduling: &Value, pod: &mut Value) -> Result<(), SelectorConflict> {
     for (key, required) in scheduling["nodeSelector"].as_object().into_iter().flatten() {
         let selector = object::map_field_mut(object::object_field_mut(pod, "spec"), "nodeSelector");
         let own = selector.entry(key.clone()).or_insert_with(|| required.clone());
         if own != required {
             let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-            return Err(format!(
-                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
-                text(required),
-                text(own)
-            ));
+            return Err(SelectorConflict { key: key.clone(), required: text(required), own: text(own) });
         }
     }
     let tolerations = items(&scheduling["tolerations"]);

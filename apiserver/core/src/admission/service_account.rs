@@ -121,26 +121,45 @@ fn validate(admission: &mut Admission<'_>, pod: &Value) -> PlanResult<()> {
     result.map_err(|why| admission.forbidden(pod, why))
 }
 
-fn check_mirror_pod(pod: &Value, account: &str) -> Result<(), &'static str> {
+/// Reference that a pod may not have.
+#[derive(Debug, thiserror::Error)]
+enum ForbiddenReference {
+    #[error("a mirror pod may not reference service accounts")]
+    MirrorAccount,
+    #[error("a mirror pod may not reference secrets")]
+    MirrorSecret,
+    #[error("a mirror pod may not use ServiceAccountToken volume projections")]
+    MirrorToken,
+    #[error(
+        "imagePullSecrets[{index}].name={secret} is not allowed because service account {account} does not reference that imagePullSecret"
+    )]
+    PullSecret { index: usize, secret: String, account: String },
+    #[error(
+        "{usage} secret.secretName={secret} is not allowed because service account {account} does not reference that secret"
+    )]
+    Secret { usage: String, secret: String, account: String },
+}
+
+fn check_mirror_pod(pod: &Value, account: &str) -> Result<(), ForbiddenReference> {
     if !account.is_empty() {
-        return Err("a mirror pod may not reference service accounts");
+        return Err(ForbiddenReference::MirrorAccount);
     }
     if pod_references::references(pod)
         .iter()
         .any(|reference| reference.resource == kinds::SECRET.names.plural)
     {
-        return Err("a mirror pod may not reference secrets");
+        return Err(ForbiddenReference::MirrorSecret);
     }
     let mut sources =
         items(&pod["spec"]["volumes"]).iter().flat_map(|volume| items(&volume["projected"]["sources"]));
     match sources.any(|source| source["serviceAccountToken"].is_object()) {
-        true => Err("a mirror pod may not use ServiceAccountToken volume projections"),
+        true => Err(ForbiddenReference::MirrorToken),
         false => Ok(()),
     }
 }
 
 /// Checks that a pod uses only Secrets that its service account lists.
-fn check_secrets(account: &Value, spec: &Value) -> Result<(), String> {
+fn check_secrets(account: &Value, spec: &Value) -> Result<(), ForbiddenReference> {
     for volume in items(&spec["volumes"]) {
         check_mountable(account, &volume["secret"]["secretName"], "volume with")?;
     }
@@ -148,17 +167,21 @@ fn check_secrets(account: &Value, spec: &Value) -> Result<(), String> {
     check_environment(account, &spec["containers"], "container")?;
     for (index, secret) in items(&spec["imagePullSecrets"]).iter().enumerate() {
         if !items(&account["imagePullSecrets"]).contains(secret) {
-            return Err(format!(
-                "imagePullSecrets[{index}].name={} is not allowed because service account {} does not reference that imagePullSecret",
-                secret["name"],
-                meta(account, "name")
-            ));
+            return Err(ForbiddenReference::PullSecret {
+                index,
+                secret: secret["name"].to_string(),
+                account: meta(account, "name").into(),
+            });
         }
     }
     Ok(())
 }
 
-fn check_environment(account: &Value, containers: &Value, container_type: &str) -> Result<(), String> {
+fn check_environment(
+    account: &Value,
+    containers: &Value,
+    container_type: &str,
+) -> Result<(), ForbiddenReference> {
     for container in items(containers) {
         let name = container["name"].as_str().unwrap_or_default();
         for variable in items(&container["env"]) {
@@ -175,12 +198,13 @@ fn check_environment(account: &Value, containers: &Value, container_type: &str) 
 }
 
 /// Checks that the account lists a Secret. `secret` is its name, or null if `usage` refers to none.
-fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), String> {
+fn check_mountable(account: &Value, secret: &Value, usage: &str) -> Result<(), ForbiddenReference> {
     if secret.is_null() || items(&account["secrets"]).iter().any(|listed| listed["name"] == *secret) {
         return Ok(());
     }
-    Err(format!(
-        "{usage} secret.secretName={secret} is not allowed because service account {} does not reference that secret",
-        meta(account, "name")
-    ))
+    Err(ForbiddenReference::Secret {
+        usage: usage.into(),
+        secret: secret.to_string(),
+        account: meta(account, "name").into(),
+    })
 }

@@ -109,7 +109,7 @@ fn denials(
                 found.extend(errors.into_iter().flat_map(configuration_error));
             }
             Ok(false) => {}
-            Err(why) => found.extend(failure(policy, why)),
+            Err(why) => found.extend(failure(policy, why.to_string())),
         }
     }
     found
@@ -137,7 +137,9 @@ fn evaluate(
                 index,
                 is_configuration: false,
             }),
-            Err(why) => denials.extend(failure(policy, why).map(|denial| Denial { index, ..denial })),
+            Err(why) => {
+                denials.extend(failure(policy, why.to_string()).map(|denial| Denial { index, ..denial }))
+            }
         }
     }
     denials
@@ -183,7 +185,7 @@ fn annotate(
                 annotation.text,
                 other.kind()
             )),
-            Err(why) => errors.push(why),
+            Err(why) => errors.push(why.to_string()),
         }
     }
     errors

@@ -85,6 +85,21 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
+/// What is wrong with a rule of a policy.
+#[derive(Debug, thiserror::Error)]
+enum RuleError {
+    #[error("level: must be one of None, Metadata, Request, RequestResponse")]
+    Level,
+    #[error("nonResourceURLs: cannot be combined with resources or namespaces")]
+    UrlsAndResources,
+    #[error("nonResourceURLs: {url:?} must begin with /, and only end with *")]
+    Url { url: String },
+    #[error("resources: {group:?} is not the name of an API group")]
+    Group { group: String },
+    #[error("resources: resourceNames requires at least one resource")]
+    NamesWithoutResource,
+}
+
 // === impl AuditPolicy ===
 
 impl AuditPolicy {
@@ -141,24 +156,24 @@ fn remove_nulls(value: &mut Value) {
 // === impl Rule ===
 
 impl Rule {
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), RuleError> {
         if self.level.is_none() {
-            return Err("level: must be one of None, Metadata, Request, RequestResponse".to_owned());
+            return Err(RuleError::Level);
         }
         if self.is_for_resources() && !self.non_resource_urls.is_empty() {
-            return Err("nonResourceURLs: cannot be combined with resources or namespaces".to_owned());
+            return Err(RuleError::UrlsAndResources);
         }
         for url in self.non_resource_urls.iter().filter(|url| *url != "*") {
             if !url.starts_with('/') || url.strip_suffix('*').unwrap_or(url).contains('*') {
-                return Err(format!("nonResourceURLs: {url:?} must begin with /, and only end with *"));
+                return Err(RuleError::Url { url: url.clone() });
             }
         }
         for GroupResources { group, resources, resource_names } in &self.resources {
             if !matches!(group.as_str(), "" | "*") && !api::names::is_dns1123_subdomain(group) {
-                return Err(format!("resources: {group:?} is not the name of an API group"));
+                return Err(RuleError::Group { group: group.clone() });
             }
             if resources.is_empty() && !resource_names.is_empty() {
-                return Err("resources: resourceNames requires at least one resource".to_owned());
+                return Err(RuleError::NamesWithoutResource);
             }
         }
         Ok(())

@@ -39,7 +39,7 @@ pub(crate) struct AdmissionPolicy {
     pub ignore_failures: bool,
     /// `reinvocationPolicy: IfNeeded`: evaluated again if the object changes afterwards.
     pub reinvoke: bool,
-    compiled: OnceLock<Result<CompiledPolicy, String>>,
+    compiled: OnceLock<Result<CompiledPolicy, InvalidExpression>>,
 }
 
 /// A parsed binding.
@@ -49,6 +49,14 @@ pub(crate) struct PolicyBinding {
     pub policy: String,
     pub spec: Value,
     pub constraints: MatchConstraints,
+}
+
+/// First expression of a policy that does not compile.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{path}: {detail}")]
+pub struct InvalidExpression {
+    path: String,
+    detail: String,
 }
 
 // === impl AdmissionPolicies ===
@@ -128,12 +136,14 @@ impl AdmissionPolicy {
 
     /// Returns the compiled expressions, or an error if one is invalid: a server of another version may have accepted
     /// the policy.
-    pub fn compiled(&self) -> Result<&CompiledPolicy, String> {
+    pub fn compiled(&self) -> Result<&CompiledPolicy, InvalidExpression> {
         let compile = || {
             let (compiled, errors) = admission_policy::compile(&self.spec, &PolicyTypes::default());
             match errors.first() {
                 None => Ok(compiled),
-                Some(error) => Err(format!("{}: {}", error.path, error.detail)),
+                Some(error) => {
+                    Err(InvalidExpression { path: error.path.clone(), detail: error.detail.clone() })
+                }
             }
         };
         self.compiled.get_or_init(compile).as_ref().map_err(Clone::clone)

@@ -1,6 +1,7 @@
 //! Evaluation of policy expressions, and their variables.
 
 use std::cell::RefCell;
+use std::fmt;
 
 use api::admission_policy::{CompiledExpression, CompiledPolicy, variable_index};
 use api::cel::{
@@ -17,8 +18,19 @@ use crate::user::User;
 
 /// Cost budget of all `matchConditions` of a policy.
 const CONDITIONS_BUDGET: u64 = RUNTIME_COST_BUDGET / 4;
-const OUT_OF_BUDGET: &str =
-    "validation failed due to running out of cost budget, no further validation rules will be run";
+
+/// Why an expression has no value, in the wording of Kubernetes.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::admission) enum ExpressionError {
+    #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
+    OutOfBudget,
+    #[error("expression '{text}' resulted in error: {error}")]
+    Failed { text: String, error: EvalError },
+}
+
+/// Errors of `matchConditions`, at least one.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::admission) struct ConditionErrors(Vec<ExpressionError>);
 
 /// Input of a policy's expressions: the request in the version that the policy matches, and related data.
 pub(in crate::admission) struct CelInput<'a> {
@@ -133,19 +145,24 @@ impl<'a> Activation<'a> for CelVariables<'a> {
 }
 
 impl<'a> CelVariables<'a> {
-    /// Evaluates an expression. Errors have the wording of Kubernetes.
-    pub fn value(&self, program: &Program, text: &str, budget: &mut CelBudget) -> Result<Cel<'a>, String> {
+    /// Evaluates an expression.
+    pub fn value(
+        &self,
+        program: &Program,
+        text: &str,
+        budget: &mut CelBudget,
+    ) -> Result<Cel<'a>, ExpressionError> {
         let (result, spent) = program.evaluate(self, PER_CALL_LIMIT);
         if spent > budget.left {
             budget.left = 0;
-            return Err(OUT_OF_BUDGET.to_owned());
+            return Err(ExpressionError::OutOfBudget);
         }
         budget.left -= spent;
-        result.map_err(|error| format!("expression '{text}' resulted in error: {error}"))
+        result.map_err(|error| ExpressionError::Failed { text: text.to_owned(), error })
     }
 
     /// Whether all conditions are true. If one is false, errors of the others do not matter.
-    pub fn all_hold(&self, conditions: &[CompiledExpression]) -> Result<bool, String> {
+    pub fn all_hold(&self, conditions: &[CompiledExpression]) -> Result<bool, ConditionErrors> {
         let mut budget = CelBudget { left: CONDITIONS_BUDGET };
         let mut errors = Vec::new();
         for condition in conditions {
@@ -155,10 +172,19 @@ impl<'a> CelVariables<'a> {
                 Err(error) => errors.push(error),
             }
         }
-        match errors.as_slice() {
-            [] => Ok(true),
-            [one] => Err(one.clone()),
-            several => Err(format!("[{}]", several.join(", "))),
+        if errors.is_empty() { Ok(true) } else { Err(ConditionErrors(errors)) }
+    }
+}
+
+// === impl ConditionErrors ===
+
+impl fmt::Display for ConditionErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.as_slice() {
+            [one] => one.fmt(f),
+            several => {
+                write!(f, "[{}]", several.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+            }
         }
     }
 }

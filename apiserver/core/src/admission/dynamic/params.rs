@@ -1,21 +1,34 @@
 //! Parameters of a policy: the objects that its bindings refer to.
 
-use api::selector::LabelSelector;
+use api::selector::{LabelSelector, SelectorError};
 use serde_json::Value;
 
 use crate::cluster_state::admission_policies::{AdmissionPolicy, PolicyBinding};
 use crate::request_context::RequestContext;
 use crate::{object, storage_keys};
 
+/// Why a binding has no usable parameters, in the wording of Kubernetes.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ParamsError {
+    #[error("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'")]
+    UnknownKind { api_version: String, kind: String },
+    #[error("paramRef.namespace must not be provided for a cluster-scoped `paramKind`")]
+    UnexpectedNamespace,
+    #[error("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources")]
+    MissingNamespace,
+    #[error("invalid paramRef.selector: {0}")]
+    Selector(SelectorError),
+    #[error("no params found for policy binding with `Deny` parameterNotFoundAction")]
+    NotFound,
+}
+
 /// Returns the parameters for which a policy is evaluated, one after the other. A null entry stands for no
 /// parameters: the policy has no `paramKind`, or the binding has no `paramRef`.
-///
-/// Errors have the wording of Kubernetes.
 pub(crate) fn collect(
     call: &RequestContext<'_>,
     policy: &AdmissionPolicy,
     binding: &PolicyBinding,
-) -> Result<Vec<Value>, String> {
+) -> Result<Vec<Value>, ParamsError> {
     let (kind, reference) = (&policy.spec["paramKind"], &binding.spec["paramRef"]);
     if kind.is_null() || reference.is_null() {
         return Ok(vec![Value::Null]);
@@ -26,7 +39,7 @@ pub(crate) fn collect(
     let mut resources = call.state.of_version(group, version);
     let unknown = || {
         let api_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
-        format!("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'")
+        ParamsError::UnknownKind { api_version, kind: kind.clone() }
     };
     let resource =
         resources.find(|resource| *resource.kind == *kind && resource.is_stored()).ok_or_else(unknown)?;
@@ -34,14 +47,12 @@ pub(crate) fn collect(
     match (resource.namespaced(), namespace.is_empty()) {
         (true, true) => namespace = call.namespace().to_owned(),
         (false, false) => {
-            return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".to_owned());
+            return Err(ParamsError::UnexpectedNamespace);
         }
         _ => {}
     }
     if resource.namespaced() && namespace.is_empty() {
-        return Err(
-            "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into()
-        );
+        return Err(ParamsError::MissingNamespace);
     }
     let group = resource.storage_group();
     let snapshot = call.state.snapshot;
@@ -51,8 +62,8 @@ pub(crate) fn collect(
             entry.and_then(|entry| object::parse(&entry.value)).into_iter().collect()
         }
         None => {
-            let selector = LabelSelector::from_object(&reference["selector"])
-                .map_err(|error| format!("invalid paramRef.selector: {error}"))?;
+            let selector =
+                LabelSelector::from_object(&reference["selector"]).map_err(ParamsError::Selector)?;
             let prefix = storage_keys::namespace_prefix(group, &resource.plural, &namespace);
             let entries = snapshot.prefix(prefix.as_bytes());
             let objects = entries.filter_map(|(_, entry)| object::parse(&entry.value));
@@ -60,7 +71,7 @@ pub(crate) fn collect(
         }
     };
     if found.is_empty() && reference["parameterNotFoundAction"] == "Deny" {
-        return Err("no params found for policy binding with `Deny` parameterNotFoundAction".to_owned());
+        return Err(ParamsError::NotFound);
     }
     Ok(found)
 }
