@@ -1,7 +1,7 @@
 //! HTTPS client for the servers of aggregated APIs. It presents the front proxy certificate, and reuses connections.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use apiserver_core::aggregator::{ForwardedRequest, ServiceBackend};
@@ -11,6 +11,7 @@ use http::{Method, Request, Response};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::sync::watch;
@@ -60,7 +61,7 @@ impl AggregatorClients {
         ForwardedRequest { api, route, .. }: &ForwardedRequest,
     ) -> Result<Client<WebhookConnector, ServerBody>, BodyError> {
         let now = SystemTime::now();
-        let mut pools = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.0.lock();
         pools.retain(|_, pool| now < pool.renew_at && matches!(pool.ca_changes.has_changed(), Ok(false)));
         if let Some(pool) =
             pools.get(&api.name).filter(|pool| pool.service == api.service && pool.route == *route)

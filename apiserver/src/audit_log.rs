@@ -3,11 +3,12 @@
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 
 use apiserver_core::audit::{AuditEvent, AuditPolicy, AuditStage};
 use http::HeaderValue;
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 mod log_file;
@@ -104,7 +105,7 @@ impl AuditLog {
 
 impl RequestAudit {
     pub(crate) fn event(&self) -> MutexGuard<'_, AuditEvent> {
-        self.event.lock().unwrap_or_else(PoisonError::into_inner)
+        self.event.lock()
     }
 
     /// Logs a stage, unless the policy omits it.

@@ -1,10 +1,11 @@
 //! Cache of converted custom resources, shared by all watches of the same version.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use apiserver_core::served_resource::ConvertedObjects;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 /// Maximum size of the cached objects per version of a resource.
 const MAX_CACHED_BYTES: usize = 4 * 1024 * 1024;
@@ -27,7 +28,7 @@ pub(crate) struct CachedVersion {
 impl ConversionCache {
     pub(crate) fn version(&self, path: (&str, &str, &str)) -> Arc<tokio::sync::Mutex<CachedVersion>> {
         let key = [path.0, path.1, path.2].join("/");
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default().clone()
+        self.versions.lock().entry(key).or_default().clone()
     }
 }
 

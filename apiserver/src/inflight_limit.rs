@@ -9,13 +9,14 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use apiserver_core::User;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::worker_pool::UserKey;
@@ -61,7 +62,7 @@ impl InflightLimiter {
         if user.groups.iter().any(|group| group == EXEMPT_GROUP) {
             return UserLimit(None);
         }
-        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.lock();
         if let Some(semaphore) = users.get(user.name.as_str()) {
             return UserLimit(Some(semaphore.clone()));
         }

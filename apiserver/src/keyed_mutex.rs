@@ -1,11 +1,9 @@
 //! Serializes writes to contended keys to avoid optimistic-concurrency retries.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// With this many keys, unused locks are removed before another is added.
@@ -21,7 +19,7 @@ impl KeyedMutex {
     /// Locks a key until the returned guard is dropped.
     pub(crate) async fn lock(&self, key: &Bytes) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locks = self.0.lock();
             if locks.len() >= CLEANUP_THRESHOLD {
                 locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             }

@@ -1,10 +1,6 @@
 //! `/openapi/v2` and `/openapi/v3`. Documents are generated on first use, and cached until a CRD in them changes.
 
-use std::{
-    collections::BTreeMap,
-    io::Read as _,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, io::Read as _, sync::Arc};
 
 use api::{
     openapi,
@@ -15,6 +11,7 @@ use apiserver_core::cluster_state::crd_index::CrdIndex;
 use apiserver_core::{ApiServerConfig, BodyChunks, Response as CoreResponse, errors};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use parking_lot::Mutex;
 
 use crate::response_body::compression;
 
@@ -64,7 +61,7 @@ impl OpenApiCache {
         let as_protobuf = path == "/openapi/v2" && accepts(V2_PROTOBUF_PART);
         let key = if as_protobuf { "/openapi/v2 protobuf" } else { path };
         let crd_revision = crd_revision(crds, path);
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned();
+        let known = self.0.lock().get(key).cloned();
         let document = match known.filter(|known| known.crd_revision == crd_revision) {
             Some(document) => document,
             None => {
@@ -72,7 +69,7 @@ impl OpenApiCache {
                     return *errors::no_such_path();
                 };
                 let document = Arc::new(document);
-                let mut documents = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut documents = self.0.lock();
                 documents.insert(key.to_owned(), document.clone());
                 document
             }

@@ -1,7 +1,7 @@
 //! The cluster's CA, the certificates it issues, and the other secret keys in the same directory.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use apiserver_core::jwt::{JwtError, SigningKey};
@@ -9,6 +9,7 @@ use apiserver_core::keyring::{CaKey, Keyring, TokenKey};
 use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use rcgen::{Issuer, KeyPair};
 use ring::rand::SystemRandom;
 use rustls::RootCertStore;
@@ -180,7 +181,7 @@ impl CertificateAuthority {
     /// # Errors
     /// If the keys do not match, or a file cannot be written.
     pub fn apply_keyring(&self, keyring: &Keyring) -> Result<bool, PkiError> {
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.write_lock.lock();
         if self.current.load().keyring == *keyring {
             return Ok(false);
         }
@@ -195,7 +196,7 @@ impl CertificateAuthority {
     /// # Errors
     /// If a file is invalid.
     pub fn reload(&self) -> Result<(), PkiError> {
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.write_lock.lock();
         match read_keyring(&self.dir)? {
             Some(keyring) if keyring != self.current.load().keyring => {
                 self.replace(LoadedKeys::new(keyring, self.current.load().store_keys.clone(), &self.dir)?);
@@ -252,7 +253,7 @@ impl CertificateAuthority {
     /// # Errors
     /// If the file cannot be written.
     pub fn make_store_key(&self, number: u64) -> Result<(), PkiError> {
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.write_lock.lock();
         load_or_create_secret(&store_key_file(&self.dir, number))?;
         self.read_store_keys()
     }
@@ -262,7 +263,7 @@ impl CertificateAuthority {
     /// # Errors
     /// If a file cannot be deleted.
     pub fn drop_store_keys(&self, unused: impl Fn(&StoreKey) -> bool) -> Result<(), PkiError> {
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.write_lock.lock();
         for key in self.store_keys().iter().skip(1).filter(|key| unused(key)) {
             files::remove(&store_key_file(&self.dir, key.number))?;
         }

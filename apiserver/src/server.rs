@@ -5,7 +5,7 @@ use std::{
     convert::Infallible,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use std::{
 use apiserver_core::authn::oidc::OidcIssuer;
 use apiserver_core::{ApiServerConfig, StateIndexes, bootstrap};
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use store::{KvEvent, MemberStatus, Observer, ReadError, Snapshot, Store};
 use store_core::history::EventsSince;
 use tokio::net::{TcpListener, TcpSocket};
@@ -411,7 +412,7 @@ impl StoreObserver {
     /// Indexes the first snapshot and the events since then.
     fn index_first_snapshot(&self, snapshot: &Snapshot) {
         let mut derived = StateIndexes::build(snapshot);
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         match &*state {
             IndexState::Pending(events) => derived.apply(events.iter().map(|event| &**event)),
             // The state was replaced in the meantime, and has been indexed.
@@ -424,7 +425,7 @@ impl StoreObserver {
 
 impl Observer for SharedObserver {
     fn on_apply(&self, events: &[Arc<KvEvent>], _: &Arc<Snapshot>) {
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.state.lock();
         match &mut *state {
             IndexState::Pending(pending) => pending.extend_from_slice(events),
             IndexState::Indexed(derived) => {
@@ -438,7 +439,7 @@ impl Observer for SharedObserver {
 
     fn reset(&self, snapshot: &Arc<Snapshot>) {
         let derived = StateIndexes::build(snapshot);
-        let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.state.lock();
         self.0.derived.store(Arc::new(derived.clone()));
         *state = IndexState::Indexed(Box::new(derived));
         // An error means that the server has stopped.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -14,6 +14,7 @@ use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use proto::tunnel::{KubeletApi, session_request};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -53,7 +54,7 @@ impl StatsCache {
 
     async fn node_stats(&self, tunnels: &TunnelRegistry, node: &str) -> Option<Arc<StatsSummary>> {
         if let Some((_, summary)) =
-            self.entries().get(node).filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
+            self.0.lock().get(node).filter(|(fetched_at, _)| fetched_at.elapsed() < CACHE_TTL)
         {
             return Some(summary.clone());
         }
@@ -72,14 +73,10 @@ impl StatsCache {
                 return None;
             }
         };
-        let mut entries = self.entries();
+        let mut entries = self.0.lock();
         entries.retain(|_, (fetched_at, _)| fetched_at.elapsed() < CACHE_TTL);
         entries.insert(node.to_owned(), (Instant::now(), summary.clone()));
         Some(summary)
-    }
-
-    fn entries(&self) -> MutexGuard<'_, HashMap<String, (Instant, Arc<StatsSummary>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::Stream;
+use parking_lot::Mutex;
 use proto::tunnel::{Frame, Heartbeat, SessionRequest, frame, session_request, tunnel_server};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -128,7 +129,7 @@ impl TunnelRegistry {
 
     /// Whether an agent of the node is connected.
     pub fn is_connected(&self, node: &str) -> bool {
-        self.state().listeners.contains_key(node)
+        self.state.lock().listeners.contains_key(node)
     }
 
     /// Opens a session with the agent of `node`, and waits until the target is ready.
@@ -140,7 +141,7 @@ impl TunnelRegistry {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (reply, opened) = oneshot::channel();
         let requests = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let Some((name, listeners)) = state.listeners.get_key_value(node) else {
                 return Err(SessionOpenError::NoTunnel { node: node.into() });
             };
@@ -176,21 +177,17 @@ impl TunnelRegistry {
     ) -> (ListenerGuard, mpsc::Receiver<Result<SessionRequest, Status>>) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (requests, receiver) = mpsc::channel(REQUEST_BUFFER);
-        self.state().listeners.entry(node.clone()).or_default().push(AgentListener { id, requests });
+        self.state.lock().listeners.entry(node.clone()).or_default().push(AgentListener { id, requests });
         tracing::info!(target: "orlop::membership", node = &*node, "node agent connected");
         (ListenerGuard { registry: self.clone(), node, id }, receiver)
     }
 
     fn take_pending(&self, id: u64, node: &str) -> Option<PendingSession> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if &*state.pending.get(&id)?.node != node {
             return None;
         }
         state.pending.remove(&id)
-    }
-
-    fn state(&self) -> MutexGuard<'_, RegistryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -201,7 +198,7 @@ struct PendingGuard<'a> {
 
 impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.registry.state().pending.remove(&self.id);
+        self.registry.state.lock().pending.remove(&self.id);
     }
 }
 
@@ -213,7 +210,7 @@ struct ListenerGuard {
 
 impl Drop for ListenerGuard {
     fn drop(&mut self) {
-        let mut state = self.registry.state();
+        let mut state = self.registry.state.lock();
         if let Some(listeners) = state.listeners.get_mut(&self.node) {
             listeners.retain(|listener| listener.id != self.id);
             if listeners.is_empty() {

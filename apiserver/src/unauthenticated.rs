@@ -3,11 +3,9 @@
 //! Anyone who can reach the port can open connections and leave them idle. If the server rejected new connections
 //! instead, idle ones could lock out legitimate clients.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// All unauthenticated connections.
@@ -45,7 +43,7 @@ impl UnauthenticatedConnections {
     pub(crate) fn add(&self) -> UnauthenticatedConnection {
         let eviction = CancellationToken::new();
         let (id, oldest) = {
-            let mut list = self.list();
+            let mut list = self.0.list.lock();
             let id = list.next_id;
             list.next_id += 1;
             let oldest = match list.connections.len() >= self.0.limit {
@@ -60,10 +58,6 @@ impl UnauthenticatedConnections {
         }
         UnauthenticatedConnection { all: self.clone(), id, eviction }
     }
-
-    fn list(&self) -> MutexGuard<'_, ConnectionList> {
-        self.0.list.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 // === impl UnauthenticatedConnection ===
@@ -71,7 +65,7 @@ impl UnauthenticatedConnections {
 impl UnauthenticatedConnection {
     /// Removes the connection from the list, because the client has authenticated.
     pub(crate) fn mark_authenticated(&self) {
-        self.all.list().connections.remove(&self.id);
+        self.all.0.list.lock().connections.remove(&self.id);
     }
 
     /// Completes when the connection must be closed. Never completes after the client has authenticated.
@@ -100,6 +94,6 @@ mod tests {
         assert_eq!(connections.iter().map(is_evicted).collect::<Vec<_>>(), [true, true, false, false]);
         assert!(!is_evicted(&authenticated));
         drop(connections);
-        assert!(all.list().connections.is_empty());
+        assert!(all.0.list.lock().connections.is_empty());
     }
 }

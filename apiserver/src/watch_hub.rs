@@ -12,7 +12,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -21,6 +21,7 @@ use apiserver_core::plan_types::watch_events::{WatchEventType, changes_crd, shar
 use apiserver_core::response::encoder::SharedEncoding;
 use apiserver_core::{WatchPlan, json_scan};
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use store_core::history::EventsSince;
 use store_core::{KvChange, KvEvent};
 
@@ -131,7 +132,7 @@ impl WatchHub {
         let queue = Arc::new(WatchQueue::default());
         let topic = WatchTopic::from_plan(plan);
         let crd_key = plan.crd.as_ref().map(|crd| crd.key.clone());
-        let mut subscriptions = self.subscriptions();
+        let mut subscriptions = self.subscriptions.lock();
         if subscriptions.no_leader {
             return Err(WatchError::NoLeader);
         }
@@ -144,7 +145,7 @@ impl WatchHub {
     pub(crate) fn deliver(&self, events: &[Arc<KvEvent>]) {
         let Some(last) = events.last() else { return };
         let revision = last.revision;
-        let subscriptions = self.subscriptions();
+        let subscriptions = self.subscriptions.lock();
         if !subscriptions.watchers.is_empty() {
             let mut batches: Vec<(&WatchQueues, Vec<Arc<EncodedEvent>>)> = Vec::new();
             let mut batch_indexes: HashMap<*const WatchQueues, usize> = HashMap::new();
@@ -180,14 +181,14 @@ impl WatchHub {
     /// Restarts at `revision`, because the whole state was replaced. No events lead there, so all watches are closed.
     /// Clients that resume from an earlier revision are told that it has expired.
     pub(crate) fn reset(&self, revision: u64) {
-        let subscriptions = self.subscriptions();
+        let subscriptions = self.subscriptions.lock();
         subscriptions.watchers.values().flatten().for_each(|queue| queue.abort());
         self.delivered.store(revision, Ordering::Release);
     }
 
     /// Ends all watches after the delivered events, and rejects new ones. Returns `false` if this was already the case.
     fn suspend(&self) -> bool {
-        let mut subscriptions = self.subscriptions();
+        let mut subscriptions = self.subscriptions.lock();
         let revision = self.delivered.load(Ordering::Acquire);
         subscriptions.watchers.values().flatten().for_each(|queue| queue.close(revision));
         !std::mem::replace(&mut subscriptions.no_leader, true)
@@ -195,11 +196,7 @@ impl WatchHub {
 
     /// Allows watches again. Returns `false` if this was already the case.
     fn resume(&self) -> bool {
-        std::mem::take(&mut self.subscriptions().no_leader)
-    }
-
-    fn subscriptions(&self) -> MutexGuard<'_, Subscriptions> {
-        self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut self.subscriptions.lock().no_leader)
     }
 }
 
@@ -213,7 +210,7 @@ struct Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.hub.subscriptions().remove(&self.topic, self.crd_key.as_ref(), &self.queue);
+        self.hub.subscriptions.lock().remove(&self.topic, self.crd_key.as_ref(), &self.queue);
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::error::Error;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use apiserver_core::webhook_calls::{WebhookCall, WebhookCalls, WebhookError, WebhookResponse, WebhookRoute};
@@ -16,6 +16,7 @@ use http::{HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
 
 use crate::tunnel::TunnelRegistry;
 use connector::WebhookConnector;
@@ -122,7 +123,7 @@ impl WebhookClients {
             ca_bundle: call.ca_bundle.clone(),
             by_service: call.route != WebhookRoute::Host,
         };
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         if let Some(pool) = clients.get(&key) {
             pool.route.store(Arc::new(call.route.clone()));
             return Ok(pool.clone());

@@ -4,9 +4,10 @@
 use std::{
     collections::{HashMap, VecDeque},
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
+use parking_lot::{Condvar, Mutex};
 use tokio::{runtime::Handle, sync::oneshot};
 
 /// Number of threads for all users. More could not do more work on small hosts, but need more memory.
@@ -77,7 +78,7 @@ impl WorkerPool {
         });
         let job = Arc::new(Job(Mutex::new(Some(work))));
         let _guard = RemoveOnDrop(job.clone());
-        self.shared.lock().push(user, job);
+        self.shared.queue.lock().push(user, job);
         self.shared.added.notify_all();
         result.await.map_err(|_| Aborted)
     }
@@ -85,7 +86,7 @@ impl WorkerPool {
 
 impl Drop for WorkerPool {
     fn drop(&mut self) {
-        self.shared.lock().closed = true;
+        self.shared.queue.lock().closed = true;
         self.shared.added.notify_all();
     }
 }
@@ -93,10 +94,6 @@ impl Drop for WorkerPool {
 // === impl SharedQueue ===
 
 impl SharedQueue {
-    fn lock(&self) -> MutexGuard<'_, JobQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn start_threads(self: &Arc<Self>) {
         for number in 0..=SHARED_THREADS {
             let (shared, runtime) = (self.clone(), Handle::current());
@@ -117,10 +114,10 @@ impl SharedQueue {
 
     /// Runs jobs until the pool is dropped.
     fn work(&self, only_admin: bool) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         while !queue.closed {
             let Some((job, user)) = queue.pop(only_admin) else {
-                queue = self.added.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                self.added.wait(&mut queue);
                 continue;
             };
             drop(queue);
@@ -129,7 +126,7 @@ impl SharedQueue {
             {
                 tracing::error!("an expensive request panicked");
             }
-            queue = self.lock();
+            queue = self.queue.lock();
             if let Some(user) = user {
                 queue.finished(user);
                 self.added.notify_all();
@@ -178,7 +175,7 @@ impl JobQueue {
 
 impl Job {
     fn take(&self) -> Option<Work> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 }
 
@@ -196,7 +193,7 @@ mod tests {
 
     fn job(order: &Arc<Mutex<Vec<&'static str>>>, name: &'static str) -> Arc<Job> {
         let order = order.clone();
-        Arc::new(Job(Mutex::new(Some(Box::new(move || order.lock().expect("locked").push(name))))))
+        Arc::new(Job(Mutex::new(Some(Box::new(move || order.lock().push(name))))))
     }
 
     #[test]
@@ -219,7 +216,7 @@ mod tests {
             job.take().expect("not started")();
             queue.finished(user.expect("a user"));
         }
-        assert_eq!(*order.lock().expect("locked"), ["admin", "a1", "b1", "a2", "b2", "a3"]);
+        assert_eq!(*order.lock(), ["admin", "a1", "b1", "a2", "b2", "a3"]);
         assert!(queue.users.is_empty() && queue.turns.is_empty());
     }
 
@@ -246,7 +243,7 @@ mod tests {
         let mut busy: Vec<_> = (0..SHARED_THREADS + 1)
             .map(|_| {
                 let never = never.clone();
-                Box::pin(pool.run(Some(1), move || never.lock().expect("locked").recv().is_err()))
+                Box::pin(pool.run(Some(1), move || never.lock().recv().is_err()))
             })
             .collect();
         assert!(busy.iter_mut().all(|job| job.now_or_never().is_none()));

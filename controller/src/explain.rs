@@ -1,10 +1,11 @@
 //! Stores the reasons for the latest plan of each object, for diagnostics.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use controller_core::cache::Key;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 /// Maximum number of objects to store reasons for.
 const CACHE_SIZE: usize = 4096;
@@ -37,14 +38,14 @@ impl ReconcileReasons {
     /// Returns the reasons for a controller's latest plan for an object. The controller has the name of its
     /// ServiceAccount, for example `replicaset-controller`.
     pub fn get(&self, controller: &'static str, namespace: &str, name: &str) -> Option<ReasonRecord> {
-        let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let records = self.records.lock();
         records.by_object.get(&(controller, Key::new(namespace, name))).cloned()
     }
 
     /// Stores the reasons for a plan. An empty list removes the object.
     pub(crate) fn record(&self, controller: &'static str, key: Key, at: Timestamp, reasons: Vec<String>) {
         let object = (controller, key);
-        let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut records = self.records.lock();
         if reasons.is_empty() {
             records.by_object.remove(&object);
             return;

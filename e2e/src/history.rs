@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Mutex;
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
+use parking_lot::Mutex;
 
 /// Operation on one object, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,19 +62,19 @@ impl fmt::Display for Summary {
 impl History {
     /// Adds a finished operation.
     pub fn add(&self, operation: Operation) {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(operation);
+        self.0.lock().push(operation);
     }
 
     /// Times of the last acknowledged write before `moment` and of the first one after it.
     pub fn gap(&self, moment: Instant) -> (Option<Instant>, Option<Instant>) {
-        let all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let all = self.0.lock();
         let writes = || all.iter().filter(|one| one.kind == Kind::Write).filter_map(|one| one.finished);
         (writes().filter(|at| *at <= moment).max(), writes().filter(|at| *at > moment).min())
     }
 
     /// Acknowledged writes by object: revisions and values.
     pub fn acknowledged(&self) -> BTreeMap<String, BTreeMap<u64, String>> {
-        let all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let all = self.0.lock();
         let mut found: BTreeMap<String, BTreeMap<u64, String>> = BTreeMap::new();
         for one in all.iter().filter(|one| one.kind == Kind::Write) {
             if let Some(revision) = one.revision {
@@ -89,7 +89,7 @@ impl History {
     /// # Errors
     /// If it is not; names the operations that contradict each other.
     pub fn check(&self) -> Result<Summary> {
-        let all = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let all = self.0.lock();
         let mut by_key: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
         for operation in all.iter() {
             by_key.entry(&operation.key).or_default().push(operation);

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -26,6 +26,7 @@ use e2e::kubectl::{self, Kubectl};
 use e2e::transcript::{self, TranscriptEnv, Version};
 use e2e::{image, wait};
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use preconditions::programs::clients_dir;
 use preconditions::{BASH, CURL, HELM, KUBECTL, NODE, NODE_CLIENT, OPENSSL, PYTHON_CLIENTS};
 
@@ -159,7 +160,7 @@ fn run_transcript(file: &Path, version: Version, programs: &[(&str, &Path)]) -> 
     let shared = shared()?;
     let name = name_of(file);
     let lock = shared.transcript_lock(&name);
-    let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = lock.lock();
     let namespace = format!("{name}-{}-{}", version.0, version.1);
     let folder = tempfile::tempdir_in(shared.dir.folder())?;
     let (bin, work, kubeconfig) =
@@ -228,7 +229,7 @@ impl Shared {
     }
 
     fn transcript_lock(&self, name: &str) -> &'static Mutex<()> {
-        let mut locks = self.transcript_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.transcript_locks.lock();
         locks.entry(name.to_owned()).or_insert_with(|| Box::leak(Box::default()))
     }
 }

@@ -16,7 +16,6 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -29,6 +28,7 @@ use e2e::manifests;
 use e2e::wait::eventually;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use preconditions::{KUBECTL, LOOP_DEVICES, UNSHARE};
 use serde_json::{Value, json};
 
@@ -323,7 +323,7 @@ fn killed_under_writes() -> Result<()> {
                         let body = json!({"metadata": {"name": name}, "data": {"round": round.to_string()}});
                         let made = api.post("/api/v1/namespaces/default/configmaps", body.to_string());
                         if made.is_ok_and(|response| response.status == 201 && response.json().is_ok()) {
-                            acknowledged.lock().unwrap().push(name);
+                            acknowledged.lock().push(name);
                             total.fetch_add(1, Ordering::Relaxed);
                         }
                         if stop.load(Ordering::Relaxed) {
@@ -339,8 +339,7 @@ fn killed_under_writes() -> Result<()> {
             killed
         })?;
         let cluster = dir.start_hollow()?;
-        check_all_exist(&cluster, &acknowledged.lock().unwrap())
-            .with_context(|| format!("after kill {round}"))?;
+        check_all_exist(&cluster, &acknowledged.lock()).with_context(|| format!("after kill {round}"))?;
         cluster.kill()?;
     }
     ensure!(total.load(Ordering::Relaxed) > 10 * KILLS, "only {total:?} writes were acknowledged");

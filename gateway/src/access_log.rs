@@ -5,13 +5,13 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use tracing::warn;
 
-use crate::lock;
 use crate::metrics::Counter;
 
 /// Maximum number of bytes that wait to be written. Further lines are dropped.
@@ -62,7 +62,7 @@ impl AccessLog {
             let mut is_failing = false;
             loop {
                 std::thread::sleep(WRITE_INTERVAL);
-                let lines = std::mem::take(&mut *lock(&pending));
+                let lines = std::mem::take(&mut *pending.lock());
                 if lines.is_empty() {
                     continue;
                 }
@@ -81,7 +81,7 @@ impl AccessLog {
     /// Appends a line, or counts it in `dropped`.
     pub(crate) fn write(&self, entry: &Entry<'_>, dropped: &Counter) {
         let line = serde_json::to_vec(entry);
-        let mut pending = lock(&self.pending);
+        let mut pending = self.pending.lock();
         match line {
             Ok(line) if pending.len() < MAX_PENDING_BYTES => {
                 pending.extend_from_slice(&line);

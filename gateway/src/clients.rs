@@ -1,14 +1,14 @@
 //! Open connections by client. Under pressure, those beyond the share of their client are refused or evicted.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use gateway_core::client_share::{ClientKey, Limits};
 use gateway_core::watchdog::Progress;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::lock;
 use crate::metrics::Counter;
 
 /// Client of a connection, and a number that grows with each connection. Trusted proxies have no key.
@@ -52,7 +52,7 @@ impl Clients {
 
     /// Adds a connection. `None` if it is refused.
     pub(crate) fn admit(&self, client: Option<ClientKey>, usage: &Arc<Usage>) -> Option<ConnectionId> {
-        let mut connections = lock(&self.connections);
+        let mut connections = self.connections.lock();
         if client.is_some() && self.is_under_pressure.load(Ordering::Relaxed) {
             let used: u64 = connections.range((client, 0)..(client, u64::MAX)).map(|(_, it)| it.cost()).sum();
             if used >= self.limits.share() {
@@ -65,7 +65,7 @@ impl Clients {
     }
 
     pub(crate) fn remove(&self, id: ConnectionId) {
-        lock(&self.connections).remove(&id);
+        self.connections.lock().remove(&id);
     }
 
     /// Applies the shares to new connections, until the next call of [`Clients::evict_surplus`].
@@ -75,7 +75,7 @@ impl Clients {
 
     /// Under pressure, evicts the connections beyond the share of their client. Returns the client of each.
     pub(crate) fn evict_surplus(&self, lacks_memory: bool) -> Vec<ClientKey> {
-        let mut connections = lock(&self.connections);
+        let mut connections = self.connections.lock();
         let is_under_pressure =
             lacks_memory || self.limits.lacks_descriptors(connections.values().map(|it| it.cost()).sum());
         self.is_under_pressure.store(is_under_pressure, Ordering::Relaxed);

@@ -1,17 +1,18 @@
 //! Body of a request on its way to backends. It is streamed; only its beginning is recorded, for retries.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use gateway_core::message::Failure;
 use hyper::body::{Body, Frame, Incoming};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Sleep;
 
-use crate::{BoxError, lock};
+use crate::BoxError;
 
 /// Maximum number of bytes that are recorded. A request of which more was sent is not retried.
 const MAX_RECORDED_BYTES: usize = 64 << 10;
@@ -94,7 +95,7 @@ impl RequestBody {
     /// Returns the body for the next attempt, and makes that of the previous one fail. `None` if it cannot be sent again.
     pub(crate) fn next_attempt(&self) -> Option<BackendBody> {
         let Some(shared) = &self.0 else { return Some(BackendBody::Empty) };
-        let mut reader = lock(shared);
+        let mut reader = shared.lock();
         let replay = Bytes::copy_from_slice(reader.recorded.as_ref()?);
         reader.end_attempt();
         Some(BackendBody::Attempt { reader: shared.clone(), number: reader.attempt, replay })
@@ -104,22 +105,22 @@ impl RequestBody {
     pub(crate) fn mirror(&self, budget: &MirrorBudget) -> BackendBody {
         let Some(reader) = &self.0 else { return BackendBody::Empty };
         let (frames, receiver) = mpsc::unbounded_channel();
-        lock(reader).mirrors.push(Mirror { frames, budget: budget.clone() });
+        reader.lock().mirrors.push(Mirror { frames, budget: budget.clone() });
         BackendBody::Mirror(receiver)
     }
 
     /// Returns the mistake of the client, if the body could not be read.
     pub(crate) fn failure(&self) -> Option<Failure> {
-        lock(self.0.as_ref()?).failure
+        self.0.as_ref()?.lock().failure
     }
 
     /// Reads the rest of the body in the background. Closing a connection with unread data resets it, and a client that is
     /// still sending would then not get the response.
     pub(crate) fn discard(self) {
         let Some(reader) = self.0 else { return };
-        lock(&reader).end_attempt();
+        reader.lock().end_attempt();
         let read = std::future::poll_fn(move |cx| {
-            let mut reader = lock(&reader);
+            let mut reader = reader.lock();
             while !reader.has_ended
                 && matches!(ready!(Pin::new(&mut reader.incoming).poll_frame(cx)), Some(Ok(_)))
             {}
@@ -198,7 +199,7 @@ impl Body for BackendBody {
                 Some(Ok(Frame::data(std::mem::take(replay))))
             }
             BackendBody::Attempt { reader, number, .. } => {
-                let mut reader = lock(reader);
+                let mut reader = reader.lock();
                 if reader.attempt != *number {
                     return Poll::Ready(Some(Err("this attempt was given up".into())));
                 }
@@ -220,7 +221,7 @@ impl Body for BackendBody {
         match self {
             BackendBody::Empty => true,
             BackendBody::Attempt { reader, number, replay } => {
-                let reader = lock(reader);
+                let reader = reader.lock();
                 replay.is_empty() && reader.has_ended && reader.attempt == *number
             }
             BackendBody::Mirror(_) => false,

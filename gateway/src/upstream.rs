@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::error::Error as _;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use gateway_core::message::Failure;
@@ -17,13 +17,14 @@ use http::{HeaderValue, Request, Response, Uri, Version, header};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tracing::warn;
 
+use crate::BoxError;
 use crate::request_body::BackendBody;
 use crate::tcp::{self, Stream};
 use crate::tls::backend::Connector;
-use crate::{BoxError, lock};
 
 /// Time between calls of [`Upstream::sweep`]. An idle connection is closed by the second one, so within 4 seconds. That
 /// is before Node.js and Apache do so, and a request could be lost if it crossed their closing.
@@ -133,7 +134,7 @@ impl Upstream {
                 .avoided
                 .store(endpoint.avoided.load(Ordering::Relaxed).saturating_sub(1), Ordering::Relaxed);
             for pool in &endpoint.pools {
-                lock(pool).retain_mut(|pooled| match &pooled.sender {
+                pool.lock().retain_mut(|pooled| match &pooled.sender {
                     Sender::Http2(_, streams) if Arc::strong_count(streams) > 1 => true,
                     _ => !std::mem::replace(&mut pooled.is_idle, true),
                 });
@@ -208,7 +209,7 @@ impl Endpoint {
     }
 
     fn take_from_pool(&self, worker: usize) -> Option<Sender> {
-        let mut pool = lock(&self.pools[worker]);
+        let mut pool = self.pools[worker].lock();
         // The most recently used connection comes first, so that surplus ones become idle.
         for index in (0..pool.len()).rev() {
             let pooled = &mut pool[index];
@@ -244,7 +245,7 @@ impl Endpoint {
         tokio::spawn(connection);
         let streams = Arc::new(());
         let pooled = Pooled { sender: Sender::Http2(sender.clone(), streams.clone()), is_idle: false };
-        lock(&self.pools[worker]).push(pooled);
+        self.pools[worker].lock().push(pooled);
         Ok(Sender::Http2(sender, streams))
     }
 
@@ -280,7 +281,7 @@ impl Drop for Lease {
     /// Returns a connection of HTTP/1.1 to the pool. If its response was not read to the end, it never becomes ready.
     fn drop(&mut self) {
         if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
-            lock(&self.endpoint.pools[self.worker]).push(Pooled { sender, is_idle: false });
+            self.endpoint.pools[self.worker].lock().push(Pooled { sender, is_idle: false });
         }
     }
 }

@@ -5,12 +5,12 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::lock;
 use crate::tcp::Stream;
 
 /// Maximum size of a batch in bytes: that of a TLS record.
@@ -39,12 +39,12 @@ impl BatchedStream {
 
     /// From now on, the task that writes must call [`BatchedStream::poll_send`] before it waits for anything.
     pub(crate) fn start_batching(&self) {
-        lock(&self.0).is_batching = true;
+        self.0.lock().is_batching = true;
     }
 
     /// Writes and flushes what was postponed.
     pub(crate) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         if shared.needs_flush {
             ready!(shared.poll_write_batch(cx))?;
             ready!(Pin::new(&mut shared.stream).poll_flush(cx))?;
@@ -60,7 +60,7 @@ impl AsyncRead for BatchedStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut lock(&self.0).stream).poll_read(cx, buffer)
+        Pin::new(&mut self.0.lock().stream).poll_read(cx, buffer)
     }
 }
 
@@ -74,7 +74,7 @@ impl AsyncWrite for BatchedStream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         if shared.is_batching {
             shared.needs_flush = true;
             let length = slices.iter().map(|slice| slice.len()).sum::<usize>();
@@ -91,11 +91,11 @@ impl AsyncWrite for BatchedStream {
     }
 
     fn is_write_vectored(&self) -> bool {
-        lock(&self.0).stream.is_write_vectored()
+        self.0.lock().stream.is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut shared = lock(&self.0);
+        let mut shared = self.0.lock();
         if shared.is_batching {
             shared.needs_flush = true;
             return Poll::Ready(Ok(()));
@@ -105,7 +105,7 @@ impl AsyncWrite for BatchedStream {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_send(cx))?;
-        Pin::new(&mut lock(&self.0).stream).poll_shutdown(cx)
+        Pin::new(&mut self.0.lock().stream).poll_shutdown(cx)
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
         assert!(tokio::time::timeout(Duration::ZERO, peer.read(&mut received)).await.is_err());
         poll_fn(|cx| stream.poll_send(cx)).await.unwrap();
         peer.read_exact(&mut received).await.unwrap();
-        assert_eq!((&received, lock(&stream.0).batch.capacity()), (b"ab", 0));
+        assert_eq!((&received, stream.0.lock().batch.capacity()), (b"ab", 0));
     }
 
     #[tokio::test]
@@ -163,7 +163,7 @@ mod tests {
         let write = async {
             for part in &parts {
                 stream.write_all(part).await.unwrap();
-                assert!(lock(&stream.0).batch.len() <= MAX_BYTES);
+                assert!(stream.0.lock().batch.len() <= MAX_BYTES);
             }
             stream.shutdown().await.unwrap();
         };

@@ -1,7 +1,6 @@
 //! Generates the keys of `podCertificate` sources, and requests their certificates. Keys are only kept in memory.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
@@ -13,6 +12,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAcc
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use nodeagent_core::pod;
 use nodeagent_core::pod_certificate::{Credentials, MAX_REFRESH_JITTER, PodCertificate};
+use parking_lot::Mutex;
 
 use crate::lazy_informer::LazyInformer;
 
@@ -70,7 +70,7 @@ impl CertificateManager {
 
     /// Drops the keys of a removed pod.
     pub(crate) fn forget(&self, uid: &str) {
-        self.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
+        self.sources.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
     }
 
     /// Creates a request and returns its name.
@@ -111,11 +111,7 @@ impl CertificateManager {
     }
 
     fn update<T>(&self, key: &SourceKey, change: impl FnOnce(&mut PodCertificate) -> T) -> T {
-        change(self.lock().entry(key.clone()).or_default())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SourceKey, PodCertificate>> {
-        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+        change(self.sources.lock().entry(key.clone()).or_default())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use client::core::object::ObjectKey;
 use client::event_recorder::EventRecorder;
@@ -18,6 +18,7 @@ use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
 use nodeagent_core::node_status::NodeHealth;
 use nodeagent_core::pod;
 use nodeagent_core::stats::StatsCollector;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::certificate_manager::CertificateManager;
@@ -63,12 +64,12 @@ pub(crate) struct KubeletContext {
 impl KubeletContext {
     /// Returns the resource usage of the node and its containers.
     pub(crate) fn stats(&self) -> MutexGuard<'_, StatsCollector> {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stats.lock()
     }
 
     /// Returns the counters of probes.
     pub(crate) fn probe_metrics(&self) -> MutexGuard<'_, ProbeMetrics> {
-        self.probe_metrics.lock().unwrap_or_else(PoisonError::into_inner)
+        self.probe_metrics.lock()
     }
 
     pub(crate) fn new(
@@ -108,12 +109,7 @@ impl KubeletContext {
     }
 
     pub(crate) fn pod_ips(&self, pod: &Pod) -> Vec<IpAddr> {
-        self.pod_ips
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(pod::uid(pod))
-            .cloned()
-            .unwrap_or_default()
+        self.pod_ips.lock().get(pod::uid(pod)).cloned().unwrap_or_default()
     }
 
     pub(crate) fn fields<'a>(&'a self, pod: &'a Pod, pod_ips: &'a [IpAddr]) -> FieldContext<'a> {

@@ -4,7 +4,7 @@ mod status_writer;
 
 use std::ffi::OsString;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use client::ListScope;
@@ -69,10 +69,7 @@ impl KubeletContext {
         if let Some(refused) = pod_fields::refused_container_field(spec, has_selinux()) {
             return Err(config_error(refused));
         }
-        self.pod_ips
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(pod::uid(pod).to_owned(), sandbox.ips.clone());
+        self.pod_ips.lock().insert(pod::uid(pod).to_owned(), sandbox.ips.clone());
         let security = security_context::effective_security_context(
             pod,
             spec,
@@ -360,7 +357,7 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
 pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> Result<(), String> {
     node.tokens.forget(uid);
     node.certificates.forget(uid);
-    node.pod_ips.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+    node.pod_ips.lock().remove(uid);
     let (dir, logs, uid) = (node.pod_dir(uid), node.logs.clone(), uid.to_owned());
     let outcome = tokio::task::spawn_blocking(move || {
         if let Err(error) = logs.remove_pod(&uid) {
@@ -419,7 +416,7 @@ async fn run_sandbox(
     config.user_namespace = userns_manager::id_mapping(&pod_dir, pod)
         .map_err(|error| format!("cannot assign user ids to the pod: {error}"))?;
     let status = error_to_string(node.runtime.run_sandbox(config).await)?;
-    let mut ips = node.pod_ips.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut ips = node.pod_ips.lock();
     ips.insert(pod::uid(pod).to_owned(), status.ips.clone());
     Ok(status)
 }

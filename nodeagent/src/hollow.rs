@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use client::core::reflector::CacheChange;
@@ -21,6 +21,7 @@ use nodeagent_core::lifecycle::{NodeSettings, PodAction, PodEvent, PodStateMachi
 use nodeagent_core::node_status::NodeHealth;
 use nodeagent_core::pod;
 use nodeagent_core::probe_worker::ProbeResult;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio_util::sync::CancellationToken;
 
@@ -195,11 +196,10 @@ async fn run_pods(hollow: Arc<HollowContext>) {
     let executor: Arc<dyn ActionExecutor> = Arc::new(HollowExecutor(hollow));
     let mut changes = informers.get::<Pod>(ListScope::fields("spec.nodeName!=")).subscribe();
     while let Some(change) = changes.next().await {
-        let lock = || workers.lock().unwrap_or_else(PoisonError::into_inner);
         match change {
             CacheChange::Synced | CacheChange::Relisted { .. } => {}
             CacheChange::Deleted { last } => {
-                if let Some(handle) = lock().get(pod::uid(&last)) {
+                if let Some(handle) = workers.lock().get(pod::uid(&last)) {
                     handle.send(PodEvent::PodRemoved);
                 }
             }
@@ -209,7 +209,7 @@ async fn run_pods(hollow: Arc<HollowContext>) {
                     continue;
                 };
                 let uid = pod::uid(&new).to_owned();
-                if let Some(handle) = lock().get(&uid) {
+                if let Some(handle) = workers.lock().get(&uid) {
                     handle.send(PodEvent::PodUpdated(new.clone()));
                     continue;
                 }
@@ -217,10 +217,10 @@ async fn run_pods(hollow: Arc<HollowContext>) {
                 let machine = PodStateMachine::new(new, settings, Timestamp::now());
                 let (all, removed_uid) = (workers.clone(), uid.clone());
                 let handle = PodHandle::start(machine, executor.clone(), move || {
-                    all.lock().unwrap_or_else(PoisonError::into_inner).remove(&removed_uid);
+                    all.lock().remove(&removed_uid);
                 });
                 handle.send(executor::empty_runtime_status(Timestamp::now()));
-                lock().insert(uid, handle);
+                workers.lock().insert(uid, handle);
             }
         }
     }

@@ -5,9 +5,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use nix::mount::{MsFlags, mount, umount};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{KUBELET_DIR, KubeletConfig};
@@ -56,7 +56,7 @@ impl KubeletDir {
 
     /// Creates the directory, and lets mounts in it propagate between the host and containers. Does that only once.
     pub(crate) fn prepare(&self) -> io::Result<()> {
-        let _preparing = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _preparing = self.preparing.lock();
         if self.unprepared.is_cancelled() {
             return Ok(());
         }

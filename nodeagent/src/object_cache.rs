@@ -1,12 +1,13 @@
 //! TTL cache of the ConfigMaps and Secrets that the node's pods use. They are fetched individually.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::Client;
 use client::core::object::TypedObject;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use parking_lot::Mutex;
 
 const CACHE_TTL: Duration = Duration::from_secs(45);
 
@@ -49,7 +50,7 @@ impl<K: TypedObject> ObjectCache<K> {
         since: Option<Instant>,
     ) -> Result<Option<Arc<K>>, client::ClientError> {
         let key = (namespace.to_owned(), name.to_owned());
-        let cached = self.lock().get(&key).cloned();
+        let cached = self.entries.lock().get(&key).cloned();
         let requested_at = Instant::now();
         if let Some((at, Some(object))) = &cached
             && is_fresh(*at, since, requested_at)
@@ -63,17 +64,13 @@ impl<K: TypedObject> ObjectCache<K> {
                 _ => return Err(error),
             },
         };
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         entries.retain(|_, (at, _)| at.elapsed() < CACHE_TTL * 10);
         // A late response must not replace a newer one: volumes must not go back to older content.
         if entries.get(&key).is_none_or(|(at, _)| *at <= requested_at) {
             entries.insert(key, (requested_at, object.clone()));
         }
         Ok(object)
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<(String, String), CacheEntry<K>>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Pod manager: starts a worker for each pod of the node, and passes it changes from the API and the container runtime.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use client::ListScope;
@@ -15,6 +15,7 @@ use nodeagent_core::lifecycle::{
     NodeStopReason, PodEvent, PodStateMachine, PodWorkerState, ResizeError, RuntimePodStatus,
 };
 use nodeagent_core::{admission, eviction, logs, node_status, pod};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::context::KubeletContext;
@@ -53,7 +54,7 @@ impl PodManager {
     }
 
     pub(crate) fn workers(&self) -> MutexGuard<'_, BTreeMap<String, PodHandle>> {
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.workers.lock()
     }
 
     /// Finds a pod by uid, or by name if `uid` is empty.
@@ -226,7 +227,7 @@ impl PodManager {
             }
             let (sandboxes, mut containers) = by_pod.remove(uid).unwrap_or_default();
             if let Some(current) = sandboxes.iter().filter(|it| it.ready).max_by_key(|it| it.attempt) {
-                let mut ips = self.node.pod_ips.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut ips = self.node.pod_ips.lock();
                 ips.insert(uid.clone(), current.ips.clone());
             }
             for status in &mut containers {

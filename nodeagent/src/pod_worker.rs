@@ -1,6 +1,6 @@
 //! Pod worker: a task per pod that passes events to the pod's state machine, starts its actions, and runs its timer.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -8,6 +8,7 @@ use nodeagent_core::PodStateMachine;
 use nodeagent_core::lifecycle::{PodAction, PodEvent, PodWorkerState};
 use nodeagent_core::pod_worker::PodWorker;
 use nodeagent_core::{pod, saturating_time};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::Instrument as _;
 
@@ -45,13 +46,13 @@ struct TokioPodWorker<'a> {
 impl EventQueue {
     /// Adds an event. Has no effect if the pod worker has exited.
     pub(crate) fn send(&self, event: PodEvent) {
-        self.events().push(event);
+        self.0.events.lock().push(event);
         self.0.notify.notify_one();
     }
 
     /// Takes all queued events, in order.
     pub(crate) fn take(&self) -> Vec<PodEvent> {
-        std::mem::take(&mut *self.events())
+        std::mem::take(&mut *self.0.events.lock())
     }
 
     /// Waits for events and takes them.
@@ -63,10 +64,6 @@ impl EventQueue {
             }
             self.0.notify.notified().await;
         }
-    }
-
-    fn events(&self) -> MutexGuard<'_, Vec<PodEvent>> {
-        self.0.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -99,7 +96,7 @@ impl PodHandle {
 
     /// Locks the pod's state machine.
     pub(crate) fn state_machine(&self) -> MutexGuard<'_, PodStateMachine> {
-        self.state_machine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state_machine.lock()
     }
 
     /// Returns the pod as last received from the API.

@@ -1,12 +1,13 @@
 //! Cache of the pods' bound service account tokens. A token is renewed after 80% of its lifetime.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use client::Client;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::{pod, saturating_time};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -55,7 +56,7 @@ impl TokenManager {
     ) -> Result<Token, client::ClientError> {
         let key = (pod::uid(pod).to_owned(), audience.to_owned(), seconds);
         let now = Timestamp::now();
-        if let Some((token, renew_at)) = self.lock().get(&key)
+        if let Some((token, renew_at)) = self.tokens.lock().get(&key)
             && *renew_at > now
         {
             return Ok(token.clone());
@@ -82,16 +83,12 @@ impl TokenManager {
         let renew_at =
             saturating_time::saturating_add(now, saturating_time::saturating_since(now, expires_at) * 4 / 5);
         let token = Token { value: response.status.token.into(), expires_at };
-        self.lock().insert(key, (token.clone(), renew_at));
+        self.tokens.lock().insert(key, (token.clone(), renew_at));
         Ok(token)
     }
 
     /// Drops the tokens of a removed pod.
     pub(crate) fn forget(&self, uid: &str) {
-        self.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<TokenKey, (Token, Timestamp)>> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tokens.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
     }
 }

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use client::core::local_volume;
@@ -29,6 +29,7 @@ use nodeagent_core::volume::mount_table::MountTable;
 use nodeagent_core::volume::policy::DriverPolicy;
 use nodeagent_core::volume::spec::{ClaimError, HOST_PATH_DRIVER, LOCAL_DRIVER, NFS_DRIVER};
 use nodeagent_core::volume::usage::VolumeUsage;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio_util::task::TaskTracker;
 
@@ -178,14 +179,14 @@ impl VolumeManager {
     pub(crate) fn metrics(&self) -> String {
         let state = self.state();
         let claims = state.published.values().filter_map(|volume| {
-            let claim = lock(volume.claim.as_ref()?);
+            let claim = volume.claim.as_ref()?.lock();
             Some((claim.key.clone(), claim.usage?))
         });
         crate::metrics::volumes::render(&claims.collect())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     async fn driver(&self, name: &str) -> Result<Arc<dyn NodeDriver>, MountError> {
@@ -231,10 +232,6 @@ async fn with_timeout<T>(call: driver::DriverFuture<'_, T>) -> Result<T, DriverE
     let timed_out =
         |_| DriverError::Uncertain(format!("the driver did not respond within {DRIVER_TIMEOUT:?}"));
     tokio::time::timeout(DRIVER_TIMEOUT, call).await.map_err(timed_out)?
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn load_table(state_dir: &Path) -> MountTable {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::event_recorder::EventRecorder;
@@ -26,6 +26,7 @@ use hostnet::nfnetlink::NetlinkError;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use parking_lot::Mutex;
 use proxy_core::network_policy::{
     MAX_SIZE_PER_NAMESPACE, PodIdentity, PolicyInput, has_listed_policies, has_seen, reserved_addresses,
 };
@@ -157,7 +158,7 @@ impl PolicyEnforcer {
     /// If the rules are not in force. The sandbox must then be removed.
     pub async fn add(&self, sandbox: &str, address: Ipv4Addr, pod: LocalPod) -> Result<(), PolicyError> {
         {
-            let mut sandboxes = lock(&self.sandboxes);
+            let mut sandboxes = self.sandboxes.lock();
             // The address is released a moment before its former sandbox is removed here.
             sandboxes.retain(|_, (used, _)| *used != address);
             sandboxes.insert(sandbox.to_owned(), (address, pod));
@@ -167,7 +168,7 @@ impl PolicyEnforcer {
 
     /// Removes the rules for a sandbox that has no network device any more.
     pub fn remove(&self, sandbox: &str) {
-        if lock(&self.sandboxes).remove(sandbox).is_some() {
+        if self.sandboxes.lock().remove(sandbox).is_some() {
             self.outdated.notify_one();
         }
     }
@@ -244,7 +245,7 @@ impl PolicyEnforcer {
 
     /// Returns the cached policies, and caches of the peers if there is a policy. These may not be synced yet.
     fn policies_and_peers(&self) -> (Indexer<NetworkPolicy>, Option<Arc<PeerCaches>>) {
-        let mut peers = lock(&self.peers);
+        let mut peers = self.peers.lock();
         let policies = self.policies.store();
         if policies.is_empty() {
             *peers = None;
@@ -265,7 +266,7 @@ impl PolicyEnforcer {
             policies,
             namespaces: Indexer::default(),
             pods: Indexer::default(),
-            local: lock(&self.sandboxes).values().cloned().collect(),
+            local: self.sandboxes.lock().values().cloned().collect(),
             pod_cidr: self.config.cluster_cidr,
             dns: self.config.cluster_dns,
         };
@@ -306,8 +307,4 @@ async fn wait_until<T: client_core::reflector::CacheObject>(
     while !is_recent(&informer.store()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use client::{Client, InformerFactory, ResponseBody};
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full, StreamBody};
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
@@ -45,7 +46,7 @@ impl Server {
     }
 
     fn change(&self, collection: &str, kind: &str, object: &Value) {
-        let mut objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut objects = self.objects.lock();
         let list = objects.entry(collection.to_owned()).or_default();
         list.retain(|known| known["metadata"]["name"] != object["metadata"]["name"]);
         list.push(object.clone());
@@ -65,7 +66,7 @@ impl Server {
         if request.method() == http::Method::GET {
             let collection = path.rsplit('/').next().unwrap_or_default().to_owned();
             if !query.contains("watch=true") {
-                let objects = self.objects.lock().unwrap_or_else(PoisonError::into_inner);
+                let objects = self.objects.lock();
                 let items = objects.get(&collection).cloned().unwrap_or_default();
                 return http::Response::new(full(
                     json!({"metadata": {"resourceVersion": "1"}, "items": items}),

@@ -1,14 +1,15 @@
 //! Failover between the servers of a cluster: if a server is unreachable, the next one is used.
 
 use std::error::Error as _;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use http::{Request, Response, StatusCode, Uri};
 use kube::client::Body;
 use kube::config::AuthInfo;
+use parking_lot::Mutex;
 
 use crate::{ConnectError, request_metrics};
 
@@ -62,7 +63,7 @@ impl ServerPool {
 
     /// Returns a pool with the same servers, but with another identity and its own connections.
     pub(crate) fn with_identity(&self, identity: AuthInfo) -> Result<Self, ConnectError> {
-        let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut config = self.config.lock().clone();
         config.auth_info = identity;
         let urls: Vec<Uri> = self.servers.load().iter().map(|(url, _)| url.clone()).collect();
         let servers = ArcSwap::from_pointee(connect(&config, &urls)?);
@@ -76,7 +77,7 @@ impl ServerPool {
         identity: AuthInfo,
         ca_certificates: Option<Vec<Vec<u8>>>,
     ) -> Result<(), ConnectError> {
-        let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut config = self.config.lock();
         let mut next = config.clone();
         next.auth_info = identity;
         if ca_certificates.is_some() {
@@ -94,7 +95,7 @@ impl ServerPool {
         if urls.is_empty() {
             return Err(ConnectError::NoServer);
         }
-        let config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let config = self.config.lock();
         let (current_url, _) = self.current();
         let known = self.servers.load();
         let mut next = connect(&config, &urls)?;

@@ -4,7 +4,7 @@ use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use client_core::reflector::{
     ReflectorEvent,
 };
 use client_core::transform::{MANAGED_FIELDS, Transform};
+use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::{mpsc, watch};
@@ -136,14 +137,14 @@ impl InformerFactory {
     /// Sets the transform for objects of a type. It applies only to informers that are created later.
     #[must_use]
     pub fn with_transform<K: Object>(self, transform: &'static Transform<K>) -> Self {
-        let mut transforms = self.shared.transforms.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut transforms = self.shared.transforms.lock();
         transforms.insert(TypeId::of::<K>(), Box::new(transform));
         drop(transforms);
         self
     }
 
     fn transform<T: 'static>(&self) -> Option<&'static Transform<T>> {
-        let transforms = self.shared.transforms.lock().unwrap_or_else(PoisonError::into_inner);
+        let transforms = self.shared.transforms.lock();
         transforms
             .get(&TypeId::of::<T>())
             .and_then(|transform| transform.downcast_ref::<&'static Transform<T>>())
@@ -168,7 +169,7 @@ impl InformerFactory {
     /// Stops the informers of a resource that is no longer served. Existing clones keep their last state; later calls
     /// create new informers.
     pub fn forget(&self, resource: &RestMapping) {
-        let mut caches = self.shared.caches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut caches = self.shared.caches.lock();
         caches.retain(|(_, cached, _), _| cached != resource);
     }
 
@@ -179,7 +180,7 @@ impl InformerFactory {
         partial: bool,
     ) -> SharedInformer<T> {
         let id = (TypeId::of::<T>(), resource.clone(), scope.clone());
-        let mut caches = self.shared.caches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut caches = self.shared.caches.lock();
         if let Some(existing) =
             caches.get(&id).and_then(|cache| cache.informer.downcast_ref::<SharedInformer<T>>())
         {
@@ -232,23 +233,23 @@ impl<T: CacheObject> SharedInformer<T> {
 
     /// Returns a consistent snapshot of the objects. This is cheap.
     pub fn store(&self) -> Indexer<T> {
-        self.shared.lock().reflector.store().clone()
+        self.shared.state.lock().reflector.store().clone()
     }
 
     /// Returns one object, without a snapshot.
     pub fn find(&self, key: &ObjectKey) -> Option<Arc<T>> {
-        self.shared.lock().reflector.store().get(key).cloned()
+        self.shared.state.lock().reflector.store().get(key).cloned()
     }
 
     /// Adds a secondary index (see [`Indexer::by_index`]). Does nothing if an index with this name exists.
     pub fn add_index(&self, name: &'static str, function: IndexFn<T>) {
-        self.shared.lock().reflector.add_index(name, function);
+        self.shared.state.lock().reflector.add_index(name, function);
     }
 
     /// Returns a stream with the existing objects, followed by all changes.
     pub fn subscribe(&self) -> ChangeStream<T> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         for object in state.reflector.store().iter() {
             // This cannot fail, because the receiver still exists.
             let _ = sender.send(CacheChange::Applied { new: Arc::clone(object), old: None });
@@ -275,10 +276,6 @@ impl<T: CacheObject> SharedInformer<T> {
 // === impl InformerInner ===
 
 impl<T: CacheObject> InformerInner<T> {
-    fn lock(&self) -> MutexGuard<'_, InformerState<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the lists that are not decoded.
     fn skipped_lists(&self) -> Vec<&'static str> {
         std::iter::once(MANAGED_FIELDS)
@@ -289,7 +286,7 @@ impl<T: CacheObject> InformerInner<T> {
     /// Processes events, notifies the subscribers, and returns what to do next.
     fn advance(&self, events: impl IntoIterator<Item = ReflectorEvent<T>>, rng: &mut StdRng) -> NextStep {
         let now = crate::clock::monotonic_now();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let state = &mut *state;
         for event in events {
             state.reflector.handle(event, now, rng);

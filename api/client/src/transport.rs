@@ -1,7 +1,7 @@
 //! Transport of requests: over the network with kube-client, or in-process to the service of the API server.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use jiff::Timestamp;
 use kube::client::Body;
+use parking_lot::Mutex;
 use tower::{BoxError, Service, ServiceExt};
 
 use crate::ClientError;
@@ -75,7 +76,7 @@ impl Client {
         let service = Mutex::new(service);
         let send = move |mut request: Request<Body>| -> BoxFuture<'static, Result<Response<ResponseBody>, BoxError>> {
             identify(request.extensions_mut());
-            let service = service.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let service = service.lock().clone();
             Box::pin(async move {
                 let response = service.oneshot(request).await.map_err(Into::into)?;
                 Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()))

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Key of the authorization decision: `allow` or `forbid`.
 pub(crate) const DECISION: &str = "authorization.k8s.io/decision";
@@ -48,6 +50,6 @@ impl AuditAnnotations {
     }
 
     fn lock(&self) -> Option<MutexGuard<'_, BTreeMap<String, String>>> {
-        Some(self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.0.as_ref()?.lock())
     }
 }

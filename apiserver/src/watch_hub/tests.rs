@@ -20,7 +20,7 @@ struct Log(Arc<Mutex<Vec<Arc<KvEvent>>>>);
 impl Log {
     fn push(&self, event: KvEvent) -> Arc<KvEvent> {
         let event = Arc::new(event);
-        self.0.lock().expect("locked").push(event.clone());
+        self.0.lock().push(event.clone());
         event
     }
 }
@@ -31,7 +31,7 @@ impl EventSource for Log {
         revision: u64,
         wanted: &dyn Fn(&[u8]) -> bool,
     ) -> Result<EventsSince, HistoryExpired> {
-        let events = self.0.lock().expect("locked");
+        let events = self.0.lock();
         if events.first().is_some_and(|first| first.revision > revision + 1) {
             return Err(HistoryExpired);
         }
@@ -141,7 +141,7 @@ async fn no_gap_and_no_duplicate_over_reconnects_under_writes() {
         reader.expect("a reader saw every event once");
     }
     writer.join().expect("written");
-    assert!(hub.subscriptions().watchers.is_empty(), "dropped watches are removed");
+    assert!(hub.subscriptions.lock().watchers.is_empty(), "dropped watches are removed");
 }
 
 #[tokio::test]
@@ -282,7 +282,7 @@ async fn watch_of_custom_resources_ends_when_the_crd_changes() {
     assert_eq!(revisions(&next(&mut late).await.expect("a bookmark")), [6]);
     assert!(next(&mut late).await.is_none());
     drop((early, late, between));
-    assert!(hub.subscriptions().by_crd.is_empty(), "dropped watches are removed");
+    assert!(hub.subscriptions.lock().by_crd.is_empty(), "dropped watches are removed");
 }
 
 #[tokio::test]
@@ -312,7 +312,7 @@ async fn expired_start_revision_is_reported() {
     };
     let line: serde_json::Value = serde_json::from_slice(&line).expect("JSON");
     assert_eq!((&line["type"], &line["object"]["code"]), (&"ERROR".into(), &410.into()));
-    assert!(hub.subscriptions().watchers.is_empty());
+    assert!(hub.subscriptions.lock().watchers.is_empty());
 }
 
 #[tokio::test]

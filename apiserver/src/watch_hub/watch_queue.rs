@@ -1,10 +1,8 @@
 //! Bounded event queue of one watch. A watch that is too slow is closed, and the client resumes from its last revision.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::Waker,
-};
+use std::{collections::VecDeque, sync::Arc, task::Waker};
+
+use parking_lot::Mutex;
 
 use super::EventBatch;
 
@@ -45,7 +43,7 @@ impl WatchQueue {
     /// Adds a batch and wakes the watch.
     pub(super) fn put(&self, batch: &Arc<EventBatch>) {
         let waker = {
-            let mut queue = self.lock();
+            let mut queue = self.0.lock();
             if queue.aborted || queue.closed.is_some() {
                 return;
             }
@@ -66,7 +64,7 @@ impl WatchQueue {
     /// Accepts no more events. The watch ends after the queued ones.
     pub(super) fn close(&self, revision: u64) {
         let waker = {
-            let mut queue = self.lock();
+            let mut queue = self.0.lock();
             queue.closed.get_or_insert(revision);
             queue.waker.take()
         };
@@ -78,7 +76,7 @@ impl WatchQueue {
     /// Drops the queued events and ends the watch.
     pub(super) fn abort(&self) {
         let waker = {
-            let mut queue = self.lock();
+            let mut queue = self.0.lock();
             queue.abort();
             queue.waker.take()
         };
@@ -89,7 +87,7 @@ impl WatchQueue {
 
     /// Removes the oldest batch.
     pub(super) fn take(&self, waker: &Waker) -> QueueItem {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         if queue.aborted {
             return QueueItem::Overflowed;
         }
@@ -110,10 +108,6 @@ impl WatchQueue {
                 QueueItem::Empty
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueuedEvents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

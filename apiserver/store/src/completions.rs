@@ -6,8 +6,9 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
 use store_core::TxnOutcome;
 use tokio::io::Interest;
@@ -86,7 +87,7 @@ impl Drop for CompletionSender {
     fn drop(&mut self) {
         self.deliver();
         if let Some(queue) = &self.queue {
-            queue.state().closed = true;
+            queue.state.lock().closed = true;
             queue.signal();
         }
     }
@@ -105,12 +106,8 @@ impl CompletionQueue {
         Ok(queue)
     }
 
-    fn state(&self) -> MutexGuard<'_, QueuedCompletions> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn enqueue(&self, pending: &mut Vec<Completion>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.runtime_stopped {
             drop(state);
             pending.drain(..).for_each(Completion::complete);
@@ -136,7 +133,7 @@ struct CompletionTask(Arc<CompletionQueue>);
 impl Drop for CompletionTask {
     fn drop(&mut self) {
         let completions = {
-            let mut state = self.0.state();
+            let mut state = self.0.state.lock();
             state.runtime_stopped = true;
             std::mem::take(&mut state.completions)
         };
@@ -151,7 +148,7 @@ async fn run_completions(task: CompletionTask, readiness: AsyncFd<OwnedFd>) {
         // The counter need not be read: every write triggers a new event.
         ready.clear_ready();
         let closed = {
-            let mut state = task.0.state();
+            let mut state = task.0.state.lock();
             std::mem::swap(&mut state.completions, &mut completions);
             state.closed
         };

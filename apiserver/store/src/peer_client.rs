@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::Stream;
+use parking_lot::Mutex;
 use prost::Message as _;
 use proto::peer::raft_peer_client::RaftPeerClient;
 use proto::peer::{
@@ -118,23 +119,19 @@ enum StreamEnd {
 impl PeerAddresses {
     pub(crate) fn set_from_log(&self, members: &Membership) {
         let addresses = members.iter().map(|(id, member)| (id, member.address.clone()));
-        *lock(&self.from_log) = addresses.filter(|(_, address)| !address.is_empty()).collect();
+        *self.from_log.lock() = addresses.filter(|(_, address)| !address.is_empty()).collect();
     }
 
     pub(crate) fn set_reported(&self, member: u64, address: String) {
         if !address.is_empty() {
-            lock(&self.reported).insert(member, address);
+            self.reported.lock().insert(member, address);
         }
     }
 
     pub(crate) fn get(&self, member: u64) -> Option<String> {
-        let reported = lock(&self.reported).get(&member).cloned();
-        reported.or_else(|| lock(&self.from_log).get(&member).cloned())
+        let reported = self.reported.lock().get(&member).cloned();
+        reported.or_else(|| self.from_log.lock().get(&member).cloned())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 // === impl PeerClients ===
@@ -226,7 +223,7 @@ impl Drop for PeerConnection {
 impl SendQueue {
     /// Appends a message. Returns `false` if it was dropped.
     fn put(&self, message: &Message) -> bool {
-        let mut frames = lock(&self.frames);
+        let mut frames = self.frames.lock();
         if frames.len() > QUEUE_BYTES {
             return false;
         }
@@ -244,7 +241,7 @@ impl SendQueue {
             if self.closed.load(Ordering::Acquire) {
                 return false;
             }
-            std::mem::swap(&mut *lock(&self.frames), into);
+            std::mem::swap(&mut *self.frames.lock(), into);
             if !into.is_empty() {
                 return true;
             }
@@ -279,7 +276,7 @@ async fn run_peer(context: PeerContext, member: u64, queue: Arc<SendQueue>) {
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);
         // Drop the old messages: Raft knows that they are lost, and sends what is needed now.
-        lock(&queue.frames).clear();
+        queue.frames.lock().clear();
         frames = Vec::new();
     }
 }

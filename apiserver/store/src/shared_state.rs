@@ -1,10 +1,11 @@
 //! State that the store thread publishes for all readers: the newest snapshot, the event history, and observers.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use store_core::history::{CompactedError, EventHistory, EventsSince};
 use store_core::{KvEvent, Snapshot};
 use tokio::sync::watch;
@@ -76,7 +77,7 @@ impl SharedState {
         matches: impl Fn(&[u8]) -> bool,
     ) -> Result<EventsSince, CompactedError> {
         let (slice, live) = {
-            let history = lock(&self.history);
+            let history = self.history.lock();
             (history.since_matching(revision, matches)?, self.snapshot())
         };
         if slice.rebuilt_bytes(&live) > MAX_REBUILT_BYTES {
@@ -87,7 +88,7 @@ impl SharedState {
     }
 
     pub(crate) fn subscribe(&self, observer: Box<dyn Observer>) -> Arc<Snapshot> {
-        let mut observers = lock(&self.observers);
+        let mut observers = self.observers.lock();
         observers.push(observer);
         self.snapshot()
     }
@@ -96,7 +97,7 @@ impl SharedState {
     /// cached, because clients read a list page by page.
     pub(crate) fn snapshot_at(&self, revision: u64) -> Result<Arc<Snapshot>, CompactedError> {
         let current = self.snapshot();
-        let floor = lock(&self.history).compacted_revision();
+        let floor = self.history.lock().compacted_revision();
         if revision < floor {
             return Err(CompactedError { requested: revision, oldest: floor });
         }
@@ -104,7 +105,7 @@ impl SharedState {
             return Ok(current);
         }
         let nearest = {
-            let mut rewound = lock(&self.rewound);
+            let mut rewound = self.rewound.lock();
             rewound.retain(|snapshot| snapshot.revision() >= floor);
             let newer = rewound.iter().filter(|snapshot| snapshot.revision() >= revision);
             newer.min_by_key(|snapshot| snapshot.revision()).unwrap_or(&current).clone()
@@ -114,12 +115,12 @@ impl SharedState {
         }
         // Copy only the stored events under the lock, so that the store thread does not wait while they are rebuilt.
         let (slice, live) = {
-            let history = lock(&self.history);
+            let history = self.history.lock();
             (history.between(revision, nearest.revision())?, self.snapshot())
         };
         let events = slice.events(&live);
         let snapshot = Arc::new(nearest.rewind(&events));
-        let mut rewound = lock(&self.rewound);
+        let mut rewound = self.rewound.lock();
         if rewound.len() >= MAX_REWOUND_SNAPSHOTS {
             rewound.pop_front();
         }
@@ -129,15 +130,15 @@ impl SharedState {
 
     /// Replaces the published state and restarts the event history.
     pub(crate) fn replace(&self, snapshot: Snapshot) {
-        let observers = lock(&self.observers);
+        let observers = self.observers.lock();
         let snapshot = {
-            let mut history = lock(&self.history);
+            let mut history = self.history.lock();
             history.restart(snapshot.revision());
             let snapshot = Arc::new(snapshot.with_compacted_revision(history.compacted_revision()));
             self.current.store(snapshot.clone());
             snapshot
         };
-        lock(&self.rewound).clear();
+        self.rewound.lock().clear();
         for observer in observers.iter() {
             observer.reset(&snapshot);
         }
@@ -148,9 +149,9 @@ impl SharedState {
     /// Publishes a batch: first the snapshot and the history together, then to the observers, then to callers that
     /// wait for a revision.
     pub(crate) fn publish(&self, snapshot: Snapshot, events: &[Arc<KvEvent>], now_ms: i64) {
-        let observers = lock(&self.observers);
+        let observers = self.observers.lock();
         let snapshot = {
-            let mut history = lock(&self.history);
+            let mut history = self.history.lock();
             history.push(events, now_ms);
             let snapshot = Arc::new(snapshot.with_compacted_revision(history.compacted_revision()));
             self.current.store(snapshot.clone());
@@ -165,8 +166,4 @@ impl SharedState {
         drop(observers);
         self.revision.send_replace(snapshot.revision());
     }
-}
-
-fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

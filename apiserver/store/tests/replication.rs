@@ -9,11 +9,12 @@ mod network;
 mod slow_disk;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use network::{Authority, Member, TestCluster};
+use parking_lot::Mutex;
 use store::{InitialCluster, KvEvent, MembershipError, Observer, Role, Snapshot, Txn, TxnOutcome};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,11 +31,11 @@ struct RecordingObserver(Arc<Mutex<Vec<String>>>);
 
 impl Observer for RecordingObserver {
     fn on_apply(&self, events: &[Arc<KvEvent>], _: &Arc<Snapshot>) {
-        self.0.lock().unwrap().extend(events.iter().map(|event| event.revision.to_string()));
+        self.0.lock().extend(events.iter().map(|event| event.revision.to_string()));
     }
 
     fn reset(&self, snapshot: &Arc<Snapshot>) {
-        self.0.lock().unwrap().push(format!("replaced {}", snapshot.revision()));
+        self.0.lock().push(format!("replaced {}", snapshot.revision()));
     }
 }
 
@@ -106,7 +107,7 @@ async fn lagging_member_gets_snapshot_and_resets_observers() {
     let seen = RecordingObserver::default();
     let begin = cluster.store(lagging).observe(Box::new(seen.clone())).revision();
     cluster.store(lagging).wait_for_revision(last, TIMEOUT).await.unwrap();
-    let seen = seen.0.lock().unwrap().clone();
+    let seen = seen.0.lock().clone();
     if begin < last {
         assert!(seen[0].starts_with("replaced "), "{seen:?}");
     }

@@ -2,9 +2,10 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failure here is a failed test")]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use store::{
     CommitError, Condition, EncryptionKey, HistoryLimits, KvChange, KvEvent, Observer, Op, OpenError,
     Options, ReadError, Snapshot, Store, Txn, TxnOutcome, Value,
@@ -27,7 +28,7 @@ struct RecordingObserver(Arc<Mutex<Vec<(u64, u64)>>>);
 
 impl Observer for RecordingObserver {
     fn on_apply(&self, events: &[Arc<KvEvent>], snapshot: &Arc<Snapshot>) {
-        let mut seen = self.0.lock().unwrap();
+        let mut seen = self.0.lock();
         seen.extend(events.iter().map(|event| (event.revision, snapshot.revision())));
     }
 
@@ -47,7 +48,7 @@ async fn commit_is_visible_everywhere_before_response() {
         let result = store.commit(Txn::put("k", format!("v{number}"))).await;
         assert_eq!(result, committed(number));
         assert_eq!(store.snapshot().revision(), number);
-        assert_eq!(seen.0.lock().unwrap().last(), Some(&(number, number)));
+        assert_eq!(seen.0.lock().last(), Some(&(number, number)));
         assert_eq!(store.events_since(number - 1).unwrap().len(), 1);
     }
     let conflict = store.commit(Txn::put("k", "x").with_condition("k", Condition::Revision(2))).await;

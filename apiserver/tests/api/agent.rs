@@ -1,9 +1,9 @@
 //! Node agent side of the tunnel, for tests. It echoes input, and fails on request.
 
 use std::net::SocketAddr;
-use std::sync::Mutex;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use proto::tunnel::{
     Exit, Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
 };
@@ -53,7 +53,7 @@ pub async fn connect(cluster: &Cluster, node: &str) -> Client {
     let stream = Mutex::new(Some(TokioIo::new(cluster.connect(Some(&issued), "h2").await)));
     let channel = Endpoint::from_static("http://kubernetes")
         .connect_with_connector(tower::service_fn(move |_| {
-            let stream = stream.lock().expect("locked").take();
+            let stream = stream.lock().take();
             async { stream.ok_or(std::io::Error::other("one connection only")) }
         }))
         .await

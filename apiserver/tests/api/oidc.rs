@@ -1,7 +1,7 @@
 //! OIDC authentication with an issuer on the loopback interface.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, atomic::AtomicUsize, atomic::Ordering};
+use std::sync::{Arc, atomic::AtomicUsize, atomic::Ordering};
 
 use apiserver::oidc::config::OidcOptions;
 use apiserver::pki::{COMPONENT_LIFETIME, CertificateAuthority};
@@ -12,6 +12,7 @@ use http::{Method, Response, StatusCode};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
@@ -80,14 +81,14 @@ impl Issuer {
             return json!({"issuer": self.url, "jwks_uri": format!("{}/keys", self.url)});
         }
         self.fetches.fetch_add(1, Ordering::SeqCst);
-        let key = self.key.lock().expect("the key");
+        let key = self.key.lock();
         let point = key.public_key().as_ref();
         json!({"keys": [{"kty": "EC", "crv": "P-256", "use": "sig", "kid": BASE64.encode(&point[1..9]),
             "x": BASE64.encode(&point[1..33]), "y": BASE64.encode(&point[33..])}]})
     }
 
     fn token(&self, user: &str, seconds: i64) -> String {
-        let key = self.key.lock().expect("the key");
+        let key = self.key.lock();
         let header = json!({"alg": "ES256", "kid": BASE64.encode(&key.public_key().as_ref()[1..9])});
         let claims = json!({"iss": self.url, "aud": "cluster", "sub": user, "groups": ["dev"],
             "exp": jiff::Timestamp::now().as_second() + seconds});
@@ -133,9 +134,9 @@ async fn oidc_tokens_authenticate_users() {
     assert_eq!(expired.post(path, &review).await.0, StatusCode::UNAUTHORIZED);
 
     // Tokens with unpublished keys are rejected, and the issuer is not called for each of them.
-    let published_key = std::mem::replace(&mut *issuer.key.lock().expect("the key"), new_key());
+    let published_key = std::mem::replace(&mut *issuer.key.lock(), new_key());
     let forged = issuer.token("jane", 60);
-    *issuer.key.lock().expect("the key") = published_key;
+    *issuer.key.lock() = published_key;
     for _ in 0..5 {
         let mut client = cluster.client(None).await.with_token(&forged);
         assert_eq!(client.text(Method::GET, "/api", "").await.0, StatusCode::UNAUTHORIZED);

@@ -1,7 +1,7 @@
 //! Creates a backup: reads the volumes group by group, and then writes the manifest.
 
 use std::io::{self, Read};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
@@ -13,6 +13,7 @@ use client::core::object::Object as _;
 use hostfs::loop_volume::transfer::{self, Size};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
+use parking_lot::Mutex;
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
 use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository};
@@ -102,7 +103,7 @@ fn read_group(
     let connection = Arc::new(Mutex::new(Connection { client: cluster.connect(group.node)?, error: None }));
     let ids: Vec<_> = group.volumes.iter().copied().map(id_of).collect();
     for _ in 0..MAX_ATTEMPTS {
-        let listings = lock(&connection).client.list(&ids, freeze_timeout)?;
+        let listings = connection.lock().client.list(&ids, freeze_timeout)?;
         let (time, mut read, mut is_complete) = (Timestamp::now(), Vec::new(), true);
         for (index, (volume, listing)) in group.volumes.iter().zip(listings).enumerate() {
             let (sizes, shared) =
@@ -123,7 +124,7 @@ fn read_group(
             let Size { bytes, journal_blocks } = listing.size;
             read.push(VolumeBackup { tree: archived.tree(), time, bytes, journal_blocks, claim });
             attempts.push(archived);
-            lock(&connection).error.take().map_or(Ok(()), Err)?;
+            connection.lock().error.take().map_or(Ok(()), Err)?;
         }
         if is_complete {
             return Ok(read);
@@ -131,10 +132,6 @@ fn read_group(
         repository.reload()?;
     }
     bail!("files have changed during each of {MAX_ATTEMPTS} attempts; try again")
-}
-
-fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
-    connection.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Read for FileReader {
@@ -146,7 +143,7 @@ impl Read for FileReader {
                 if self.received >= self.size {
                     break;
                 }
-                let Connection { client, error } = &mut *lock(&self.connection);
+                let Connection { client, error } = &mut *self.connection.lock();
                 let data = match error {
                     Some(_) => None,
                     None => client.read(self.position.0, self.position.1, self.received).unwrap_or_else(

@@ -1,9 +1,8 @@
 //! A controller: its name, its permissions, the changes that concern it, and how it reconciles a key.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use api::rbac::Rule;
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngCore;
 
 use crate::cache::{Cache, Key};
@@ -58,6 +57,6 @@ impl<T> ControllerState<T> {
 
     /// Locks the state. Several keys of a controller are reconciled at the same time.
     pub fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -7,12 +7,13 @@ mod cache_update;
 mod watched_kinds;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::rbac::Rule;
 use client_core::clock::{ClockReading, MonotonicTime};
 use client_core::work_queue::{WorkQueue, WorkQueueStats};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 pub use self::cache_update::CacheUpdate;
 pub use self::watched_kinds::InformerStarter;
@@ -59,10 +60,6 @@ struct ManagerBuilder<'s> {
     watches: WatchedKinds,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Registry for ManagerBuilder<'_> {
     fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C) {
         let controller = Arc::new(new(self.settings));
@@ -105,7 +102,7 @@ impl ControllerManager {
     /// Changes the cache, and queues the affected keys. Returns the controllers that have new keys.
     pub fn update(&self, now: Timestamp, change: impl FnOnce(&mut CacheUpdate)) -> Vec<ControllerIndex> {
         let keys = {
-            let mut snapshot = lock(&self.snapshot);
+            let mut snapshot = self.snapshot.lock();
             let mut update = CacheUpdate::new(self, &mut snapshot, now);
             change(&mut update);
             update.into_keys()
@@ -113,7 +110,7 @@ impl ControllerManager {
         let mut ready: Vec<ControllerIndex> = Vec::new();
         for (index, key) in keys {
             let Some(controller) = self.controllers.get(index) else { continue };
-            lock(&controller.queue).add(key);
+            controller.queue.lock().add(key);
             if !ready.contains(&index) {
                 ready.push(index);
             }
@@ -129,13 +126,13 @@ impl ControllerManager {
         now: MonotonicTime,
     ) -> (Option<Key>, Option<MonotonicTime>) {
         let Some(controller) = self.controllers.get(index) else { return (None, None) };
-        let mut queue = lock(&controller.queue);
+        let mut queue = controller.queue.lock();
         (queue.pop(now), queue.poll_timeout())
     }
 
     /// Returns the counters of a controller's queue.
     pub fn queue_stats(&self, index: ControllerIndex) -> WorkQueueStats {
-        self.controllers.get(index).map(|controller| lock(&controller.queue).stats()).unwrap_or_default()
+        self.controllers.get(index).map(|controller| controller.queue.lock().stats()).unwrap_or_default()
     }
 
     /// Returns a key to the queue. A failed key is retried with exponential backoff, others at `requeue_at` if set.
@@ -149,13 +146,13 @@ impl ControllerManager {
     ) {
         let Some(controller) = self.controllers.get(index) else { return };
         match result {
-            ReconcileResult::Done => drop(lock(&controller.failures).remove(key)),
+            ReconcileResult::Done => drop(controller.failures.lock().remove(key)),
             ReconcileResult::Failed(Some(failure)) => {
-                lock(&controller.failures).insert(key.clone(), failure.clone());
+                controller.failures.lock().insert(key.clone(), failure.clone());
             }
             ReconcileResult::TerminalError | ReconcileResult::Failed(None) => {}
         }
-        plan_execution::requeue(&mut lock(&controller.queue), key, result, requeue_at, now);
+        plan_execution::requeue(&mut controller.queue.lock(), key, result, requeue_at, now);
     }
 
     /// Returns the resource with this plural name, and the only name that is watched.
@@ -172,13 +169,13 @@ impl ControllerManager {
 
     /// Returns the latest failure of a key, if it should be shown to users.
     pub(crate) fn failure(&self, index: ControllerIndex, key: &Key) -> Option<ReconcileFailure> {
-        lock(&self.controllers.get(index)?.failures).get(key).cloned()
+        self.controllers.get(index)?.failures.lock().get(key).cloned()
     }
 
     /// Computes the plan for a key, on a snapshot of the cache.
     pub(crate) fn plan(&self, index: ControllerIndex, key: &Key, cx: &mut Context) -> Plan {
         let Some(controller) = self.controllers.get(index) else { return Plan::default() };
-        let snapshot = Arc::clone(&lock(&self.snapshot));
+        let snapshot = Arc::clone(&self.snapshot.lock());
         (controller.reconcile)(&Cache::new(&snapshot, &controller.readable), key, cx)
     }
 }

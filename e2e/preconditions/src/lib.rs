@@ -14,7 +14,8 @@ pub mod programs;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// Beginning of a declaration.
 const PREFIX: &str = "needs ";
@@ -114,7 +115,7 @@ impl Need {
     /// Returns whether this host has it. A process probes each need once.
     pub fn is_met(&self) -> bool {
         static KNOWN: Mutex<BTreeMap<&str, bool>> = Mutex::new(BTreeMap::new());
-        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = KNOWN.lock();
         *known.entry(self.name).or_insert_with(|| (self.probe)(self.name))
     }
 }

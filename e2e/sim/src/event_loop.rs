@@ -6,9 +6,10 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
+use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -82,7 +83,7 @@ struct TaskWaker {
 
 impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner).push_back(self.task);
+        self.ready.lock().push_back(self.task);
     }
 }
 
@@ -212,13 +213,13 @@ impl Sim {
     }
 
     fn enqueue(&self, task: u64) {
-        self.0.ready.lock().unwrap_or_else(PoisonError::into_inner).push_back(task);
+        self.0.ready.lock().push_back(task);
     }
 
     /// Runs until `end`, until `stop` returns true, or until a checker reports a violation.
     pub fn run_until(&self, end: Time, stop: impl Fn() -> bool) {
         while self.0.violation.borrow().is_none() && !stop() {
-            let task = self.0.ready.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            let task = self.0.ready.lock().pop_front();
             if let Some(task) = task {
                 self.poll(task);
                 continue;

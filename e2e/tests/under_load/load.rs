@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use anyhow::{Result, anyhow, ensure};
 use e2e::netns;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -119,7 +120,7 @@ impl Load {
 
     /// Returns the results so far. The clients wait while they are borrowed.
     pub fn outcomes(&self) -> MutexGuard<'_, Outcomes> {
-        self.shared.outcomes()
+        self.shared.outcomes.lock()
     }
 
     /// Stops the clients and prints their figures. Fails if the rate was too low, or after an unexpected failure.
@@ -180,14 +181,6 @@ async fn run_clients(Traffic { targets, clients, path, rate }: Traffic, shared: 
     tasks.join_all().await;
 }
 
-// === impl Shared ===
-
-impl Shared {
-    fn outcomes(&self) -> MutexGuard<'_, Outcomes> {
-        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 // === impl Client ===
 
 impl Client {
@@ -216,7 +209,7 @@ impl Client {
         let request =
             format!("{method} {} HTTP/1.1\r\nhost: {HOST}\r\n{close}content-length: 0\r\n\r\n", self.path);
         let head = self.attempt(Stage::Request, started, expect(&mut connection, &request, "200")).await?;
-        self.shared.outcomes().latencies.push(started.elapsed());
+        self.shared.outcomes.lock().latencies.push(started.elapsed());
         self.idle = (!head.contains(CONNECTION_CLOSE) && close.is_empty()).then_some((connection, started));
         Some(())
     }
@@ -243,7 +236,7 @@ impl Client {
                 let mut connection = self.connect().await?;
                 let request = format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n{UPGRADE_REQUEST}\r\n");
                 self.attempt(Stage::Request, started, expect(&mut connection, &request, "101")).await?;
-                self.shared.outcomes().websockets += 1;
+                self.shared.outcomes.lock().websockets += 1;
                 (connection, started)
             }
         };
@@ -257,7 +250,7 @@ impl Client {
             }
         };
         if self.attempt(Stage::WebSocket, since, round_trip).await? == SERVER_MESSAGE {
-            self.shared.outcomes().websocket_messages += 1;
+            self.shared.outcomes.lock().websocket_messages += 1;
             self.idle = Some((connection, started));
         }
         Some(())
@@ -265,7 +258,7 @@ impl Client {
 
     async fn connect(&self) -> Option<Connection> {
         let stream = self.attempt(Stage::Connect, Instant::now(), TcpStream::connect(self.target)).await?;
-        self.shared.outcomes().connections += 1;
+        self.shared.outcomes.lock().connections += 1;
         Some(Connection::new(stream))
     }
 
@@ -283,7 +276,7 @@ impl Client {
 
     fn record_failure(&self, stage: Stage, since: Instant, error: io::Error) {
         let failure = Failure { target: self.target, stage, since, noticed: Instant::now(), error };
-        self.shared.outcomes().failures.push(failure);
+        self.shared.outcomes.lock().failures.push(failure);
     }
 }
 

@@ -1,7 +1,7 @@
 //! HTTPS client for an issuer. It remembers `Retry-After`, which `instant-acme` does not return with errors.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use acme_core::issuer::Issuer;
@@ -11,6 +11,7 @@ use http_body_util::{BodyExt as _, Limited};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
+use parking_lot::Mutex;
 use reqwest::{Certificate, ClientBuilder};
 
 /// Timeout of a request.
@@ -65,8 +66,7 @@ impl Transport {
         let response = self.client.execute(request.try_into()?).await?;
         let (parts, body) = http::Response::<reqwest::Body>::from(response).into_parts();
         let header = parts.headers.get(RETRY_AFTER).and_then(|header| header.to_str().ok());
-        *self.retry_after.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            header.and_then(|header| parse_retry_after(header, Timestamp::now()));
+        *self.retry_after.0.lock() = header.and_then(|header| parse_retry_after(header, Timestamp::now()));
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
         Ok(BytesResponse { parts, body: Box::new(body) })
     }
@@ -87,7 +87,7 @@ impl HttpClient for Transport {
 impl RetryAfter {
     /// Returns the time, if the last response had one.
     pub fn get(&self) -> Option<Timestamp> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

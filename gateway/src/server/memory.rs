@@ -3,13 +3,11 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use gateway_core::client_share::PRESSURE_PERCENT;
+use parking_lot::Mutex;
 use tracing::warn;
-
-use crate::lock;
 
 /// Share of the limit from which connections are refused. The rest is for open connections and socket buffers.
 const REFUSAL_PERCENT: u64 = 80;
@@ -59,7 +57,7 @@ impl MemoryLimit {
             Some(PRESSURE_PERCENT..REFUSAL_PERCENT) => Pressure::High,
             _ => Pressure::Critical,
         };
-        let (previous, released_at) = &mut *lock(&self.previous);
+        let (previous, released_at) = &mut *self.previous.lock();
         let mut pressure = measure();
         if pressure != Pressure::None && released_at.is_none_or(|time| time.elapsed() >= RELEASE_INTERVAL) {
             // An idle allocator keeps the memory of closed connections, so the usage would never fall.

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -53,7 +54,7 @@ impl Backend {
 
     /// Returns `METHOD PATH BODY` of each complete request so far.
     pub fn requests(&self) -> Vec<String> {
-        self.log.lock().unwrap().clone()
+        self.log.lock().clone()
     }
 }
 
@@ -97,7 +98,7 @@ async fn respond(
     let body = request.into_body().collect().await?.to_bytes();
     let line = format!("{method} {path} {}", String::from_utf8_lossy(&body));
     let is_first = {
-        let mut log = log.lock().unwrap();
+        let mut log = log.lock();
         log.push(line.clone());
         log.iter().filter(|earlier| **earlier == line).count() == 1
     };

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -73,11 +74,11 @@ impl Gateway {
             options: self.options.clone(),
             enter_cgroup: Arc::new(move |pid| {
                 let pidfd = pidfd_open(Pid::from_raw(pid.cast_signed()).unwrap(), PidfdFlags::empty())?;
-                processes.lock().unwrap().push((pid, pidfd));
+                processes.lock().push((pid, pidfd));
                 Ok(())
             }),
         };
-        let (shutdown, report) = (CancellationToken::new(), move |error| errors.lock().unwrap().push(error));
+        let (shutdown, report) = (CancellationToken::new(), move |error| errors.lock().push(error));
         let task = AGENT.spawn(gateway::supervise(
             settings,
             self.config.subscribe(),
@@ -104,11 +105,11 @@ impl Gateway {
 
     /// Returns the directory in `/proc` of each process that was started.
     pub fn processes(&self) -> Vec<PathBuf> {
-        self.processes.lock().unwrap().iter().map(|(pid, _)| format!("/proc/{pid}").into()).collect()
+        self.processes.lock().iter().map(|(pid, _)| format!("/proc/{pid}").into()).collect()
     }
 
     pub fn kill_processes(&self) {
-        for (_, pidfd) in self.processes.lock().unwrap().iter() {
+        for (_, pidfd) in self.processes.lock().iter() {
             pidfd_send_signal(pidfd, Signal::KILL).ok();
         }
     }

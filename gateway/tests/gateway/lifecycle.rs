@@ -52,15 +52,15 @@ pub async fn port_in_use_is_reported_and_retried() {
     let other = other.listen(1).unwrap();
     let mut gateway = Gateway::new(http_config(route("web"), &[backend.address]));
     gateway.start_agent();
-    until(async || !gateway.errors.lock().unwrap().is_empty()).await;
-    let message = gateway.errors.lock().unwrap()[0].to_string();
+    until(async || !gateway.errors.lock().is_empty()).await;
+    let message = gateway.errors.lock()[0].to_string();
     assert!(message.starts_with("cannot listen on 127.0.0.1:80: the port is in use by "), "{message}");
     assert!(message.contains(" (PID "), "{message}");
     assert!(gateway.processes().is_empty());
     drop(other);
     until(async || !gateway.processes().is_empty()).await;
     assert!(is_served().await);
-    assert_eq!(gateway.errors.lock().unwrap().len(), 1);
+    assert_eq!(gateway.errors.lock().len(), 1);
 }
 
 pub async fn wildcard_and_specific_address_share_a_port() {
@@ -84,7 +84,7 @@ pub async fn wildcard_and_specific_address_share_a_port() {
     until(async || has_status("127.0.0.3:80", "200").await).await;
     assert!(is_served().await && has_status("127.0.0.2:80", "404").await);
     assert_eq!(open.post("/", "").await.status(), 200);
-    assert_eq!(*gateway.errors.lock().unwrap(), []);
+    assert_eq!(*gateway.errors.lock(), []);
 }
 
 pub async fn rollouts_drop_no_request_and_no_websocket() {
@@ -145,5 +145,5 @@ pub async fn next_agent_adopts_or_replaces_the_process() {
         is_done.set(true);
     };
     tokio::join!(restarts, load(&is_done));
-    assert_eq!(*gateway.errors.lock().unwrap(), []);
+    assert_eq!(*gateway.errors.lock(), []);
 }

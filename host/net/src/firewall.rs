@@ -7,7 +7,9 @@
 mod legacy;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::nfnetlink::{NetlinkError, Socket};
 use crate::nftables::{
@@ -114,7 +116,7 @@ impl FirewallExceptions {
             Ok(Err(error)) => error.to_string(),
             _ => String::new(),
         };
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.reported.lock();
         if !text.is_empty() && *reported != text {
             tracing::warn!("another firewall may block traffic of the cluster: {text}");
         }

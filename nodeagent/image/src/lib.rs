@@ -18,11 +18,12 @@ mod zstd;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use cri::{AuthConfig, Image, RuntimeError};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
@@ -221,7 +222,7 @@ impl ImageStore {
         // Pulls with different credentials are separate, because the registry may respond differently.
         let key = (name.whole(), auth.clone());
         let cell = {
-            let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pulls = self.pulls.lock();
             Arc::clone(pulls.entry(key.clone()).or_default())
         };
         let outcome = cell
@@ -233,7 +234,7 @@ impl ImageStore {
             })
             .await
             .clone();
-        let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pulls = self.pulls.lock();
         if pulls.get(&key).is_some_and(|current| Arc::ptr_eq(current, &cell)) {
             pulls.remove(&key);
         }
@@ -351,8 +352,8 @@ impl ImageStore {
     }
 
     /// Locks the index. Reads the records again if another process (`orlop image load`) has changed them.
-    fn lock(&self) -> std::sync::MutexGuard<'_, ImageIndex> {
-        let mut index = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+    fn lock(&self) -> parking_lot::MutexGuard<'_, ImageIndex> {
+        let mut index = self.records.lock();
         let modified_at = self.content.modified_at(&self.config.namespace);
         if modified_at.is_none() || index.modified_at != modified_at {
             match self.content.records(&self.config.namespace) {

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cri::AuthConfig;
 use http_auth::ChallengeRef;
+use parking_lot::Mutex;
 use reqwest::header::{ACCEPT, LOCATION, RANGE, WWW_AUTHENTICATE};
 use reqwest::{Certificate, Client, Identity, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value;
@@ -105,7 +105,7 @@ impl RegistryClient {
             let request = self.http.get(url.clone()).header(ACCEPT, MEDIA_TYPES);
             let request =
                 if offset > 0 { request.header(RANGE, format!("bytes={offset}-")) } else { request };
-            match self.authorizations().get(&origin(url)) {
+            match self.authorizations.lock().get(&origin(url)) {
                 Some(Authorization::Basic(auth)) => request.basic_auth(&auth.username, Some(&auth.password)),
                 Some(Authorization::Bearer(token)) => request.bearer_auth(token),
                 None => request,
@@ -119,15 +119,11 @@ impl RegistryClient {
                 break;
             }
             let Some(authorization) = self.answer_challenge(&response).await? else { break };
-            self.authorizations().insert(origin.clone(), authorization);
+            self.authorizations.lock().insert(origin.clone(), authorization);
             answered.push(origin);
             response = self.send(response.url().clone(), &request).await?;
         }
         self.check_status(response).await
-    }
-
-    fn authorizations(&self) -> MutexGuard<'_, BTreeMap<String, Authorization>> {
-        self.authorizations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request and follows redirects.

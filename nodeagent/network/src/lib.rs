@@ -85,9 +85,9 @@ pub struct PodNetwork {
     netns: Option<PathBuf>,
     netlink: Netlink,
     pod_cidr: RwLock<Option<Ipv4Net>>,
-    ipam: std::sync::Mutex<HostLocalIpam>,
+    ipam: parking_lot::Mutex<HostLocalIpam>,
     /// Pods of an earlier agent, until [`PodNetwork::set_pod_cidr`] has connected them again.
-    existing: std::sync::Mutex<Vec<ExistingPod>>,
+    existing: parking_lot::Mutex<Vec<ExistingPod>>,
     /// Locked while the addresses are read from `ipam` and written to the kernel.
     source_filter: Mutex<SourceFilter>,
     firewall: RwLock<Option<FirewallExceptions>>,
@@ -148,8 +148,8 @@ impl PodNetwork {
             netns: netns.map(Path::to_owned),
             netlink: Netlink::open(netns)?,
             pod_cidr: RwLock::new(None),
-            ipam: std::sync::Mutex::new(HostLocalIpam { used, last, ..HostLocalIpam::default() }),
-            existing: std::sync::Mutex::new(existing),
+            ipam: parking_lot::Mutex::new(HostLocalIpam { used, last, ..HostLocalIpam::default() }),
+            existing: parking_lot::Mutex::new(existing),
             source_filter: Mutex::new(SourceFilter::open(netns)?),
             firewall: RwLock::new(None),
             tunnel: Mutex::new(Tunnel::open(netns)?),
@@ -164,7 +164,7 @@ impl PodNetwork {
         }
         enable_forwarding(self.netns.as_deref())?;
         self.restore_source_filter().await?;
-        let existing = std::mem::take(&mut *lock(&self.existing));
+        let existing = std::mem::take(&mut *self.existing.lock());
         for pod in existing {
             if let Err(error) = self.reconnect_pod(cidr, &pod).await {
                 tracing::warn!(sandbox = pod.sandbox, %error, "cannot connect a running pod to the network again");
@@ -187,7 +187,7 @@ impl PodNetwork {
         reserved: &BTreeSet<Ipv4Addr>,
     ) -> Result<Ipv4Addr, NetworkError> {
         let cidr = self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?;
-        lock(&self.ipam).allocate(cidr, sandbox, reserved).ok_or(NetworkError::Exhausted(cidr))
+        self.ipam.lock().allocate(cidr, sandbox, reserved).ok_or(NetworkError::Exhausted(cidr))
     }
 
     /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace.
@@ -260,7 +260,7 @@ impl PodNetwork {
     }
 
     fn pod_addresses(&self) -> Vec<PodAddress> {
-        lock(&self.ipam).used.iter().map(|(ip, sandbox)| (link_name(sandbox), *ip)).collect()
+        self.ipam.lock().used.iter().map(|(ip, sandbox)| (link_name(sandbox), *ip)).collect()
     }
 
     /// Disconnects a pod and releases its IP.
@@ -268,7 +268,7 @@ impl PodNetwork {
         let link = link_name(sandbox);
         self.netlink.delete_link(&link).await?;
         let mut filter = self.source_filter.lock().await;
-        let ips = lock(&self.ipam).release(sandbox);
+        let ips = self.ipam.lock().release(sandbox);
         for ip in ips {
             filter.delete(&(link.clone(), ip)).await?;
         }
@@ -451,10 +451,6 @@ fn route_loopback(netns: Option<&Path>, link: &str) {
     if let Err(error) = hostnet::netns::run_in(netns, || std::fs::write(&setting, "1")).flatten() {
         tracing::debug!(setting, %error, "host ports of this pod will not work on loopback addresses");
     }
-}
-
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 const LINK_PREFIX: &str = "orp";

@@ -9,7 +9,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
@@ -17,6 +17,7 @@ use hostnet::nftables::{
 };
 use hostnet::{NetError, ipv4, netns};
 use nix::errno::Errno;
+use parking_lot::Mutex;
 
 const TABLE: &str = "orlop-pods";
 const ADDRESSES: &str = "addresses";
@@ -114,7 +115,7 @@ impl SourceFilter {
         work: impl FnOnce(&Socket) -> Result<T, NetlinkError> + Send + 'static,
     ) -> Result<T, NetError> {
         let socket = Arc::clone(&self.socket);
-        let work = move || work(&socket.lock().unwrap_or_else(PoisonError::into_inner));
+        let work = move || work(&socket.lock());
         let outcome = tokio::task::spawn_blocking(work).await;
         let failed = "filter the source addresses of pods";
         outcome.map_err(NetError::of(failed))?.map_err(NetError::of(failed))

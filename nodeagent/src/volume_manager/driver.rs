@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use nodeagent_core::volume::policy::DriverPolicy;
 use nodeagent_core::volume::spec::VolumeSpec;
 use nodeagent_core::volume::usage::{Amount, VolumeUsage};
+use parking_lot::Mutex;
 
 /// Pending result of a call to a driver.
 pub(crate) type DriverFuture<'a, T> = BoxFuture<'a, Result<T, DriverError>>;
@@ -135,7 +135,7 @@ static BUSY_PATHS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 impl BusyPath {
     fn take(path: PathBuf) -> Result<Self, DriverError> {
-        if BUSY_PATHS.lock().unwrap_or_else(PoisonError::into_inner).insert(path.clone()) {
+        if BUSY_PATHS.lock().insert(path.clone()) {
             return Ok(Self(path));
         }
         Err(DriverError::Uncertain(format!("an earlier operation on {} has not returned", path.display())))
@@ -144,7 +144,7 @@ impl BusyPath {
 
 impl Drop for BusyPath {
     fn drop(&mut self) {
-        BUSY_PATHS.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        BUSY_PATHS.lock().remove(&self.0);
     }
 }
 

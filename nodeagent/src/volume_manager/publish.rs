@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use client::core::object::{Object, ObjectKey};
@@ -14,6 +14,7 @@ use nodeagent_core::volume::expansion;
 use nodeagent_core::volume::mount_table::{Phase, Record};
 use nodeagent_core::volume::policy::{self, DriverPolicy, TOKENS_KEY};
 use nodeagent_core::volume::spec::{self, VolumeSpec};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::driver::{DriverError, DriverFuture, NodeDriver, Request, blocking};

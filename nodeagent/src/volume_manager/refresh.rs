@@ -13,7 +13,7 @@ use nodeagent_core::volume::expansion::{self, Expansion, Progress};
 
 use super::driver::{DriverError, Request};
 use super::publish::{PodVolume, secret};
-use super::{MountError, Published, VolumeManager, lock, with_timeout};
+use super::{MountError, Published, VolumeManager, with_timeout};
 
 /// Maximum time to measure a volume. The pod's other volumes are updated only afterwards.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,12 +27,12 @@ impl VolumeManager {
         volume: &PersistentVolume,
     ) {
         let Some(state) = &published.claim else { return };
-        let node_bytes = lock(state).bytes;
+        let node_bytes = state.lock().bytes;
         if let Some(reason) = expansion::due(&claim, volume, node_bytes) {
             let name = volume.name();
             match self.expand(at, &published.request, &claim, volume, reason).await {
                 Ok(()) => {
-                    lock(state).bytes = storage::capacity_bytes(volume);
+                    state.lock().bytes = storage::capacity_bytes(volume);
                     let node = &self.config.node_name;
                     let message =
                         format!("MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}");
@@ -60,7 +60,7 @@ impl VolumeManager {
                 None
             }
         };
-        lock(state).usage = usage;
+        state.lock().usage = usage;
         if let Some(message) = usage.and_then(|usage| usage.warning()) {
             self.recorder.event(&claim, EventType::Warning, "VolumeNearlyFull", message);
         }

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use nix::sched::{CloneFlags, setns};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -84,7 +85,7 @@ impl LoadGenerator {
 
     /// Returns the counts so far.
     pub fn stats(&self) -> LoadStats {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.stats.lock().clone()
     }
 
     /// Stops the clients and returns the final counts.
@@ -93,7 +94,7 @@ impl LoadGenerator {
         let thread = self.thread;
         let joined = tokio::task::spawn_blocking(move || thread.join()).await?;
         joined.map_err(|_| anyhow!("the load generator panicked"))??;
-        Ok(self.stats.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Ok(self.stats.lock().clone())
     }
 }
 
@@ -113,7 +114,7 @@ async fn client(target: SocketAddr, stop: Arc<AtomicBool>, stats: Arc<Mutex<Load
     while !stop.load(Ordering::Relaxed) {
         let outcome = tokio::time::timeout(timeouts::scaled(REQUEST_TIMEOUT), send_request(target)).await;
         {
-            let mut stats = stats.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut stats = stats.lock();
             let count = match outcome {
                 Ok(Ok(body)) => stats.responses.entry(body),
                 Ok(Err(error)) => stats.failures.entry(error.to_string()),

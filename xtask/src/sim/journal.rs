@@ -3,9 +3,9 @@
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -48,15 +48,15 @@ impl<T: Clone + Serialize + DeserializeOwned> ProgressLog<T> {
     /// If the file cannot be written.
     pub(super) fn add(&self, line: T) -> Result<()> {
         let text = serde_json::to_string(&line)? + "\n";
-        let written = self.file.lock().unwrap_or_else(PoisonError::into_inner).write_all(text.as_bytes());
+        let written = self.file.lock().write_all(text.as_bytes());
         written.with_context(|| format!("writing {}", self.path.display()))?;
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+        self.lines.lock().push(line);
         Ok(())
     }
 
     /// Returns all lines.
     pub(super) fn lines(&self) -> Vec<T> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.lines.lock().clone()
     }
 }
 

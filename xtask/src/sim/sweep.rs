@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::journal::ProgressLog;
@@ -65,7 +64,7 @@ pub fn sweep(arguments: &[String]) -> Result<Vec<String>> {
     let end = start + Duration::from_secs(minutes * 60);
     in_parallel(jobs, || {
         while Instant::now() < end {
-            let Some(first) = next.lock().unwrap_or_else(PoisonError::into_inner).next() else { break };
+            let Some(first) = next.lock().next() else { break };
             journal.add(run(&binary, &commit, first)?)?;
             let sum = SweepTotals::of(&journal.lines()[before..]);
             eprintln!("{:>6} s: {sum}", start.elapsed().as_secs());

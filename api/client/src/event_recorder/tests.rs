@@ -1,11 +1,11 @@
 //! Tests of the event recorder.
 
 use std::convert::Infallible;
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use http_body_util::Full;
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::*;
@@ -23,7 +23,7 @@ fn server(events_expire: bool) -> (Client, Written) {
             let line = format!("{} {}", request.method(), request.uri().path());
             let patch = request.method() == Method::PATCH;
             let body = request.into_body().collect_bytes().await.expect("a body");
-            log.lock().expect("not poisoned").push((line, serde_json::from_slice(&body).expect("JSON")));
+            log.lock().push((line, serde_json::from_slice(&body).expect("JSON")));
             let code = if patch && events_expire { 404 } else { 200 };
             let response = http::Response::builder().status(code).body(Full::new(Bytes::from_static(b"{}")));
             Ok::<_, Infallible>(response.expect("a response"))
@@ -43,7 +43,7 @@ async fn repeated_event_increases_the_count() {
     recorder.event(&node(), EventType::Normal, "NodeReady", "it is ready");
     recorder.event(&node(), EventType::Normal, "NodeReady", "it is ready");
     recorder.flush().await;
-    let written = written.lock().expect("not poisoned");
+    let written = written.lock();
     let [(create, event), (update, patch)] = written.as_slice() else { panic!("two writes: {written:?}") };
     assert_eq!(create, "POST /api/v1/namespaces/default/events");
     assert_eq!(event["involvedObject"]["kind"], "Node");
@@ -62,7 +62,7 @@ async fn expired_event_is_created_again() {
         recorder.event(&node(), EventType::Warning, "Rebooted", "again");
     }
     recorder.flush().await;
-    let written = written.lock().expect("not poisoned");
+    let written = written.lock();
     let methods: Vec<&str> = written.iter().filter_map(|(line, _)| line.split(' ').next()).collect();
     assert_eq!(methods, ["POST", "PATCH", "POST"]);
 }

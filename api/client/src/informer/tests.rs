@@ -18,7 +18,7 @@ fn client(watch: &'static str, watches: Watches) -> Client {
         assert_eq!(request.extensions().get::<&str>(), Some(&"me"));
         let query = request.uri().query().unwrap_or_default().to_owned();
         let body: ResponseBody = if query.contains("watch=true") {
-            let mut watches = watches.lock().expect("no panic");
+            let mut watches = watches.lock();
             let first = watches.is_empty();
             watches.push(query);
             let lines = futures::stream::iter(first.then(|| {
@@ -66,7 +66,7 @@ async fn informer_lists_watches_and_reports_changes() {
     assert!(pods.store().is_empty());
     let second = informers.get::<Pod>(ListScope::all());
     assert!(Arc::ptr_eq(&second.shared, &pods.shared), "both use the same cache");
-    assert_eq!(watches.lock().expect("no panic").len(), 1);
+    assert_eq!(watches.lock().len(), 1);
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn idle_watch_is_reopened_at_the_same_version() {
     let _pods = informers.get::<Pod>(ListScope::all());
     let second = async {
         loop {
-            if let Some(query) = watches.lock().expect("no panic").get(1) {
+            if let Some(query) = watches.lock().get(1) {
                 return query.clone();
             }
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -1,8 +1,9 @@
 //! Cache of encoded lists, for large collections that are read repeatedly at the same revision.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use api::registry::Resource;
+use parking_lot::Mutex;
 
 use crate::response::BodyChunks;
 
@@ -31,7 +32,7 @@ struct CachedList {
 impl ListCache {
     /// Returns the encoded list of all objects below `prefix` at a revision.
     pub fn get(&self, prefix: &str, resource: &Resource, revision: u64) -> Option<BodyChunks> {
-        let bodies = self.bodies.lock().ok()?;
+        let bodies = self.bodies.lock();
         let found = bodies.iter().find(|cached| {
             cached.revision == revision && cached.prefix == prefix && cached.version == *resource.version
         })?;
@@ -43,7 +44,7 @@ impl ListCache {
         if !(MIN_BODY_BYTES..=MAX_BODY_BYTES).contains(&body.len()) {
             return;
         }
-        let Ok(mut bodies) = self.bodies.lock() else { return };
+        let mut bodies = self.bodies.lock();
         bodies.retain(|cached| cached.prefix != prefix);
         if bodies.len() >= CACHE_SIZE {
             bodies.remove(0);

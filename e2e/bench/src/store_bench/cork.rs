@@ -4,9 +4,10 @@
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Buffer size from which data is written immediately.
@@ -30,14 +31,10 @@ where
     poll_fn(|cx| {
         let result = connection.as_mut().poll(cx);
         // The next write reports an error again.
-        let _ = lock(&corked).poll_write_buffer(cx);
+        let _ = corked.lock().poll_write_buffer(cx);
         result
     })
     .await
-}
-
-fn lock<S>(corked: &Mutex<Corked<S>>) -> MutexGuard<'_, Corked<S>> {
-    corked.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 // === impl Corked ===
@@ -63,7 +60,7 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for CorkedStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut lock(&self.0).stream).poll_read(cx, into)
+        Pin::new(&mut self.0.lock().stream).poll_read(cx, into)
     }
 }
 
@@ -77,7 +74,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut corked = lock(&self.0);
+        let mut corked = self.0.lock();
         if corked.buffer.len() >= MAX_BUFFER_BYTES {
             ready!(corked.poll_write_buffer(cx))?;
         }
@@ -94,7 +91,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut corked = lock(&self.0);
+        let mut corked = self.0.lock();
         ready!(corked.poll_write_buffer(cx))?;
         Pin::new(&mut corked.stream).poll_shutdown(cx)
     }

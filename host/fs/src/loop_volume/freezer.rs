@@ -3,10 +3,11 @@
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string,
@@ -73,7 +74,7 @@ fn freeze_within(root: OwnedFd, timeout: Duration) -> io::Result<Option<Frozen>>
 impl Freezer {
     /// Thaws all file systems now. Work that needs them frozen fails from now on, with `Interrupted`.
     pub fn stop(&self) {
-        *self.state() = FreezerState { frozen: Vec::new(), is_stopped: true };
+        *self.state.lock() = FreezerState { frozen: Vec::new(), is_stopped: true };
     }
 
     /// Freezes the file systems with these root directories, runs `work`, and thaws them. The argument of `work` is set
@@ -91,7 +92,7 @@ impl Freezer {
         if roots.is_empty() {
             return work(&is_cancelled);
         }
-        let _exclusive = self.exclusive.lock().unwrap_or_else(PoisonError::into_inner);
+        let _exclusive = self.exclusive.lock();
         drop(self.running()?);
         // FIFREEZE blocks writers while it flushes dirty pages. Flushing them first shortens the freeze.
         roots.iter().try_for_each(rustix::fs::syncfs)?;
@@ -124,11 +125,7 @@ impl Freezer {
     }
 
     fn running(&self) -> io::Result<MutexGuard<'_, FreezerState>> {
-        Some(self.state()).filter(|state| !state.is_stopped).ok_or_else(|| ErrorKind::Interrupted.into())
-    }
-
-    fn state(&self) -> MutexGuard<'_, FreezerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        Some(self.state.lock()).filter(|state| !state.is_stopped).ok_or_else(|| ErrorKind::Interrupted.into())
     }
 }
 

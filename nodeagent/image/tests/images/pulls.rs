@@ -2,9 +2,9 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::Mutex;
 
 use cri::AuthConfig;
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -33,7 +33,7 @@ impl FakeRegistry {
     }
 
     fn count(&self, part: &str) -> usize {
-        self.requests.lock().unwrap().iter().filter(|line| line.contains(part)).count()
+        self.requests.lock().iter().filter(|line| line.contains(part)).count()
     }
 }
 
@@ -60,9 +60,9 @@ fn handle_connection(
         token |= header.trim() == "authorization: bearer secret";
     }
     let path = line.split(' ').nth(1).unwrap_or_default().to_owned();
-    let was_interrupted = log.lock().unwrap().iter().any(|line| line.contains(layer));
+    let was_interrupted = log.lock().iter().any(|line| line.contains(layer));
     if !path.starts_with("/token") && token {
-        log.lock().unwrap().push(format!("{path} {range:?}"));
+        log.lock().push(format!("{path} {range:?}"));
     }
     let mut send = |status: &str, headers: &str, body: &[u8], content_length: usize| {
         write!(

@@ -9,13 +9,13 @@ use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cri::RuntimeError;
 use nix::sys::socket::sockopt::ReceiveTimeout;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, setsockopt, socketpair};
 use nix::sys::time::{TimeVal, TimeValLike};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
@@ -70,7 +70,7 @@ impl ZygoteClient {
 
     /// Stops the zygote.
     pub fn stop(&self) {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.running.lock().take();
     }
 
     fn request(&self, kind: u8, paths: &[&Path], listener: Option<&UnixListener>) -> io::Result<i32> {
@@ -78,7 +78,7 @@ impl ZygoteClient {
         let paths: Vec<&[u8]> = paths.iter().map(|path| path.as_os_str().as_bytes()).collect();
         message.extend(paths.join(&0));
         let fds: Vec<_> = listener.iter().map(|listener| listener.as_raw_fd()).collect();
-        let mut slot = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.running.lock();
         let mut buffer = [0u8; 256];
         for is_retry in [false, true] {
             let mut running = match slot.take() {

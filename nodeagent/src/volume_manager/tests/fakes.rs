@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use client::Client;
@@ -12,6 +12,7 @@ use http::Method;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
@@ -24,12 +25,12 @@ pub(super) struct FakeApi(Arc<Mutex<BTreeMap<String, Value>>>);
 
 impl FakeApi {
     pub(super) fn get(&self, path: &str) -> Value {
-        self.0.lock().unwrap().get(path).cloned().unwrap_or_default()
+        self.0.lock().get(path).cloned().unwrap_or_default()
     }
 
     /// Applies a merge patch, and creates the object if necessary.
     pub(super) fn patch(&self, path: &str, patch: &Value) {
-        merge(self.0.lock().unwrap().entry(path.to_owned()).or_default(), patch);
+        merge(self.0.lock().entry(path.to_owned()).or_default(), patch);
     }
 
     pub(super) fn client(&self) -> Client {
@@ -92,18 +93,18 @@ impl FakeDriver {
     }
 
     pub(super) fn set_fault(&self, fault: Option<(&'static str, Option<Code>)>) {
-        self.0.lock().unwrap().fault = fault;
+        self.0.lock().fault = fault;
     }
 
     /// Returns the last request of a method.
     pub(super) fn last<M: Message + Default>(&self, method: &str) -> Option<M> {
-        let calls = self.0.lock().unwrap();
+        let calls = self.0.lock();
         calls.received.iter().rfind(|(name, _)| name == method).map(|(_, body)| M::decode(&**body).unwrap())
     }
 
     /// Forgets all calls, and returns those that change a volume, such as `Stage, Publish`.
     pub(super) fn take_log(&self) -> String {
-        let received = std::mem::take(&mut self.0.lock().unwrap().received);
+        let received = std::mem::take(&mut self.0.lock().received);
         let names = received.iter().filter_map(|(name, _)| name.strip_prefix("Node")?.strip_suffix("Volume"));
         names.collect::<Vec<_>>().join(", ")
     }
@@ -116,7 +117,7 @@ impl FakeDriver {
         let method = head.uri.path().rsplit('/').next().unwrap().to_owned();
         let body = body.collect().await.unwrap().to_bytes();
         let fault = {
-            let mut calls = self.0.lock().unwrap();
+            let mut calls = self.0.lock();
             calls.received.push((method.clone(), body[5..].to_vec()));
             calls.fault.filter(|(name, _)| *name == method)
         };

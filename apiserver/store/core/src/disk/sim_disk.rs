@@ -1,8 +1,9 @@
 //! In-memory disk that injects the faults of real disks: lost and torn writes, failed syncs, a full disk.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::{Rng, RngCore};
 
 use super::{Disk, DiskError, DiskFile, DiskReader};
@@ -71,23 +72,23 @@ impl SimDisk {
 
     /// Sets the faults to inject from now on.
     pub fn set_faults(&self, faults: DiskFaults) {
-        self.lock().faults = faults;
+        self.state.lock().faults = faults;
     }
 
     /// Returns the number of write operations so far.
     pub fn operations(&self) -> u64 {
-        self.lock().operations
+        self.state.lock().operations
     }
 
     /// Returns the total size of all files.
     pub fn used(&self) -> u64 {
-        self.lock().used()
+        self.state.lock().used()
     }
 
     /// Simulates a power failure and a restart. Of the unsynced data, a random set of sectors survives; of the
     /// unsynced directory changes, the first ones.
     pub fn power_cut(&self, rng: &mut impl RngCore) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let survived = rng.random_range(0..=state.name_changes.len());
         let changes: Vec<_> = std::mem::take(&mut state.name_changes).into_iter().take(survived).collect();
         for change in changes {
@@ -102,7 +103,7 @@ impl SimDisk {
 
     /// Flips one bit of a file, as silent data corruption does. Returns `false` if the file is too short.
     pub fn flip_bit(&self, name: &str, bit: u64) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let Some(inode) = state.names.get(name).copied() else { return false };
         let inode = &mut state.inodes[inode];
         let at = (bit / 8) as usize;
@@ -112,17 +113,13 @@ impl SimDisk {
 
     /// Returns the content of a file.
     pub fn content(&self, name: &str) -> Option<Vec<u8>> {
-        let state = self.lock();
+        let state = self.state.lock();
         let inode = *state.names.get(name)?;
         Some(state.inodes[inode].data.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, SimState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn operate(&self, operation: &'static str, name: &str) -> Result<MutexGuard<'_, SimState>, DiskError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let number = state.operations;
         state.operations += 1;
         let reached = |at: Option<u64>| at.is_some_and(|at| number >= at);
@@ -139,7 +136,7 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        Ok(self.lock().names.keys().cloned().collect())
+        Ok(self.state.lock().names.keys().cloned().collect())
     }
 
     fn create(&self, name: &str, reserve: u64) -> Result<Box<dyn DiskFile>, DiskError> {
@@ -290,7 +287,7 @@ impl DiskFile for SimFile {
             Err(error) => error,
         };
         // The power failed during this write: parts of it may have reached the disk.
-        let mut state = self.disk.lock();
+        let mut state = self.disk.state.lock();
         if state.faults.cut_at.is_some_and(|at| at + 1 == state.operations) {
             state.inodes[self.inode].append(data);
         }

@@ -2,8 +2,8 @@
 //! programs and 32-bit programs.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use seccompiler::{BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule, TargetArch};
 use serde_json::json;
 
@@ -209,7 +209,7 @@ fn target_arch() -> Result<TargetArch, CompileError> {
 /// Returns the number of a system call of the host's architecture.
 pub fn native_number(name: &str) -> Option<u32> {
     static KNOWN: Mutex<Option<HashMap<String, Option<u32>>>> = Mutex::new(None);
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = KNOWN.lock();
     let known = known.get_or_insert_default();
     if let Some(number) = known.get(name) {
         return *number;
