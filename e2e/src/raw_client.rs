@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
 
@@ -79,7 +80,7 @@ impl RawClient {
     /// If a certificate or the key is invalid.
     pub fn new(host: &str, port: u16, ca: &[u8], identity: Option<(Vec<u8>, Vec<u8>)>) -> Result<RawClient> {
         let mut roots = RootCertStore::empty();
-        for certificate in rustls_pemfile::certs(&mut &ca[..]) {
+        for certificate in CertificateDer::pem_slice_iter(ca) {
             roots.add(certificate?)?;
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -88,8 +89,8 @@ impl RawClient {
             .with_root_certificates(roots);
         let tls = match identity {
             Some((certificate, key)) => {
-                let chain = rustls_pemfile::certs(&mut &certificate[..]).collect::<Result<Vec<_>, _>>()?;
-                let key = rustls_pemfile::private_key(&mut &key[..])?.context("no key")?;
+                let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<Vec<_>, _>>()?;
+                let key = PrivateKeyDer::from_pem_slice(&key).context("no key")?;
                 tls.with_client_auth_cert(chain, key)?
             }
             None => tls.with_no_client_auth(),

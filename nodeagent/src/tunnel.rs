@@ -11,6 +11,7 @@ use nodeagent_core::pod;
 use proto::tunnel::{
     Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
 };
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -61,13 +62,14 @@ fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, Box<dyn std::err
     let (ca_bundle, certificate, key) =
         (read(&config.ca_file)?, read(&config.certificate)?, read(&config.key)?);
     let mut roots = rustls::RootCertStore::empty();
-    for certificate in rustls_pemfile::certs(&mut ca_bundle.as_slice()) {
+    for certificate in CertificateDer::pem_slice_iter(&ca_bundle) {
         roots.add(certificate?)?;
     }
-    let chain =
-        rustls_pemfile::certs(&mut certificate.as_slice()).collect::<Result<Vec<CertificateDer>, _>>()?;
-    let key: PrivateKeyDer =
-        rustls_pemfile::private_key(&mut key.as_slice())?.ok_or("the node has no private key")?;
+    let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<Vec<CertificateDer>, _>>()?;
+    let key = match PrivateKeyDer::from_pem_slice(&key) {
+        Err(pem::Error::NoItemsFound) => return Err("the node has no private key".into()),
+        key => key?,
+    };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut client = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
