@@ -2,7 +2,7 @@
 //!
 //! Each layer uses only those before it:
 //!
-//! 1. Values and their syntax: `json`, `names`, `quantity`, `selector`, `time`, `field_error`.
+//! 1. Values and their syntax: `json`, `names`, `quantity`, `selector`, `time`, `url_encoding`, `field_error`.
 //! 2. `schema`, then `cel`, then the CEL expressions in objects: `validation_rules`, `admission_policy`.
 //! 3. Parts from which kinds are defined: `checks`, `columns`, `quota_usage`, `pod_defaults`, `disabled_fields`.
 //! 4. `kind` says what a definition contains, and `kinds` has the definitions.
@@ -45,6 +45,7 @@ pub mod selector;
 pub mod status;
 pub mod strategy;
 pub mod time;
+pub mod url_encoding;
 pub mod validation;
 mod validation_rules;
 mod webhook_client;

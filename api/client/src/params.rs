@@ -138,19 +138,11 @@ impl Query {
     }
 
     pub(crate) fn add(&mut self, name: &str, value: &str) {
-        use std::fmt::Write as _;
         self.path.push(self.separator);
         self.separator = '&';
         self.path.push_str(name);
         self.path.push('=');
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-                self.path.push(char::from(byte));
-            } else {
-                // Writing to a String cannot fail.
-                let _ = write!(self.path, "%{byte:02X}");
-            }
-        }
+        self.path.extend(api::url_encoding::encode(value));
     }
 
     pub(crate) fn add_opt(&mut self, name: &str, value: Option<&str>) {

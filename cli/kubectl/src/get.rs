@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 
+use api::url_encoding;
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
@@ -256,7 +257,7 @@ impl GetOperation<'_> {
                     ("continue", params.continue_token.clone()),
                 ] {
                     if let Some(value) = value {
-                        path.push_str(&format!("&{name}={}", percent_encode(&value)));
+                        path.push_str(&format!("&{name}={}", url_encoding::encode(&value)));
                     }
                 }
                 path
@@ -477,17 +478,4 @@ fn table_of_names(bytes: &[u8]) -> Result<Table> {
             .and_then(|meta| serde_json::from_value(meta).ok())
             .unwrap_or_default(),
     })
-}
-
-/// Percent-encodes text for a URL query or path.
-pub fn percent_encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
 }

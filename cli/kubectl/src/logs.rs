@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use api::url_encoding;
 use clap::Args;
 use client::Client;
 use client::params::ListParams;
@@ -14,7 +15,6 @@ use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
-use super::get::percent_encode;
 use super::{flag_help, pod_lookup};
 use crate::duration::parse_duration;
 use crate::help::examples;
@@ -201,7 +201,7 @@ impl LogsArgs {
                 let mut query = log_path(pod, &name);
                 let mut add = |key: &str, value: Option<String>| {
                     if let Some(value) = value {
-                        query.push_str(&format!("&{key}={}", percent_encode(&value)));
+                        query.push_str(&format!("&{key}={}", url_encoding::encode(&value)));
                     }
                 };
                 add("follow", self.follow.then(|| "true".to_owned()));
@@ -226,7 +226,7 @@ pub async fn print_container(session: &CliSession, pod: &Value, container: &str)
 }
 
 fn log_path(pod: &Value, container: &str) -> String {
-    format!("{}?container={}", pod_lookup::target(pod).path(Some("log")), percent_encode(container))
+    format!("{}?container={}", pod_lookup::target(pod).path(Some("log")), url_encoding::encode(container))
 }
 
 /// Prints a log while it is received.

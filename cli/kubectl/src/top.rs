@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use api::quantity::Quantity;
+use api::url_encoding;
 use clap::{Args, Subcommand, ValueEnum};
 use client::ClientError;
 use client::params::ListParams;
@@ -10,7 +11,6 @@ use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
-use super::get::percent_encode;
 use super::{flag_help, tabwriter};
 use crate::help::examples;
 
@@ -155,7 +155,7 @@ async fn pods(session: &CliSession, arguments: &TopPodArgs) -> Result<()> {
     let all_namespaces = arguments.all_namespaces && arguments.name.is_none();
     let resource = match all_namespaces {
         true => "pods".to_owned(),
-        false => format!("namespaces/{}/pods", percent_encode(&session.namespace)),
+        false => format!("namespaces/{}/pods", url_encoding::encode(&session.namespace)),
     };
     let fields = arguments.field_selector.as_deref().unwrap_or_default();
     let metrics = common.fetch(session, &resource, arguments.name.as_deref(), fields).await?;
@@ -226,11 +226,11 @@ impl TopCommonArgs {
             return message("only one of NAME or selector can be provided");
         }
         let path = match name {
-            Some(name) => format!("{METRICS_API}/{resource}/{}", percent_encode(name)),
+            Some(name) => format!("{METRICS_API}/{resource}/{}", url_encoding::encode(name)),
             None => format!(
                 "{METRICS_API}/{resource}?labelSelector={}&fieldSelector={}",
-                percent_encode(labels),
-                percent_encode(fields)
+                url_encoding::encode(labels),
+                url_encoding::encode(fields)
             ),
         };
         let response: Result<Value, ClientError> = session.client.get_path(&path).await;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use api::url_encoding;
 use bytes::Bytes;
 use client_core::clock::ClockReading;
 use client_core::error::ClientError;
@@ -21,9 +22,7 @@ use serde_json::{Value, json};
 use crate::cache::Key;
 use crate::controller::Context;
 use crate::manager::{ControllerIndex, ControllerManager};
-use crate::plan::{
-    EventInfo, LiveRead, LiveReadResult, LiveReadResults, PlannedWrite, ReconcileFailure, escape,
-};
+use crate::plan::{EventInfo, LiveRead, LiveReadResult, LiveReadResults, PlannedWrite, ReconcileFailure};
 use crate::plan_execution::{
     ErrorClass, LiveReadRounds, PlanExecution, ReconcileResult, RetryDecision, WriteRetry,
 };
@@ -304,7 +303,7 @@ impl<'m> Attempt<'m> {
             }
             LiveRead::List(resource, namespace) => {
                 let path = resource.collection_path(Some(namespace));
-                let next = continue_token.map(|token| format!("&continue={}", escape(token)));
+                let next = continue_token.map(|token| format!("&continue={}", url_encoding::encode(token)));
                 (format!("{path}?limit={PAGE_SIZE}{}", next.unwrap_or_default()), METADATA_LIST)
             }
         };

@@ -137,19 +137,6 @@ pub struct ReconcileFailure {
     pub message: String,
 }
 
-/// Percent-encodes a path segment or a query parameter.
-pub(crate) fn escape(token: &str) -> String {
-    let mut escaped = String::with_capacity(token.len());
-    for byte in token.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            escaped.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    escaped
-}
-
 // === impl Plan ===
 
 impl Plan {

@@ -49,9 +49,10 @@ fn normalize_escapes(path: &str) -> Option<String> {
         if byte == 0 {
             return None;
         }
-        match is_encoded && !byte.is_ascii_alphanumeric() && !b"-._~".contains(&byte) {
-            true => normal.push_str(&format!("%{byte:02X}")),
-            false => normal.push(char::from(byte)),
+        if is_encoded && !byte.is_ascii_alphanumeric() && !b"-._~".contains(&byte) {
+            normal.push_str(percent_encoding::percent_encode_byte(byte));
+        } else {
+            normal.push(char::from(byte));
         }
     }
     Some(normal)

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+use api::url_encoding::encode_segment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde::{Deserialize, Serialize};
 
@@ -259,7 +260,7 @@ impl RestMapping {
         path.push_str(&self.version);
         if let Some(namespace) = namespace.filter(|namespace| self.namespaced && !namespace.is_empty()) {
             path.push_str("/namespaces/");
-            push_segment(&mut path, namespace);
+            path.extend(encode_segment(namespace));
         }
         path.push('/');
         path.push_str(&self.plural);
@@ -270,7 +271,7 @@ impl RestMapping {
     pub fn object_path(&self, namespace: Option<&str>, name: &str, subresource: Option<&str>) -> String {
         let mut path = self.collection_path(namespace);
         path.push('/');
-        push_segment(&mut path, name);
+        path.extend(encode_segment(name));
         if let Some(subresource) = subresource {
             path.push('/');
             path.push_str(subresource);
@@ -330,19 +331,6 @@ pub fn controller_reference<K: TypedObject>(owner: &K) -> OwnerReference {
         uid: Object::uid(owner).to_owned(),
         controller: Some(true),
         block_owner_deletion: Some(true),
-    }
-}
-
-/// Appends a path segment, with percent-encoding where necessary.
-fn push_segment(path: &mut String, segment: &str) {
-    use fmt::Write as _;
-    for byte in segment.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~:@!$'()*+,;=".contains(&byte) {
-            path.push(char::from(byte));
-        } else {
-            // Writing to a String cannot fail.
-            let _ = write!(path, "%{byte:02X}");
-        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::super::value::{CelKey, CelValue, EvalError, EvalResult};
 use super::{Cost, FunctionDef, ONE, OpaqueValue, opaque, text};
+use crate::url_encoding::{decode_query_component, encode_path, find_invalid_escape};
 
 /// Parsed URL.
 #[derive(Debug)]
@@ -56,7 +57,7 @@ pub(super) const FUNCTIONS: &[FunctionDef] = &[
     ("URL.getHost() string", ONE, |a| part(a, |url| url.host.clone())),
     ("URL.getHostname() string", ONE, |a| part(a, |url| split_port(&url.host).0.to_owned())),
     ("URL.getPort() string", ONE, |a| part(a, |url| split_port(&url.host).1.to_owned())),
-    ("URL.getEscapedPath() string", ONE, |a| part(a, |url| escape_path(&url.path))),
+    ("URL.getEscapedPath() string", ONE, |a| part(a, |url| encode_path(&url.path).to_string())),
     ("URL.getQuery() map<string, list<string>>", ONE, |a| Ok(query(&url(&a[0])?.query))),
 ];
 
@@ -148,13 +149,6 @@ fn check_host(host: &str) -> Result<(), Malformed> {
     }
 }
 
-fn find_invalid_escape(path: &str) -> Option<usize> {
-    path.match_indices('%').map(|(at, _)| at).find(|at| {
-        let digits = path.as_bytes().get(at + 1..at + 3);
-        !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
-    })
-}
-
 /// Splits host and port; IPv6 addresses lose their brackets.
 fn split_port(host: &str) -> (&str, &str) {
     if let Some(rest) = host.strip_prefix('[') {
@@ -164,41 +158,14 @@ fn split_port(host: &str) -> (&str, &str) {
     host.split_once(':').unwrap_or((host, ""))
 }
 
-/// Percent-encodes a path.
-fn escape_path(path: &str) -> String {
-    let mut out = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        let is_allowed = byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@%!'()*[]".contains(&byte);
-        match is_allowed {
-            true => out.push(byte as char),
-            false => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
-}
-
 fn query<'a>(text: &str) -> CelValue<'a> {
     let mut parameters: std::collections::BTreeMap<CelKey, Vec<CelValue<'a>>> = Default::default();
     for pair in text.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (Some(name), Some(value)) = (unescape(name), unescape(value)) else { continue };
+        let (Some(name), Some(value)) = (decode_query_component(name), decode_query_component(value)) else {
+            continue;
+        };
         parameters.entry(CelKey::String(name.into())).or_default().push(CelValue::text(value));
     }
     CelValue::map(parameters.into_iter().map(|(name, values)| (name, CelValue::list(values))).collect())
-}
-
-fn unescape(text: &str) -> Option<String> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        out.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let mut digit = || (bytes.next()? as char).to_digit(16);
-                (digit()? * 16 + digit()?) as u8
-            }
-            other => other,
-        });
-    }
-    String::from_utf8(out).ok()
 }

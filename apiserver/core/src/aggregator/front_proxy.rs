@@ -2,6 +2,7 @@
 //!
 //! See <https://kubernetes.io/docs/tasks/extend-kubernetes/configure-aggregation-layer/>.
 
+use api::url_encoding;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Value, json};
 
@@ -40,7 +41,7 @@ pub(super) fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiEr
     }
     user.groups.iter().try_for_each(|group| append(headers, GROUP, group))?;
     for (key, values) in &user.extra {
-        let name = format!("{EXTRA_PREFIX}{}", escape(key));
+        let name = format!("{EXTRA_PREFIX}{}", url_encoding::encode(key));
         values.iter().try_for_each(|value| append(headers, &name, value))?;
     }
     Ok(())
@@ -56,15 +57,6 @@ fn append(headers: &mut HeaderMap, name: &str, text: &str) -> Result<(), ApiErro
             "cannot forward the user's identity: {text:?} is not valid in the header {name}"
         ))),
     }
-}
-
-/// Percent-encodes a key for the name of a header.
-fn escape(key: &str) -> String {
-    let escape_byte = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    key.bytes().map(escape_byte).collect()
 }
 
 #[cfg(test)]

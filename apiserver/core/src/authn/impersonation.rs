@@ -88,18 +88,7 @@ fn parse_headers(headers: &HeaderMap) -> Result<User, ApiError> {
 
 /// Decodes the percent-encoded key in an `Impersonate-Extra-` header.
 fn percent_decode(key: &str) -> String {
-    let mut bytes = Vec::with_capacity(key.len());
-    let mut rest = key.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        let code = (first == b'%')
-            .then(|| {
-                std::str::from_utf8(after.get(..2)?).ok().and_then(|code| u8::from_str_radix(code, 16).ok())
-            })
-            .flatten();
-        bytes.push(code.unwrap_or(first));
-        rest = if code.is_some() { after.get(2..).unwrap_or_default() } else { after };
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_encoding::percent_decode_str(key).decode_utf8_lossy().into_owned()
 }
 
 /// Returns namespace and name if the user is a service account.

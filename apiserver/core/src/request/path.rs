@@ -1,5 +1,6 @@
 //! Parses request paths.
 
+use api::url_encoding::{decode_query_component, decode_segment};
 use http::Method;
 
 use super::{QueryOptions, RequestInfo, RequestVerb};
@@ -34,7 +35,7 @@ pub(super) fn parse(method: &Method, path: &str, query: &str) -> Result<RequestI
     let parts = path
         .split('/')
         .filter(|part| !part.is_empty())
-        .map(|part| decode(part, false))
+        .map(decode_segment)
         .collect::<Option<Vec<String>>>()
         .ok_or_else(|| Box::new(Response::bad_request("the path has an invalid percent encoding")))?;
     let prefix_len = match parts.first().map(String::as_str) {
@@ -141,32 +142,10 @@ fn parse_query(query: &str) -> Result<Vec<(String, String)>, Box<Response>> {
         .filter(|pair| !pair.is_empty())
         .map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Some((decode(key, true)?, decode(value, true)?))
+            Some((decode_query_component(key)?, decode_query_component(value)?))
         })
         .collect::<Option<Vec<_>>>()
         .ok_or_else(|| Box::new(Response::bad_request("the query has an invalid percent encoding")))
-}
-
-/// Decodes percent encoding and, in a query, `+` as a space.
-fn decode(text: &str, query: bool) -> Option<String> {
-    let plain = |c: char| c != '%' && (c != '+' || !query);
-    if text.chars().all(plain) {
-        return Some(text.to_owned());
-    }
-    let mut out = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'%' => {
-                let high = char::from(bytes.next()?).to_digit(16)?;
-                let low = char::from(bytes.next()?).to_digit(16)?;
-                out.push((high * 16 + low) as u8);
-            }
-            b'+' if query => out.push(b' '),
-            _ => out.push(byte),
-        }
-    }
-    String::from_utf8(out).ok()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use api::quantity::{Quantity, QuantityFormat};
+use api::url_encoding;
 use client_core::component::label_selector;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{
@@ -16,7 +17,6 @@ use serde_json::Value;
 
 use super::replica_calculator::{PodTarget, ReplicaCalculator, Sample};
 use crate::api_resources::ApiResources;
-use crate::plan::escape;
 use crate::write::RestMapping;
 
 /// API group with the CPU and memory usage of pods.
@@ -102,7 +102,7 @@ impl<'a> Metric<'a> {
         namespace: &str,
         pod_selector: &str,
     ) -> Result<String, String> {
-        let pods = format!("labelSelector={}", escape(pod_selector));
+        let pods = format!("labelSelector={}", url_encoding::encode(pod_selector));
         let (group, rest) = match self.source {
             Source::Resource(..) => (RESOURCE_GROUP, format!("pods?{pods}")),
             Source::Pods(metric) => {
@@ -113,8 +113,8 @@ impl<'a> Metric<'a> {
                 let object = match (&*resource.group, &*resource.plural) {
                     // Always the autoscaler's own namespace.
                     _ if resource.is::<Namespace>() => "metrics".to_owned(),
-                    ("", plural) => format!("{plural}/{}", escape(&object.name)),
-                    (group, plural) => format!("{plural}.{group}/{}", escape(&object.name)),
+                    ("", plural) => format!("{plural}/{}", url_encoding::encode(&object.name)),
+                    (group, plural) => format!("{plural}.{group}/{}", url_encoding::encode(&object.name)),
                 };
                 (CUSTOM_GROUP, format!("{object}/{}", name_and_query(metric, "metricLabelSelector")?))
             }
@@ -242,7 +242,11 @@ fn name_and_query(metric: &MetricIdentifier, parameter: &str) -> Result<String, 
     if selector.requirements().is_empty() && !selector.is_everything() {
         return Err("the selector of the metric is invalid".into());
     }
-    Ok(format!("{}?{parameter}={}", escape(&metric.name), escape(&selector.to_string())))
+    Ok(format!(
+        "{}?{parameter}={}",
+        url_encoding::encode(&metric.name),
+        url_encoding::encode(&selector.to_string())
+    ))
 }
 
 fn milli(quantity: &str) -> Option<i64> {
