@@ -15,6 +15,7 @@ use std::time::Duration;
 use std::{fmt, fs, io};
 
 use cri::SandboxStatus;
+use hostfile::{Access, Durability};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use nodeagent_core::devices::{
     self, Allocation, Candidates, DeviceCount, NodeFile, NotEnoughDevices, PodDevices,
@@ -247,7 +248,5 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 fn write_json(path: &Path, content: &impl Serialize) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    fs::write(&temporary, serde_json::to_vec(content)?)?;
-    fs::rename(temporary, path)
+    hostfile::write(path, &serde_json::to_vec(content)?, Access::Umask, Durability::Unsynced)
 }

@@ -10,6 +10,7 @@ use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::Path;
 
 use cri::IdMapping;
+use hostfile::{Access, Durability};
 use k8s_openapi::api::core::v1::Pod;
 use nix::fcntl::{Flock, FlockArg};
 use nodeagent_core::pod;
@@ -85,9 +86,7 @@ fn assign(claims: &Path, pod_dir: &Path, first_candidate: u32) -> io::Result<u32
             fs::remove_file(&link)?;
         }
         fs::create_dir_all(pod_dir)?;
-        let temporary = file.with_extension("new");
-        fs::write(&temporary, range.to_string())?;
-        fs::rename(temporary, &file)?;
+        hostfile::write(&file, range.to_string().as_bytes(), Access::Umask, Durability::Unsynced)?;
         symlink(&file, link)?;
         return Ok(range);
     }

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use client::core::local_volume;
 use client::core::object::ObjectKey;
+use hostfile::{Access, Durability};
 use nodeagent_core::volume::mount_table::MountTable;
 use nodeagent_core::volume::policy::DriverPolicy;
 use nodeagent_core::volume::spec::{ClaimError, HOST_PATH_DRIVER, LOCAL_DRIVER, NFS_DRIVER};
@@ -208,9 +209,7 @@ impl VolumeManager {
         change(&mut state.table);
         // No sync is needed: no mount outlasts a power failure.
         let path = self.config.data_dir.join(TABLE_FILE);
-        let temporary = path.with_extension("new");
-        fs::write(&temporary, serde_json::to_vec(&state.table)?)?;
-        fs::rename(temporary, path)
+        hostfile::write(&path, &serde_json::to_vec(&state.table)?, Access::Umask, Durability::Unsynced)
     }
 
     /// Waits until no other operation works on a volume.

@@ -25,6 +25,7 @@ use std::time::Instant;
 
 use cri::IdMapping;
 use futures::future::BoxFuture;
+use hostfile::{Access, Durability};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nodeagent_core::pod;
 use nodeagent_core::volume::{has_driver, is_used};
@@ -244,9 +245,7 @@ fn record_volumes(pod_dir: &Path, volumes: &[Volume]) -> io::Result<()> {
         return Ok(());
     }
     fs::create_dir_all(pod_dir.join("volumes"))?;
-    let temporary = path.with_extension("new");
-    fs::write(&temporary, serde_json::to_vec(volumes)?)?;
-    fs::rename(temporary, path)
+    hostfile::write(&path, &serde_json::to_vec(volumes)?, Access::Umask, Durability::Unsynced)
 }
 
 /// Returns the volumes that may have been set up for a pod.

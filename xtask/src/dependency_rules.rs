@@ -30,6 +30,7 @@ const BANNED_CRATES: &[&str] = &[
     "rustix",
     "libcontainer",
     "proto",
+    "hostfile",
     "hostfs",
     "hostnet",
     "runtime",

@@ -1,9 +1,9 @@
 //! File access for the CA: atomic writes, permissions for the owner only, and checks of the content.
 
-use std::io::Write as _;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use hostfile::{Access, Durability};
 use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
 use zeroize::Zeroizing;
@@ -90,25 +90,8 @@ pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
 /// # Errors
 /// If the file cannot be written.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), PkiError> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let temporary = path.with_file_name(name);
-    let write = || {
-        let mut file = std::fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => std::fs::File::open(parent)?.sync_all(),
-            _ => Ok(()),
-        }
-    };
-    write().map_err(|source| file_error(path, "writing", source))
+    hostfile::write(path, content, Access::Owner, Durability::Synced)
+        .map_err(|source| file_error(path, "writing", source))
 }
 
 pub(super) fn utf8(path: &Path, bytes: Vec<u8>) -> Result<String, PkiError> {

@@ -1,9 +1,9 @@
 //! `config`: shows and changes the kubeconfig.
 
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 
 use clap::{Args, Subcommand};
+use hostfile::{Access, Durability};
 use serde_json::Value;
 
 use super::client_config::{GlobalArgs, text_at};
@@ -227,17 +227,7 @@ fn change(connection: &GlobalArgs, edit: impl Fn(&mut Value) -> bool) -> Result<
         if !edit(config) {
             continue;
         }
-        let mut temporary = path.clone().into_os_string();
-        temporary.push(".new");
-        let mut file = std::fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(yaml::to_string(config).as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, &path)?;
+        hostfile::write(&path, yaml::to_string(config).as_bytes(), Access::Owner, Durability::Synced)?;
         return Ok(());
     }
     message("context not found in any kubeconfig file")

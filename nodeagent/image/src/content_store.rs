@@ -9,6 +9,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use hostfile::{Access, AtomicFile, Durability};
 use sha2::{Digest, Sha256};
 
 use crate::manifest::digest_hex;
@@ -165,7 +166,7 @@ impl ContentStore {
         let digest = digest_of(bytes);
         let path = self.blob_path(&digest)?;
         if !path.exists() {
-            self.write_atomically(&path, bytes, true)?;
+            self.write_atomically(&path, bytes, Durability::Synced)?;
         }
         Ok(digest)
     }
@@ -200,7 +201,7 @@ impl ContentStore {
         rustix::fs::syncfs(&dir).map_err(|error| ImageError::io(failed())(io::Error::from(error)))?;
         let target = self.layers_dir().join(name);
         match fs::rename(temp_path.path(), &target) {
-            Ok(()) => sync_dir(&self.layers_dir()).map_err(ImageError::io(failed())),
+            Ok(()) => hostfile::sync_dir(&self.layers_dir()).map_err(ImageError::io(failed())),
             // Another process has added the same layer.
             Err(_) if target.is_dir() => Ok(()),
             Err(error) => Err(ImageError::io(failed())(error)),
@@ -244,7 +245,7 @@ impl ContentStore {
     ) -> Result<(), ImageError> {
         let path = self.records_dir(namespace)?.join(format!("{}.json", digest_hex(&record.id)?));
         let bytes = serde_json::to_vec(record).map_err(|error| ImageError::Malformed(error.to_string()))?;
-        self.write_atomically(&path, &bytes, durable)
+        self.write_atomically(&path, &bytes, if durable { Durability::Synced } else { Durability::Unsynced })
     }
 
     /// Deletes an image record.
@@ -319,19 +320,12 @@ impl ContentStore {
         Ok(dir)
     }
 
-    fn write_atomically(&self, path: &Path, bytes: &[u8], durable: bool) -> Result<(), ImageError> {
-        let temp_path = self.temp_path();
+    fn write_atomically(&self, path: &Path, bytes: &[u8], durability: Durability) -> Result<(), ImageError> {
         let write = || {
-            let mut file = File::create(temp_path.path())?;
+            // What a crash leaves in this directory is removed when the store is opened.
+            let mut file = AtomicFile::create_in(&self.dir.join("tmp"), path, Access::Umask)?;
             file.write_all(bytes)?;
-            if durable {
-                file.sync_all()?;
-            }
-            fs::rename(temp_path.path(), path)?;
-            match path.parent() {
-                Some(parent) if durable => sync_dir(parent),
-                _ => Ok(()),
-            }
+            file.commit(durability)
         };
         write().map_err(ImageError::io(format!("write {}", path.display())))
     }
@@ -340,8 +334,4 @@ impl ContentStore {
 /// Returns the digest `sha256:…` of `bytes`.
 pub fn digest_of(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }

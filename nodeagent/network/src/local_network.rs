@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use hostfile::{Access, Durability};
 use nix::sched::CloneFlags;
 use serde::{Deserialize, Serialize};
 
@@ -277,8 +278,7 @@ fn save(network: &LocalNetwork) -> Result<(), LocalNetworkError> {
     fs::create_dir_all(&network.state_dir).map_err(io_error(failed()))?;
     let path = network.state_dir.join(STATE_FILE);
     let bytes = serde_json::to_vec(network).map_err(|error| io_error(failed())(io::Error::other(error)))?;
-    let temporary = path.with_extension("tmp");
-    fs::write(&temporary, bytes).and_then(|()| fs::rename(&temporary, &path)).map_err(io_error(failed()))
+    hostfile::write(&path, &bytes, Access::Umask, Durability::Unsynced).map_err(io_error(failed()))
 }
 
 /// Creates the bridge with its address. Returns its index.

@@ -1,13 +1,14 @@
 //! Repository in a local directory.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::PathBuf;
 
 use anyhow::Result;
 use bytes::Bytes;
+use hostfile::{Access, Durability};
 
 use super::Storage;
 
@@ -52,11 +53,9 @@ impl Storage for Directory {
         let directory = path.parent().unwrap_or(&self.0);
         let missing = directory.ancestors().take_while(|it| !it.exists()).count();
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let mut file = tempfile::NamedTempFile::new_in(directory)?;
-        file.write_all(&data)?;
-        file.as_file().sync_all()?;
-        file.persist(&path)?;
-        Ok(directory.ancestors().take(missing + 1).try_for_each(|it| File::open(it)?.sync_all())?)
+        hostfile::write(&path, &data, Access::Owner, Durability::Synced)?;
+        // Each directory that was created is an entry of its parent.
+        Ok(directory.ancestors().skip(1).take(missing).try_for_each(hostfile::sync_dir)?)
     }
 
     fn delete(&self, path: &str) -> Result<()> {

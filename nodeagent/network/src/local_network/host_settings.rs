@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use hostfile::{Access, Durability};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +125,6 @@ impl HostSettingsLock {
         }
         let bytes = serde_json::to_vec(&self.settings)
             .map_err(|error| io_error(failed())(io::Error::other(error)))?;
-        let new = self.path.with_extension("new");
-        fs::write(&new, bytes).and_then(|()| fs::rename(&new, &self.path)).map_err(io_error(failed()))
+        hostfile::write(&self.path, &bytes, Access::Umask, Durability::Unsynced).map_err(io_error(failed()))
     }
 }

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use cri::{CgroupParent, IdMapping, SandboxConfig};
+use hostfile::{Access, Durability};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -194,9 +195,7 @@ pub fn new_id() -> String {
 /// Writes a record atomically.
 pub fn write<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
     let bytes = serde_json::to_vec(record).map_err(io::Error::other)?;
-    let temporary = path.with_extension("new");
-    fs::write(&temporary, bytes)?;
-    fs::rename(temporary, path)
+    hostfile::write(path, &bytes, Access::Umask, Durability::Unsynced)
 }
 
 /// Reads a record. `None` if it is missing or invalid.

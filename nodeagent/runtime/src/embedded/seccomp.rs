@@ -7,6 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use hostfile::{Access, Durability};
 use seccompiler::{BackendError, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -73,9 +74,9 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
             rules: rules(capabilities)?,
         };
         let filters = rules.compile(Architectures { x32: true, compat: true })?;
-        write_filter(&unknown, &unknown_syscalls_filter())?;
+        hostfile::write(&unknown, &unknown_syscalls_filter(), Access::Umask, Durability::Unsynced)?;
         for (path, filter) in [&native, &compat].into_iter().zip(&filters).rev() {
-            write_filter(path, filter)?;
+            hostfile::write(path, filter, Access::Umask, Durability::Unsynced)?;
         }
     }
     let mut files = vec![native];
@@ -100,17 +101,11 @@ pub fn from_profile(dir: &Path, profile: &Path, id: &str) -> Result<Vec<PathBuf>
     for rules in parsed.rule_sets().map_err(invalid)? {
         for filter in rules.compile(architectures)? {
             let path = dir.join(format!("{id}-{}.bpf", files.len()));
-            write_filter(&path, &filter)?;
+            hostfile::write(&path, &filter, Access::Umask, Durability::Unsynced)?;
             files.push(path);
         }
     }
     Ok(files)
-}
-
-fn write_filter(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension(format!("{}", rand::random::<u32>()));
-    fs::write(&temporary, bytes)?;
-    fs::rename(temporary, path)
 }
 
 /// Flags of clone that create namespaces.

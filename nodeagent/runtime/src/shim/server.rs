@@ -9,6 +9,8 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use hostfile::{Access, Durability};
+
 use super::bundle::{self, ExitRecord, PidNamespace, ShimConfig};
 use super::cri_log::{CriLogWriter, Stream};
 use super::protocol::{self, FrameType, ParseResult};
@@ -355,7 +357,12 @@ impl ShimServer {
     fn record_exit(&mut self, exited: &ExitRecord) {
         if let Ok(bytes) = serde_json::to_vec(exited) {
             // If this fails, only clients that connect before the shim exits get the exit code.
-            let _ = syscalls::write_atomically(&self.dir.join(bundle::EXITED_FILE), &bytes);
+            let _ = hostfile::write(
+                &self.dir.join(bundle::EXITED_FILE),
+                &bytes,
+                Access::Umask,
+                Durability::Unsynced,
+            );
         }
         self.exit_code = Some(exited.code);
         self.exit_recorded_at = Some(Instant::now());

@@ -1,6 +1,5 @@
 //! Wrappers of system calls that the shim's modules share.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::path::Path;
@@ -130,13 +129,6 @@ pub fn open_pidfd(pid: i32) -> io::Result<OwnedFd> {
     let fd = check(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) } as libc::c_int)?;
     // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
-}
-
-/// Writes a file atomically: readers see the old or the new content.
-pub fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    File::create(&temporary)?.write_all(bytes)?;
-    std::fs::rename(&temporary, path)
 }
 
 /// Returns the current Unix time in nanoseconds.

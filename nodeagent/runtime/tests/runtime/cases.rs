@@ -462,7 +462,10 @@ async fn full_disk(fixture: &mut RuntimeFixture) -> Outcome {
     let block_file = |path: std::path::PathBuf| std::fs::create_dir(path).map_err(|error| error.to_string());
     let (state, node) = (fixture.state_dir(0), &fixture.nodes[0]);
     let sandbox = node.run_sandbox(fixture.pod()).await.map_err(|error| error.to_string())?;
-    block_file(state.join("sandboxes").join(&sandbox.id.0).join("sandbox.new"))?;
+    let record = state.join("sandboxes").join(&sandbox.id.0).join("sandbox.json");
+    let content = std::fs::read(&record).map_err(|error| error.to_string())?;
+    std::fs::remove_file(&record).map_err(|error| error.to_string())?;
+    block_file(record.clone())?;
     // The second container is never started.
     let mut ids = Vec::new();
     for _ in 0..2 {
@@ -479,6 +482,10 @@ async fn full_disk(fixture: &mut RuntimeFixture) -> Outcome {
         other => return Err(format!("{other:?}")),
     }
     node.stop_sandbox(&sandbox.id).await.map_err(|error| error.to_string())?;
+    // On a full disk, the record would have kept its content.
+    std::fs::remove_dir(&record)
+        .and_then(|()| std::fs::write(&record, content))
+        .map_err(|error| error.to_string())?;
     restart_agent(fixture).await?;
     let node = &fixture.nodes[0];
     let list = node.list_sandboxes().await.map_err(|error| error.to_string())?;

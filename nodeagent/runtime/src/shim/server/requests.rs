@@ -3,6 +3,8 @@
 use std::os::fd::AsRawFd;
 use std::time::Instant;
 
+use hostfile::{Access, Durability};
+
 use super::super::bundle::{self, ExecSpec, ExitRecord, PidNamespace, StartRecord};
 use super::super::protocol::{self, FrameType};
 use super::super::start::{ContainerIo, StartError};
@@ -126,7 +128,12 @@ impl ShimServer {
         };
         if let Ok(bytes) = serde_json::to_vec(&started) {
             // If this fails, a restarted agent sends the start request again and gets the same response.
-            let _ = syscalls::write_atomically(&self.dir.join(bundle::STARTED_FILE), &bytes);
+            let _ = hostfile::write(
+                &self.dir.join(bundle::STARTED_FILE),
+                &bytes,
+                Access::Umask,
+                Durability::Unsynced,
+            );
         }
         self.add_process(0, pid, streams, self.config.process.tty);
         Ok(pid)
