@@ -15,8 +15,8 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use store::backup::{self, BackupEncoder};
 use store::{MemberStatus, MembershipError, Role, Snapshot, Txn, TxnOutcome};
+use store_core::backup::{self, BackupEncoder};
 
 use crate::http_response::IntoHttp as _;
 use crate::http_response::commit_failure;

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use store::EncryptionKeys;
-use store::backup::{self, BackupError};
+use store_core::backup::{self, BackupError};
 use store_core::checkpoint::CheckpointData;
 use store_core::membership::Member;
 
@@ -49,7 +49,9 @@ pub struct Recovered {
 /// When a file cannot be read, the key is wrong, or the backup is damaged.
 pub fn open(file: &Path, key_file: &Path) -> Result<BackupContents> {
     let key = backup_key::read(key_file)?;
-    let read = backup::read(file, key).map_err(|error| match error {
+    let read =
+        std::fs::File::open(file).map_err(BackupError::Read).and_then(|opened| backup::read(opened, key));
+    let read = read.map_err(|error| match error {
         BackupError::Crypt(store_core::crypt::CryptError::WrongKey { .. }) => {
             anyhow::anyhow!("{} is not the encryption key of backup {}", key_file.display(), file.display())
         }

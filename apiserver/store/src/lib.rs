@@ -5,7 +5,6 @@
 //! pass incoming connections to [`Store::accept_peer`] and to the gRPC service from [`Store::peer_service`].
 
 mod background_jobs;
-pub mod backup;
 mod cluster_log;
 mod cluster_status;
 mod completions;

@@ -4,6 +4,7 @@
 //! No code in this crate reads a clock, uses a global random number generator or opens a file. Time, randomness and
 //! the [`disk::Disk`] are arguments, so production and the simulator run the same code.
 
+pub mod backup;
 pub mod checkpoint;
 pub mod codec;
 pub mod command;

@@ -2,18 +2,17 @@
 //! separate key.
 //!
 //! ```text
-//! backup = header | length u32 | encrypted metadata, tag | checkpoint (store_core::checkpoint)
+//! backup = header | length u32 | encrypted metadata, tag | checkpoint (crate::checkpoint)
 //! ```
 
-use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
-use std::path::Path;
 
 use rand::SeedableRng;
 use rand_chacha::ChaCha20Rng;
-use store_core::checkpoint::{self, CheckpointData, CheckpointEncoder, CheckpointError};
-use store_core::crypt::{CryptError, EncryptionKey, EncryptionKeys, FileHeader, HEADER_LEN, TAG_LEN};
-use store_core::disk::{DiskError, DiskReader};
+
+use crate::checkpoint::{self, CheckpointData, CheckpointEncoder, CheckpointError};
+use crate::crypt::{CryptError, EncryptionKey, EncryptionKeys, FileHeader, HEADER_LEN, TAG_LEN};
+use crate::disk::{DiskError, DiskReader};
 
 /// Newest format version of the state.
 pub const FORMAT: u32 = checkpoint::VERSION;
@@ -98,9 +97,11 @@ impl BackupEncoder {
 ///
 /// # Errors
 /// Returns an error if the backup is corrupt, or the key is wrong.
-pub fn read(path: &Path, key: [u8; 32]) -> Result<(Vec<u8>, CheckpointData), BackupError> {
+pub fn read(
+    mut file: impl Read + Seek + Send,
+    key: [u8; 32],
+) -> Result<(Vec<u8>, CheckpointData), BackupError> {
     let keys = keys(key);
-    let mut file = File::open(path)?;
     let mut head = [0; HEADER_LEN];
     file.read_exact(&mut head).map_err(|_| BackupError::Truncated)?;
     let cipher = keys.open(&FileHeader::decode(&head, &MAGIC, VERSION)?)?;
@@ -124,13 +125,13 @@ fn keys(key: [u8; 32]) -> EncryptionKeys {
 }
 
 /// Reader for the rest of a file.
-struct FileTail {
-    file: File,
+struct FileTail<F> {
+    file: F,
     length: u64,
 }
 
-impl FileTail {
-    fn new(mut file: File) -> std::io::Result<FileTail> {
+impl<F: Seek> FileTail<F> {
+    fn new(mut file: F) -> std::io::Result<Self> {
         let at = file.stream_position()?;
         let end = file.seek(SeekFrom::End(0))?;
         file.seek(SeekFrom::Start(at))?;
@@ -138,7 +139,7 @@ impl FileTail {
     }
 }
 
-impl DiskReader for FileTail {
+impl<F: Read + Send> DiskReader for FileTail<F> {
     fn len(&self) -> u64 {
         self.length
     }
@@ -155,15 +156,12 @@ impl DiskReader for FileTail {
 
 #[cfg(test)]
 mod tests {
-    use store_core::Snapshot;
+    use std::io::Cursor;
 
     use super::*;
+    use crate::Snapshot;
 
-    fn write_backup(dir: &Path) -> std::path::PathBuf {
-        write_backup_as(FORMAT, dir)
-    }
-
-    fn write_backup_as(format: u32, dir: &Path) -> std::path::PathBuf {
+    fn encode(format: u32) -> Vec<u8> {
         let snapshot = Snapshot::for_tests((0..1000).map(|key| (format!("key-{key:04}"), "x".repeat(600))));
         let checkpoint = CheckpointData { snapshot, ..CheckpointData::default() };
         let mut backup =
@@ -172,27 +170,22 @@ mod tests {
         while let Some(chunk) = backup.next_chunk().expect("chunk") {
             bytes.extend_from_slice(&chunk);
         }
-        let path = dir.join("backup");
-        std::fs::write(&path, bytes).expect("written");
-        path
+        bytes
     }
 
     #[test]
     fn write_read_round_trip() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let (metadata, checkpoint) = read(&write_backup(dir.path()), [7; 32]).expect("read");
+        let (metadata, checkpoint) = read(Cursor::new(encode(FORMAT)), [7; 32]).expect("read");
         assert_eq!(metadata, b"metadata");
         assert_eq!(checkpoint.snapshot.len(), 1000);
     }
 
     #[test]
     fn backup_in_old_format_has_old_version() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = write_backup_as(OLDEST_FORMAT, dir.path());
-        let (metadata, checkpoint) = read(&path, [7; 32]).expect("read");
+        let bytes = encode(OLDEST_FORMAT);
+        let (metadata, checkpoint) = read(Cursor::new(&bytes), [7; 32]).expect("read");
         assert_eq!((metadata, checkpoint.snapshot.len()), (b"metadata".to_vec(), 1000));
         // The older release checks the version of the state.
-        let bytes = std::fs::read(&path).expect("read");
         let length = u32::from_le_bytes(bytes[HEADER_LEN..HEADER_LEN + 4].try_into().expect("four bytes"));
         let state = &bytes[HEADER_LEN + 4 + length as usize..];
         let header =
@@ -204,19 +197,18 @@ mod tests {
 
     #[test]
     fn detects_wrong_key_and_corruption() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = write_backup(dir.path());
-        assert!(matches!(read(&path, [8; 32]), Err(BackupError::Crypt(CryptError::WrongKey { .. }))));
-        let bytes = std::fs::read(&path).expect("read");
+        let bytes = encode(FORMAT);
+        assert!(matches!(
+            read(Cursor::new(&bytes), [8; 32]),
+            Err(BackupError::Crypt(CryptError::WrongKey { .. }))
+        ));
         for at in (0..bytes.len()).step_by(bytes.len() / 97) {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0x10;
-            std::fs::write(&path, &damaged).expect("written");
-            assert!(read(&path, [7; 32]).is_err(), "byte {at}");
+            assert!(read(Cursor::new(damaged), [7; 32]).is_err(), "byte {at}");
         }
         for length in [0, 10, HEADER_LEN, HEADER_LEN + 3, bytes.len() / 2, bytes.len() - 1] {
-            std::fs::write(&path, &bytes[..length]).expect("written");
-            assert!(read(&path, [7; 32]).is_err(), "{length} bytes");
+            assert!(read(Cursor::new(&bytes[..length]), [7; 32]).is_err(), "{length} bytes");
         }
     }
 }
