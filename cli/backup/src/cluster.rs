@@ -11,14 +11,13 @@ use client::core::storage;
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, ListParams, Patch};
 use client::{Client, ClientError};
-use hostfs::loop_volume::Content;
-use hostfs::loop_volume::transfer::{self, PATH, PROTOCOL, VolumeId};
 use http::{HeaderValue, Method, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
+use transfer::{Content, PATH, PROTOCOL, VolumeId};
 
 /// Annotation of a PersistentVolume that is being moved: the node that still has its data.
 pub(crate) const MOVING_FROM: &str = "local.orlop.dev/moving-from";

@@ -10,10 +10,10 @@ use backup_core::selection::{Group, groups};
 use bytes::Bytes;
 use client::core::local_volume::node_of;
 use client::core::object::Object as _;
-use hostfs::loop_volume::transfer::{self, Size};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
+use transfer::Size;
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
 use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository};

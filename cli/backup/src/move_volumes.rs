@@ -15,8 +15,8 @@ use client::core::component::is_terminal;
 use client::core::local_volume::node_of;
 use client::core::object::Object as _;
 use client::core::storage;
-use hostfs::loop_volume::transfer::{Client, VolumeId};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use transfer::{Client, VolumeId};
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
 

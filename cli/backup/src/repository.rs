@@ -15,13 +15,13 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use backup_core::manifest::{Manifest, VolumeBackup};
 use backup_core::retention::Retention;
 use bytes::Bytes;
-use hostfs::loop_volume::transfer::{Entry, FileType, Upload};
 use jiff::Timestamp;
 use rustic_core::repofile::{Node, PackId, SnapshotFile};
 use rustic_core::{
     CheckOptions, ConfigOptions, Credentials, IndexedFullStatus, KeyOptions, LsOptions, OpenStatus,
     PruneOptions, RepositoryBackends, RepositoryOptions, RusticError, TreeId,
 };
+use transfer::{Entry, FileType, Upload};
 
 use crate::storage::Location;
 use crate::tree::to_entry;

@@ -7,9 +7,9 @@ use client::core::component::is_node_ready;
 use client::core::local_volume::node_of;
 use client::core::object::Object as _;
 use client::core::storage;
-use hostfs::loop_volume::transfer::Size;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use transfer::Size;
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
 use crate::move_volumes::renamed;

@@ -1,13 +1,12 @@
 //! Converts between the files of a volume and the nodes of a restic tree.
 
 use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use hostfs::loop_volume::transfer::{Entry, FileType, Time};
 use jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType};
 use serde_json::json;
+use transfer::{Entry, FileType, Time, path_of_bytes};
 
 /// Bits of `st_mode` and of [Go's `FileMode`](https://pkg.go.dev/io/fs#FileMode), which restic stores: set-user-ID,
 /// set-group-ID and sticky.
@@ -18,7 +17,7 @@ const PERMISSIONS: u32 = 0o777;
 pub(crate) fn to_node(name: &OsStr, entry: &Entry) -> Node {
     let (node_type, type_bits) = match entry.file_type() {
         FileType::Directory => (NodeType::Dir, 1 << 31),
-        FileType::Symlink => (NodeType::from_link(Path::new(OsStr::from_bytes(&entry.target))), 1 << 27),
+        FileType::Symlink => (NodeType::from_link(path_of_bytes(&entry.target)), 1 << 27),
         FileType::BlockDevice => (NodeType::Dev { device: entry.device }, 1 << 26),
         FileType::CharacterDevice => (NodeType::Chardev { device: entry.device }, 1 << 26 | 1 << 21),
         FileType::Fifo => (NodeType::Fifo, 1 << 25),
@@ -70,7 +69,7 @@ pub(crate) fn to_entry(path: &Path, node: &Node) -> Entry {
     let xattrs =
         meta.extended_attributes.iter().map(|it| (it.name.clone(), it.value.clone().unwrap_or_default()));
     Entry {
-        path: path.as_os_str().as_bytes().to_vec(),
+        path: path.as_os_str().as_encoded_bytes().to_vec(),
         mode: file_type.as_raw_mode() | special | mode & PERMISSIONS,
         uid: meta.uid.unwrap_or_default(),
         gid: meta.gid.unwrap_or_default(),
@@ -80,7 +79,7 @@ pub(crate) fn to_entry(path: &Path, node: &Node) -> Entry {
         device,
         mtime: time(meta.mtime),
         ctime: time(meta.ctime),
-        target: target.as_os_str().as_bytes().to_vec(),
+        target: target.as_os_str().as_encoded_bytes().to_vec(),
         xattrs: xattrs.collect(),
     }
 }

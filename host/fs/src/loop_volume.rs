@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+pub use ::transfer::Content;
 use nix::mount::MsFlags;
 use rustix::fs::{FallocateFlags, IFlags};
-use serde::{Deserialize, Serialize};
 
 use crate::ext4::{self, Identity};
 use crate::loop_device::LoopDevice;
@@ -31,16 +31,6 @@ const PARTIAL: &str = "partial";
 /// The kernel releases the file of a device only when its last user, for example udev, has closed it.
 const LOCK_ATTEMPTS: u32 = 500;
 const LOCK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// What a volume contains. It is part of the file name, so that the kernel never mounts what a pod has written as a
-/// block device: ext4 is not safe against crafted images.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Content {
-    /// An ext4 file system, which only the kernel writes.
-    Ext4,
-    /// Arbitrary bytes.
-    Block,
-}
 
 /// Volume of a node. Its file need not exist.
 #[derive(Clone, Debug)]
@@ -62,20 +52,6 @@ pub fn list(node_dir: &Path) -> io::Result<Vec<LoopVolume>> {
         volumes.extend(content.map(|content| LoopVolume { path, content }));
     }
     Ok(volumes)
-}
-
-// === impl Content ===
-
-impl Content {
-    /// All kinds of content.
-    pub const ALL: [Self; 2] = [Self::Ext4, Self::Block];
-
-    fn extension(self) -> &'static str {
-        match self {
-            Self::Ext4 => "ext4",
-            Self::Block => "block",
-        }
-    }
 }
 
 // === impl LoopVolume ===

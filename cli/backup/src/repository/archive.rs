@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Result;
-use hostfs::loop_volume::transfer::{Entry, FileType};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{BackupOptions, ParentOptions, ReadSource, ReadSourceEntry, RusticResult};
+use transfer::{Entry, FileType};
 
 use super::{HOST, Repository, failed, tree_of, volume_path};
 use crate::tree::to_node;

@@ -13,13 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rustix::fs::{FileType, OFlags};
+use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
+use transfer::message::{MAX_LISTING_BYTES, MAX_PART_BYTES};
+use transfer::{Entry, FileType, Listing, Size, Time};
 
-use super::entry::{open_beneath, path_of};
-use super::message::{MAX_LISTING_BYTES, MAX_PART_BYTES};
-use super::{Entry, Listing, Node, Size, Time};
+use super::Node;
+use super::files::{entry_of, open_beneath, path_of, read_entry};
 use crate::ext4;
 use crate::loop_device::LoopDevice;
 use crate::loop_volume::freezer::open_root;
@@ -56,7 +57,7 @@ struct Copies {
 /// Lists a file system in the order of its paths. `budget` is the remaining memory for entries.
 fn walk(root: &OwnedFd, budget: &mut usize, is_cancelled: &AtomicBool) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
-    let mut pending = vec![Entry::read(&path_of(root).join("."), PathBuf::new())?];
+    let mut pending = vec![read_entry(&path_of(root).join("."), PathBuf::new())?];
     while let Some(entry) = pending.pop() {
         if entry.file_type() == FileType::Directory {
             let first = pending.len();
@@ -81,7 +82,7 @@ fn read_children(
     for child in fs::read_dir(path_of(&directory))? {
         check(is_cancelled)?;
         let child = child?;
-        let entry = Entry::read(&child.path(), path.join(child.file_name()))?;
+        let entry = read_entry(&child.path(), path.join(child.file_name()))?;
         *budget = budget.checked_sub(entry.memory()).ok_or_else(|| io::Error::other("too many files"))?;
         entries.push(entry);
     }
@@ -147,7 +148,7 @@ impl Reader {
         let Some(file) = self.sources[volume].open(entry)? else { return Ok(None) };
         let read = file.read_exact_at(&mut data, offset);
         // A write changes the time before the data, so the check must follow the read.
-        let now = Entry::new(PathBuf::new(), &file.metadata()?);
+        let now = entry_of(PathBuf::new(), &file.metadata()?);
         if (now.inode, now.ctime, now.size) != (entry.inode, entry.ctime, entry.size) {
             return Ok(None);
         }
@@ -211,7 +212,7 @@ impl Source {
             }
             None => {
                 let root = Entry { mode: FileType::Directory.as_raw_mode() | 0o700, ..Entry::default() };
-                vec![root, Entry { links: 1, ..Entry::new("device".into(), &metadata) }]
+                vec![root, Entry { links: 1, ..entry_of("device".into(), &metadata) }]
             }
         };
         let length = entries.iter().map(|entry| entry.size).fold(0, u64::saturating_add);

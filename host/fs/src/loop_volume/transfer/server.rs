@@ -4,8 +4,9 @@ use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use super::VolumeId;
-use super::message::{Request, Response, receive, send};
+use transfer::VolumeId;
+use transfer::message::{Request, Response, receive, send};
+
 use super::reader::Reader;
 use super::writer::Writer;
 use crate::ext4::Identity;

@@ -11,6 +11,7 @@ use std::ptr::null_mut;
 use std::time::Duration;
 
 use rustix::fs::{CWD, Mode, XattrFlags};
+use transfer::{Client, Content, Entry, FileType, Size, VolumeId};
 
 use super::*;
 use crate::ext4::tests::{IDENTITY, check};
@@ -70,7 +71,7 @@ fn copy_has_the_same_files_and_metadata() {
     File::create(path(b"sparse")).unwrap().write_all_at(b"end", 40 * MIB).unwrap();
     fs::hard_link(path(b"a/file"), path(b"link")).unwrap();
     symlink("/etc/passwd", path(b"symlink")).unwrap();
-    rustix::fs::mknodat(CWD, path(b"fifo"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    rustix::fs::mknodat(CWD, path(b"fifo"), rustix::fs::FileType::Fifo, Mode::RUSR, 0).unwrap();
     for name in [&b""[..], b"a", b"a/file"] {
         lchown(path(name), Some(70), Some(71)).unwrap();
         fs::set_permissions(path(name), Permissions::from_mode(0o6750)).unwrap();

@@ -10,10 +10,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, XattrFlags};
+use transfer::{Entry, FileType, Size};
 
-use super::entry::{open_beneath, path_of};
-use super::{Entry, Size};
+use super::files::{open_beneath, path_of};
 use crate::ext4::{self, Identity};
 use crate::loop_device::LoopDevice;
 use crate::loop_volume::freezer::open_root;
@@ -121,8 +121,9 @@ impl Writer {
                 symlink(OsStr::from_bytes(&entry.target), location)?;
                 set_metadata(root, &entry)?;
             }
-            other => {
-                rustix::fs::mknodat(CWD, location, other, Mode::empty(), entry.device)?;
+            _ => {
+                let file_type = rustix::fs::FileType::from_raw_mode(entry.mode);
+                rustix::fs::mknodat(CWD, location, file_type, Mode::empty(), entry.device)?;
                 set_metadata(root, &entry)?;
             }
         }

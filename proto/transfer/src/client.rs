@@ -5,10 +5,8 @@ use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::path::Component;
 use std::time::Duration;
 
-use rustix::fs::FileType;
-
-use super::message::{MAX_LISTING_BYTES, MAX_PART_BYTES, Request, Response, receive, send};
-use super::{Entry, Listing, Size, VolumeId};
+use crate::message::{MAX_LISTING_BYTES, MAX_PART_BYTES, Request, Response, receive, send};
+use crate::{Entry, FileType, Listing, Size, VolumeId};
 
 /// Amount of data after which an upload asks whether the node has failed.
 const CHECK_INTERVAL_BYTES: usize = 64 << 20;

@@ -10,16 +10,17 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Size, VolumeId};
+use crate::{Entry, Size, VolumeId};
 
 /// Maximum size of each of the two parts of a frame.
-pub(super) const MAX_PART_BYTES: usize = 2 << 20;
+pub const MAX_PART_BYTES: usize = 2 << 20;
 /// Maximum memory for the entries of the volumes that are listed together: about three million files.
-pub(super) const MAX_LISTING_BYTES: usize = 512 << 20;
+pub const MAX_LISTING_BYTES: usize = 512 << 20;
 
 /// Message of a client. Each has one response, unless it says otherwise.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Request {
+#[expect(missing_docs, reason = "the methods of the client explain the messages")]
+pub enum Request {
     Exists(VolumeId),
     CheckSpace {
         bytes: u64,
@@ -61,7 +62,8 @@ pub(super) enum Request {
 
 /// Message of a node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Response {
+#[expect(missing_docs, reason = "the methods of the client explain the messages")]
+pub enum Response {
     Done,
     Exists(bool),
     Volume(Size),
@@ -74,7 +76,7 @@ pub(super) enum Response {
 }
 
 /// Writes a frame, without flushing it.
-pub(super) fn send(stream: &mut impl Write, message: &impl Serialize, data: &[u8]) -> io::Result<()> {
+pub fn send(stream: &mut impl Write, message: &impl Serialize, data: &[u8]) -> io::Result<()> {
     let json = serde_json::to_vec(message)?;
     for part in [&json, data] {
         stream.write_all(&(part.len() as u32).to_be_bytes())?;
@@ -84,7 +86,7 @@ pub(super) fn send(stream: &mut impl Write, message: &impl Serialize, data: &[u8
 }
 
 /// Reads a frame.
-pub(super) fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<(T, Vec<u8>)> {
+pub fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<(T, Vec<u8>)> {
     let mut buffer = || {
         let mut length = [0; 4];
         stream.read_exact(&mut length)?;

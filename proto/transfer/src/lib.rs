@@ -1,0 +1,71 @@
+//! Protocol by which backups, restores and moves read and write the files in the volumes of a node.
+//! See `docs/adr/026-volume-backups.md`.
+//!
+//! A [`Client`] talks to a node over one byte stream. When the stream ends, the node releases all volumes and discards
+//! those that are incomplete. The node's side is in the crate `hostfs`; this one builds for any operating system.
+
+mod client;
+mod entry;
+pub mod message;
+
+use serde::{Deserialize, Serialize};
+
+pub use client::{Client, Upload};
+pub use entry::{Entry, FileType, Time, path_of_bytes};
+
+/// Name and version of the protocol in an HTTP `Upgrade` header.
+pub const PROTOCOL: &str = "v1.volumes.local.orlop.dev";
+/// Path of the node agent's API at which a POST request upgrades to the protocol.
+pub const PATH: &str = "/volumes";
+
+/// What a volume contains. It is part of the file name, so that the kernel never mounts what a pod has written as a
+/// block device: ext4 is not safe against crafted images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    /// An ext4 file system, which only the kernel writes.
+    Ext4,
+    /// Arbitrary bytes.
+    Block,
+}
+
+/// Identifies a volume on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeId {
+    /// Name of the volume.
+    pub name: String,
+    /// Whether it is a file system or a block device.
+    pub content: Content,
+}
+
+/// Size of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Size {
+    /// Size of its file.
+    pub bytes: u64,
+    /// Maximum size of the journal of a file system. With a larger one than the original, a copy might not fit.
+    pub journal_blocks: u32,
+}
+
+/// Contents of a volume at one point in time.
+#[derive(Clone, Debug)]
+pub struct Listing {
+    /// Size of the volume.
+    pub size: Size,
+    /// Its root directory and everything below it, sorted by path. A block volume has one file, `device`.
+    pub entries: Vec<Entry>,
+}
+
+// === impl Content ===
+
+impl Content {
+    /// All kinds of content.
+    pub const ALL: [Self; 2] = [Self::Ext4, Self::Block];
+
+    /// Returns the extension of the file of a volume.
+    pub fn extension(self) -> &'static str {
+        match self {
+            Self::Ext4 => "ext4",
+            Self::Block => "block",
+        }
+    }
+}
