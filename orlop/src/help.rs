@@ -4,17 +4,20 @@ use clap::builder::{StyledStr, Styles};
 use clap::{Command, Subcommand};
 use kubectl::KubectlCommand;
 
-use crate::admin::AdminCommand;
-use crate::{ClusterCommand, ComponentCommand};
+use crate::admin_commands::AdminCommand;
+#[cfg(runs_clusters)]
+use crate::cluster_commands::{ClusterCommand, ComponentCommand};
 
 /// Function that adds the subcommands of a group.
 type AddCommands = fn(Command) -> Command;
 
 /// Groups of `orlop --help` with their headings.
-const GROUPS: [(&str, AddCommands); 4] = [
+const GROUPS: &[(&str, AddCommands)] = &[
+    #[cfg(runs_clusters)]
     ("Cluster", ClusterCommand::augment_subcommands),
     ("Administration", AdminCommand::augment_subcommands),
     ("Kubernetes", KubectlCommand::augment_subcommands),
+    #[cfg(runs_clusters)]
     ("Components", ComponentCommand::augment_subcommands),
 ];
 
@@ -33,7 +36,8 @@ pub fn group_commands(cli: Command) -> Command {
 fn command_list() -> String {
     let styles = Styles::styled();
     let (header, literal) = (*styles.get_header(), *styles.get_literal());
-    let groups = GROUPS.map(|(heading, add_commands)| (heading, add_commands(Command::new("orlop"))));
+    let groups: Vec<_> =
+        GROUPS.iter().map(|(heading, add_commands)| (heading, add_commands(Command::new("orlop")))).collect();
     let commands = groups.iter().flat_map(|(_, group)| group.get_subcommands());
     let width = commands.map(|command| command.get_name().len()).max().unwrap_or(0);
     let mut out = String::new();
@@ -74,7 +78,8 @@ mod tests {
     #[test]
     fn command_list_fits_into_100_columns() {
         let help = group_commands(crate::Cli::command()).render_help().to_string();
-        for heading in ["Cluster:", "Administration:", "Kubernetes:", "Components:", "Options:"] {
+        for heading in GROUPS.iter().map(|(heading, _)| format!("{heading}:")).chain(["Options:".to_owned()])
+        {
             assert!(help.lines().any(|line| line == heading), "{heading} {help}");
         }
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");

@@ -6,12 +6,12 @@
 /// help), and the function that runs it. Help, shell completion and dispatch follow from this line.
 #[macro_export]
 macro_rules! commands {
-    ($(#[$attribute:meta])* $group:ident { $($name:ident($arguments:ty) => $run:path,)+ }) => {
+    ($(#[$attribute:meta])* $group:ident { $($(#[cfg($condition:meta)])? $name:ident($arguments:ty) => $run:path,)+ }) => {
         $(#[$attribute])*
         #[derive(Debug, clap::Subcommand)]
         #[allow(missing_docs, reason = "the description of a command belongs to its arguments")]
         pub enum $group {
-            $($name(Box<$arguments>),)+
+            $($(#[cfg($condition)])? $name(Box<$arguments>),)+
         }
 
         impl $group {
@@ -19,7 +19,7 @@ macro_rules! commands {
             pub fn run(&self) -> std::process::ExitCode {
                 // Without `dyn`, the compiler would combine all commands into one state machine.
                 let running: $crate::RunningCommand<'_> = match self {
-                    $(Self::$name(arguments) => Box::pin($run(arguments)),)+
+                    $($(#[cfg($condition)])? Self::$name(arguments) => Box::pin($run(arguments)),)+
                 };
                 $crate::block_on(running)
             }

@@ -1,0 +1,206 @@
+//! `orlop backup`: creates, inspects and restores encrypted backups of a cluster.
+
+mod contents;
+mod repository;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write as _;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use apiserver_core::admin_api::{BACKUP, BackupRequest};
+use backup::{Backup, Location, Repository};
+use clap::{Args, Subcommand};
+use client::Client;
+use http::Method;
+use http_body_util::BodyExt as _;
+use rand::Rng as _;
+use store_core::membership::Member;
+
+pub use self::contents::BackupContents;
+use self::repository::{RepositoryArgs, RestoreNamespaceArgs, RestoreVolumesArgs};
+use crate::backup_key;
+use crate::{blocking, local_error};
+use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::duration::parse_duration;
+use kubectl::error::{Error, Result};
+use kubectl::tabwriter;
+
+/// Subcommands of `orlop backup` that need no data directory.
+#[derive(Subcommand, Debug)]
+pub enum BackupCommand {
+    /// Create an encrypted backup of the running cluster
+    Create(BackupCreateArgs),
+    /// List the backups in a repository
+    List(RepositoryArgs),
+    /// Verify a backup and show its contents
+    Inspect(SourceArgs),
+    /// Restore the data of local volumes: after `backup restore`, or on another node if theirs is lost
+    RestoreVolumes(RestoreVolumesArgs),
+    /// Restore a namespace and its volumes into the running cluster. Objects that exist are not changed
+    RestoreNamespace(RestoreNamespaceArgs),
+}
+
+/// Arguments of `orlop backup create`.
+#[derive(Args, Debug)]
+pub struct BackupCreateArgs {
+    /// File to write. It contains all objects, but not the data of volumes
+    #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "keep", "freeze_timeout"])]
+    file: Option<PathBuf>,
+    /// Repository for objects and local volumes, created if missing: DIRECTORY, sftp:USER@HOST:PATH or
+    /// s3:ENDPOINT/BUCKET
+    #[arg(long, value_name = "LOCATION")]
+    repository: Option<Location>,
+    /// Fail instead of creating the repository, for example if its disk is not mounted
+    #[arg(long, conflicts_with = "file")]
+    require_repository: bool,
+    /// Encryption key file, created if missing. Store it separately: backups cannot be read without it
+    #[arg(long, value_name = "FILE")]
+    key_file: PathBuf,
+    /// Number of backups to keep in the repository; older ones are deleted. Default: all
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroUsize>,
+    /// Maximum time for which writes to a volume wait
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    freeze_timeout: Duration,
+    /// Backup format version. Use the previous version before a downgrade
+    #[arg(long, value_name = "VERSION")]
+    format_version: Option<u32>,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+/// Flags that select a backup.
+#[derive(Args, Clone, Debug)]
+pub struct SourceArgs {
+    /// Backup file
+    #[arg(required_unless_present = "repository", conflicts_with_all = ["repository", "backup"])]
+    file: Option<PathBuf>,
+    /// Repository with backups: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
+    #[arg(long, value_name = "LOCATION")]
+    pub repository: Option<Location>,
+    /// ID of a backup in the repository. Default: the newest one
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Encryption key file
+    #[arg(long, value_name = "FILE")]
+    pub key_file: PathBuf,
+}
+
+/// Runs `orlop backup`.
+pub async fn run(command: &BackupCommand) -> Result<()> {
+    match command {
+        BackupCommand::Create(arguments) => create(arguments).await,
+        BackupCommand::List(arguments) => blocking(arguments, repository::list).await,
+        BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
+        BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
+        BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
+    }
+}
+
+async fn create(arguments: &BackupCreateArgs) -> Result<()> {
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    if let Some(file) = arguments.file.as_ref().filter(|file| file.exists()) {
+        return Err(Error::Message(format!("{} already exists", file.display())));
+    }
+    if !arguments.key_file.exists() {
+        repository::require_new(arguments).await?;
+        let key: [u8; 32] = rand::rng().random();
+        backup_key::write(&arguments.key_file, key).map_err(local_error)?;
+        eprintln!(
+            "created key file {}. Store it separately: backups cannot be read without it",
+            arguments.key_file.display()
+        );
+    }
+    let Some(file) = &arguments.file else { return repository::create(&session, arguments).await };
+    let partial = file.with_extension("partial");
+    match download(&session, arguments, &partial).await {
+        Ok(contents) => {
+            std::fs::rename(&partial, file)?;
+            eprintln!("{}: {}", file.display(), summary(&contents));
+            Ok(())
+        }
+        Err(error) => {
+            // The incomplete file is useless.
+            let _ = std::fs::remove_file(&partial);
+            Err(error)
+        }
+    }
+}
+
+/// Writes a backup file, and verifies it.
+async fn download(session: &CliSession, arguments: &BackupCreateArgs, path: &Path) -> Result<BackupContents> {
+    let key = hex::encode(backup_key::read(&arguments.key_file).map_err(local_error)?);
+    let body =
+        serde_json::to_vec(&BackupRequest { key, format: arguments.format_version }).map_err(local_error)?;
+    let request = Client::new_request_with_body(Method::POST, BACKUP, "application/json", body)?;
+    let response =
+        session.client.stream(request).await.map_err(|error| session.connection_error(error.into()))?;
+    let (mut body, mut file) = (response.into_body(), File::create(path)?);
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Error::Message(format!("the backup was interrupted: {error}")))?;
+        if let Ok(data) = frame.into_data() {
+            file.write_all(&data)?;
+        }
+    }
+    file.sync_all()?;
+    contents::open(path, &arguments.key_file).map_err(local_error)
+}
+
+/// Reads a backup. For one in a repository, also returns both.
+///
+/// # Errors
+/// When it cannot be read, the key is wrong, or it is damaged.
+pub fn open(source: &SourceArgs) -> anyhow::Result<(BackupContents, Option<(Repository, Backup)>)> {
+    let Some(location) = source.repository.clone() else {
+        return Ok((contents::open(&source.file.clone().unwrap_or_default(), &source.key_file)?, None));
+    };
+    let arguments = RepositoryArgs { repository: location, key_file: source.key_file.clone() };
+    let repository = arguments.open(false)?;
+    let backup = repository.find(source.backup.as_deref())?;
+    Ok((arguments.read_state(&repository, &backup)?, Some((repository, backup))))
+}
+
+/// Returns the size, revision and time of a backup, for a message.
+pub fn summary(contents: &BackupContents) -> String {
+    let snapshot = &contents.state.snapshot;
+    format!(
+        "{} objects, {} MiB, revision {}, created {}",
+        snapshot.len(),
+        snapshot.data_bytes().div_ceil(1 << 20),
+        snapshot.revision(),
+        contents.metadata.created
+    )
+}
+
+fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
+    let (contents, stored) = open(&arguments)?;
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for (key, _) in contents.state.snapshot.prefix(b"/") {
+        let key = String::from_utf8_lossy(key);
+        let kind: Vec<&str> = key.split('/').skip(1).take(2).collect();
+        *counts.entry(kind.join("/")).or_default() += 1;
+    }
+    let mut text = "RESOURCE\tOBJECTS\n".to_owned();
+    for (kind, count) in counts {
+        text.push_str(&format!("{kind}\t{count}\n"));
+    }
+    let mut name = arguments.file.unwrap_or_default().display().to_string();
+    if let Some((repository, backup)) = stored {
+        repository.verify()?;
+        text.push_str(&repository::volume_table(&backup));
+        name = format!("backup {}", backup.id);
+    }
+    eprintln!("{name}: valid; {}", summary(&contents));
+    // The previous backup format has no names.
+    let name = |(id, member): (u64, &Member)| match member.name.is_empty() {
+        true => id.to_string(),
+        false => member.name.clone(),
+    };
+    let members: Vec<String> = contents.state.members.iter().map(name).collect();
+    eprintln!("servers: {}", members.join(", "));
+    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    Ok(())
+}

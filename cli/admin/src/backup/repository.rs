@@ -1,0 +1,208 @@
+//! The parts of `orlop backup` that work with a repository, and so with volumes.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use api::time::human_duration;
+use backup::{Backup, Location, Repository, Restore};
+use backup_core::namespace::StoredObject;
+use backup_core::selection::EXCLUDE;
+use clap::Args;
+use jiff::Timestamp;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
+use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::error::Result;
+use kubectl::tabwriter;
+
+use super::{BackupContents, BackupCreateArgs, download, summary};
+use crate::backup_key;
+use crate::{blocking, cluster_of, local_error};
+
+/// Flags that select a repository.
+#[derive(Args, Clone, Debug)]
+pub struct RepositoryArgs {
+    /// Repository with backups: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
+    #[arg(long, value_name = "LOCATION")]
+    pub repository: Location,
+    /// Encryption key file
+    #[arg(long, value_name = "FILE")]
+    pub key_file: PathBuf,
+}
+
+#[derive(Args, Clone, Debug)]
+struct CommonRestoreArgs {
+    #[command(flatten)]
+    source: RepositoryArgs,
+    /// ID of the backup. Default: the newest one
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Node to restore the volumes on. Default: the node that had them
+    #[arg(long, value_name = "NODE")]
+    to_node: Option<String>,
+    /// Replace the data that a node still has for a restored volume
+    #[arg(long)]
+    overwrite: bool,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+/// Arguments of `orlop backup restore-volumes`.
+#[derive(Args, Clone, Debug)]
+#[command(mut_arg("to_node", |it| it.requires("from_node")), mut_arg("overwrite", |it| it.requires("from_node")))]
+pub struct RestoreVolumesArgs {
+    /// Lost node. Its volumes are restored on --to-node, and their pods are deleted. Default: restore the volumes that are
+    /// missing on their own nodes
+    #[arg(long, value_name = "NODE", requires = "to_node")]
+    from_node: Option<String>,
+    #[command(flatten)]
+    common: CommonRestoreArgs,
+}
+
+/// Arguments of `orlop backup restore-namespace`.
+#[derive(Args, Clone, Debug)]
+pub struct RestoreNamespaceArgs {
+    /// Name of the namespace
+    name: String,
+    #[command(flatten)]
+    common: CommonRestoreArgs,
+}
+
+/// Runs `orlop backup create --repository`.
+pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -> Result<()> {
+    let location = arguments.repository.clone().context("--repository is missing").map_err(local_error)?;
+    let target = RepositoryArgs { repository: location, key_file: arguments.key_file.clone() };
+    let (time, file) = (Timestamp::now(), tempfile::NamedTempFile::new()?);
+    let summary = summary(&download(session, arguments, file.path()).await?);
+    let state = std::fs::read(file.path())?;
+    drop(file);
+    let may_create = !arguments.require_repository;
+    let (cluster, keep, freeze_timeout) = (cluster_of(session), arguments.keep, arguments.freeze_timeout);
+    blocking(&target, move |target| {
+        let mut repository = target.open(may_create)?;
+        let Backup { id, manifest, .. } =
+            backup::create(&cluster, &mut repository, (state.into(), time), freeze_timeout)?;
+        eprintln!("backup {id}: {} volumes, {summary}", manifest.volumes.len());
+        if let Some(keep) = keep {
+            let deleted = repository.keep_newest(keep.get()).context("cannot delete old backups")?;
+            eprintln!("deleted {deleted} old backups");
+        }
+        let Some((volume, why)) = manifest.failed.first_key_value() else { return Ok(()) };
+        anyhow::bail!(
+            "could not back up {} volumes, such as {volume}: {why}. Backup {id} has all others. To leave out a volume, annotate its claim with {EXCLUDE}=true",
+            manifest.failed.len()
+        )
+    })
+    .await
+}
+
+/// Fails if `orlop backup create` would use a repository that exists, and so has a key already.
+pub(super) async fn require_new(arguments: &BackupCreateArgs) -> Result<()> {
+    let Some(location) = &arguments.repository else { return Ok(()) };
+    let key_file = arguments.key_file.display().to_string();
+    blocking(location, move |location| {
+        anyhow::ensure!(
+            !Repository::exists(&location)?,
+            "key file {key_file} does not exist; use that of repository {location}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+/// Runs `orlop backup list`.
+pub(super) fn list(arguments: RepositoryArgs) -> anyhow::Result<()> {
+    let mut text = "ID\tCREATED\tAGE\tVOLUMES\tFAILED\n".to_owned();
+    for Backup { id, time, manifest, .. } in arguments.open(false)?.backups()? {
+        let (volumes, failed) = (manifest.volumes.len(), manifest.failed.len());
+        text.push_str(&format!("{id}\t{time:.0}\t{}\t{volumes}\t{failed}\n", age(time)));
+    }
+    Ok(std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?)
+}
+
+/// Returns the volumes of a backup as a table with tabs, after an empty line.
+pub(super) fn volume_table(backup: &Backup) -> String {
+    let mut text = "\nVOLUME\tCLAIM\tCAPACITY\tAGE\n".to_owned();
+    for (name, data) in &backup.manifest.volumes {
+        text.push_str(&format!("{name}\t{}\t{}Mi\t{}\n", data.claim, data.bytes >> 20, age(data.time)));
+    }
+    for (name, why) in &backup.manifest.failed {
+        text.push_str(&format!("volume {name} could not be read: {why}\n"));
+    }
+    text
+}
+
+/// Runs `orlop backup restore-volumes`.
+pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()> {
+    let from_node = arguments.from_node.clone();
+    arguments.common.run(move |restore| backup::restore_volumes(restore, from_node.as_deref())).await
+}
+
+/// Runs `orlop backup restore-namespace`.
+pub(super) async fn restore_namespace(arguments: &RestoreNamespaceArgs) -> Result<()> {
+    let (name, source) = (arguments.name.clone(), arguments.common.source.clone());
+    let work = move |restore: &Restore| {
+        let contents = source.read_state(restore.repository, restore.backup)?;
+        backup::restore_namespace(restore, &objects_for(&contents, &name)?, &name)
+    };
+    arguments.common.run(work).await
+}
+
+/// Returns the objects of a namespace, all Namespaces and all PersistentVolumes.
+fn objects_for(contents: &BackupContents, name: &str) -> anyhow::Result<Vec<StoredObject>> {
+    let mut objects = Vec::new();
+    for (key, stored) in contents.state.snapshot.prefix(b"/") {
+        let key = String::from_utf8_lossy(key);
+        let resource = match key.splitn(5, '/').collect::<Vec<_>>()[..] {
+            [
+                "",
+                "core",
+                resource @ (Namespace::URL_PATH_SEGMENT | PersistentVolume::URL_PATH_SEGMENT),
+                _,
+            ] => resource,
+            ["", group, resource, namespace, _] if namespace == name && group != "claims" => resource,
+            _ => continue,
+        };
+        let object = serde_json::from_slice(&stored.value).with_context(|| format!("cannot read {key}"))?;
+        objects.push(StoredObject { resource: resource.to_owned(), object });
+    }
+    Ok(objects)
+}
+
+fn age(time: Timestamp) -> String {
+    human_duration(Timestamp::now().duration_since(time))
+}
+
+// === impl RepositoryArgs ===
+
+impl RepositoryArgs {
+    /// Opens the repository. Its password is the text of the key file, so that restic can read it with `--password-file`.
+    pub fn open(&self, may_create: bool) -> anyhow::Result<Repository> {
+        backup_key::read(&self.key_file)?;
+        Repository::open(&self.repository, std::fs::read_to_string(&self.key_file)?.trim(), may_create)
+    }
+
+    /// Reads and verifies the objects of a backup.
+    pub fn read_state(&self, repository: &Repository, backup: &Backup) -> anyhow::Result<BackupContents> {
+        let mut file = tempfile::NamedTempFile::new()?;
+        repository.read_state(backup, &mut file)?;
+        super::contents::open(file.path(), &self.key_file)
+    }
+}
+
+// === impl CommonRestoreArgs ===
+
+impl CommonRestoreArgs {
+    async fn run(&self, work: impl FnOnce(&Restore) -> anyhow::Result<()> + Send + 'static) -> Result<()> {
+        let cluster = cluster_of(&CliSession::open(&self.connection, "orlop").await?);
+        blocking(self, move |Self { source, backup, to_node, overwrite, .. }| {
+            let repository = source.open(false)?;
+            let backup = repository.find(backup.as_deref())?;
+            eprintln!("using backup {} of {:.0}, {} old", backup.id, backup.time, age(backup.time));
+            let to_node = to_node.as_deref();
+            work(&Restore { cluster: &cluster, repository: &repository, backup: &backup, to_node, overwrite })
+        })
+        .await
+    }
+}

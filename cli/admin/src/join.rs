@@ -1,0 +1,235 @@
+//! Join tokens, and the client that a host uses to join a cluster.
+//!
+//! A token contains a hash of the cluster's CA certificate, which prevents man-in-the-middle attacks: its secret is
+//! sent only to a server whose certificate was signed by that CA.
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Context, Result, bail};
+use apiserver_core::admin_api;
+use apiserver_core::authn::bootstrap;
+use client::Client;
+use client::kube;
+use http::Method;
+use jiff::Timestamp;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest, Sha256};
+
+/// DNS name in the certificates of all API servers.
+pub const SERVER_NAME: &str = "kubernetes";
+
+/// Maximum clock difference between a host and the cluster when joining.
+const MAX_CLOCK_SKEW_SECONDS: i64 = 240;
+
+/// Join token: `ID.SECRET.HASH`. The hash is the SHA-256 of the CA certificate (DER), in hexadecimal.
+#[derive(Clone, PartialEq, Eq)]
+pub struct JoinToken {
+    /// Bootstrap token: `ID.SECRET`.
+    bearer: String,
+    hash: String,
+}
+
+/// Client of a host that is joining a cluster. It trusts only the CA of the join token.
+pub struct BootstrapClient {
+    client: Client,
+}
+
+/// Error for a malformed join token.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid token: expected ID.SECRET.HASH")]
+pub struct InvalidToken;
+
+// === impl JoinToken ===
+
+impl JoinToken {
+    /// Creates a join token from a bootstrap token and the cluster's CA bundle (PEM). The first CA in the bundle issues
+    /// the certificates, so its hash is used.
+    ///
+    /// # Errors
+    /// When the bundle contains no valid certificate.
+    pub fn new(bearer: String, ca_bundle: &str) -> Result<JoinToken> {
+        let certificates = certificates(ca_bundle)?;
+        let current = certificates.first().context("the CA bundle is empty")?;
+        Ok(JoinToken { bearer, hash: hash(current) })
+    }
+
+    /// Whether the token's CA is in this bundle (PEM).
+    pub fn is_for(&self, ca_bundle: &str) -> bool {
+        find_ca(ca_bundle, &self.hash).is_ok_and(|ca| ca.is_some())
+    }
+}
+
+impl FromStr for JoinToken {
+    type Err = InvalidToken;
+
+    fn from_str(text: &str) -> Result<JoinToken, InvalidToken> {
+        let (bearer, hash) = text.trim().rsplit_once('.').ok_or(InvalidToken)?;
+        let valid_hash = hash.len() == 64
+            && hash.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte));
+        match bootstrap::parse(bearer).is_some() && valid_hash {
+            true => Ok(JoinToken { bearer: bearer.to_owned(), hash: hash.to_owned() }),
+            false => Err(InvalidToken),
+        }
+    }
+}
+
+impl fmt::Display for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.bearer, self.hash)
+    }
+}
+
+impl fmt::Debug for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JoinToken(…)")
+    }
+}
+
+fn hash(certificate: &CertificateDer<'_>) -> String {
+    Sha256::digest(certificate).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
+    certificates.map_err(|error| anyhow::anyhow!("invalid CA certificate: {error}"))
+}
+
+/// Returns the CA certificate with this hash from a bundle (PEM).
+fn find_ca(bundle: &str, expected_hash: &str) -> Result<Option<CertificateDer<'static>>> {
+    Ok(certificates(bundle)?.into_iter().find(|ca| hash(ca) == expected_hash))
+}
+
+/// Returns an error text if this host's clock differs too much from the cluster's. Certificates are valid from a few
+/// minutes before they are issued. With a larger difference, the host could not use its new certificate, and the error
+/// would only be "invalid certificate".
+fn clock_skew_error(here: Timestamp, there: Timestamp) -> Option<String> {
+    let skew = here.duration_since(there);
+    let (seconds, direction) = (skew.as_secs().abs(), if skew.is_negative() { "behind" } else { "ahead of" });
+    let amount = match seconds {
+        seconds if seconds <= MAX_CLOCK_SKEW_SECONDS => return None,
+        seconds if seconds < 7200 => format!("{} minutes", seconds / 60),
+        seconds if seconds < 172_800 => format!("{} hours", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    };
+    Some(format!(
+        "clock skew: this host's clock is {amount} {direction} the cluster's ({here:.0} here, {there:.0} there). Synchronize the clock and try again"
+    ))
+}
+
+// === impl BootstrapClient ===
+
+impl BootstrapClient {
+    /// Connects to the server at `HOST:PORT`, and checks that its CA is that of the token.
+    ///
+    /// # Errors
+    /// When the server cannot be reached or belongs to another cluster, or when the clocks differ too much.
+    pub async fn connect(server: &str, token: &JoinToken) -> Result<BootstrapClient> {
+        let url: http::Uri = format!("https://{server}")
+            .parse()
+            .with_context(|| format!("invalid server address {server:?}: expected HOST:PORT"))?;
+        if url.port().is_none() {
+            bail!("invalid server address {server:?}: the port is missing");
+        }
+        let mut config = kube::Config::new(url.clone());
+        // This request sends no secret. The response is not trusted: its CA must match the token's hash.
+        config.accept_invalid_certs = true;
+        let unverified = Client::from_config(config)?;
+        let context = || format!("getting the CA certificate from {server}");
+        let request = Client::new_request(Method::GET, admin_api::CA)?;
+        let (date, bundle) = unverified.request_with_date(request).await.with_context(context)?;
+        let Some(ca) = find_ca(&bundle, &token.hash)? else {
+            bail!(
+                "the CA of server {server} does not match the token. Check the address, or create a new token with `orlop token create`"
+            );
+        };
+        if let Some(error) = date.and_then(|date| clock_skew_error(Timestamp::now(), date)) {
+            bail!("{error}");
+        }
+        let mut config = kube::Config::new(url);
+        config.root_cert = Some(vec![ca.to_vec()]);
+        config.tls_server_name = Some(SERVER_NAME.to_owned());
+        config.auth_info.token = Some(token.bearer.clone().into());
+        Ok(BootstrapClient { client: Client::from_config(config)? })
+    }
+
+    /// Sends a POST request to one of the paths in [`admin_api`].
+    ///
+    /// # Errors
+    /// When the server rejects the request or does not respond.
+    pub async fn post<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T> {
+        post(&self.client, path, request).await
+    }
+}
+
+/// Sends a POST request to one of the paths in [`admin_api`].
+///
+/// # Errors
+/// When the server rejects the request or does not respond.
+pub async fn post<T: DeserializeOwned>(client: &Client, path: &str, request: &impl Serialize) -> Result<T> {
+    let body = serde_json::to_vec(request)?;
+    let request = Client::new_request_with_body(Method::POST, path, "application/json", body)?;
+    match client.request(request).await {
+        Ok(response) => Ok(response),
+        Err(client::ClientError::Status(status)) if status.code == Some(401) => {
+            bail!("the join token has expired or was revoked; create a new one with `orlop token create`")
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_skew_is_reported_in_both_directions() {
+        let there: Timestamp = "2026-03-01T12:00:00Z".parse().expect("a time");
+        let check = |here: &str, expected: Option<&str>| {
+            let error = clock_skew_error(here.parse().expect("a time"), there);
+            match expected {
+                Some(part) => {
+                    assert!(error.as_ref().is_some_and(|text| text.contains(part)), "{error:?}")
+                }
+                None => assert_eq!(error, None, "{here}"),
+            }
+        };
+        check("2026-03-01T12:04:00Z", None);
+        check("2026-03-01T11:56:00Z", None);
+        check("2026-03-01T12:10:00Z", Some("10 minutes ahead of the cluster's"));
+        check("2026-02-28T12:00:00Z", Some("24 hours behind the cluster's"));
+        check("2026-03-04T12:00:00Z", Some("3 days ahead of the cluster's"));
+    }
+
+    #[test]
+    fn valid_tokens_are_parsed_and_formatted_unchanged() {
+        let hash = "ab".repeat(32);
+        let check = |text: &str, valid: bool| {
+            assert_eq!(
+                text.parse::<JoinToken>().map(|token| token.to_string()).ok(),
+                valid.then(|| text.to_owned())
+            );
+        };
+        check(&format!("abcdef.0123456789abcdef.{hash}"), true);
+        check("abcdef.0123456789abcdef", false);
+        check(&format!("abcdef.0123456789abcde.{hash}"), false);
+        check(&format!("abcdef.0123456789abcdef.{}", hash.to_uppercase()), false);
+        check("", false);
+    }
+
+    #[test]
+    fn token_is_for_the_cluster_with_its_ca() {
+        let ca = || {
+            let key = rcgen::KeyPair::generate().unwrap();
+            rcgen::CertificateParams::default().self_signed(&key).unwrap().pem()
+        };
+        let (ours, theirs) = (ca(), ca());
+        let token = JoinToken::new("abcdef.0123456789abcdef".to_owned(), &ours).unwrap();
+        assert!(token.is_for(&format!("{theirs}{ours}")));
+        assert!(!token.is_for(&theirs));
+        assert!(!token.is_for(""));
+    }
+}

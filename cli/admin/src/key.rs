@@ -1,0 +1,177 @@
+//! `orlop key`: lists and rotates the cluster's CA, token-signing and encryption keys.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use apiserver_core::admin_api::{KEYRING, RotateKeyRequest};
+use apiserver_core::keyring::{KeyRotationStatus, KeyringStatus};
+use clap::{Args, Subcommand, ValueEnum};
+use client::Client;
+use http::Method;
+use serde_json::Value;
+
+use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::duration::parse_duration;
+use kubectl::error::{Error, Result};
+use kubectl::tabwriter;
+
+/// How often the progress of a rotation is checked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Help text of the key argument.
+const KEY_TYPES: &str =
+    "ca (cluster CA), service-account (token signing key) or encryption (encryption at rest)";
+
+/// Manage the cluster's CA, token-signing and encryption keys
+#[derive(Args, Debug)]
+pub struct KeyArgs {
+    #[command(subcommand)]
+    command: KeyCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum KeyCommand {
+    /// List keys and the progress of rotations
+    List(KeyListArgs),
+    /// Rotate a key. The old key stays valid for an overlap period
+    Rotate(KeyRotateArgs),
+    /// Stop accepting previous keys now instead of after the overlap period
+    Prune(KeyPruneArgs),
+}
+
+/// Keys of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum KeyType {
+    /// Cluster CA
+    Ca,
+    /// Token signing key
+    ServiceAccount,
+    /// Encryption at rest
+    Encryption,
+}
+
+#[derive(Args, Debug)]
+struct KeyListArgs {
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+#[derive(Args, Debug)]
+struct KeyRotateArgs {
+    #[arg(value_name = "KEY", hide_possible_values = true, help = KEY_TYPES)]
+    key: KeyType,
+    /// Time the old key stays valid after the switch
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    overlap: Duration,
+    /// Wait until all servers and nodes use the new key
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+#[derive(Args, Debug)]
+struct KeyPruneArgs {
+    #[arg(value_name = "KEY", hide_possible_values = true, help = KEY_TYPES)]
+    key: KeyType,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+/// Runs `orlop key`.
+pub async fn run(arguments: &KeyArgs) -> Result<()> {
+    match &arguments.command {
+        KeyCommand::List(arguments) => list(arguments).await,
+        KeyCommand::Rotate(arguments) => rotate(arguments).await,
+        KeyCommand::Prune(arguments) => prune(arguments).await,
+    }
+}
+
+// === impl KeyType ===
+
+impl KeyType {
+    fn name(self) -> &'static str {
+        match self {
+            KeyType::Ca => "ca",
+            KeyType::ServiceAccount => "service-account",
+            KeyType::Encryption => "encryption",
+        }
+    }
+
+    fn rotation_status(self, status: &KeyringStatus) -> &KeyRotationStatus {
+        match self {
+            KeyType::Ca => &status.ca,
+            KeyType::ServiceAccount => &status.token_key,
+            KeyType::Encryption => &status.store_key,
+        }
+    }
+}
+
+async fn list(arguments: &KeyListArgs) -> Result<()> {
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    let status = status(&session).await?;
+    let mut text = "KEY\tCURRENT\tNEXT\tPREVIOUS (VALID UNTIL)\tWAITING FOR\n".to_owned();
+    for key in [KeyType::Ca, KeyType::ServiceAccount, KeyType::Encryption] {
+        let rotation = key.rotation_status(&status);
+        let previous: Vec<String> =
+            rotation.retired.iter().map(|(id, until)| format!("{id} ({until:.0})")).collect();
+        let next = rotation.next.as_deref().unwrap_or_default();
+        let (previous, blocked_by) = (previous.join(", "), rotation.blocked_by.join(", "));
+        let line = [key.name(), &rotation.current, next, &previous, &blocked_by].join("\t");
+        text.push_str(&format!("{line}\n"));
+    }
+    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    Ok(())
+}
+
+async fn status(session: &CliSession) -> Result<KeyringStatus> {
+    session.client.get_path(KEYRING).await.map_err(|error| session.connection_error(error.into()))
+}
+
+async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    let (key, name) = (arguments.key, arguments.key.name());
+    let before = status(&session).await?;
+    let request = RotateKeyRequest { overlap_seconds: arguments.overlap.as_secs() };
+    let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
+    post(&session, &format!("{KEYRING}/{name}/rotate"), body).await?;
+    if !arguments.wait {
+        eprintln!("rotation of the {name} key started; `orlop key list` shows its progress");
+        return Ok(());
+    }
+    let old_key = &key.rotation_status(&before).current;
+    let mut last_printed = String::new();
+    loop {
+        // Ignore errors: a server can be restarted during a rotation.
+        if let Ok(status) = status(&session).await {
+            let rotation = key.rotation_status(&status);
+            if rotation.current != *old_key && rotation.next.is_none() && rotation.blocked_by.is_empty() {
+                eprintln!("the {name} key was rotated; the current key is {}", rotation.current);
+                return Ok(());
+            }
+            let blocked_by = rotation.blocked_by.join(", ");
+            if !blocked_by.is_empty() && blocked_by != last_printed {
+                eprintln!("waiting for {blocked_by}");
+                last_printed = blocked_by;
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn prune(arguments: &KeyPruneArgs) -> Result<()> {
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    let name = arguments.key.name();
+    if arguments.key == KeyType::Encryption {
+        let message = "old encryption keys are removed automatically";
+        return Err(Error::Message(message.to_owned()));
+    }
+    post(&session, &format!("{KEYRING}/{name}/prune"), Vec::new()).await?;
+    eprintln!("previous {name} keys will be removed as soon as no certificate depends on them");
+    Ok(())
+}
+
+async fn post(session: &CliSession, path: &str, body: Vec<u8>) -> Result<()> {
+    let request = Client::new_request_with_body(Method::POST, path, "application/json", body)?;
+    let _: Value = session.client.request(request).await?;
+    Ok(())
+}

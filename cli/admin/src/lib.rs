@@ -1,0 +1,35 @@
+//! Administration of an Orlop cluster: commands that kubectl does not have.
+//!
+//! They are clients of the API, and build for any operating system. To add one, copy the file of a similar one and register
+//! it in `orlop/src/admin_commands.rs`.
+
+pub mod backup;
+pub mod backup_key;
+pub mod join;
+pub mod key;
+pub mod member;
+pub mod status;
+pub mod token;
+pub mod volume;
+
+use kubectl::client_config::CliSession;
+use kubectl::error::Error;
+
+/// Converts an error of a local operation, such as reading a file, with its causes.
+pub fn local_error(error: impl Into<anyhow::Error>) -> Error {
+    Error::Message(format!("{:#}", error.into()))
+}
+
+/// Runs a command that blocks on another thread, while this one drives its connections.
+pub async fn blocking<A: Clone + Send + 'static>(
+    arguments: &A,
+    command: impl FnOnce(A) -> anyhow::Result<()> + Send + 'static,
+) -> Result<(), Error> {
+    let arguments = arguments.clone();
+    tokio::task::spawn_blocking(move || command(arguments)).await.map_err(local_error)?.map_err(local_error)
+}
+
+/// Returns the cluster of a session, for work on its volumes.
+fn cluster_of(session: &CliSession) -> ::backup::Cluster {
+    ::backup::Cluster::new(session.client.clone(), |line| eprintln!("{line}"))
+}

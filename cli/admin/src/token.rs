@@ -1,0 +1,195 @@
+//! `orlop token`: manages join tokens.
+//!
+//! As in kubeadm, a token is a Secret `bootstrap-token-ID` in kube-system. It can also be listed and deleted with
+//! kubectl.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use apiserver_core::admin_api;
+use apiserver_core::authn::bootstrap;
+use clap::{Args, Subcommand};
+use client::Client;
+use client::core::object::{ObjectKey, ObjectRef, RestMapping};
+use client::params::{DeleteOptions, ListParams, WriteParams};
+use http::Method;
+use jiff::{SignedDuration, Timestamp};
+use rand::Rng;
+use serde_json::{Value, json};
+
+use crate::join::JoinToken;
+use kubectl::client_config::{CliSession, GlobalArgs, text_at};
+use kubectl::duration::parse_duration;
+use kubectl::error::{Error, Result};
+use kubectl::tabwriter;
+
+const NAMESPACE: &str = "kube-system";
+
+/// Manage join tokens
+#[derive(Args, Debug)]
+pub struct TokenArgs {
+    #[command(subcommand)]
+    command: TokenCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum TokenCommand {
+    /// Create a join token and print the join command
+    Create(TokenCreateArgs),
+    /// List join tokens (without their secrets)
+    List(TokenListArgs),
+    /// Revoke join tokens
+    Delete(TokenDeleteArgs),
+}
+
+#[derive(Args, Debug)]
+struct TokenCreateArgs {
+    /// Token lifetime
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    ttl: Duration,
+    /// Create a token for a control plane server instead of a worker node
+    #[arg(long)]
+    for_server: bool,
+    /// Print only the token
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+#[derive(Args, Debug)]
+struct TokenListArgs {
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+#[derive(Args, Debug)]
+struct TokenDeleteArgs {
+    /// Token IDs, as shown by `orlop token list`
+    #[arg(required = true)]
+    ids: Vec<String>,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+/// Runs `orlop token`.
+pub async fn run(arguments: &TokenArgs) -> Result<()> {
+    match &arguments.command {
+        TokenCommand::Create(arguments) => create(arguments).await,
+        TokenCommand::List(arguments) => list(arguments).await,
+        TokenCommand::Delete(arguments) => delete(arguments).await,
+    }
+}
+
+fn secrets() -> RestMapping {
+    RestMapping::new("", "v1", "Secret", "secrets", true)
+}
+
+fn target(id: &str) -> ObjectRef {
+    ObjectRef {
+        resource: secrets(),
+        key: ObjectKey::new(NAMESPACE, format!("{}{id}", bootstrap::SECRET_PREFIX)),
+    }
+}
+
+async fn create(arguments: &TokenCreateArgs) -> Result<()> {
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    let token = create_token(&session.client, arguments.for_server, arguments.ttl).await;
+    let token = token.map_err(|error| session.connection_error(error))?;
+    let mut out = std::io::stdout().lock();
+    if arguments.quiet {
+        writeln!(out, "{token}")?;
+        return Ok(());
+    }
+    let role = if arguments.for_server { "server" } else { "agent" };
+    writeln!(out, "orlop {role} --join {} --token {token}", server_address(&session).await?)?;
+    Ok(())
+}
+
+/// Creates a join token that expires after `ttl`.
+///
+/// # Errors
+/// When `ttl` is too large, or the server rejects a request.
+pub async fn create_token(client: &Client, for_server: bool, ttl: Duration) -> Result<JoinToken> {
+    let expiration = SignedDuration::try_from(ttl)
+        .ok()
+        .and_then(|ttl| Timestamp::now().checked_add(ttl).ok())
+        .ok_or_else(|| Error::Message("--ttl is too large".to_owned()))?;
+    let (id, secret) = (random_text(6), random_text(16));
+    let group = if for_server { admin_api::SERVER_BOOTSTRAPPERS } else { admin_api::NODE_BOOTSTRAPPERS };
+    let object = json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": format!("{}{id}", bootstrap::SECRET_PREFIX), "namespace": NAMESPACE},
+        "type": bootstrap::SECRET_TYPE,
+        "stringData": {
+            "token-id": id,
+            "token-secret": secret,
+            "expiration": expiration.to_string(),
+            "usage-bootstrap-authentication": "true",
+            "auth-extra-groups": group,
+        },
+    });
+    let ca_bundle = client.request_text(Client::new_request(Method::GET, admin_api::CA)?).await?;
+    client.create_object(&secrets(), Some(NAMESPACE), &object, &WriteParams::default()).await?;
+    JoinToken::new(format!("{id}.{secret}"), &ca_bundle).map_err(|error| Error::Message(error.to_string()))
+}
+
+/// Returns `HOST:PORT` of a server for other hosts: that of the leader if it is known.
+async fn server_address(session: &CliSession) -> Result<String> {
+    let members: Vec<admin_api::MemberInfo> = session.client.get_path(admin_api::MEMBERS).await?;
+    let leader = members.iter().find(|member| member.leader).or(members.first());
+    match leader {
+        Some(member) if !member.address.is_empty() => Ok(member.address.clone()),
+        _ => {
+            let url = session.client.server_url().unwrap_or_default();
+            Ok(url.trim_start_matches("https://").trim_end_matches('/').to_owned())
+        }
+    }
+}
+
+/// Returns random lower-case letters and digits.
+fn random_text(length: usize) -> String {
+    const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
+    let mut rng = rand::rng();
+    (0..length).map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())])).collect()
+}
+
+async fn list(arguments: &TokenListArgs) -> Result<()> {
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    let params = ListParams::all().fields(format!("type={}", bootstrap::SECRET_TYPE));
+    let page = session.client.list_page(&secrets(), Some(NAMESPACE), &params).await;
+    let page = page.map_err(|error| session.connection_error(error.into()))?;
+    let mut text = "ID\tFOR\tEXPIRES\n".to_owned();
+    for secret in page["items"].as_array().into_iter().flatten() {
+        let data = |field: &str| decode_base64(text_at(secret, &format!("/data/{field}")));
+        let groups = data("auth-extra-groups");
+        let role = match groups.as_str() {
+            admin_api::SERVER_BOOTSTRAPPERS => "server",
+            admin_api::NODE_BOOTSTRAPPERS => "node",
+            other => other,
+        };
+        let expires = data("expiration");
+        let expires = if expires.is_empty() { "never" } else { &expires };
+        text.push_str(&format!("{}\t{role}\t{expires}\n", data("token-id")));
+    }
+    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    Ok(())
+}
+
+fn decode_base64(base64: &str) -> String {
+    use base64::Engine as _;
+    let bytes = base64::engine::general_purpose::STANDARD.decode(base64).unwrap_or_default();
+    String::from_utf8(bytes).unwrap_or_default()
+}
+
+async fn delete(arguments: &TokenDeleteArgs) -> Result<()> {
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    for id in &arguments.ids {
+        // Accept complete tokens (`ID.SECRET.HASH`), too.
+        let id = id.split('.').next().unwrap_or_default();
+        let _: Value = session.client.delete_object(&target(id), &DeleteOptions::default()).await?;
+        eprintln!("token {id} revoked");
+    }
+    Ok(())
+}

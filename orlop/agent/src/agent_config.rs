@@ -1,0 +1,109 @@
+//! `agent.json`: identity and settings of an agent process.
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+use admin::join::SERVER_NAME;
+use anyhow::{Context, Result};
+use client::Client;
+use config::cluster_network::ClusterNetwork;
+use serde::{Deserialize, Serialize};
+
+/// Configuration of an agent process, stored as JSON in the node's directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AgentConfig {
+    /// `HOST:PORT` of each server.
+    pub servers: Vec<String>,
+    /// Bundle of the cluster's CA certificates, PEM.
+    #[serde(alias = "authority")]
+    pub ca_file: PathBuf,
+    /// Client certificate of the agent, PEM.
+    pub certificate: PathBuf,
+    /// Private key of the agent, PEM.
+    pub key: PathBuf,
+    /// CIDRs and DNS of the cluster.
+    pub networks: ClusterNetwork,
+    /// Kind of the node, with its settings.
+    pub role: NodeKind,
+}
+
+/// Kind of node that an agent process runs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum NodeKind {
+    /// A node that runs containers.
+    Embedded {
+        /// Name of the Node object.
+        name: String,
+        /// IP address of the node.
+        address: Ipv4Addr,
+        /// Network namespace of the node. `None`: that of the agent process.
+        netns: Option<PathBuf>,
+        /// Parent cgroup of the pods.
+        cgroup_root: String,
+        /// Directory with the state of the node.
+        state_dir: PathBuf,
+        /// Directory with image layers, shared by all nodes of this host.
+        images: PathBuf,
+    },
+    /// Simulated nodes without containers, all in one process.
+    Hollow {
+        /// Names of the Node objects.
+        names: Vec<String>,
+    },
+}
+
+// === impl AgentConfig ===
+
+impl AgentConfig {
+    /// Reads the configuration file.
+    ///
+    /// # Errors
+    /// When the file cannot be read or parsed.
+    pub fn read(path: &Path) -> Result<AgentConfig> {
+        let text = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
+        serde_json::from_slice(&text).with_context(|| format!("reading {}", path.display()))
+    }
+
+    /// Writes the configuration file atomically.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn write(&self, path: &Path) -> Result<()> {
+        Ok(apiserver::pki::write_private(path, &serde_json::to_vec_pretty(self)?)?)
+    }
+
+    /// Deletes the node's identity from this host: certificate, key and CA bundle, and last the configuration file at
+    /// `path`.
+    ///
+    /// # Errors
+    /// When a file cannot be deleted.
+    pub fn delete_identity(&self, path: &Path) -> Result<()> {
+        for path in [&*self.certificate, &*self.key, &*self.ca_file, path] {
+            match std::fs::remove_file(path) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(error).with_context(|| format!("removing {}", path.display()));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the URLs of the servers.
+    pub fn urls(&self) -> Vec<String> {
+        self.servers.iter().map(|server| format!("https://{server}")).collect()
+    }
+
+    /// Returns a client with the node's identity.
+    ///
+    /// # Errors
+    /// When its files cannot be read, or are invalid.
+    pub fn connect(&self) -> Result<Client> {
+        let read = |path: &Path| {
+            std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
+        };
+        let (ca, certificate, key) = (read(&self.ca_file)?, read(&self.certificate)?, read(&self.key)?);
+        let client = Client::from_identity(&self.urls(), SERVER_NAME, &ca, &certificate, &key)?;
+        Ok(client.with_user_agent("kubelet"))
+    }
+}

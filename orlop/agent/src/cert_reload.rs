@@ -1,0 +1,92 @@
+//! Reloads the agent's certificate when its files change, and reports it in an annotation of the Node: `orlop status`
+//! shows when it expires, and a CA rotation waits until all agents trust the new CA.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result};
+use apiserver::keys::{ANNOTATION, KeyReport};
+use apiserver::pki;
+use client::Client;
+use client::core::object::{ObjectKey, ObjectRef, RestMapping};
+use client::core::writes::PatchType;
+use client::params::{Patch, WriteParams};
+use jiff::Timestamp;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use crate::agent_config::{AgentConfig, NodeKind};
+
+/// How often the files are checked for changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Reloads the certificate whenever its files change, until `shutdown`. Requests in flight keep the old certificate.
+pub async fn follow(file: AgentConfig, client: Client, shutdown: CancellationToken) {
+    let mut loaded = modified(&file);
+    let mut reported = None;
+    loop {
+        let current = modified(&file);
+        if current != loaded {
+            match reload(&file, &client) {
+                Ok(()) => loaded = current,
+                // The files are written one after the other: until the last one is written, they do not match.
+                Err(error) => warn!("cannot load the renewed certificate, will retry: {error:#}"),
+            }
+        }
+        if reported != Some(loaded) {
+            match annotate_node(&file, &client).await {
+                Ok(()) => reported = Some(loaded),
+                Err(error) => debug!("cannot report the certificate, will retry: {error:#}"),
+            }
+        }
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
+}
+
+/// Modification times of CA bundle, certificate and key.
+fn modified(file: &AgentConfig) -> [Option<SystemTime>; 3] {
+    [&file.ca_file, &file.certificate, &file.key]
+        .map(|path| std::fs::metadata(path).and_then(|data| data.modified()).ok())
+}
+
+fn reload(file: &AgentConfig, client: &Client) -> Result<()> {
+    client.replace_identity(&read(&file.ca_file)?, &read(&file.certificate)?, &read(&file.key)?)?;
+    Ok(())
+}
+
+/// Writes the CAs that the agent trusts, and the expiry of its certificate, into an annotation of the Node.
+async fn annotate_node(file: &AgentConfig, client: &Client) -> Result<()> {
+    // Hollow nodes share one certificate, which is not reported.
+    let NodeKind::Embedded { name, .. } = &file.role else { return Ok(()) };
+    let (bundle, certificate) = (read(&file.ca_file)?, read(&file.certificate)?);
+    let (_, expires) = pki::validity(&certificate).context("invalid certificate")?;
+    let report = KeyReport {
+        trusted_cas: pki::ids(&bundle),
+        issuer: pki::issuer_of(&certificate, &bundle)
+            .context("the certificate was not signed by a CA of this cluster")?,
+        expires: Timestamp::try_from(expires)?,
+        token_keys: Vec::new(),
+        store_keys: Vec::new(),
+    };
+    let annotations = json!({ANNOTATION: serde_json::to_string(&report)?});
+    let target = ObjectRef {
+        resource: RestMapping::new("", "v1", "Node", "nodes", false),
+        key: ObjectKey::cluster(name.as_str()),
+    };
+    let patch = Patch {
+        kind: PatchType::Merge,
+        body: json!({"metadata": {"annotations": annotations}}),
+        subresource: None,
+        params: WriteParams::default(),
+    };
+    client.patch_object(&target, &patch).await?;
+    Ok(())
+}
+
+fn read(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))
+}

@@ -1,0 +1,173 @@
+//! Flags for how a node uses its host. `orlop up` passes them to its agents.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::OsStringValueParser;
+use nodeagent_core::eviction::{EvictionConfig, Thresholds};
+use nodeagent_core::node_shutdown::ShutdownGracePeriods;
+
+use kubectl::duration::parse_duration;
+
+use crate::gateway_args::GatewayArgs;
+
+/// Port on which monitoring software expects a kubelet.
+const KUBELET_PORT: u16 = 10250;
+
+/// Flags for how a node uses its host.
+#[derive(Args, Clone, Debug)]
+pub struct HostArgs {
+    /// File with the DNS settings for pods with `dnsPolicy: Default`. Default: the host's resolver configuration
+    #[arg(long, value_name = "FILE", value_parser = OsStringValueParser::new())]
+    pub resolv_conf: Option<OsString>,
+    /// Time for all pods to stop when the host shuts down or the local cluster stops
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30s")]
+    shutdown_grace_period: Duration,
+    /// Part of --shutdown-grace-period that is reserved for critical pods, which stop last
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
+    shutdown_grace_period_critical_pods: Duration,
+    /// Maximum number of processes and threads per pod; -1: only limited by that of all pods. Default: 15% of what the
+    /// host can have
+    #[arg(long, value_name = "NUMBER", value_parser = parse_pids_limit, allow_negative_numbers = true)]
+    pod_max_pids: Option<i64>,
+    /// Thresholds at which pods are evicted, such as `memory.available<500Mi,nodefs.available<10%`. Further signals:
+    /// nodefs.inodesFree, pid.available. Signals that are not named keep their defaults; 0% disables one
+    #[arg(long, value_name = "THRESHOLDS")]
+    eviction_hard: Option<Thresholds>,
+    /// Time for which a node keeps a pressure condition after the pressure has ended
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
+    eviction_pressure_transition_period: Duration,
+    /// HTTPS port on which a node serves its metrics to Prometheus and metrics-server; 0: none
+    #[arg(long, value_name = "PORT", default_value_t = KUBELET_PORT)]
+    kubelet_port: u16,
+    #[command(flatten)]
+    pub(crate) gateway: GatewayArgs,
+}
+
+/// Parses a process limit: -1 (none), or a number that the kernel accepts.
+fn parse_pids_limit(text: &str) -> Result<i64, String> {
+    /// `PID_MAX_LIMIT` of 64-bit kernels.
+    const MAX: i64 = 4 << 20;
+    match text.parse() {
+        Ok(limit @ (-1 | 1..=MAX)) => Ok(limit),
+        _ => Err(format!("must be -1 or a number from 1 to {MAX}")),
+    }
+}
+
+impl Default for HostArgs {
+    fn default() -> Self {
+        let ShutdownGracePeriods { total, critical } = ShutdownGracePeriods::default();
+        let (shutdown_grace_period, shutdown_grace_period_critical_pods) = (total, critical);
+        Self {
+            resolv_conf: None,
+            shutdown_grace_period,
+            shutdown_grace_period_critical_pods,
+            pod_max_pids: None,
+            eviction_hard: None,
+            eviction_pressure_transition_period: EvictionConfig::default().transition_period,
+            kubelet_port: KUBELET_PORT,
+            gateway: GatewayArgs::default(),
+        }
+    }
+}
+
+// === impl HostArgs ===
+
+impl HostArgs {
+    /// Returns the time that pods have when the node stops.
+    pub fn shutdown_grace_periods(&self) -> ShutdownGracePeriods {
+        ShutdownGracePeriods {
+            total: self.shutdown_grace_period,
+            critical: self.shutdown_grace_period_critical_pods,
+        }
+    }
+
+    /// Returns the maximum number of processes and threads per pod. Without the flag, it is `default`.
+    pub fn pod_pids_limit(&self, default: Option<i64>) -> Option<i64> {
+        self.pod_max_pids.or(default).filter(|limit| *limit > 0)
+    }
+
+    /// Returns the settings of node-pressure eviction.
+    pub fn eviction(&self) -> EvictionConfig {
+        EvictionConfig {
+            hard: self.eviction_hard.clone().unwrap_or_default(),
+            transition_period: self.eviction_pressure_transition_period,
+        }
+    }
+
+    /// Returns the port for metrics, unless it is disabled.
+    pub fn kubelet_port(&self) -> Option<u16> {
+        Some(self.kubelet_port).filter(|port| *port != 0)
+    }
+
+    /// Returns the flags as command line arguments, for an agent in a separate process.
+    pub fn to_arguments(&self) -> Vec<OsString> {
+        let duration = |value: Duration| OsString::from(format!("{}ms", value.as_millis()));
+        let mut arguments = vec![
+            "--shutdown-grace-period".into(),
+            duration(self.shutdown_grace_period),
+            "--shutdown-grace-period-critical-pods".into(),
+            duration(self.shutdown_grace_period_critical_pods),
+            "--eviction-pressure-transition-period".into(),
+            duration(self.eviction_pressure_transition_period),
+            format!("--kubelet-port={}", self.kubelet_port).into(),
+        ];
+        if let Some(file) = &self.resolv_conf {
+            arguments.extend(["--resolv-conf".into(), file.clone()]);
+        }
+        if let Some(thresholds) = &self.eviction_hard {
+            arguments.push(format!("--eviction-hard={thresholds}").into());
+        }
+        if let Some(limit) = self.pod_max_pids {
+            arguments.push(format!("--pod-max-pids={limit}").into());
+        }
+        arguments.extend(self.gateway.to_arguments());
+        arguments
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        host: HostArgs,
+    }
+
+    #[test]
+    fn defaults_are_those_of_the_node_agent() {
+        let parsed = Line::parse_from(["agent"]).host;
+        assert_eq!(parsed.shutdown_grace_periods(), HostArgs::default().shutdown_grace_periods());
+        assert_eq!(parsed.eviction(), EvictionConfig::default());
+    }
+
+    #[test]
+    fn agent_gets_the_flags_of_the_local_cluster() {
+        let flags = ["up", "--resolv-conf", "", "--shutdown-grace-period", "1m30s", "--pod-max-pids", "100"];
+        let parsed = Line::parse_from(flags).host;
+        let passed = Line::parse_from([vec!["agent".into()], parsed.to_arguments()].concat()).host;
+        assert_eq!(passed.resolv_conf, Some(OsString::new()));
+        let periods = passed.shutdown_grace_periods();
+        assert_eq!((periods.total.as_secs(), periods.critical.as_secs()), (90, 10));
+        assert_eq!(passed.pod_pids_limit(Some(7)), Some(100));
+    }
+
+    #[test]
+    fn processes_of_pods_are_limited_by_default() {
+        let check = |flags: &[&str], expected: Option<i64>| {
+            let parsed = Line::parse_from([&["agent"], flags].concat()).host;
+            assert_eq!(parsed.pod_pids_limit(Some(7)), expected, "{flags:?}");
+        };
+        check(&[], Some(7));
+        check(&["--pod-max-pids", "-1"], None);
+        check(&["--pod-max-pids=100"], Some(100));
+        for invalid in ["0", "-2", "4194305", "many"] {
+            assert!(Line::try_parse_from(["agent", "--pod-max-pids", invalid]).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! `orlop image load`: imports container images into the nodes of a local cluster.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use clap::{Args, Subcommand};
+use runtime::images::{ImageRecord, ImageStore, ImageStoreConfig};
+
+use crate::agent_config::{AgentConfig, NodeKind};
+use config::data_dir::{self, DataDir};
+
+/// Subcommands of `orlop image`.
+#[derive(Subcommand)]
+pub enum ImageCommand {
+    /// Import image archives (`docker save` or OCI) into all local nodes
+    Load(ImageLoadArgs),
+}
+
+/// Arguments of `orlop image load`.
+#[derive(Args)]
+pub struct ImageLoadArgs {
+    /// Data directory of the cluster
+    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
+    data_dir: PathBuf,
+    /// Image archives: tar files, optionally compressed
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+}
+
+/// Runs `orlop image …`.
+pub fn run(command: &ImageCommand) -> Result<()> {
+    let ImageCommand::Load(load) = command;
+    let stores = stores(&load.data_dir)?;
+    let nodes = if stores.len() == 1 { "1 node".to_owned() } else { format!("{} nodes", stores.len()) };
+    for file in &load.files {
+        for name in load_into(&stores, file)? {
+            println!("loaded {name} into {nodes}");
+            if let Some(note) = pull_note(&name) {
+                eprintln!("note: {note}");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns why a pod would not use a loaded image. `name` is its full name, or its ID.
+fn pull_note(name: &str) -> Option<String> {
+    if !name.contains('/') {
+        return Some(
+            "this image has no name, so pods find it only by its ID; save it as NAME:TAG".to_owned(),
+        );
+    }
+    name.ends_with(":latest").then(|| {
+        format!("pods still pull {name} from its registry, because of the tag `latest`; set `imagePullPolicy: IfNotPresent` or use another tag")
+    })
+}
+
+/// Opens the image stores of all nodes with containers. Running nodes see new images immediately.
+fn stores(data_dir: &Path) -> Result<Vec<Arc<ImageStore>>> {
+    let root = data_dir.canonicalize().with_context(|| {
+        format!("no cluster in {}; set --data-dir to its data directory", data_dir.display())
+    })?;
+    let layout = DataDir::new(root);
+    let mut stores = Vec::new();
+    for dir in std::fs::read_dir(layout.nodes()).into_iter().flatten() {
+        let dir = dir.with_context(|| format!("reading {}", layout.nodes().display()))?.path();
+        let Ok(text) = std::fs::read(dir.join(data_dir::AGENT_FILE)) else { continue };
+        let file: AgentConfig = serde_json::from_slice(&text)
+            .with_context(|| format!("reading {}", dir.join(data_dir::AGENT_FILE).display()))?;
+        if let NodeKind::Embedded { name, .. } = file.role {
+            stores.push(open(layout.images(), name)?);
+        }
+    }
+    if stores.is_empty() {
+        bail!(
+            "no node with containers in {}; set --data-dir to the cluster's data directory",
+            layout.root().display()
+        );
+    }
+    Ok(stores)
+}
+
+fn open(content_dir: PathBuf, namespace: String) -> Result<Arc<ImageStore>> {
+    Ok(ImageStore::open(ImageStoreConfig {
+        content_dir,
+        namespace,
+        registries_file: PathBuf::new(),
+        parallel_layers: 1,
+    })?)
+}
+
+/// Imports one archive into all stores. Returns the names of its images.
+fn load_into(stores: &[Arc<ImageStore>], file: &Path) -> Result<Vec<String>> {
+    let Some((first, others)) = stores.split_first() else { return Ok(Vec::new()) };
+    let records = first.load_archive(file)?;
+    for other in others {
+        for record in &records {
+            other.import_from_node(record)?;
+        }
+    }
+    Ok(records.iter().flat_map(|record| names(record)).collect())
+}
+
+/// Returns the tags of an image, or its ID if it has none.
+fn names(record: &ImageRecord) -> Vec<String> {
+    if record.tags.is_empty() { vec![record.id.clone()] } else { record.tags.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_cluster_is_reported_in_one_line() {
+        let folder = tempfile::tempdir().unwrap();
+        for dir in [folder.path().to_owned(), folder.path().join("none")] {
+            let error = format!("{:#}", stores(&dir).map(|_| ()).unwrap_err());
+            assert!(error.contains("--data-dir") && !error.contains('\n'), "{error}");
+        }
+    }
+
+    #[test]
+    fn error_contains_the_name_of_a_missing_archive() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = open(folder.path().join("images"), "node-1".to_owned()).unwrap();
+        let error = format!("{:#}", load_into(&[store], &folder.path().join("no.tar")).unwrap_err());
+        assert!(error.contains("no.tar") && !error.contains('\n'), "{error}");
+    }
+
+    #[test]
+    fn note_says_when_pods_still_pull() {
+        assert!(pull_note("docker.io/library/app:latest").unwrap().contains("IfNotPresent"));
+        assert!(pull_note("sha256:12").unwrap().contains("no name"));
+        assert_eq!(pull_note("docker.io/library/app:v1"), None);
+    }
+}

@@ -1,0 +1,351 @@
+//! Joins a host to a cluster as a node, and renews the certificate of its agent.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result, bail};
+use apiserver::join::{CA, CERTIFICATE, JOIN_NODE, JoinNodeRequest, JoinNodeResponse};
+use apiserver::pki::{validity, write_private};
+use clap::Args;
+use client::Client;
+use http::Method;
+use k8s_openapi::api::core::v1::Node;
+use rcgen::{CertificateParams, KeyPair};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::agent_config::{AgentConfig, NodeKind};
+use crate::doctor;
+use admin::join::{BootstrapClient, JoinToken, post};
+use config::data_dir::{self, DataDir};
+use config::host;
+
+/// Age at which a certificate is renewed. That is long before it expires, so that a host can be offline for weeks.
+const RENEW_AFTER: Duration = Duration::from_secs(24 * 3600);
+/// Delay before a failed renewal is tried again.
+const RENEW_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// How often the agent checks for a new CA. A CA rotation waits until all agents have it.
+const CA_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Timeout for checking whether the Node still exists, when the agent starts with a join token.
+const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Flags of `orlop agent` on a host that joins a cluster.
+#[derive(Args, Clone, Debug)]
+pub struct JoinArgs {
+    /// Server to join (HOST:PORT). Only needed on the first start
+    #[arg(long, value_name = "HOST:PORT", requires = "token")]
+    join: Option<String>,
+    /// Join token from `orlop token create`
+    #[arg(long, env = "ORLOP_TOKEN", hide_env_values = true)]
+    token: Option<JoinToken>,
+    /// Data directory
+    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
+    data_dir: PathBuf,
+    /// Node name, unique in the cluster. Default: host name
+    #[arg(long, value_name = "NAME")]
+    node_name: Option<String>,
+    /// IP address of this node. Default: address used to reach the server
+    #[arg(long, value_name = "IP")]
+    node_ip: Option<Ipv4Addr>,
+    /// Do not run the service proxy and DNS in this process; use `orlop kube-proxy`
+    #[arg(long)]
+    pub disable_proxy: bool,
+}
+
+/// Node that this host already runs.
+struct ExistingNode {
+    name: String,
+    file: AgentConfig,
+    /// Path of `file`.
+    path: PathBuf,
+}
+
+/// Joins the cluster, unless this host is already a node with a valid certificate. Joins again if the Node was deleted.
+/// Returns the path of the agent's configuration file.
+pub async fn prepare(host: &JoinArgs) -> Result<PathBuf> {
+    doctor::first_problem(&host.data_dir)?;
+    let layout = DataDir::prepare(&host.data_dir)?;
+    let existing = existing_node(&layout)?;
+    if let Some(existing) = &existing
+        && is_valid(&existing.file)
+        && !(host.join.is_some() && was_deleted(existing).await)
+    {
+        warn_if_join_is_ignored(host, existing);
+        return Ok(existing.path.clone());
+    }
+    let (Some(server), Some(token)) = (&host.join, &host.token) else {
+        match &existing {
+            Some(existing) => bail!("{}", certificate_expired(&existing.name)),
+            None => bail!(
+                "{} has no node; join a cluster with --join HOST:PORT --token TOKEN (`orlop token create` prints both)",
+                layout.root().display()
+            ),
+        }
+    };
+    let existing_name = existing.as_ref().map(|existing| existing.name.as_str());
+    let name = node_name_for_join(host.node_name.as_deref(), existing_name)?;
+    let joined = join(&layout, host, name, server, token, existing.as_ref()).await;
+    match (joined, existing) {
+        // The agent of a deleted Node still has to stop the containers of its deleted pods.
+        (Err(error), Some(existing)) if is_valid(&existing.file) => {
+            warn!("Node {:?} was deleted, and this host cannot join again: {error:#}", existing.name);
+            Ok(existing.path)
+        }
+        (joined, _) => joined,
+    }
+}
+
+/// Whether the host's Node was deleted. `false` if no server responds.
+async fn was_deleted(existing: &ExistingNode) -> bool {
+    let Ok(client) = existing.file.connect() else { return false };
+    let node = client.get::<Node>(None, &existing.name);
+    matches!(tokio::time::timeout(NODE_CHECK_TIMEOUT, node).await, Ok(Err(error)) if error.is_not_found())
+}
+
+/// Error text for an expired certificate. Without a valid certificate, the host cannot prove that it is this node.
+fn certificate_expired(name: &str) -> String {
+    format!(
+        "the certificate of node {name:?} has expired. Run `orlop delete node {name}`, then restart the agent with --join and a new --token"
+    )
+}
+
+/// Warns if the join token is for another cluster than the one that this host already belongs to.
+fn warn_if_join_is_ignored(host: &JoinArgs, existing: &ExistingNode) {
+    let ca_bundle = std::fs::read_to_string(&existing.file.ca_file).unwrap_or_default();
+    if host.token.as_ref().is_some_and(|token| !token.is_for(&ca_bundle)) {
+        warn!(
+            "--join ignored: this host is already node {:?}, and the token is for another cluster or outdated. To join another cluster, stop the agent and run `orlop reset` first",
+            existing.name
+        );
+    }
+}
+
+/// Returns the node name to join with. A host that joins again keeps its name, because its containers and logs belong
+/// to that node.
+fn node_name_for_join(requested: Option<&str>, existing: Option<&str>) -> Result<String> {
+    match (requested, existing) {
+        (Some(requested), Some(existing)) if requested != existing => {
+            bail!("this host is still node {existing:?}; run `orlop reset` before it joins as {requested:?}")
+        }
+        (Some(name), _) | (None, Some(name)) => Ok(name.to_owned()),
+        (None, None) => host::hostname(),
+    }
+}
+
+/// Joins the cluster of `server`. Replaces the identity of the `existing` node.
+async fn join(
+    layout: &DataDir,
+    host: &JoinArgs,
+    name: String,
+    server: &str,
+    token: &JoinToken,
+    existing: Option<&ExistingNode>,
+) -> Result<PathBuf> {
+    let address = match host.node_ip {
+        Some(address) => address,
+        None => match host::own_address_towards(server).await {
+            Ok(IpAddr::V4(address)) => address,
+            _ => bail!("cannot detect this host's IPv4 address; set it with --node-ip"),
+        },
+    };
+    let bootstrap = BootstrapClient::connect(server, token).await?;
+    let (key, request) = signing_request(&name)?;
+    let response: JoinNodeResponse = bootstrap
+        .post(JOIN_NODE, &request)
+        .await
+        .with_context(|| format!("joining the cluster of {server} as node {name:?}"))?;
+    if let Some(existing) = existing {
+        existing.file.delete_identity(&existing.path)?;
+    }
+    let dir = layout.node(&name);
+    std::fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
+    let mut servers = response.servers;
+    if servers.is_empty() {
+        servers.push(server.to_owned());
+    }
+    let file = AgentConfig {
+        servers,
+        ca_file: dir.join("ca.crt"),
+        certificate: dir.join("agent.crt"),
+        key: dir.join("agent.key"),
+        networks: serde_json::from_value(response.cluster).context("invalid response from the server")?,
+        role: NodeKind::Embedded {
+            cgroup_root: format!("/orlop/{}/{name}", layout.cluster()),
+            name,
+            address,
+            netns: None,
+            state_dir: dir.clone(),
+            images: layout.images(),
+        },
+    };
+    write_private(&file.ca_file, response.ca_bundle.as_bytes())?;
+    write_private(&file.key, key.as_bytes())?;
+    write_private(&file.certificate, response.certificate.as_bytes())?;
+    let path = dir.join(data_dir::AGENT_FILE);
+    // Written last: once this file exists, the host has joined.
+    file.write(&path)?;
+    Ok(path)
+}
+
+/// Returns the node that this host already runs, if any.
+fn existing_node(layout: &DataDir) -> Result<Option<ExistingNode>> {
+    let Ok(nodes) = std::fs::read_dir(layout.nodes()) else { return Ok(None) };
+    let files: Vec<PathBuf> = nodes
+        .flatten()
+        .map(|node| node.path().join(data_dir::AGENT_FILE))
+        .filter(|path| path.exists())
+        .collect();
+    let Some(path) = files.first() else { return Ok(None) };
+    let file = AgentConfig::read(path)?;
+    match &file.role {
+        NodeKind::Embedded { name, netns: None, .. } if files.len() == 1 => {
+            let name = name.clone();
+            Ok(Some(ExistingNode { name, file, path: path.clone() }))
+        }
+        _ => bail!(
+            "{} contains nodes of `orlop up`; choose another directory with --data-dir",
+            layout.root().display()
+        ),
+    }
+}
+
+/// Generates a private key and a certificate signing request. The key never leaves this host.
+fn signing_request(name: &str) -> Result<(String, JoinNodeRequest)> {
+    let key = KeyPair::generate().context("generating a private key")?;
+    let request = CertificateParams::default()
+        .serialize_request(&key)
+        .and_then(|request| request.pem())
+        .context("creating a certificate signing request")?;
+    Ok((key.serialize_pem(), JoinNodeRequest { name: name.to_owned(), csr: request }))
+}
+
+/// Renews the certificate when it is due, and whenever the cluster's CA bundle changes.
+pub async fn renew(file: AgentConfig, client: Client, shutdown: CancellationToken) {
+    let NodeKind::Embedded { name, .. } = &file.role else { return };
+    let mut due = renewal_time(&file);
+    loop {
+        let remaining = due.duration_since(SystemTime::now()).unwrap_or_default();
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(remaining.min(CA_CHECK_INTERVAL)) => {}
+        }
+        if SystemTime::now() < due && !ca_changed(&file, &client).await {
+            continue;
+        }
+        due = match renew_once(name, &file, &client).await {
+            Ok(()) => renewal_time(&file),
+            Err(error) => {
+                match is_valid(&file) {
+                    true => warn!("cannot renew the node's certificate, will retry: {error:#}"),
+                    false => warn!("{}", certificate_expired(name)),
+                }
+                SystemTime::now() + RENEW_RETRY_INTERVAL
+            }
+        };
+    }
+}
+
+/// Whether the cluster's CA bundle differs from the agent's.
+async fn ca_changed(file: &AgentConfig, client: &Client) -> bool {
+    let Ok(request) = Client::new_request(Method::GET, CA) else { return false };
+    match (client.request_text(request).await, std::fs::read_to_string(&file.ca_file)) {
+        (Ok(current), Ok(stored)) => current != stored,
+        // On an error, the next check decides.
+        _ => false,
+    }
+}
+
+async fn renew_once(name: &str, file: &AgentConfig, client: &Client) -> Result<()> {
+    let (key, request) = signing_request(name)?;
+    let response: JoinNodeResponse = post(client, CERTIFICATE, &request).await?;
+    // `cert_reload` can see files that do not match between these writes; it then tries again.
+    write_private(&file.ca_file, response.ca_bundle.as_bytes())?;
+    write_private(&file.key, key.as_bytes())?;
+    write_private(&file.certificate, response.certificate.as_bytes())?;
+    Ok(())
+}
+
+/// Start and end of the validity of the node's certificate.
+fn validity_period(file: &AgentConfig) -> Option<(SystemTime, SystemTime)> {
+    validity(&std::fs::read_to_string(&file.certificate).ok()?)
+}
+
+/// Whether the node has a certificate that has not expired.
+fn is_valid(file: &AgentConfig) -> bool {
+    validity_period(file).is_some_and(|(_, until)| SystemTime::now() < until)
+}
+
+/// Time at which the node's certificate is to be renewed; now, if it cannot be read.
+fn renewal_time(file: &AgentConfig) -> SystemTime {
+    validity_period(file).map_or_else(SystemTime::now, |(from, until)| renewal_deadline(from, until))
+}
+
+/// Time at which a certificate is to be renewed: after [`RENEW_AFTER`] or two thirds of its lifetime, whichever is
+/// first.
+fn renewal_deadline(from: SystemTime, until: SystemTime) -> SystemTime {
+    from + (until.duration_since(from).unwrap_or_default() * 2 / 3).min(RENEW_AFTER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use config::cluster_network::ClusterNetwork;
+
+    #[test]
+    fn certificates_are_renewed_after_a_day_or_two_thirds_of_their_lifetime() {
+        let from = SystemTime::UNIX_EPOCH;
+        let hours = |hours: u64| Duration::from_secs(hours * 3600);
+        for (lifetime, expected) in [(30 * 24, 24), (24, 16), (0, 0)] {
+            assert_eq!(
+                renewal_deadline(from, from + hours(lifetime)),
+                from + hours(expected),
+                "{lifetime} hours"
+            );
+        }
+    }
+
+    #[test]
+    fn host_that_joins_again_keeps_its_node_name() {
+        let check = |requested: Option<&str>, existing: Option<&str>, expected: Option<&str>| {
+            let name = node_name_for_join(requested, existing).ok();
+            assert_eq!(name.as_deref(), expected, "{requested:?} {existing:?}");
+        };
+        check(Some("a"), None, Some("a"));
+        check(None, Some("b"), Some("b"));
+        check(Some("b"), Some("b"), Some("b"));
+        check(Some("a"), Some("b"), None);
+    }
+
+    #[test]
+    fn host_has_no_node_after_its_identity_was_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let layout = DataDir::new(folder.path());
+        let dir = layout.node("a");
+        std::fs::create_dir_all(&dir).unwrap();
+        let file = AgentConfig {
+            servers: Vec::new(),
+            ca_file: dir.join("ca.crt"),
+            certificate: dir.join("agent.crt"),
+            key: dir.join("agent.key"),
+            networks: ClusterNetwork::default(),
+            role: NodeKind::Embedded {
+                name: "a".to_owned(),
+                address: Ipv4Addr::LOCALHOST,
+                netns: None,
+                cgroup_root: String::new(),
+                state_dir: dir.clone(),
+                images: layout.images(),
+            },
+        };
+        file.write(&dir.join(data_dir::AGENT_FILE)).unwrap();
+        std::fs::write(&file.certificate, "").unwrap();
+        let existing = existing_node(&layout).unwrap().unwrap();
+        assert_eq!(existing.name, "a");
+        assert!(!is_valid(&existing.file));
+        existing.file.delete_identity(&existing.path).unwrap();
+        assert!(existing_node(&layout).unwrap().is_none());
+        assert!(!file.certificate.exists());
+    }
+}

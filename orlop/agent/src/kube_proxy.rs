@@ -1,0 +1,86 @@
+//! `orlop kube-proxy`: service proxy and cluster DNS, for a node whose agent runs with `--disable-proxy`.
+
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use client::InformerFactory;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::host_dns;
+use config::cluster_network::ClusterNetwork;
+use config::component::{connect, stop_on_signal};
+use config::host;
+
+/// Arguments of `orlop kube-proxy`.
+#[derive(Args, Clone, Debug)]
+pub struct ProxyArgs {
+    /// Kubeconfig of the proxy (`orlop kubeconfig --client-name system:kube-proxy`)
+    #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
+    kubeconfig: PathBuf,
+    /// Name of this node. Default: host name
+    #[arg(long, value_name = "NAME")]
+    node_name: Option<String>,
+    /// IP address of this node
+    #[arg(long, value_name = "IP")]
+    node_ip: Option<Ipv4Addr>,
+    /// Pod CIDR of the cluster
+    #[arg(long, value_name = "CIDR")]
+    cluster_cidr: Option<String>,
+    /// Service CIDR of the cluster
+    #[arg(long, value_name = "CIDR")]
+    service_cidr: Option<String>,
+    /// File with the DNS servers for names outside the cluster. Default: the host's resolver configuration
+    #[arg(long, value_name = "FILE")]
+    resolv_conf: Option<OsString>,
+}
+
+/// Runs `orlop kube-proxy`.
+pub async fn run(arguments: ProxyArgs) -> Result<()> {
+    let mut networks = ClusterNetwork::default();
+    if let Some(pods) = &arguments.cluster_cidr {
+        networks.cluster_cidr.clone_from(pods);
+    }
+    if let Some(services) = &arguments.service_cidr {
+        networks.set_service_cidr(services).context("--service-cidr")?;
+    }
+    networks.validate()?;
+    let name = match &arguments.node_name {
+        Some(name) => name.clone(),
+        None => host::hostname()?,
+    };
+    let client = connect(&arguments.kubeconfig).await?.with_user_agent("kube-proxy");
+    let stopping = CancellationToken::new();
+    stop_on_signal(stopping.clone())?;
+    let dns = host_dns::follow(arguments.resolv_conf.clone(), networks.cluster_dns);
+    let config = config(name, &networks, arguments.node_ip, None, dns.upstream)?;
+    Ok(proxy::run(config, client.clone(), InformerFactory::new(client), stopping).await?)
+}
+
+/// Returns the configuration of a node's proxy. `upstream` are the DNS servers for names outside the cluster.
+///
+/// # Errors
+/// When a CIDR is invalid.
+pub fn config(
+    node_name: String,
+    networks: &ClusterNetwork,
+    node_address: Option<Ipv4Addr>,
+    netns: Option<PathBuf>,
+    upstream: watch::Receiver<Vec<SocketAddr>>,
+) -> Result<proxy::ProxyConfig> {
+    Ok(proxy::ProxyConfig {
+        node_name,
+        netns,
+        node_address,
+        cluster_cidr: networks.pods()?,
+        service_cidr: networks.services()?,
+        cluster_dns: networks.cluster_dns,
+        domain: networks.cluster_domain.clone(),
+        upstream,
+        gateway_revision: watch::channel(u64::MAX).1,
+        gateway_sockets: watch::channel(None).1,
+    })
+}

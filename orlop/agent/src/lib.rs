@@ -1,0 +1,288 @@
+//! `orlop agent`: node agent with container runtime, service proxy and cluster DNS in one process.
+//!
+//! `orlop up` starts agents with a configuration file and holds their stdin, to stop them (`stop`). On any other host the
+//! agent writes the file itself when it joins a cluster (`join`).
+
+mod agent_config;
+mod cert_reload;
+pub mod doctor;
+mod gateway_args;
+mod gateway_config;
+mod host_args;
+mod host_dns;
+pub mod image;
+mod join;
+pub mod kube_proxy;
+mod network_policy;
+mod pod_routes;
+pub mod reset;
+mod server_list;
+pub mod stop;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use client::{Client, InformerFactory};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use nodeagent_core::lifecycle::NodeStopReason;
+use runtime::images::{ImageStore, ImageStoreConfig, SelfImage};
+use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, warn};
+
+pub use agent_config::{AgentConfig, NodeKind};
+use config::{data_dir, lock_file};
+use gateway_config::NodeGateway;
+pub use host_args::HostArgs;
+use stop::{StopMode, StopRequests};
+
+/// Image of the demo workload, made of this binary: needs no registry.
+pub const DEMO_IMAGE: &str = "orlop.dev/demo";
+/// Tags of the demo image.
+pub const DEMO_RELEASES: [&str; 2] = ["v1", "v2"];
+/// Maximum number of image layers to download at the same time.
+const PARALLEL_LAYERS: usize = 3;
+/// File with mirrors, TLS settings and credentials of image registries.
+const REGISTRIES_FILE: &str = "/etc/orlop/registries.yaml";
+/// Environment variable with another path for [`REGISTRIES_FILE`].
+const REGISTRIES_VARIABLE: &str = "ORLOP_REGISTRIES";
+
+/// Arguments of `orlop agent`.
+#[derive(Args, Clone, Debug)]
+pub struct AgentArgs {
+    /// Configuration file written by `orlop up`
+    #[arg(long, hide = true, conflicts_with_all = ["join", "data_dir", "node_name", "node_ip"])]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    join: join::JoinArgs,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+/// Runs an agent process until it is told to stop.
+pub async fn run(arguments: AgentArgs) -> Result<()> {
+    let (path, requests, disable_proxy) = match arguments.file {
+        Some(path) => (path, StopRequests::from_parent()?, false),
+        None => {
+            let path = join::prepare(&arguments.join).await?;
+            (path, StopRequests::from_signals()?, arguments.join.disable_proxy)
+        }
+    };
+    let file = AgentConfig::read(&path)?;
+    let client = file.connect()?;
+    let shutdown = CancellationToken::new();
+    tokio::spawn(cert_reload::follow(file.clone(), client.clone(), shutdown.clone()));
+    if matches!(requests, StopRequests::Signals { .. }) {
+        tokio::spawn(join::renew(file.clone(), client.clone(), shutdown.clone()));
+    }
+    match &file.role {
+        NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,
+        NodeKind::Embedded { .. } => {
+            let node =
+                NodeProcess::start(&path, &file, client, disable_proxy, &arguments.host, shutdown).await?;
+            node.run(requests).await
+        }
+    }
+}
+
+/// Runs simulated nodes until the process is told to stop.
+async fn run_hollow(
+    names: &[String],
+    client: Client,
+    shutdown: CancellationToken,
+    mut requests: StopRequests,
+) -> Result<()> {
+    let config = nodeagent::hollow::HollowConfig::new(names.to_vec());
+    let hollow = nodeagent::hollow::run(config, client, shutdown.clone());
+    tokio::select! {
+        ended = hollow => ended.context("the hollow nodes exited"),
+        _ = requests.stop() => {
+            shutdown.cancel();
+            Ok(())
+        }
+    }
+}
+
+/// Running agent of a node with containers.
+struct NodeProcess {
+    runtime: Arc<EmbeddedRuntime>,
+    netns: Option<PathBuf>,
+    tasks: tokio::task::JoinSet<()>,
+    /// Tells the node agent to stop all pods.
+    stop_pods: watch::Sender<Option<NodeStopReason>>,
+    /// Cancelled when the node agent has exited: then all pods have stopped.
+    pods_stopped: CancellationToken,
+    shutdown: CancellationToken,
+    _lock: File,
+}
+
+impl NodeProcess {
+    async fn start(
+        path: &Path,
+        file: &AgentConfig,
+        client: Client,
+        disable_proxy: bool,
+        host: &HostArgs,
+        shutdown: CancellationToken,
+    ) -> Result<NodeProcess> {
+        let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, images } = &file.role else {
+            bail!("not a node with containers");
+        };
+        let Some(lock) = lock_file::take(&state_dir.join(data_dir::AGENT_LOCK))? else {
+            bail!("{} is locked by another process; stop it first", state_dir.display())
+        };
+        let store = open_images(images.clone(), name.clone()).await?;
+        let runtime = EmbeddedRuntime::open(EmbeddedRuntimeConfig {
+            state_dir: state_dir.clone(),
+            images: store,
+            netns: netns.clone(),
+            cgroup_root: cgroup_root.clone(),
+        })
+        .await?;
+        let informers = InformerFactory::new(client.clone());
+        let mut node = NodeProcess {
+            runtime,
+            netns: netns.clone(),
+            tasks: tokio::task::JoinSet::new(),
+            stop_pods: watch::Sender::default(),
+            pods_stopped: CancellationToken::new(),
+            shutdown,
+            _lock: lock,
+        };
+        let network =
+            pod_routes::NodeNetwork::new(name, *address, netns.clone(), &file.networks, &file.servers)?;
+        let nodes = informers.get(client::ListScope::all());
+        node.spawn("pod network", pod_routes::follow(network, nodes, node.runtime.clone()));
+        let policies =
+            network_policy::enforce(name.clone(), netns.clone(), &file.networks, &informers, &node.runtime);
+        let policies = policies.await?;
+        node.spawn("network policies", policies);
+        let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
+        let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
+        let (gateway_revision, gateway_sockets) =
+            node.spawn_gateway(NodeGateway::new(name, *address, settings), informers.clone());
+        if !disable_proxy {
+            let (name, upstream) = (name.clone(), dns.upstream);
+            let config = kube_proxy::config(name, &file.networks, Some(*address), netns.clone(), upstream)?;
+            let config = proxy::ProxyConfig { gateway_revision, gateway_sockets, ..config };
+            let client = client.with_user_agent("kube-proxy");
+            let proxy = proxy::run(config, client, informers.clone(), node.shutdown.clone());
+            node.spawn("service proxy", async move { Ok(proxy.await?) });
+        }
+        let (tunnels, tunnel_updates) = watch::channel(server_list::tunnels(file));
+        let slices = informers.get::<EndpointSlice>(client::ListScope::all());
+        let updates = server_list::follow(path.to_owned(), file.clone(), client.clone(), slices, tunnels);
+        node.spawn("API server list", async move {
+            updates.await;
+            Ok(())
+        });
+        let mut config = kubelet_config(file, tunnel_updates)?;
+        config.resolv_conf = dns.resolv_conf;
+        config.shutdown_grace_periods = host.shutdown_grace_periods();
+        config.pod_pids_limit = host.pod_pids_limit(node.runtime.default_pids_limit());
+        config.eviction = host.eviction();
+        config.port = host.kubelet_port();
+        config.stop = node.stop_pods.subscribe();
+        let agent = nodeagent::run(config, client, informers, node.runtime.clone(), node.shutdown.clone());
+        let exited = node.pods_stopped.clone().drop_guard();
+        node.spawn("node agent", async move {
+            let _exited = exited;
+            Ok(agent.await?)
+        });
+        Ok(node)
+    }
+
+    /// Starts the gateway. Returns the resource version of EndpointSlices that is in effect in it, and its sockets.
+    fn spawn_gateway(
+        &mut self,
+        gateway: NodeGateway,
+        informers: InformerFactory,
+    ) -> (watch::Receiver<u64>, watch::Receiver<proxy::GatewaySockets>) {
+        let (revision, sockets) = (watch::Sender::new(0), watch::Sender::new(None));
+        let receivers = (revision.subscribe(), sockets.subscribe());
+        self.tasks.spawn(gateway.run(informers, revision, sockets, self.shutdown.clone()));
+        receivers
+    }
+
+    fn spawn(&mut self, component: &'static str, task: impl Future<Output = Result<()>> + Send + 'static) {
+        let shutdown = self.shutdown.clone();
+        self.tasks.spawn(async move {
+            if let Err(error) = task.await {
+                error!("{component} exited: {error:#}");
+                // Exit, so that the whole process is restarted: a node needs all its components.
+                shutdown.cancel();
+            }
+        });
+    }
+
+    async fn run(mut self, mut requests: StopRequests) -> Result<()> {
+        let mode = tokio::select! {
+            mode = requests.stop() => Some(mode),
+            () = self.shutdown.cancelled() => None,
+        };
+        if let Some(StopMode::StopContainers(reason)) = mode {
+            if reason == NodeStopReason::ClusterStop {
+                self.runtime.kill_unresponsive_containers();
+            }
+            self.stop_pods.send_replace(Some(reason));
+            tokio::select! {
+                () = self.pods_stopped.cancelled() => {}
+                () = requests.kill() => {}
+            }
+        }
+        self.shutdown.cancel();
+        self.tasks.shutdown().await;
+        let removes_node = mode == Some(StopMode::StopContainers(NodeStopReason::ClusterStop));
+        self.runtime.shutdown(!removes_node).await;
+        if removes_node && let Err(error) = proxy::remove(self.netns.as_deref()).await {
+            warn!(error = &error as &dyn std::error::Error, "cannot remove the service rules");
+        }
+        match mode {
+            Some(_) => Ok(()),
+            None => bail!("a node component exited unexpectedly; see the log"),
+        }
+    }
+}
+
+/// Opens the node's image store. The demo images are packed in the background.
+async fn open_images(content_dir: PathBuf, namespace: String) -> Result<Arc<ImageStore>> {
+    let opened = tokio::task::spawn_blocking(move || {
+        let store = ImageStore::open(ImageStoreConfig {
+            content_dir,
+            namespace,
+            registries_file: std::env::var_os(REGISTRIES_VARIABLE)
+                .map_or(REGISTRIES_FILE.into(), PathBuf::from),
+            parallel_layers: PARALLEL_LAYERS,
+        })?;
+        Ok::<_, runtime::images::ImageError>(store)
+    });
+    let store = opened.await??;
+    let demo = DEMO_RELEASES.map(|release| SelfImage {
+        reference: format!("{DEMO_IMAGE}:{release}"),
+        arguments: vec!["internal".to_owned(), "workload".to_owned()],
+        env: vec![("RELEASE".to_owned(), release.to_owned())],
+        labels: Default::default(),
+    });
+    store.pack_in_background(demo.into());
+    Ok(store)
+}
+
+fn kubelet_config(
+    file: &AgentConfig,
+    tunnels: watch::Receiver<Vec<nodeagent::TunnelConfig>>,
+) -> Result<nodeagent::KubeletConfig> {
+    let NodeKind::Embedded { name, address, netns, state_dir, .. } = &file.role else {
+        bail!("not a node with containers")
+    };
+    let mut config = nodeagent::KubeletConfig::new(name, state_dir, vec![(*address).into()]);
+    config.netns = netns.clone();
+    config.cluster_dns = vec![file.networks.cluster_dns.into()];
+    config.cluster_domain = file.networks.cluster_domain.clone();
+    config.tunnels = tunnels;
+    config.gateway_metrics = |state_dir| Box::pin(gateway::metrics(state_dir));
+    Ok(config)
+}

@@ -1,0 +1,87 @@
+//! Connects the container runtime to the enforcement of NetworkPolicies. The two crates do not know each other.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+
+use anyhow::Result;
+use client::InformerFactory;
+use client_core::object::ObjectKey;
+use cri::{ContainerRuntime, SandboxStatus};
+use futures::future::BoxFuture;
+use proxy::network_policy::{LocalPod, PolicyConfig, PolicyEnforcer, PolicyError};
+use runtime::{EmbeddedRuntime, NetworkHook};
+
+use config::cluster_network::ClusterNetwork;
+
+/// The enforcer ends with its task, not with the runtime: nothing else can remove the rules while its socket is open.
+struct PolicyHook(Weak<PolicyEnforcer>);
+
+/// Makes all later sandboxes of `runtime` wait for their policies. Returns the task that follows changes.
+///
+/// # Errors
+/// When a CIDR of the cluster is invalid, or the node's network namespace cannot be entered.
+pub async fn enforce(
+    node_name: String,
+    netns: Option<PathBuf>,
+    cluster: &ClusterNetwork,
+    informers: &InformerFactory,
+    runtime: &EmbeddedRuntime,
+) -> Result<impl Future<Output = Result<()>> + use<>> {
+    let config =
+        PolicyConfig { node_name, netns, cluster_cidr: cluster.pods()?, cluster_dns: cluster.cluster_dns };
+    let running = runtime.list_sandboxes().await?.into_iter().filter(|sandbox| sandbox.ready);
+    let running =
+        running.filter_map(|sandbox| Some((sandbox.id.0.clone(), (address(&sandbox)?, pod(&sandbox)))));
+    let enforcer = Arc::new(PolicyEnforcer::new(config, informers, running.collect())?);
+    runtime.set_network_hook(Box::new(PolicyHook(Arc::downgrade(&enforcer))));
+    Ok(async move { Ok(enforcer.run().await?) })
+}
+
+impl PolicyHook {
+    fn enforcer(&self) -> Result<Arc<PolicyEnforcer>, &'static str> {
+        self.0.upgrade().ok_or("cannot enforce NetworkPolicies: the agent is stopping")
+    }
+}
+
+impl NetworkHook for PolicyHook {
+    fn prepare<'a>(
+        &'a self,
+        sandbox: &'a SandboxStatus,
+    ) -> BoxFuture<'a, Result<BTreeSet<Ipv4Addr>, String>> {
+        Box::pin(async { self.enforcer()?.prepare(&pod(sandbox)).await.map_err(message) })
+    }
+
+    fn add<'a>(&'a self, sandbox: &'a SandboxStatus) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async {
+            let address =
+                address(sandbox).ok_or("cannot enforce NetworkPolicies: the pod has no IPv4 address")?;
+            self.enforcer()?.add(&sandbox.id.0, address, pod(sandbox)).await.map_err(message)
+        })
+    }
+
+    fn remove(&self, sandbox: &SandboxStatus) {
+        if let Ok(enforcer) = self.enforcer() {
+            enforcer.remove(&sandbox.id.0);
+        }
+    }
+}
+
+fn pod(sandbox: &SandboxStatus) -> LocalPod {
+    LocalPod {
+        key: ObjectKey::new(&*sandbox.pod_namespace, &*sandbox.pod_name),
+        uid: sandbox.pod_uid.clone(),
+    }
+}
+
+fn address(sandbox: &SandboxStatus) -> Option<Ipv4Addr> {
+    sandbox.ips.iter().find_map(|ip| match ip {
+        IpAddr::V4(ip) => Some(*ip),
+        IpAddr::V6(_) => None,
+    })
+}
+
+fn message(error: PolicyError) -> String {
+    format!("{:#}", anyhow::Error::from(error))
+}

@@ -1,0 +1,53 @@
+//! `orlop reset`: removes this host from its cluster, with its containers, mounts and network rules.
+//!
+//! Containers keep running when an agent stops, so that the next agent can take them over. `orlop reset` is for hosts
+//! that leave their cluster.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+
+use crate::agent_config::{AgentConfig, NodeKind};
+use config::data_dir::{self, DataDir};
+use config::lock_file;
+
+/// Arguments of `orlop reset`.
+#[derive(Args, Debug)]
+pub struct ResetArgs {
+    /// Data directory of the node
+    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
+    data_dir: PathBuf,
+}
+
+/// Runs `orlop reset`.
+pub fn run(arguments: &ResetArgs) -> Result<()> {
+    let layout = DataDir::new(&arguments.data_dir);
+    let nodes = std::fs::read_dir(layout.nodes()).with_context(|| {
+        format!("no node in {}; set --data-dir to its data directory", layout.root().display())
+    })?;
+    for node in nodes {
+        let dir = node.with_context(|| format!("reading {}", layout.nodes().display()))?.path();
+        let Some(_lock) = lock_file::take(&dir.join(data_dir::AGENT_LOCK))? else {
+            bail!("the agent in {} is still running; stop it first", dir.display());
+        };
+        nodeagent::remove_pod_logs(&dir).context("removing the logs of pods")?;
+        runtime::purge(&dir)?;
+        nodeagent::unmount_volumes(&dir).context("unmounting the volumes of pods")?;
+        let path = dir.join(data_dir::AGENT_FILE);
+        if !path.exists() {
+            continue;
+        }
+        let file = AgentConfig::read(&path)?;
+        // A node with its own network namespace has no rules in the host's namespace.
+        if let NodeKind::Embedded { netns: None, name, .. } = &file.role {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(proxy::remove(None)).context("removing the service rules")?;
+            file.delete_identity(&path)?;
+            eprintln!(
+                "removed node {name} from this host; delete its Node object with `orlop delete node {name}`"
+            );
+        }
+    }
+    Ok(())
+}

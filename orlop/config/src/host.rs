@@ -1,0 +1,48 @@
+//! Name and addresses of this host.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+
+use anyhow::{Context, Result, bail};
+
+/// Address from a documentation range (RFC 5737). A UDP socket connected to it shows the source address of the default
+/// route, without sending anything.
+const DEFAULT_ROUTE_TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
+
+/// Returns the address at which other hosts reach this one: `configured`, or the source address of the default route.
+pub fn advertise_address(configured: Option<IpAddr>) -> IpAddr {
+    configured.or_else(|| own_address(DEFAULT_ROUTE_TARGET.into())).unwrap_or_else(|| {
+        tracing::warn!(
+            "no default route: other hosts cannot reach this server; set its address with --advertise-address"
+        );
+        Ipv4Addr::LOCALHOST.into()
+    })
+}
+
+/// Returns the host name in lower case.
+pub fn hostname() -> Result<String> {
+    let name = nix::unistd::gethostname().context("reading the host name")?;
+    let name = name.into_string().unwrap_or_default().to_lowercase();
+    if name.is_empty() {
+        bail!("this host has no host name; set a name with --name or --node-name");
+    }
+    Ok(name)
+}
+
+/// Returns this host's source address for connections to `target`. Sends no packets.
+fn own_address(target: SocketAddr) -> Option<IpAddr> {
+    let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = UdpSocket::bind(any).ok()?;
+    socket.connect(target).ok()?;
+    let address = socket.local_addr().ok()?.ip();
+    (!address.is_unspecified()).then_some(address)
+}
+
+/// Returns this host's source address for connections to `HOST:PORT`.
+pub async fn own_address_towards(server: &str) -> Result<IpAddr> {
+    for target in tokio::net::lookup_host(server).await? {
+        if let Some(address) = own_address(target) {
+            return Ok(address);
+        }
+    }
+    bail!("no route to {server}")
+}

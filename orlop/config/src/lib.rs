@@ -1,0 +1,10 @@
+//! What servers, agents and local clusters have in common: the data directory, the cluster's networks, facts of the host,
+//! and the setup of a process.
+
+pub mod cluster_network;
+pub mod component;
+pub mod data_dir;
+pub mod host;
+pub mod lock_file;
+pub mod logging;
+pub mod resource_limits;

@@ -1,0 +1,183 @@
+//! `orlop demo`: starts a temporary cluster, runs typical tasks and failures on it, and reports the result of each
+//! step.
+
+mod cluster;
+mod load;
+mod report;
+mod steps;
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use controller::NodeLifecycleOptions;
+use jiff::SignedDuration;
+
+use crate::stop_signals::StopSignals;
+use crate::up::{LocalCluster, RuntimeKind, UpArgs};
+use agent::HostArgs;
+use cluster::DemoCluster;
+use config::data_dir::DataDir;
+use report::DemoReport;
+use server::audit::AuditArgs;
+use server::oidc::OidcArgs;
+use server::scheduled_backups::ScheduledBackupArgs;
+use server::service_args::ServiceArgs;
+
+/// Number of nodes.
+const NODES: usize = 3;
+/// Time without heartbeat after which a node is NotReady. Heartbeats come every 10 s, and one may be late. The default
+/// of 40 s would be a long wait for the user.
+const NODE_GRACE: SignedDuration = SignedDuration::from_secs(22);
+
+/// Runs the demo. Returns whether all steps passed.
+pub async fn run() -> Result<bool> {
+    let folder = tempfile::Builder::new()
+        .prefix("orlop-demo-")
+        .tempdir()
+        .context("creating a temporary data directory")?;
+    let arguments = UpArgs {
+        nodes: NODES,
+        servers: 1,
+        data_dir: folder.path().to_owned(),
+        port: free_port()?,
+        runtime: RuntimeKind::Embedded,
+        host: HostArgs::default(),
+        services: ServiceArgs::default(),
+        oidc: OidcArgs::default(),
+        audit: AuditArgs::default(),
+        backups: ScheduledBackupArgs::default(),
+    };
+    let lifecycle = NodeLifecycleOptions {
+        node_monitor_grace_period: NODE_GRACE,
+        eviction_interval: SignedDuration::from_millis(100),
+        ..NodeLifecycleOptions::default()
+    };
+    let before = HostSnapshot::now()?;
+    let mut report = DemoReport::new();
+    let mut signals = StopSignals::new()?;
+    let cluster = report.step("start a cluster with 3 nodes", start(&arguments, lifecycle)).await;
+    let Some(cluster) = cluster else {
+        report.finish();
+        return Ok(false);
+    };
+    let bridge = cluster.local_network().map(|network| network.bridge.clone()).unwrap_or_default();
+    let demo = DemoCluster::new(cluster)?;
+    let interrupted = tokio::select! {
+        () = steps::run_all(&demo, &mut report) => false,
+        () = signals.recv() => true,
+    };
+    let data_dir = folder.path().to_owned();
+    report
+        .step("stop the cluster and clean up", async move {
+            stop_at_once(demo.into_cluster()).await?;
+            folder.close().context("deleting the temporary data directory")?;
+            before.check_clean(&data_dir, &bridge)?;
+            Ok("no leftover process, mount, network namespace, link, route, nftables table or cgroup"
+                .to_owned())
+        })
+        .await;
+    let succeeded = report.finish();
+    if interrupted {
+        bail!("interrupted");
+    }
+    Ok(succeeded)
+}
+
+async fn start(arguments: &UpArgs, lifecycle: NodeLifecycleOptions) -> Result<(LocalCluster, String)> {
+    let cluster = LocalCluster::start(arguments, lifecycle).await?;
+    match cluster.wait_until_ready().await {
+        Ok(_) => {
+            let summary =
+                format!("{NODES} nodes Ready; KUBECONFIG={}", cluster.layout().kubeconfig().display());
+            Ok((cluster, summary))
+        }
+        Err(error) => {
+            stop_at_once(cluster).await?;
+            Err(error)
+        }
+    }
+}
+
+/// Stops the cluster without a grace period for its containers.
+async fn stop_at_once(cluster: LocalCluster) -> Result<()> {
+    cluster.nodes().kill_token().cancel();
+    cluster.stop().await
+}
+
+fn free_port() -> Result<u16> {
+    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("finding a free port")?.local_addr()?.port())
+}
+
+/// Network links and routes of this host, to find what a cluster left behind.
+struct HostSnapshot {
+    links: BTreeSet<String>,
+    routes: String,
+}
+
+impl HostSnapshot {
+    fn now() -> Result<HostSnapshot> {
+        let links = std::fs::read_dir("/sys/class/net")?.flatten();
+        let links = links.map(|link| link.file_name().to_string_lossy().into_owned()).collect();
+        Ok(HostSnapshot { links, routes: std::fs::read_to_string("/proc/net/route")? })
+    }
+
+    /// Fails if something of the cluster in `data_dir` is left on this host.
+    fn check_clean(&self, data_dir: &Path, bridge: &str) -> Result<()> {
+        let cluster = DataDir::new(data_dir).cluster();
+        let now = HostSnapshot::now()?;
+        // Links with another number belong to other clusters of this host.
+        let number = bridge.trim_start_matches("orlop");
+        let is_own = |link: &&String| *link == bridge || link.starts_with(&format!("orl{number}n"));
+        if let Some(link) = now.links.difference(&self.links).find(is_own) {
+            bail!("leftover network link: {link}");
+        }
+        if let Some(route) = now.routes.lines().find(|route| route.starts_with(&format!("{bridge}\t"))) {
+            bail!("leftover route: {route}");
+        }
+        if proxy::masquerade::is_installed(bridge)? {
+            bail!("leftover nftables table for {bridge}");
+        }
+        if Path::new("/run/orlop").join(&cluster).exists() {
+            bail!("leftover network namespace in /run/orlop/{cluster}");
+        }
+        check_no_mount_or_process(data_dir, &cluster)?;
+        check_no_cgroup(Path::new("/sys/fs/cgroup"), &cluster)
+    }
+}
+
+fn check_no_mount_or_process(data_dir: &Path, cluster: &str) -> Result<()> {
+    let paths = [
+        data_dir.to_string_lossy().into_owned(),
+        format!("/run/orlop/{cluster}"),
+        format!("/orlop/{cluster}"),
+    ];
+    let is_own = |text: &str| paths.iter().any(|path| text.contains(path.as_str()));
+    let mounts = std::fs::read_to_string("/proc/self/mounts")?;
+    if let Some(mount) = mounts.lines().find(|line| is_own(line)) {
+        bail!("leftover mount: {mount}");
+    }
+    for process in std::fs::read_dir("/proc")?.flatten() {
+        let name = process.file_name();
+        let is_self = name.to_string_lossy() == std::process::id().to_string();
+        let cgroups = std::fs::read_to_string(process.path().join("cgroup")).unwrap_or_default();
+        let command = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
+        if !is_self && (is_own(&cgroups) || is_own(&String::from_utf8_lossy(&command))) {
+            bail!("leftover process {}", name.to_string_lossy());
+        }
+    }
+    Ok(())
+}
+
+/// Checks every cgroup hierarchy: v2 has one, v1 has one per controller.
+fn check_no_cgroup(root: &Path, cluster: &str) -> Result<()> {
+    let hierarchies = std::fs::read_dir(root)?.flatten().map(|entry| entry.path());
+    for hierarchy in hierarchies.chain([root.to_owned()]) {
+        let path = hierarchy.join("orlop").join(cluster);
+        if path.exists() {
+            bail!("leftover cgroup {}", path.display());
+        }
+    }
+    Ok(())
+}

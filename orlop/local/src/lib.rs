@@ -1,0 +1,7 @@
+//! Clusters on one host: `orlop up` and `orlop demo`.
+
+pub mod demo;
+pub mod demo_server;
+mod stop_signals;
+mod timeouts;
+pub mod up;

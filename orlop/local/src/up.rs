@@ -1,0 +1,499 @@
+//! `orlop up`: runs a local cluster on this host until Ctrl-C.
+
+mod control_plane;
+mod load_balancer;
+mod nodes;
+mod pool_routes;
+mod servers;
+
+use std::fs::File;
+use std::io::Write;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use clap::{Args, ValueEnum};
+use client::{Client, InformerFactory, ListScope};
+use controller::NodeLifecycleOptions;
+use hostnet::Ipv4Net;
+use hostnet::ruleset_monitor::RulesetMonitor;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
+use runtime::pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
+
+use crate::stop_signals::StopSignals;
+use crate::timeouts;
+use agent::HostArgs;
+use agent::doctor;
+use config::cluster_network::ClusterNetwork;
+use config::data_dir::{self, DataDir};
+use config::lock_file;
+use control_plane::LocalControlPlane;
+use nodes::AgentSupervisor;
+use server::audit::AuditArgs;
+use server::oidc::OidcArgs;
+use server::scheduled_backups::ScheduledBackupArgs;
+use server::service_args::ServiceArgs;
+use servers::ServerSupervisor;
+
+/// Time to wait for processes of a killed `orlop up` to exit. Longer than their own stop timeout.
+const LEFTOVER_EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often the host's rules for the nodes are checked. Most changes are reported earlier, but not those of
+/// `ip_tables`.
+const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum time between two checks.
+const RULES_CHECK_DELAY: Duration = Duration::from_millis(500);
+/// Time to wait for all nodes to become Ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which the user learns how to kill containers that have not stopped yet.
+const STOP_HINT_DELAY: Duration = Duration::from_secs(2);
+/// Taints of nodes that are new or were unreachable. They are removed shortly after the node reports Ready.
+const NOT_READY_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+
+/// Arguments of `orlop up`.
+#[derive(Args, Clone, Debug)]
+pub struct UpArgs {
+    /// Number of nodes
+    #[arg(long, default_value_t = 1)]
+    pub nodes: usize,
+    /// Number of control plane servers (1 to 7). With more than one, each runs as a separate process
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
+    pub servers: u8,
+    /// Data directory. Starting again with the same directory resumes the cluster
+    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
+    pub data_dir: PathBuf,
+    /// API server port
+    #[arg(long, default_value_t = 6443)]
+    pub port: u16,
+    /// Container runtime: embedded (real containers) or hollow (simulated containers for scale tests, like kubemark)
+    #[arg(long, value_enum, hide_possible_values = true, default_value_t = RuntimeKind::Embedded)]
+    pub runtime: RuntimeKind,
+    /// Flags for the nodes' agents.
+    #[command(flatten)]
+    pub host: HostArgs,
+    /// Flags for Services.
+    #[command(flatten)]
+    pub services: ServiceArgs,
+    /// OpenID Connect flags.
+    #[command(flatten)]
+    pub oidc: OidcArgs,
+    /// Audit log flags.
+    #[command(flatten)]
+    pub audit: AuditArgs,
+    /// Flags for scheduled backups.
+    #[command(flatten)]
+    pub backups: ScheduledBackupArgs,
+}
+
+/// Container runtime of the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum RuntimeKind {
+    /// Run real containers.
+    Embedded,
+    /// Simulate containers, for scale tests.
+    Hollow,
+}
+
+/// Running cluster in this process and its child processes.
+pub struct LocalCluster {
+    layout: DataDir,
+    /// Lock of the data directory.
+    _lock: File,
+    plane: LocalControlPlane,
+    nodes: AgentSupervisor,
+    local_network: Option<LocalNetwork>,
+    started: Instant,
+}
+
+/// Everything that is prepared on the host before the control plane starts.
+struct PreparedHost {
+    layout: DataDir,
+    lock: File,
+    /// Names of the servers that run as separate processes.
+    servers: Vec<String>,
+    /// Names of the nodes.
+    names: Vec<String>,
+    networks: ClusterNetwork,
+    local_network: Option<LocalNetwork>,
+    started: Instant,
+}
+
+/// Runs `orlop up`.
+pub async fn run(arguments: UpArgs) -> Result<()> {
+    let mut signals = StopSignals::new()?;
+    let cluster = LocalCluster::start(&arguments, NodeLifecycleOptions::default()).await?;
+    let ready = async {
+        match cluster.wait_until_ready().await {
+            Ok(line) => println!("{line}"),
+            Err(error) => eprintln!("error: {error:#}"),
+        }
+        std::future::pending::<()>().await;
+    };
+    let mut failed = false;
+    tokio::select! {
+        () = signals.recv() => {}
+        () = ready => {}
+        () = reconcile_host_rules(cluster.local_network(), arguments.port) => {}
+        () = cluster.plane.failed() => failed = true,
+    }
+    stop(cluster, &mut signals).await?;
+    if failed {
+        bail!("a control plane component exited unexpectedly; see the log");
+    }
+    Ok(())
+}
+
+/// Stops the cluster. A second signal kills the containers that have not stopped yet.
+async fn stop(cluster: LocalCluster, signals: &mut StopSignals) -> Result<()> {
+    // Fails if the terminal was closed.
+    let print = |message: &str| drop(writeln!(std::io::stderr(), "{message}"));
+    print("stopping");
+    let kill = cluster.nodes().kill_token();
+    let stopped = cluster.stop();
+    let hint = tokio::time::sleep(STOP_HINT_DELAY);
+    tokio::pin!(stopped, hint);
+    loop {
+        tokio::select! {
+            result = &mut stopped => return result,
+            () = signals.recv() => kill.cancel(),
+            () = &mut hint, if !hint.is_elapsed() => {
+                print("waiting for containers to stop; press Ctrl-C again to kill them");
+            }
+        }
+    }
+}
+
+impl LocalCluster {
+    /// Checks the host, then starts control plane and nodes. Cleans up if something fails.
+    pub async fn start(arguments: &UpArgs, node_lifecycle: NodeLifecycleOptions) -> Result<LocalCluster> {
+        let started = Instant::now();
+        let names: Vec<String> = (1..=arguments.nodes).map(|number| format!("node-{number}")).collect();
+        let servers: Vec<String> = match arguments.servers {
+            1 => Vec::new(),
+            several => (1..=several).map(|number| format!("server-{number}")).collect(),
+        };
+        let embedded = arguments.runtime == RuntimeKind::Embedded;
+        if embedded || !servers.is_empty() {
+            doctor::first_problem(&arguments.data_dir)?;
+        }
+        check_port(arguments.port)?;
+        let layout = DataDir::prepare(&arguments.data_dir)?;
+        let Some(lock) = lock_file::take(&layout.lock())? else {
+            bail!(
+                "another cluster is running in {}; stop it first, or choose another directory with --data-dir",
+                layout.root().display()
+            );
+        };
+        let networks = ClusterNetwork::for_nodes(names.len());
+        check_server_count(&layout, servers.len())?;
+        let mut members = servers.clone();
+        if embedded {
+            members.extend(names.iter().cloned());
+        }
+        let local_network = if members.is_empty() {
+            None
+        } else {
+            Some(create_network(&layout, &members, &networks, arguments.port).await?)
+        };
+        let host = PreparedHost {
+            layout,
+            lock,
+            servers,
+            names,
+            networks,
+            local_network: local_network.clone(),
+            started,
+        };
+        let cluster = Self::start_on(host, arguments, node_lifecycle).await;
+        if let (Err(_), Some(local_network)) = (&cluster, &local_network) {
+            delete_network(local_network).await;
+        }
+        cluster
+    }
+
+    async fn start_on(
+        host: PreparedHost,
+        arguments: &UpArgs,
+        node_lifecycle: NodeLifecycleOptions,
+    ) -> Result<LocalCluster> {
+        let PreparedHost { layout, lock, servers, names, networks, local_network, started } = host;
+        let namespaces = local_network.as_ref().map_or(&[][..], |local_network| &local_network.nodes);
+        let (server_namespaces, node_namespaces) = namespaces.split_at(servers.len());
+        let audit = arguments.audit.options()?;
+        if let Some(local_network) = &local_network {
+            pool_routes::add(local_network, &arguments.services.load_balancer).await?;
+        }
+        let plane = match servers.is_empty() {
+            true => {
+                LocalControlPlane::in_process(
+                    &layout,
+                    local_network.as_ref(),
+                    arguments,
+                    &networks,
+                    audit,
+                    node_lifecycle,
+                )
+                .await?
+            }
+            false => {
+                anyhow::ensure!(
+                    !arguments.audit.uses_stdout(),
+                    "with --servers, --audit-log-path must be a file"
+                );
+                let extra_args = |server: &str| {
+                    [
+                        arguments.oidc.to_arguments(),
+                        arguments.audit.to_arguments(server),
+                        arguments.services.to_arguments(),
+                        arguments.backups.to_arguments(),
+                    ]
+                    .concat()
+                };
+                LocalControlPlane::Subprocesses(
+                    ServerSupervisor::start(&layout, server_namespaces, arguments.port, &extra_args).await?,
+                )
+            }
+        };
+        let nodes = match (&local_network, arguments.runtime) {
+            (Some(local_network), RuntimeKind::Embedded) => AgentSupervisor::embedded(
+                &layout,
+                &plane,
+                &local_network.cluster,
+                node_namespaces,
+                &networks,
+                &arguments.host,
+            ),
+            _ => AgentSupervisor::hollow(&layout, &plane, names, &networks, &arguments.host),
+        };
+        match nodes {
+            Ok(nodes) => Ok(LocalCluster { layout, _lock: lock, plane, nodes, local_network, started }),
+            Err(error) => {
+                plane.stop().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Waits until all nodes are Ready. Returns a message for the user.
+    pub async fn wait_until_ready(&self) -> Result<String> {
+        let count = self.nodes.names().len();
+        // In a resumed cluster, the stored status of nodes can still be Ready: only heartbeats since the start count.
+        let since = Timestamp::now() - self.started.elapsed().try_into().unwrap_or(SignedDuration::ZERO);
+        let since = since.as_second();
+        let informers = InformerFactory::new(self.administrator()?);
+        let nodes = informers.get::<Node>(ListScope::all());
+        let mut changes = nodes.subscribe();
+        let all = async {
+            while nodes.store().iter().filter(|node| is_ready_since(node, since)).count() < count {
+                if changes.next().await.is_none() {
+                    break;
+                }
+            }
+        };
+        if tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), all).await.is_err() {
+            let ready = nodes.store().iter().filter(|node| is_ready_since(node, since)).count();
+            bail!(
+                "only {ready} of {count} nodes are Ready after {} s; on a slow host, set {}=10",
+                timeouts::scaled(READY_TIMEOUT).as_secs(),
+                timeouts::VARIABLE
+            );
+        }
+        let nodes = if count == 1 { "1 node is".to_owned() } else { format!("{count} nodes are") };
+        Ok(format!(
+            "{nodes} ready after {:.1} s; use it with: export KUBECONFIG={}",
+            self.started.elapsed().as_secs_f64(),
+            self.layout.kubeconfig().display()
+        ))
+    }
+
+    /// Returns a client with administrator rights.
+    ///
+    /// # Errors
+    /// When its certificate cannot be issued.
+    pub fn administrator(&self) -> Result<Client> {
+        self.plane.administrator()
+    }
+
+    /// Returns the supervisor of the nodes' agents.
+    pub fn nodes(&self) -> &AgentSupervisor {
+        &self.nodes
+    }
+
+    /// Returns the network of the nodes. Hollow nodes have none.
+    pub fn local_network(&self) -> Option<&LocalNetwork> {
+        self.local_network.as_ref()
+    }
+
+    /// Returns the layout of the data directory.
+    pub fn layout(&self) -> &DataDir {
+        &self.layout
+    }
+
+    /// Stops and removes everything except the data directory.
+    pub async fn stop(self) -> Result<()> {
+        self.nodes.stop().await;
+        self.plane.stop().await;
+        if let Some(local_network) = &self.local_network {
+            delete_network(local_network).await;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a node is Ready and accepts pods.
+pub fn is_ready(node: &Node) -> bool {
+    is_ready_since(node, 0)
+}
+
+/// Whether a node accepts pods and is Ready, with a heartbeat at `since` (Unix time in seconds) or later.
+fn is_ready_since(node: &Node, since: i64) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    if taints.any(|taint| NOT_READY_TAINTS.contains(&taint.key.as_str())) {
+        return false;
+    }
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.into_iter().any(|condition| {
+        let heartbeat = condition.last_heartbeat_time.as_ref().map_or(0, |time| time.0.as_second());
+        condition.type_ == "Ready" && condition.status == "True" && heartbeat >= since
+    })
+}
+
+/// Fails if the cluster in the data directory was created with more servers, or with one in-process server instead of
+/// separate ones. `subprocesses` is the number of separate server processes.
+fn check_server_count(layout: &DataDir, subprocesses: usize) -> Result<()> {
+    let existing = std::fs::read_dir(layout.servers()).map_or(0, |servers| servers.flatten().count());
+    let root = layout.root().display();
+    if subprocesses > 0 && layout.store().exists() {
+        bail!(
+            "the cluster in {root} has one server; start it without --servers, or choose another directory with --data-dir"
+        );
+    }
+    if existing > subprocesses {
+        bail!(
+            "the cluster in {root} has {existing} servers; start it with --servers {existing}, or choose another directory with --data-dir"
+        );
+    }
+    Ok(())
+}
+
+fn check_port(port: u16) -> Result<()> {
+    match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+        Ok(_) => Ok(()),
+        Err(error) => bail!("cannot listen on 127.0.0.1:{port}: {error}; choose another port with --port"),
+    }
+}
+
+/// Creates the bridge, the network namespaces and the host's rules for them.
+async fn create_network(
+    layout: &DataDir,
+    names: &[String],
+    networks: &ClusterNetwork,
+    port: u16,
+) -> Result<LocalNetwork> {
+    let root = layout.clone();
+    tokio::task::spawn_blocking(move || clear_leftovers(&root)).await??;
+    let config = LocalNetworkConfig {
+        cluster: layout.cluster(),
+        nodes: names.to_vec(),
+        service_cidr: networks.services()?,
+        state_dir: layout.root().to_owned(),
+    };
+    let local_network = local_network::up(&config).await?;
+    if let Err(error) = install_masquerade(&local_network) {
+        delete_network(&local_network).await;
+        return Err(error).context("installing the masquerade rules");
+    }
+    local_network::firewall_exceptions(&local_network, port).restore().await;
+    Ok(local_network)
+}
+
+fn install_masquerade(local_network: &LocalNetwork) -> Result<()> {
+    let cidr = Ipv4Net::new(local_network.bridge_ip, local_network.prefix)?;
+    Ok(proxy::masquerade::install(&local_network.bridge, cidr)?)
+}
+
+/// Restores the masquerade rules and the exceptions in other firewalls when another program removes them, for example
+/// with `nft flush ruleset`.
+async fn reconcile_host_rules(local_network: Option<&LocalNetwork>, port: u16) {
+    let Some(local_network) = local_network else { return std::future::pending().await };
+    let exceptions = local_network::firewall_exceptions(local_network, port);
+    let mut monitor = RulesetMonitor::open(None).ok();
+    loop {
+        let changed = async {
+            match &mut monitor {
+                Some(monitor) => monitor.changed().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = tokio::time::sleep(RULES_CHECK_INTERVAL) => {}
+            Ok(()) = changed => {}
+        }
+        exceptions.restore().await;
+        let result = match proxy::masquerade::is_installed(&local_network.bridge) {
+            Ok(false) => install_masquerade(local_network),
+            other => other.map(drop).map_err(Into::into),
+        };
+        if let Err(error) = result {
+            tracing::warn!("nodes may have no access to external networks: {error:#}");
+        }
+        tokio::time::sleep(RULES_CHECK_DELAY).await;
+    }
+}
+
+/// Waits until the processes of a killed `orlop up` have exited, and removes what its agents left on this host. Safe
+/// because this process holds the lock of the data directory.
+fn clear_leftovers(layout: &DataDir) -> Result<()> {
+    for server in dir_entries(&layout.servers())? {
+        lock_file::wait(&DataDir::new(server).lock(), LEFTOVER_EXIT_TIMEOUT)?;
+    }
+    for node in dir_entries(&layout.nodes())? {
+        lock_file::wait(&node.join(data_dir::AGENT_LOCK), LEFTOVER_EXIT_TIMEOUT)?;
+        runtime::purge(&node)?;
+    }
+    Ok(())
+}
+
+/// Returns the entries of a directory; none if it does not exist.
+fn dir_entries(path: &Path) -> Result<Vec<PathBuf>> {
+    let entries = match std::fs::read_dir(path) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
+    };
+    entries.map(|entry| Ok(entry.with_context(|| format!("reading {}", path.display()))?.path())).collect()
+}
+
+async fn delete_network(local_network: &LocalNetwork) {
+    if let Err(error) = proxy::masquerade::remove(&local_network.bridge) {
+        eprintln!("warning: cannot remove the masquerade rules: {error}");
+    }
+    if let Err(error) = local_network::down(local_network).await {
+        eprintln!("warning: cannot remove the network of the nodes: {error}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn node_with_not_ready_taint_is_not_ready() {
+        let node = |taints: Value| -> Node {
+            let conditions = json!([{"type": "Ready", "status": "True"}]);
+            let node = json!({
+                "metadata": {"name": "node-1"},
+                "spec": {"taints": taints},
+                "status": {"conditions": conditions},
+            });
+            serde_json::from_value(node).unwrap()
+        };
+        let taint = |key: &str| json!([{"key": key, "effect": "NoSchedule"}]);
+        assert!(!is_ready(&node(taint("node.kubernetes.io/not-ready"))));
+        assert!(is_ready(&node(taint("example.com/mine"))));
+        assert!(is_ready(&node(json!([]))));
+    }
+}

@@ -1,0 +1,43 @@
+//! Makes the address pool of a local cluster reachable from the host.
+
+use anyhow::{Context, Result, bail, ensure};
+use hostnet::links::Netlink;
+use hostnet::{Ipv4Net, ipv4};
+use runtime::pod_network::local_network::LocalNetwork;
+
+use server::service_args::LoadBalancerArgs;
+
+/// Routes the pool to the bridge of the nodes, where they announce its addresses. The kernel removes the routes with
+/// the bridge.
+///
+/// # Errors
+/// When the host uses addresses of the pool.
+pub async fn add(network: &LocalNetwork, arguments: &LoadBalancerArgs) -> Result<()> {
+    let pool: Vec<Ipv4Net> = arguments.pool_networks().collect();
+    if pool.is_empty() {
+        return Ok(());
+    }
+    let host = Netlink::open(None)?;
+    let bridge = host.index_of(&network.bridge).await?.context("the bridge of the nodes was removed")?;
+    let subnet = Ipv4Net::new(network.bridge_ip, network.prefix)?.trunc();
+    let mut used = host.route_destinations().await?;
+    // A more specific route does no harm to those of a VPN, which split the default route.
+    used.retain(|route| route.prefix_len() > 8 && !subnet.contains(route));
+    for part in &pool {
+        ensure!(
+            !part.contains(&network.bridge_ip),
+            "--load-balancer-pool contains {}, the address of this host; choose other addresses",
+            network.bridge_ip
+        );
+        if subnet.contains(part) {
+            continue;
+        }
+        if let Some(route) = used.iter().find(|route| ipv4::overlap(**route, *part)) {
+            bail!(
+                "--load-balancer-pool overlaps {route}, which this host has a route to; choose other addresses"
+            );
+        }
+        host.set_link_route(bridge, *part, Some(network.bridge_ip)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! Starts, restarts and stops the servers of a local cluster. Each is an `orlop server` process in its own network
+//! namespace.
+
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority};
+use client::Client;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use runtime::pod_network::local_network::NodeNetns;
+use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::load_balancer;
+use crate::timeouts;
+use admin::join::SERVER_NAME;
+use admin::token;
+use config::data_dir::DataDir;
+use server::control_plane;
+
+/// API server port of each server, in its own network namespace.
+const PORT: u16 = 6443;
+/// Delay before a server that exited is restarted.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// Time that a server has to stop before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time to wait until a server responds.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between requests to a server that does not respond yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the keys are checked for changes.
+const KEYS_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Lifetime of the token with which the other servers join the first.
+const TOKEN_TTL: Duration = Duration::from_secs(600);
+
+/// Supervisor of all server processes.
+pub struct ServerSupervisor {
+    servers: Vec<Arc<ServerProcess>>,
+    ca: Arc<CertificateAuthority>,
+    supervisors: JoinSet<()>,
+    stopping: CancellationToken,
+}
+
+/// Server process.
+struct ServerProcess {
+    name: String,
+    dir: PathBuf,
+    netns: PathBuf,
+    /// Manifests that the cluster applies; the same directory for all servers.
+    manifests: PathBuf,
+    address: SocketAddr,
+    /// Additional arguments.
+    extra_args: Vec<OsString>,
+}
+
+// === impl ServerSupervisor ===
+
+impl ServerSupervisor {
+    /// Starts the servers; new ones join the first. A load balancer on `port` of this host forwards connections to
+    /// them. `extra_args` returns additional arguments for the server with a name.
+    pub async fn start(
+        layout: &DataDir,
+        namespaces: &[NodeNetns],
+        port: u16,
+        extra_args: &(dyn Fn(&str) -> Vec<OsString> + Sync),
+    ) -> Result<ServerSupervisor> {
+        let servers: Vec<Arc<ServerProcess>> = namespaces
+            .iter()
+            .map(|netns| Arc::new(ServerProcess::new(layout, netns, &extra_args(&netns.name))))
+            .collect();
+        let Some(first) = servers.first() else { bail!("a cluster needs a server") };
+        let stopping = CancellationToken::new();
+        let guard = stopping.clone().drop_guard();
+        let mut supervisors = JoinSet::new();
+        // Start all existing servers at once, because they may need each other for a quorum. New servers need that
+        // quorum to join.
+        let (existing, new): (Vec<_>, Vec<_>) =
+            servers.iter().cloned().partition(|server| server.exists() || Arc::ptr_eq(server, first));
+        for server in existing {
+            supervisors.spawn(supervise(server, None, stopping.clone()));
+        }
+        let pki = DataDir::new(&first.dir).pki();
+        let ca = Arc::new(first.wait_for_ca(&pki).await?);
+        let administrator = administrator(&ca, &[first.address.to_string()])?;
+        wait_until_ready(&administrator).await?;
+        for server in new {
+            let token = token::create_token(&administrator, true, TOKEN_TTL).await?;
+            let join = (first.address.to_string(), token.to_string());
+            supervisors.spawn(supervise(server.clone(), Some(join), stopping.clone()));
+            wait_until_ready(&self::administrator(&ca, &[server.address.to_string()])?).await?;
+        }
+        let url = format!("https://{}", SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port));
+        control_plane::write_kubeconfig(layout, &url, &ca)?;
+        supervisors.spawn(reload_keys(ca.clone(), layout.clone(), url, stopping.clone()));
+        let addresses = servers.iter().map(|server| server.address).collect();
+        supervisors.spawn(load_balancer::serve(
+            load_balancer::listen(port).await?,
+            addresses,
+            stopping.clone(),
+        ));
+        guard.disarm();
+        Ok(ServerSupervisor { servers, ca, supervisors, stopping })
+    }
+
+    /// Returns the cluster CA.
+    pub fn ca(&self) -> &Arc<CertificateAuthority> {
+        &self.ca
+    }
+
+    /// Returns `HOST:PORT` of each server.
+    pub fn addresses(&self) -> Vec<String> {
+        self.servers.iter().map(|server| server.address.to_string()).collect()
+    }
+
+    /// Returns a client with administrator rights.
+    pub fn administrator(&self) -> Result<Client> {
+        administrator(&self.ca, &self.addresses())
+    }
+
+    /// Stops all servers.
+    pub async fn stop(mut self) {
+        self.stopping.cancel();
+        while self.supervisors.join_next().await.is_some() {}
+    }
+}
+
+// === impl ServerProcess ===
+
+impl ServerProcess {
+    fn new(layout: &DataDir, netns: &NodeNetns, extra_args: &[OsString]) -> ServerProcess {
+        ServerProcess {
+            name: netns.name.clone(),
+            dir: layout.server_dir(&netns.name),
+            netns: netns.netns.clone(),
+            manifests: layout.manifests(),
+            address: SocketAddr::new(netns.ip.into(), PORT),
+            extra_args: extra_args.to_vec(),
+        }
+    }
+
+    /// Whether the server is already part of the cluster.
+    fn exists(&self) -> bool {
+        DataDir::new(&self.dir).server().exists()
+    }
+
+    /// Waits until the first server has created the cluster CA, and loads it.
+    async fn wait_for_ca(&self, pki: &std::path::Path) -> Result<CertificateAuthority> {
+        let created = async {
+            while !CertificateAuthority::is_complete(pki) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), created).await.is_err() {
+            bail!(
+                "server {} did not start within {} s",
+                self.name,
+                timeouts::scaled(READY_TIMEOUT).as_secs()
+            );
+        }
+        Ok(CertificateAuthority::load_or_create(pki)?)
+    }
+
+    fn spawn(&self, join: Option<&(String, String)>) -> Result<Child> {
+        let mut command = Command::new("/proc/self/exe");
+        command
+            .args(["server", "--name", &self.name, "--port", &PORT.to_string()])
+            .args(["--advertise-address", &self.address.ip().to_string()])
+            .arg("--data-dir")
+            .arg(&self.dir)
+            .arg("--netns")
+            .arg(&self.netns)
+            .arg("--manifests")
+            .arg(&self.manifests)
+            .args(&self.extra_args)
+            // A server stops at end of input: when this process exits, its servers stop too.
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            // Own process group: Ctrl-C on the terminal must only reach this process, which then stops the servers.
+            .process_group(0);
+        if let Some((server, token)) = join.filter(|_| !self.exists()) {
+            command.args(["--join", server]).env("ORLOP_TOKEN", token);
+        }
+        command.spawn().with_context(|| format!("starting server {}", self.name))
+    }
+}
+
+/// Reloads the keys from the files of the first server, and updates the administrator's kubeconfig when the CA bundle
+/// changes.
+async fn reload_keys(
+    ca: Arc<CertificateAuthority>,
+    layout: DataDir,
+    url: String,
+    stopping: CancellationToken,
+) {
+    let mut changes = ca.changes();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(KEYS_POLL_INTERVAL) => {}
+            () = stopping.cancelled() => return,
+        }
+        if let Err(error) = ca.reload() {
+            warn!(error = &error as &dyn std::error::Error, "cannot read the keys of the cluster");
+        }
+        if changes.has_changed().unwrap_or(false) {
+            changes.mark_unchanged();
+            if let Err(error) = control_plane::write_kubeconfig(&layout, &url, &ca) {
+                warn!("cannot update the admin kubeconfig: {error:#}");
+            }
+        }
+    }
+}
+
+/// Runs a server process, and restarts it when it exits, until `stopping` is cancelled. `join` is the address of the
+/// server to join and the join token, for a new server.
+async fn supervise(server: Arc<ServerProcess>, join: Option<(String, String)>, stopping: CancellationToken) {
+    while !stopping.is_cancelled() {
+        match server.spawn(join.as_ref()) {
+            Ok(mut process) => {
+                // `wait` would close stdin, and end of input tells the server to stop.
+                let _input = process.stdin.take();
+                tokio::select! {
+                    status = process.wait() => warn!(?status, server = server.name, "server exited, restarting it"),
+                    () = stopping.cancelled() => return stop(process).await,
+                }
+            }
+            Err(error) => warn!("{error:#}"),
+        }
+        tokio::select! {
+            () = tokio::time::sleep(RESTART_DELAY) => {}
+            () = stopping.cancelled() => {}
+        }
+    }
+}
+
+async fn stop(mut process: Child) {
+    if let Some(pid) = process.id().and_then(|pid| i32::try_from(pid).ok()) {
+        // An error means that the server has already exited.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+    }
+    if tokio::time::timeout(STOP_TIMEOUT, process.wait()).await.is_err() {
+        warn!("server did not stop in time, killing it");
+        process.kill().await.ok();
+    }
+}
+
+fn administrator(ca: &CertificateAuthority, servers: &[String]) -> Result<Client> {
+    let issued = ca.issue_client("kubernetes-admin", Some("system:masters"), ADMIN_LIFETIME)?;
+    let urls: Vec<String> = servers.iter().map(|server| format!("https://{server}")).collect();
+    Ok(Client::from_identity(&urls, SERVER_NAME, &ca.ca_pem(), &issued.cert_pem, &issued.key_pem)?)
+}
+
+/// Waits until the server responds to a request that needs the cluster state.
+async fn wait_until_ready(client: &Client) -> Result<()> {
+    let ready = async {
+        while client.get_path::<serde_json::Value>("/api/v1/namespaces/default").await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    match tokio::time::timeout(timeouts::scaled(READY_TIMEOUT), ready).await {
+        Ok(()) => Ok(()),
+        Err(_) => bail!(
+            "{} did not respond within {} s",
+            client.server_url().unwrap_or_default(),
+            timeouts::scaled(READY_TIMEOUT).as_secs()
+        ),
+    }
+}

@@ -1,0 +1,278 @@
+//! Control plane of one server: store, API server and, while this server is elected, scheduler and controllers.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use apiserver::AuditOptions;
+use apiserver::oidc::OidcIssuer;
+use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority, kubeconfig, write_private};
+use apiserver::{PeerConnector, Server, User};
+use client::Client;
+use controller::NodeLifecycleOptions;
+use store::{InitialCluster, Role, Store};
+use store_core::crypt::EncryptionKey;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::leader_components::{DisabledComponents, LeaderComponents, controller_roles, in_process_client};
+use crate::scheduled_backups::ScheduledBackupArgs;
+use crate::service_args::ServiceArgs;
+use config::cluster_network::ClusterNetwork;
+use config::data_dir::DataDir;
+
+/// User name of the cluster administrator.
+const ADMINISTRATOR: &str = "kubernetes-admin";
+
+/// Configuration of a control plane.
+pub struct ControlPlaneConfig {
+    /// Data directory.
+    pub layout: DataDir,
+    /// Raft member ID of this server.
+    pub member: u64,
+    /// How to initialize an empty store: new cluster, or join.
+    pub start: InitialCluster,
+    /// Listen addresses of the API server.
+    pub listen: Vec<SocketAddr>,
+    /// Addresses at which other hosts reach the API server; empty if the cluster is local.
+    pub advertise: Vec<SocketAddr>,
+    /// API server address in the administrator's kubeconfig.
+    pub url: SocketAddr,
+    /// CIDRs and DNS of the cluster.
+    pub networks: ClusterNetwork,
+    /// Addresses that Services can have outside the cluster.
+    pub services: ServiceArgs,
+    /// OpenID Connect issuers whose ID tokens are accepted.
+    pub issuers: Vec<OidcIssuer>,
+    /// Audit log; `None` if there is none.
+    pub audit: Option<AuditOptions>,
+    /// Settings of the node lifecycle controller.
+    pub node_lifecycle: NodeLifecycleOptions,
+    /// Components that run as separate processes.
+    pub disabled: DisabledComponents,
+    /// Directory with manifests to apply; created if it does not exist.
+    pub manifests: PathBuf,
+    /// Flags for scheduled backups.
+    pub backups: ScheduledBackupArgs,
+}
+
+/// Running control plane.
+pub struct ControlPlane {
+    server: Server,
+    store: Store,
+    ca: Arc<CertificateAuthority>,
+    components: JoinHandle<()>,
+    stopping: CancellationToken,
+    /// Cancelled when a component exits unexpectedly.
+    failed: CancellationToken,
+}
+
+impl ControlPlane {
+    /// Opens the store, starts the API server, writes the administrator's kubeconfig, and takes part in the leader
+    /// election for scheduler and controllers. If the cluster has other servers, waits until there is a quorum.
+    pub async fn start(options: ControlPlaneConfig) -> Result<ControlPlane> {
+        let ControlPlaneConfig {
+            layout,
+            member,
+            start,
+            listen,
+            advertise,
+            url,
+            networks,
+            services,
+            issuers,
+            audit,
+            node_lifecycle,
+            disabled,
+            manifests,
+            backups,
+        } = options;
+        let backups = backups.backups(&layout.kubeconfig())?;
+        let load_balancer = services.load_balancer.options(&networks)?;
+        check_store_not_lost(&layout)?;
+        let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
+        let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
+        let identity = format!("{name}_{member}");
+        let mut keys = store_keys(&ca).into_iter();
+        let key = keys.next().context("no encryption key for the store")?;
+        let mut store_options = store::Options::new(layout.store(), key);
+        store_options.retired_keys = keys.collect();
+        store_options.member = member;
+        store_options.start = start;
+        store_options.peers = Some(Arc::new(PeerConnector::new(ca.clone(), member)));
+        // Fatal store error: memory may contain unpersisted writes, or this member was removed. Exit immediately
+        // instead of serving stale data.
+        let store_options = store_options.on_fatal(|error| {
+            eprintln!("error: {error}");
+            std::process::exit(1);
+        });
+        let store = tokio::task::spawn_blocking(move || Store::open(store_options)).await??;
+        let mut server_options = apiserver::ServerOptions::new(listen, store.clone(), ca.clone());
+        server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();
+        server_options.addresses = vec![url.ip()];
+        server_options.join_info = serde_json::to_value(&networks)?;
+        server_options.config.service_cidr = networks.services()?;
+        server_options.config.allowed_external_ips = services.allow_external_ips;
+        server_options.config.cluster_domain = networks.cluster_domain.clone();
+        server_options.config.component_roles = controller_roles();
+        server_options.issuers = issuers;
+        server_options.audit = audit;
+        let server = Server::start(server_options).await?;
+        create_store_marker(&layout)?;
+        std::fs::create_dir_all(&manifests).with_context(|| format!("creating {}", manifests.display()))?;
+        let url = format!("https://{url}");
+        write_kubeconfig(&layout, &url, &ca)?;
+        let components = LeaderComponents {
+            service: server.service(),
+            ca: ca.clone(),
+            networks,
+            node_lifecycle,
+            load_balancer,
+            identity,
+            disabled,
+            manifests,
+            backups,
+        };
+        let (stopping, failed) = (CancellationToken::new(), CancellationToken::new());
+        tokio::spawn(update_kubeconfig(layout, url, ca.clone(), stopping.clone()));
+        let (components_stopping, exited) = (stopping.clone(), failed.clone().drop_guard());
+        let components = tokio::spawn(async move {
+            components.run(components_stopping).await;
+            drop(exited);
+        });
+        Ok(ControlPlane { server, store, ca, components, stopping, failed })
+    }
+
+    /// Returns an in-process client with the identity of `user`.
+    pub fn client(&self, user: User) -> Client {
+        in_process_client(self.server.service(), user)
+    }
+
+    /// Returns the cluster CA.
+    pub fn ca(&self) -> &Arc<CertificateAuthority> {
+        &self.ca
+    }
+
+    /// Waits until a component exits unexpectedly. The cluster must then be stopped: it does not work without the
+    /// component.
+    pub async fn failed(&self) {
+        self.failed.cancelled().await;
+    }
+
+    /// Stops scheduler and controllers, then the API server, then the store.
+    pub async fn stop(self) {
+        self.stopping.cancel();
+        // A panic of a component was logged already.
+        let _ = self.components.await;
+        transfer_leader(&self.store).await;
+        self.server.shutdown().await;
+        self.store.close().await;
+    }
+}
+
+/// Fails if the store is empty, but had data before. A new cluster would start with the same keys: agents would connect
+/// to it, find no pods, and remove all running containers. Also fails if the store has data, but its keys are missing.
+fn check_store_not_lost(layout: &DataDir) -> Result<()> {
+    let holds_store = layout.holds_store()?;
+    if holds_store && !CertificateAuthority::is_complete(&layout.pki()) {
+        bail!(
+            "the keys in {} are missing, and {} cannot be read without them. Put the directory back, remove this server and join it again, or restore a backup into an empty data directory",
+            layout.pki().display(),
+            layout.store().display()
+        );
+    }
+    if !store_marker(layout).exists() || holds_store {
+        return Ok(());
+    }
+    bail!(
+        "{} is empty but was used before. Is the disk mounted? If the data is lost, delete {} and restore a backup, join the other servers again, or create a new cluster",
+        layout.store().display(),
+        layout.root().display()
+    )
+}
+
+/// Returns the file that is created when the store is first used. If it exists and the store is empty, the data was lost.
+fn store_marker(layout: &DataDir) -> PathBuf {
+    layout.pki().join(apiserver::pki::STORE_MARKER)
+}
+
+/// Creates the file that marks the store as used.
+fn create_store_marker(layout: &DataDir) -> Result<()> {
+    let marker = store_marker(layout);
+    if !marker.exists() {
+        write_private(&marker, &[])?;
+    }
+    Ok(())
+}
+
+/// Returns the encryption keys of the store. The first one encrypts new files.
+pub fn store_keys(ca: &CertificateAuthority) -> Vec<EncryptionKey> {
+    ca.store_keys().iter().map(|key| EncryptionKey::new(key.id(), *key.material)).collect()
+}
+
+/// Writes the administrator's kubeconfig.
+///
+/// # Errors
+/// When the certificate cannot be issued, or the file cannot be written.
+pub fn write_kubeconfig(layout: &DataDir, url: &str, ca: &CertificateAuthority) -> Result<()> {
+    let certificate = ca.issue_client(ADMINISTRATOR, Some("system:masters"), ADMIN_LIFETIME)?;
+    Ok(kubeconfig::write(&layout.kubeconfig(), "orlop", ADMINISTRATOR, url, &ca.ca_pem(), &certificate)?)
+}
+
+/// Rewrites the administrator's kubeconfig whenever the CA bundle changes.
+async fn update_kubeconfig(
+    layout: DataDir,
+    url: String,
+    ca: Arc<CertificateAuthority>,
+    stopping: CancellationToken,
+) {
+    let mut changes = ca.changes();
+    loop {
+        tokio::select! {
+            () = stopping.cancelled() => return,
+            changed = changes.changed() => if changed.is_err() { return },
+        }
+        if let Err(error) = write_kubeconfig(&layout, &url, &ca) {
+            tracing::warn!("cannot update the admin kubeconfig: {error:#}");
+        }
+    }
+}
+
+/// Transfers Raft leadership to another voter before this server stops, so that the others need no election timeout.
+async fn transfer_leader(store: &Store) {
+    if !store.leadership().borrow().leads() {
+        return;
+    }
+    for member in store.members().await {
+        let eligible = !member.is_leader && member.role == Role::Voter && member.applied.is_some();
+        if eligible && store.transfer_leader(member.id).await.is_ok() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_store_that_was_used_before_is_rejected() {
+        let folder = tempfile::tempdir().unwrap();
+        let layout = DataDir::new(folder.path());
+        let checkpoint = layout.store().join("checkpoint-0000000000000001");
+        std::fs::create_dir(layout.store()).unwrap();
+        check_store_not_lost(&layout).unwrap();
+        std::fs::write(&checkpoint, "").unwrap();
+        let error = check_store_not_lost(&layout).unwrap_err().to_string();
+        assert!(error.contains("the keys in"), "{error}");
+        CertificateAuthority::load_or_create(&layout.pki()).unwrap();
+        create_store_marker(&layout).unwrap();
+        check_store_not_lost(&layout).unwrap();
+        std::fs::remove_file(&checkpoint).unwrap();
+        let error = check_store_not_lost(&layout).unwrap_err().to_string();
+        assert!(error.contains("Is the disk mounted?"), "{error}");
+        std::fs::remove_dir(layout.store()).unwrap();
+        assert!(check_store_not_lost(&layout).is_err());
+    }
+}

@@ -1,0 +1,216 @@
+//! Control plane components that run on one server at a time, the one that holds the Lease: scheduler, controllers,
+//! scheduled backups, and the component that applies manifests.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Result;
+use api::component::certificate_request::CertificateRequest;
+use api::rbac::ComponentRole;
+use apiserver::pki::CertificateAuthority;
+use apiserver::{Identity, InProcessService, User};
+use clap::Args;
+use client::core::leader_election::LeaderTerm;
+use client::{Client, InformerFactory};
+use controller::{
+    CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions, NodeLifecycleOptions,
+};
+use jiff::Timestamp;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::error;
+
+use crate::leader_election::ElectedRunner;
+use crate::scheduled_backups::ScheduledBackups;
+use config::cluster_network::ClusterNetwork;
+use manifests::ManifestApplier;
+
+/// Prefix length of the pod CIDR of each node.
+const NODE_PREFIX: u8 = 24;
+/// Name of the Lease for leader election among the servers.
+const LEASE: &str = "orlop-control-plane";
+
+/// User of the controllers' shared informers. In a server, the scheduler uses the same informers.
+pub const MANAGER: &str = "system:kube-controller-manager";
+/// User of the scheduler.
+pub const SCHEDULER: &str = "system:kube-scheduler";
+/// User that applies the manifests of the data directory. They may contain anything, so it is an administrator.
+const MANIFEST_APPLIER: &str = "system:orlop:manifests";
+
+/// Components that a server does not run, because they run as separate processes.
+#[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DisabledComponents {
+    /// Do not run the scheduler in this process; use `orlop kube-scheduler`
+    #[arg(long)]
+    pub disable_scheduler: bool,
+    /// Do not run the controllers in this process; use `orlop kube-controller-manager`
+    #[arg(long)]
+    pub disable_controller: bool,
+}
+
+/// Configuration of the components.
+#[derive(Clone)]
+pub struct LeaderComponents {
+    /// API server of this process.
+    pub service: InProcessService,
+    /// Cluster CA.
+    pub ca: Arc<CertificateAuthority>,
+    /// CIDRs and DNS of the cluster.
+    pub networks: ClusterNetwork,
+    /// Settings of the node lifecycle controller.
+    pub node_lifecycle: NodeLifecycleOptions,
+    /// Settings of the load balancer controller.
+    pub load_balancer: LoadBalancerOptions,
+    /// Holder identity of this server in the Lease. Must be unique, even among servers with the same name.
+    pub identity: String,
+    /// Components that run as separate processes.
+    pub disabled: DisabledComponents,
+    /// Directory with manifests to apply.
+    pub manifests: PathBuf,
+    /// Scheduled backups, if any.
+    pub backups: Option<ScheduledBackups>,
+}
+
+/// The cluster's CA, as the issuer of the built-in signers.
+struct ClusterIssuer(Arc<CertificateAuthority>);
+
+// === impl ClusterIssuer ===
+
+impl CertificateIssuer for ClusterIssuer {
+    fn issue(
+        &self,
+        request: &CertificateRequest,
+        usages: &[String],
+        validity: RangeInclusive<Timestamp>,
+    ) -> Result<String, String> {
+        let period = (*validity.start()).into()..=(*validity.end()).into();
+        self.0
+            .issue_requested(request, usages, period)
+            .map_err(|error| format!("{:#}", anyhow::Error::new(error)))
+    }
+}
+
+impl fmt::Debug for ClusterIssuer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterIssuer").finish_non_exhaustive()
+    }
+}
+
+// === impl LeaderComponents ===
+
+impl LeaderComponents {
+    /// Takes part in the leader election, and runs the components while this server is elected. Returns when `stopping`
+    /// is cancelled, or as soon as a component exits unexpectedly.
+    pub async fn run(self, stopping: CancellationToken) {
+        let candidate = ElectedRunner {
+            client: self.client(User::authenticated(MANAGER, &[])),
+            lease: LEASE,
+            identity: self.identity.clone(),
+            // The controllers publish the CA bundle that they were started with.
+            outdated: Some(self.ca.changes()),
+        };
+        if let Err(error) = candidate.run(stopping, |term, shutdown| self.start(term, shutdown)).await {
+            error!("failed to start scheduler and controllers: {error:#}");
+        }
+    }
+
+    fn start(&self, term: &LeaderTerm, shutdown: &CancellationToken) -> Result<JoinSet<()>> {
+        let mut running = JoinSet::new();
+        let informers = shared_informers(self.client(User::authenticated(MANAGER, &[])));
+        if !self.disabled.disable_scheduler {
+            let client = self.client(User::authenticated(SCHEDULER, &[])).with_fencing(term);
+            spawn_scheduler(&mut running, &client, informers.clone(), shutdown);
+        }
+        if !self.disabled.disable_controller {
+            let settings = ControllerSettings {
+                cluster_cidr: Some(node_cidr_set(&self.networks)?),
+                root_ca: self.ca.ca_pem(),
+                certificate_issuer: Some(Arc::new(ClusterIssuer(self.ca.clone()))),
+                node_lifecycle: self.node_lifecycle.clone(),
+                load_balancer: self.load_balancer.clone(),
+                ..ControllerSettings::default()
+            };
+            let (this, term) = (self.clone(), term.clone());
+            let service_account_client =
+                move |name: &str| this.client(User::service_account("kube-system", name)).with_fencing(&term);
+            spawn_controllers(&mut running, settings, service_account_client, informers, shutdown);
+        }
+        let administrator = User::authenticated(MANIFEST_APPLIER, &["system:masters".to_owned()]);
+        let client = self.client(administrator).with_fencing(term);
+        let manifests = ManifestApplier::new(self.manifests.clone(), &client);
+        running.spawn(manifests.run(shutdown.clone()));
+        if let Some(backups) = self.backups.clone() {
+            running.spawn(backups.run(self.client(User::authenticated(MANAGER, &[])), shutdown.clone()));
+        }
+        Ok(running)
+    }
+
+    fn client(&self, user: User) -> Client {
+        in_process_client(self.service.clone(), user)
+    }
+}
+
+/// Returns an in-process client with the identity of `user`.
+pub fn in_process_client(service: InProcessService, user: User) -> Client {
+    Client::in_process(service, move |extensions| {
+        extensions.insert(Identity(user.clone()));
+    })
+}
+
+/// Returns the informers that scheduler and controllers share.
+pub fn shared_informers(client: Client) -> InformerFactory {
+    InformerFactory::new(client).with_transform(&client::core::transform::POD)
+}
+
+/// Returns the allocator of the nodes' pod CIDRs.
+///
+/// # Errors
+/// When the cluster's pod CIDR is invalid or too small.
+pub fn node_cidr_set(networks: &ClusterNetwork) -> Result<CidrSet, CidrSetError> {
+    CidrSet::new(&networks.cluster_cidr, NODE_PREFIX)
+}
+
+/// Runs the scheduler in `running` until `shutdown`. Logs an error if it exits earlier.
+pub fn spawn_scheduler(
+    running: &mut JoinSet<()>,
+    client: &Client,
+    informers: InformerFactory,
+    shutdown: &CancellationToken,
+) {
+    let client = client.with_user_agent("kube-scheduler");
+    let scheduler = scheduler::run(scheduler::Config::default(), client, informers, shutdown.clone());
+    running.spawn(async move {
+        if let Err(error) = scheduler.await {
+            error!(error = &error as &dyn std::error::Error, "scheduler exited");
+        }
+    });
+}
+
+/// Returns the RBAC roles of everything that [`spawn_controllers`] runs.
+pub fn controller_roles() -> Vec<ComponentRole> {
+    controller::roles().into_iter().chain([acme::ROLE]).collect()
+}
+
+/// Runs the controllers in `running` until `shutdown`. Logs an error if they exit earlier. `service_account_client`
+/// returns the client of the ServiceAccount with this name.
+pub fn spawn_controllers(
+    running: &mut JoinSet<()>,
+    settings: ControllerSettings,
+    service_account_client: impl Fn(&str) -> Client + Send + 'static,
+    informers: InformerFactory,
+    shutdown: &CancellationToken,
+) {
+    let acme_client = service_account_client(acme::ROLE.service_account);
+    running.spawn(acme::run(acme_client, informers.clone(), shutdown.clone()));
+    let config = controller::Config { settings, ..controller::Config::default() };
+    // Tools such as Argo CD recognize the fields of controllers by this manager name.
+    let client = move |name: &str| service_account_client(name).with_user_agent("kube-controller-manager");
+    let controllers = controller::run(config, client, informers, shutdown.clone());
+    running.spawn(async move {
+        if let Err(error) = controllers.await {
+            error!(error = &error as &dyn std::error::Error, "controllers exited");
+        }
+    });
+}

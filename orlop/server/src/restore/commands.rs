@@ -1,0 +1,86 @@
+//! `orlop backup restore` and `orlop member recover`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use admin::backup::{SourceArgs, open, summary};
+use admin::{blocking, local_error};
+use clap::Args;
+use config::{data_dir, host};
+use kubectl::error::{Error, Result};
+
+/// Restore a backup into an empty data directory, as the first server
+#[derive(Args, Clone, Debug)]
+pub struct BackupRestoreArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Data directory of the new server
+    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
+    data_dir: PathBuf,
+    /// Server name. Default: host name
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// IP address announced to other hosts. Default: detected automatically
+    #[arg(long, value_name = "IP")]
+    advertise_address: Option<IpAddr>,
+    /// API server port
+    #[arg(long, default_value_t = 6443)]
+    port: u16,
+}
+
+/// Disaster recovery after quorum loss: make the (stopped) server on this host the only member
+#[derive(Args, Debug)]
+pub struct MemberRecoverArgs {
+    /// Data directory of the server
+    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
+    data_dir: PathBuf,
+    /// Confirm that all other servers are lost. Writes this server has not received are lost too
+    #[arg(long)]
+    force_new_cluster: bool,
+}
+
+/// Runs `orlop backup restore`.
+pub async fn restore(arguments: &BackupRestoreArgs) -> Result<()> {
+    blocking(arguments, restore_backup).await
+}
+
+fn restore_backup(arguments: BackupRestoreArgs) -> anyhow::Result<()> {
+    let (contents, stored) = open(&arguments.source)?;
+    let name = arguments.name.map_or_else(host::hostname, Ok)?;
+    let address = SocketAddr::new(host::advertise_address(arguments.advertise_address), arguments.port);
+    let summary = summary(&contents);
+    let file = super::restore(contents, &arguments.data_dir, name, address)?;
+    eprintln!("restored {summary}, as server {} (id {}) at {}", file.name, file.member, file.address);
+    println!("orlop server --data-dir {}", arguments.data_dir.display());
+    if let (Some((_, backup)), Some(location)) = (stored, &arguments.source.repository)
+        && !backup.manifest.volumes.is_empty()
+    {
+        eprintln!(
+            "when the nodes are ready, restore the volumes:\n  \
+             orlop backup restore-volumes --repository {location} --key-file {} --backup {}",
+            arguments.source.key_file.display(),
+            backup.id
+        );
+    }
+    Ok(())
+}
+
+/// Runs `orlop member recover`.
+pub fn recover(arguments: &MemberRecoverArgs) -> Result<()> {
+    if !arguments.force_new_cluster {
+        return Err(Error::Message(
+            "this discards all other servers and any writes this server has not received. Confirm with --force-new-cluster"
+            .to_owned(),
+        ));
+    }
+    let recovered = super::force_new_cluster(&arguments.data_dir).map_err(local_error)?;
+    let removed = if recovered.removed.is_empty() { "none".to_owned() } else { recovered.removed.join(", ") };
+    eprintln!(
+        "warning: server {} is now the only member of the cluster; removed members: {removed}",
+        recovered.file.name
+    );
+    eprintln!("warning: it has {} objects; writes that it had not received are lost", recovered.objects);
+    eprintln!("the previous data was moved to {}", recovered.previous_data.display());
+    println!("orlop server --data-dir {}", arguments.data_dir.display());
+    Ok(())
+}

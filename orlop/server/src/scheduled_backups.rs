@@ -1,0 +1,151 @@
+//! Creates backups on a schedule, on the server that is the leader.
+//!
+//! Each backup is a process of `orlop backup create`, so that its memory is freed afterwards, and a failure cannot affect
+//! the server.
+
+use std::ffi::OsString;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use api::cron::Schedule;
+use backup::Location;
+use clap::Args;
+use client::Client;
+use client::core::event_correlator::{EventInfo, EventType};
+use client::event_recorder::EventRecorder;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use k8s_openapi::api::core::v1::ObjectReference;
+use kubectl::duration::parse_duration;
+use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
+
+use admin::backup_key;
+
+/// Interval at which the wall clock is read: timers do not follow it when it is set, or while the host is suspended.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit of a backup, so that one that hangs does not silently prevent all later ones.
+const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
+
+/// Flags for scheduled backups.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Scheduled backups")]
+pub struct ScheduledBackupArgs {
+    /// Repository for backups of objects and local volumes: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
+    #[arg(long, value_name = "LOCATION", requires = "backup_key_file")]
+    backup_repository: Option<Location>,
+    /// Encryption key file, as created by `orlop backup create`
+    #[arg(long, value_name = "FILE", requires = "backup_repository")]
+    backup_key_file: Option<PathBuf>,
+    /// Times of the backups in UTC, like the schedule of a CronJob
+    #[arg(long, value_name = "CRON", default_value = "0 */6 * * *", requires = "backup_repository")]
+    backup_schedule: String,
+    /// Number of backups to keep
+    #[arg(long, value_name = "N", default_value = "28", requires = "backup_repository")]
+    backup_keep: Option<NonZeroUsize>,
+    /// Maximum time for which writes to a volume wait
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration, requires = "backup_repository")]
+    backup_freeze_timeout: Duration,
+}
+
+/// Schedule and command of the backups.
+#[derive(Clone)]
+pub struct ScheduledBackups {
+    schedule: Schedule,
+    /// Arguments of `orlop backup create`.
+    arguments: Vec<OsString>,
+}
+
+// === impl ScheduledBackupArgs ===
+
+impl ScheduledBackupArgs {
+    /// Returns the backups of the cluster that `kubeconfig` refers to; `None` if there are none.
+    ///
+    /// # Errors
+    /// When the schedule or the key file is invalid.
+    pub fn backups(&self, kubeconfig: &Path) -> Result<Option<ScheduledBackups>> {
+        let Some(key_file) = &self.backup_key_file else { return Ok(None) };
+        let schedule = Schedule::parse(&self.backup_schedule).context("invalid --backup-schedule")?;
+        backup_key::read(key_file).context("create the key and a first backup with `orlop backup create`")?;
+        let arguments = [self.shared_flags("--"), vec!["--kubeconfig".into(), kubeconfig.into()]].concat();
+        Ok(Some(ScheduledBackups { schedule, arguments }))
+    }
+
+    /// Returns the flags for another server.
+    pub fn to_arguments(&self) -> Vec<OsString> {
+        let mut flags = self.shared_flags("--backup-");
+        if !flags.is_empty() {
+            flags.push(format!("--backup-schedule={}", self.backup_schedule).into());
+        }
+        flags
+    }
+
+    /// Returns the flags that `orlop backup create` has too, with this prefix.
+    fn shared_flags(&self, prefix: &str) -> Vec<OsString> {
+        let (Some(repository), Some(key_file), Some(keep)) =
+            (&self.backup_repository, &self.backup_key_file, self.backup_keep)
+        else {
+            return Vec::new();
+        };
+        vec![
+            format!("{prefix}repository={repository}").into(),
+            format!("{prefix}keep={keep}").into(),
+            format!("{prefix}freeze-timeout={}ms", self.backup_freeze_timeout.as_millis()).into(),
+            format!("{prefix}key-file").into(),
+            key_file.into(),
+        ]
+    }
+}
+
+// === impl ScheduledBackups ===
+
+impl ScheduledBackups {
+    /// Creates backups until `shutdown`, and records an event in the namespace `kube-system` for each.
+    pub async fn run(self, client: Client, shutdown: CancellationToken) {
+        let recorder = EventRecorder::new(&client, "backup", None);
+        let regarding = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Namespace".to_owned()),
+            name: Some("kube-system".to_owned()),
+            namespace: Some("kube-system".to_owned()),
+            ..ObjectReference::default()
+        };
+        let backups = async {
+            loop {
+                let due = self.schedule.next(Timestamp::now(), &TimeZone::UTC).unwrap_or(Timestamp::MAX);
+                while Timestamp::now() < due {
+                    tokio::time::sleep(CLOCK_INTERVAL).await;
+                }
+                let (kind, reason, message) = match self.create().await {
+                    Ok(summary) => (EventType::Normal, "BackupCreated", summary),
+                    Err(error) => {
+                        tracing::error!("the scheduled backup has failed: {error:#}");
+                        (EventType::Warning, "BackupFailed", format!("{error:#}"))
+                    }
+                };
+                let (regarding, reason) = (regarding.clone(), reason.to_owned());
+                recorder.record(EventInfo { regarding, kind, reason, action: String::new(), message });
+            }
+        };
+        shutdown.run_until_cancelled(backups).await;
+    }
+
+    /// Creates a backup, and returns its summary.
+    async fn create(&self) -> Result<String> {
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("orlop").args(["backup", "create", "--require-repository"]).args(&self.arguments);
+        let output =
+            tokio::time::timeout(MAX_DURATION, command.stdin(Stdio::null()).kill_on_drop(true).output());
+        let output = output.await.context("the backup was stopped after 24 hours")??;
+        let messages = String::from_utf8_lossy(&output.stderr);
+        let line = |prefix: &str| messages.lines().rev().find(|line| line.starts_with(prefix));
+        match line("error: ") {
+            _ if output.status.success() => Ok(line("backup ").unwrap_or_default().to_owned()),
+            Some(error) => bail!("{}", error.trim_start_matches("error: ")),
+            None => bail!("`orlop backup create` has ended with {}", output.status),
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Flags for the addresses of Services outside the cluster.
+
+use std::ffi::OsString;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use controller::{AddressRange, LoadBalancerOptions};
+use hostnet::{Ipv4Net, ipv4};
+
+use config::cluster_network::ClusterNetwork;
+
+/// Flags of a server for Services. They must be the same on all servers.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Services")]
+pub struct ServiceArgs {
+    /// Flags of the load balancer controller.
+    #[command(flatten)]
+    pub load_balancer: LoadBalancerArgs,
+    /// Networks that Services may use in spec.externalIPs. Default: none
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub allow_external_ips: Vec<Ipv4Net>,
+}
+
+/// Flags of the load balancer controller.
+#[derive(Args, Clone, Debug, Default)]
+pub struct LoadBalancerArgs {
+    /// Unused addresses of the nodes' network for LoadBalancer Services: FIRST-LAST or a CIDR. Default: the Services
+    /// get the addresses of the nodes
+    #[arg(long, value_name = "RANGE", value_delimiter = ',')]
+    load_balancer_pool: Vec<AddressRange>,
+    /// Leave LoadBalancer Services without a loadBalancerClass to another controller, such as MetalLB
+    #[arg(long)]
+    disable_load_balancer: bool,
+}
+
+// === impl ServiceArgs ===
+
+impl ServiceArgs {
+    /// Returns the flags for a server in another process.
+    pub fn to_arguments(&self) -> Vec<OsString> {
+        let LoadBalancerArgs { load_balancer_pool, disable_load_balancer } = &self.load_balancer;
+        let pool = load_balancer_pool.iter().map(|range| format!("--load-balancer-pool={range}"));
+        let allowed = self.allow_external_ips.iter().map(|network| format!("--allow-external-ips={network}"));
+        let disabled = disable_load_balancer.then(|| "--disable-load-balancer".to_owned());
+        pool.chain(allowed).chain(disabled).map(OsString::from).collect()
+    }
+}
+
+// === impl LoadBalancerArgs ===
+
+impl LoadBalancerArgs {
+    /// Returns networks that cover exactly the pool.
+    pub fn pool_networks(&self) -> impl Iterator<Item = Ipv4Net> {
+        self.load_balancer_pool.iter().flat_map(|range| range.networks())
+    }
+
+    /// Returns the settings of the controller.
+    ///
+    /// # Errors
+    /// When the pool overlaps the pod or service CIDR.
+    pub fn options(&self, networks: &ClusterNetwork) -> Result<LoadBalancerOptions> {
+        for (name, cidr) in [("pod", networks.pods()?), ("service", networks.services()?)] {
+            ensure!(
+                !self.pool_networks().any(|pool| ipv4::overlap(pool, cidr)),
+                "--load-balancer-pool overlaps the {name} CIDR {cidr}; use addresses of the nodes' network"
+            );
+        }
+        let pool = self.load_balancer_pool.clone();
+        Ok(LoadBalancerOptions { pool, requires_class: self.disable_load_balancer })
+    }
+}

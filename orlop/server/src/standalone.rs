@@ -1,0 +1,145 @@
+//! Components as separate processes: `orlop kube-scheduler` and `orlop kube-controller-manager`.
+//!
+//! Each has only the permissions of the user in its kubeconfig (see `orlop kubeconfig`). Several schedulers or
+//! controller managers can run at the same time; leader election makes one of them active.
+
+mod controller_clients;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use client::Client;
+use client::core::leader_election::LeaderTerm;
+use controller::ControllerSettings;
+use rand::RngCore;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use crate::leader_components::{self, shared_informers};
+use crate::leader_election::{ElectedRunner, ElectionExit};
+use crate::service_args::LoadBalancerArgs;
+use config::cluster_network::ClusterNetwork;
+use config::component::{connect, stop_on_signal};
+use config::host;
+use controller_clients::ControllerClients;
+
+/// Lease for leader election of schedulers, as in Kubernetes.
+const SCHEDULER_LEASE: &str = "kube-scheduler";
+/// Lease for leader election of controller managers, as in Kubernetes.
+const CONTROLLER_LEASE: &str = "kube-controller-manager";
+
+/// Arguments of `orlop kube-scheduler`. The servers must run with `--disable-scheduler`.
+#[derive(Args, Clone, Debug)]
+pub struct SchedulerArgs {
+    /// Kubeconfig of the scheduler (`orlop kubeconfig --client-name system:kube-scheduler`)
+    #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
+    kubeconfig: PathBuf,
+}
+
+/// Arguments of `orlop kube-controller-manager`. The servers must run with `--disable-controller`.
+#[derive(Args, Clone, Debug)]
+pub struct ControllerManagerArgs {
+    /// Kubeconfig of the controllers (`orlop kubeconfig --client-name system:kube-controller-manager`)
+    #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
+    kubeconfig: PathBuf,
+    /// Pod CIDR of the cluster
+    #[arg(long, value_name = "CIDR")]
+    cluster_cidr: Option<String>,
+    #[command(flatten)]
+    load_balancer: LoadBalancerArgs,
+}
+
+/// Runs `orlop kube-scheduler`.
+pub async fn scheduler(arguments: SchedulerArgs) -> Result<()> {
+    let client = connect(&arguments.kubeconfig).await?;
+    let informers = shared_informers(client.clone());
+    let start = |term: &LeaderTerm, shutdown: &CancellationToken| {
+        let mut running = JoinSet::new();
+        leader_components::spawn_scheduler(
+            &mut running,
+            &client.with_fencing(term),
+            informers.clone(),
+            shutdown,
+        );
+        Ok(running)
+    };
+    run_elected("scheduler", client.clone(), SCHEDULER_LEASE, start).await
+}
+
+/// Runs `orlop kube-controller-manager`.
+pub async fn controller(arguments: ControllerManagerArgs) -> Result<()> {
+    let mut networks = ClusterNetwork::default();
+    if let Some(pods) = &arguments.cluster_cidr {
+        networks.cluster_cidr.clone_from(pods);
+    }
+    networks.validate().context("--cluster-cidr")?;
+    let settings = ControllerSettings {
+        cluster_cidr: Some(leader_components::node_cidr_set(&networks)?),
+        load_balancer: arguments.load_balancer.options(&networks)?,
+        root_ca: ca_bundle(&arguments.kubeconfig)?,
+        ..ControllerSettings::default()
+    };
+    let client = connect(&arguments.kubeconfig).await?.with_user_agent("kube-controller-manager");
+    let names = leader_components::controller_roles().into_iter().map(|role| role.service_account);
+    let clients = ControllerClients::create(&client, names).await?;
+    let token_renewal = tokio::spawn(clients.clone().renew_tokens(client.clone()));
+    let start = |term: &LeaderTerm, shutdown: &CancellationToken| {
+        let mut running = JoinSet::new();
+        let (clients, term) = (clients.clone(), term.clone());
+        let service_account_client = move |name: &str| clients.client(name).with_fencing(&term);
+        leader_components::spawn_controllers(
+            &mut running,
+            settings.clone(),
+            service_account_client,
+            shared_informers(client.clone()),
+            shutdown,
+        );
+        Ok(running)
+    };
+    let result = run_elected("controllers", client.clone(), CONTROLLER_LEASE, start).await;
+    token_renewal.abort();
+    result
+}
+
+/// Takes part in the leader election, and runs the components while elected, until SIGINT or SIGTERM.
+async fn run_elected(
+    component: &str,
+    client: Client,
+    lease: &'static str,
+    start: impl Fn(&LeaderTerm, &CancellationToken) -> Result<JoinSet<()>>,
+) -> Result<()> {
+    let stopping = CancellationToken::new();
+    stop_on_signal(stopping.clone())?;
+    // A restarted process must not continue the leader term of its predecessor, so each start has its own identity.
+    let identity = format!("{}_{:016x}", host::hostname()?, rand::rng().next_u64());
+    let candidate = ElectedRunner { client, lease, identity, outdated: None };
+    match candidate.run(stopping, start).await? {
+        ElectionExit::Stopped => Ok(()),
+        ElectionExit::Failed => bail!("{component} exited unexpectedly; see the log"),
+    }
+}
+
+/// Returns the CA bundle (PEM) of a kubeconfig. It is published in every namespace (`kube-root-ca.crt`).
+fn ca_bundle(kubeconfig: &Path) -> Result<String> {
+    let config = client::kube::config::Kubeconfig::read_from(kubeconfig)
+        .with_context(|| format!("reading {}", kubeconfig.display()))?;
+    let current = config.current_context.as_deref();
+    let context = config.contexts.iter().find(|context| Some(context.name.as_str()) == current);
+    let cluster = context.and_then(|context| context.context.as_ref()).map(|context| &context.cluster);
+    let cluster = config.clusters.iter().find(|one| Some(&one.name) == cluster);
+    let Some(cluster) = cluster.and_then(|cluster| cluster.cluster.as_ref()) else {
+        bail!("{} has no current context, or its context has no cluster", kubeconfig.display());
+    };
+    let pem = match (&cluster.certificate_authority_data, &cluster.certificate_authority) {
+        (Some(data), _) => {
+            use base64::Engine as _;
+            base64::engine::general_purpose::STANDARD
+                .decode(data)
+                .context("certificate-authority-data is not base64")?
+        }
+        (None, Some(path)) => std::fs::read(path).with_context(|| format!("reading {path}"))?,
+        (None, None) => bail!("no certificate authority in {}", kubeconfig.display()),
+    };
+    String::from_utf8(pem).context("the certificate authority is not in PEM format")
+}

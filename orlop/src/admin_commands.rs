@@ -1,0 +1,67 @@
+//! Registration of the commands that administer a cluster.
+
+use clap::{Args, Subcommand};
+use kubectl::error::Result;
+
+use crate::completion;
+
+kubectl::commands! {
+    /// Administration commands, in the order of `orlop --help`.
+    AdminCommand {
+        Status(admin::status::StatusArgs) => admin::status::run,
+        Token(admin::token::TokenArgs) => admin::token::run,
+        Member(MemberArgs) => member,
+        Backup(BackupArgs) => backup,
+        Volume(admin::volume::VolumeArgs) => admin::volume::run,
+        Key(admin::key::KeyArgs) => admin::key::run,
+        #[cfg(runs_clusters)]
+        Kubeconfig(server::kubeconfig::KubeconfigArgs) => server::kubeconfig::run,
+        Completion(completion::CompletionArgs) => completion::run,
+    }
+}
+
+/// Manage the control plane servers (Raft members)
+#[derive(Args, Debug)]
+pub struct MemberArgs {
+    #[command(subcommand)]
+    command: MemberCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum MemberCommand {
+    #[command(flatten)]
+    Client(Box<admin::member::MemberCommand>),
+    #[cfg(runs_clusters)]
+    Recover(server::restore::commands::MemberRecoverArgs),
+}
+
+/// Create, inspect and restore cluster backups
+#[derive(Args, Debug)]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    command: BackupCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum BackupCommand {
+    #[command(flatten)]
+    Client(Box<admin::backup::BackupCommand>),
+    #[cfg(runs_clusters)]
+    Restore(Box<server::restore::commands::BackupRestoreArgs>),
+}
+
+async fn member(arguments: &MemberArgs) -> Result<()> {
+    match &arguments.command {
+        MemberCommand::Client(command) => admin::member::run(command).await,
+        #[cfg(runs_clusters)]
+        MemberCommand::Recover(arguments) => server::restore::commands::recover(arguments),
+    }
+}
+
+async fn backup(arguments: &BackupArgs) -> Result<()> {
+    match &arguments.command {
+        BackupCommand::Client(command) => admin::backup::run(command).await,
+        #[cfg(runs_clusters)]
+        BackupCommand::Restore(arguments) => server::restore::commands::restore(arguments).await,
+    }
+}
