@@ -162,6 +162,16 @@ impl CgroupManager {
     }
 
     fn create_dirs(&self, path: &str) -> Result<(), CgroupError> {
+        match self.try_create_dirs(path) {
+            // Another process, such as `orlop doctor`, has removed a parent while it was empty.
+            Err(CgroupError::Create { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
+                self.try_create_dirs(path)
+            }
+            result => result,
+        }
+    }
+
+    fn try_create_dirs(&self, path: &str) -> Result<(), CgroupError> {
         match &self.version {
             CgroupVersion::V1(hierarchies) => {
                 for hierarchy in hierarchies {

@@ -19,11 +19,11 @@ pub(super) fn write(file: &Path, value: &str) -> io::Result<()> {
     fs::OpenOptions::new().write(true).open(file)?.write_all(value.as_bytes())
 }
 
-/// Creates a directory. Returns whether it is new.
-fn create_dir(dir: &Path) -> Result<bool, CgroupError> {
+/// Creates a directory, unless it exists.
+fn create_dir(dir: &Path) -> Result<(), CgroupError> {
     match fs::create_dir(dir) {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        Ok(()) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         // A new cgroup takes a few pages of its parent's memory.
         Err(error) if error.raw_os_error() == Some(libc::ENOMEM) => Err(CgroupError::MemoryLimitTooLow),
         Err(source) => Err(CgroupError::Create { path: dir.to_owned(), source }),
@@ -36,9 +36,11 @@ pub(super) fn create_v1(mount_point: &Path, path: &str, cpuset: bool) -> Result<
     for part in path.split('/').filter(|part| !part.is_empty()) {
         let parent = dir.clone();
         dir.push(part);
-        if create_dir(&dir)? && cpuset {
-            // A new cpuset is empty; processes cannot join it until both files are set.
-            for file in ["cpuset.cpus", "cpuset.mems"] {
+        create_dir(&dir)?;
+        // A new cpuset is empty; processes cannot join it until both files are set. Another process may have created it,
+        // and not set them yet.
+        for file in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|_| cpuset) {
+            if fs::read_to_string(dir.join(file)).is_ok_and(|value| value.trim().is_empty()) {
                 let inherited = fs::read_to_string(parent.join(file)).unwrap_or_default();
                 let _ = fs::write(dir.join(file), inherited.trim());
             }
