@@ -46,5 +46,5 @@ fn run_tests() -> ExitCode {
         }),
         harness::test("replicas_settle_after_a_load_step", &[KUBECTL], autoscaling::load_step),
     ];
-    harness::run(Threads::One, tests.map(|test| test.ignored("long tier")))
+    harness::run(Threads::One, tests.map(|test| test.ignored("long tier: cargo xtask nightly --only load")))
 }

@@ -83,12 +83,12 @@ pub fn metadata() -> Result<Metadata> {
 }
 
 /// Whether the package of this workspace with the short name `name` must be free of I/O.
-fn is_core(name: &str) -> bool {
+pub fn is_core(name: &str) -> bool {
     ["api", "api-typed", "cri"].contains(&name) || name.ends_with("-core")
 }
 
 /// Returns the name of a package without the prefix of this workspace.
-fn short_name(package: &str) -> &str {
+pub fn short_name(package: &str) -> &str {
     package.strip_prefix("orlop-").unwrap_or(package)
 }
 

@@ -1,7 +1,10 @@
-//! Project automation: `tidy`, `layers`, `licenses` and `unused-dependencies` check the code rules, `codegen` generates
+//! Project automation: `test` runs the tests, and `nightly` the long tier.
+//!
+//! `tidy`, `layers`, `licenses` and `unused-dependencies` check the code rules, `codegen` generates
 //! the type table of `api::schema`, `dist` makes the release packages, `release-data` keeps data of this version for the
 //! upgrade test, `sim-sweep` and `sim-mutants` run many simulations, and `fuzz` runs the fuzz targets.
 
+mod cargo;
 mod codegen;
 mod dependency_rules;
 mod dist;
@@ -10,9 +13,12 @@ mod fuzz;
 mod import_cycles;
 mod kind_names;
 mod licenses;
+mod nightly;
 mod release_data;
+mod shared_features;
 mod sim;
 mod sources;
+mod test_runner;
 mod tidy;
 mod unused_dependencies;
 #[cfg(test)]
@@ -21,7 +27,9 @@ mod workflows;
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: cargo xtask tidy | layers | licenses | unused-dependencies
+usage: cargo xtask test [--no-run] [--jobs N] [-p PACKAGE]... [--test NAME]... [FILTER]
+       cargo xtask nightly [--only STAGE,STAGE]
+       cargo xtask tidy | layers | shared-features | licenses | unused-dependencies
        cargo xtask codegen KUBERNETES_VERSION
        cargo xtask deny
        cargo xtask docs
@@ -39,6 +47,9 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let task = arguments.first().map(String::as_str).unwrap_or_default();
     let result = match task {
+        "test" => return exit_code(task, test_runner::run(arguments.get(1..).unwrap_or_default())),
+        "nightly" => return exit_code(task, nightly::run(arguments.get(1..).unwrap_or_default())),
+        "shared-features" => shared_features::check(),
         "tidy" => tidy::check().and_then(|found| Ok([found, import_cycles::check()?].concat())),
         "layers" => dependency_rules::check(),
         "codegen" => codegen::run(arguments.get(1..).unwrap_or_default()).map(|()| Vec::new()),
@@ -58,12 +69,18 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    let report = |violations: Vec<String>| {
+        violations.iter().for_each(|violation| eprintln!("{violation}"));
+        violations.is_empty()
+    };
+    exit_code(task, result.map(report))
+}
+
+/// `result` says whether the task has passed.
+fn exit_code(task: &str, result: anyhow::Result<bool>) -> ExitCode {
     match result {
-        Ok(violations) if violations.is_empty() => ExitCode::SUCCESS,
-        Ok(violations) => {
-            violations.iter().for_each(|violation| eprintln!("{violation}"));
-            ExitCode::FAILURE
-        }
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("xtask {task}: {error:#}");
             ExitCode::FAILURE

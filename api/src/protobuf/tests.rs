@@ -131,7 +131,7 @@ fn limits_nesting_of_json_schemas() {
 /// Compares with the objects that Kubernetes encodes for its own compatibility tests. They have every field set.
 /// `GO_TESTDATA` is a path list of `testdata/HEAD` directories, such as that of the Go module k8s.io/api.
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long tier: cargo xtask nightly --only conformance"]
 fn agrees_with_the_test_data_of_kubernetes() {
     let directories = std::env::var("GO_TESTDATA").expect("GO_TESTDATA");
     for entry in std::env::split_paths(&directories).flat_map(|path| path.read_dir().expect("a directory")) {

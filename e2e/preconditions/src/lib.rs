@@ -94,6 +94,31 @@ needs! {
     /// `unshare`, and `nsenter` of the same package.
     UNSHARE = "unshare", programs::is_installed, "apt-get install util-linux";
 
+    /// Shell and tools of the images of the conformance suite.
+    BUSYBOX = "busybox", programs::is_installed, "apt-get install busybox-static";
+    /// C++ compiler.
+    CXX = "c++", programs::is_installed, "apt-get install g++";
+    /// Installer of Debian's root file system.
+    DEBOOTSTRAP = "debootstrap", programs::is_installed, "apt-get install debootstrap";
+    /// DNS client.
+    DIG = "dig", programs::is_installed, "apt-get install bind9-dnsutils";
+    /// Git.
+    GIT = "git", programs::is_installed, "apt-get install git";
+    /// HTTP load generator.
+    H2LOAD = "h2load", programs::is_installed, "apt-get install nghttp2-client";
+    /// Build tool of jemalloc.
+    MAKE = "make", programs::is_installed, "apt-get install make";
+    /// OpenBSD's netcat.
+    NETCAT = "nc.openbsd", programs::is_installed, "apt-get install netcat-openbsd";
+    /// Python.
+    PYTHON = "python3", programs::is_installed, "apt-get install python3";
+    /// Emulator of the virtual machine.
+    QEMU = "qemu-system-x86_64", programs::is_installed, "apt-get install qemu-system-x86";
+    /// Relay between sockets.
+    SOCAT = "socat", programs::is_installed, "apt-get install socat";
+    /// Generator of CPU and memory load.
+    STRESS = "stress", programs::is_installed, "apt-get install stress";
+
     /// Any version of kubectl: see [`programs::kubectl`].
     KUBECTL = "kubectl", |_| programs::kubectl().is_some(), PREPARE;
     /// helm, and the kubectl beside it.

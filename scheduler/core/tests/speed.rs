@@ -61,7 +61,7 @@ fn measure(nodes: usize, name: &str, spec: &Value) {
 }
 
 #[test]
-#[ignore = "long tier"]
+#[ignore = "long tier: cargo xtask nightly --only benchmarks"]
 fn decisions_per_second() {
     measure_all(1000);
     measure_all(5000);

@@ -1,0 +1,244 @@
+//! `cargo xtask nightly`: the long tier. Runs the suites that take too long for `cargo xtask test`.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail, ensure};
+use preconditions::*;
+
+use crate::test_runner::minutes;
+use crate::{cargo, fuzz, sim, sources};
+
+/// Suite of the long tier.
+struct Stage {
+    name: &'static str,
+    needs: &'static [&'static [Need]],
+    /// Builds what the suite needs, and runs it.
+    run: fn() -> Result<()>,
+}
+
+const STAGES: &[Stage] = &[
+    Stage {
+        name: "conformance",
+        needs: &[CONTAINERS, &[GO, PYTHON, BUSYBOX, DIG, CURL, NETCAT, IP, SOCAT, STRESS, UNSHARE, OPENSSL]],
+        run: conformance,
+    },
+    Stage {
+        name: "gateway-api",
+        needs: &[CONTAINERS, &[GO, PYTHON, IP, UNSHARE, KUBECTL]],
+        run: gateway_api,
+    },
+    Stage { name: "vm", needs: &[&[ROOT, QEMU, DEBOOTSTRAP, E2FSCK]], run: vm },
+    Stage { name: "simulator", needs: &[&[GIT]], run: simulator },
+    Stage { name: "load", needs: &[CONTAINERS, &[KUBECTL]], run: load },
+    Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
+    Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
+];
+
+/// Subcommands of `cargo benchmark`.
+const BENCHMARKS: &[&str] = &[
+    "api",
+    "startup",
+    "pods",
+    "schedule",
+    "custom-resources",
+    "store",
+    "store-size",
+    "failover",
+    "gateway",
+    "service",
+    "service-changes",
+];
+
+/// `nightly [--only STAGE,STAGE]`: runs the stages, also after one has failed. Returns whether all have passed.
+pub fn run(arguments: &[String]) -> Result<bool> {
+    let mut rows = Vec::new();
+    for stage in selected(arguments)? {
+        println!("\n=== {}", stage.name);
+        let started = Instant::now();
+        let result = check_needs(&stage.needs.concat()).and_then(|()| (stage.run)());
+        rows.push((stage.name, started.elapsed(), result));
+    }
+    println!("\nStages (minutes:seconds)");
+    for (name, time, result) in &rows {
+        let result = result.as_ref().map_or_else(|error| format!("FAIL  {error:#}"), |()| "ok".to_owned());
+        println!("{}  {name:12} {result}", minutes(*time));
+    }
+    let failed = rows.iter().filter(|(_, _, result)| result.is_err()).count();
+    println!("\n{} passed, {failed} failed", rows.len() - failed);
+    Ok(failed == 0)
+}
+
+fn selected(arguments: &[String]) -> Result<Vec<&'static Stage>> {
+    let find = |name: &str| {
+        let names = || STAGES.iter().map(|stage| stage.name).collect::<Vec<_>>().join(", ");
+        let stage = STAGES.iter().find(|stage| stage.name == name);
+        stage.with_context(|| format!("unknown stage {name}; the stages are {}", names()))
+    };
+    match arguments {
+        [] => Ok(STAGES.iter().collect()),
+        [flag, names] if flag == "--only" => names.split(',').map(find).collect(),
+        _ => bail!("expected no arguments, or --only STAGE"),
+    }
+}
+
+fn check_needs(needs: &[Need]) -> Result<()> {
+    let missing: Vec<_> =
+        missing(needs).iter().map(|need| format!("{} ({})", need.name, need.remedy)).collect();
+    ensure!(missing.is_empty(), "needs {}", missing.join(", "));
+    Ok(())
+}
+
+// === stages ===
+
+/// Also runs the tests that need what the build of the suite provides: Kubernetes' test data, and its kubectl.
+fn conformance() -> Result<()> {
+    let orlop = cargo::build_orlop("release")?;
+    execute(&mut script("e2e/conformance/build"))?;
+    execute(&mut script("e2e/conformance/images"))?;
+    let suite = suite_dir()?;
+    let mut transcripts =
+        cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "clients", "kubectl_"]);
+    transcripts.env("ORLOP_TEST_BINARY", &orlop).env(programs::KUBECTL_VARIABLE, suite.join("bin/kubectl"));
+    all([
+        execute(script("e2e/conformance/run").arg(&orlop)),
+        execute(&mut transcripts),
+        protobuf_test_data(&suite.join("kubernetes")),
+    ])
+}
+
+/// Returns the directory to which `e2e/conformance/build` writes.
+fn suite_dir() -> Result<PathBuf> {
+    let variable = |name| std::env::var_os(name).map(PathBuf::from);
+    let cache = || variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    let default = || Some(cache()?.join("orlop-conformance"));
+    variable("ORLOP_CONFORMANCE").or_else(default).context("neither ORLOP_CONFORMANCE nor HOME is set")
+}
+
+fn protobuf_test_data(kubernetes: &Path) -> Result<()> {
+    let mut list = Command::new("go");
+    list.args(["list", "-mod=mod", "-m", "-f", "{{.Dir}}/testdata/HEAD", "k8s.io/api"])
+        .current_dir(kubernetes);
+    let output = list.stderr(Stdio::inherit()).output().context("cannot start go")?;
+    ensure!(output.status.success(), "cannot find the Go module k8s.io/api");
+    let mut test = cargo::command(&["test", "-p", "orlop-api", "--lib", "protobuf", "--", "--ignored"]);
+    execute(test.env("GO_TESTDATA", String::from_utf8_lossy(&output.stdout).trim()))
+}
+
+fn gateway_api() -> Result<()> {
+    let orlop = cargo::build_orlop("release")?;
+    execute(&mut script("e2e/gateway-api/build"))?;
+    let kubectl = programs::kubectl().context("kubectl is not installed")?;
+    let path = kubectl.parent().map(Path::to_owned).into_iter().chain(programs::search_path());
+    execute(script("e2e/gateway-api/run").arg(orlop).env("PATH", std::env::join_paths(path)?))
+}
+
+fn vm() -> Result<()> {
+    let orlop = cargo::build_orlop("release")?;
+    let tests =
+        cargo::executables(&["test", "--release", "--no-run", "-p", "orlop-runtime", "--test", "runtime"])?;
+    let tests = tests.iter().find(|artifact| artifact.profile.test).and_then(|it| it.executable.as_ref());
+    let tests = tests.context("cargo did not build the tests of the runtime")?;
+    let image = sources::root().join("target/vm");
+    if !image.join("root.img").exists() {
+        execute(script("e2e/vm/vm").arg("build").arg(&image))?;
+    }
+    let in_machine = |program: &str, command: &str| {
+        let mut vm = script("e2e/vm/vm");
+        vm.arg("run").arg(&image).args(["--timeout", "2400", "--put", program, "--"]);
+        execute(vm.args(["env", "ORLOP_TIMEOUT_FACTOR=10", "bash", "-o", "pipefail", "-c", command]))
+    };
+    // Of the tests of the runtime, only the one for hosts with cgroup v1 may lack what it needs.
+    let runtime =
+        "./runtime-* --skip same_rules_on_cgroup_v2 | tee /tmp/log && ! grep -q 'ignored (needs' /tmp/log";
+    all([in_machine(&orlop, "./orlop demo"), in_machine(tests.as_str(), runtime)])
+}
+
+fn simulator() -> Result<()> {
+    // Bugs that a journal names as found are not searched again.
+    let journal = sources::root().join("target/sim-mutants/nightly-journal");
+    if journal.exists() {
+        std::fs::remove_file(&journal).with_context(|| format!("cannot remove {}", journal.display()))?;
+    }
+    let flags = ["--journal".to_owned(), journal.display().to_string()];
+    all([sim::sweep(&[]).and_then(no_violations), sim::mutants(&flags).and_then(no_violations)])
+}
+
+fn load() -> Result<()> {
+    let orlop = cargo::build_orlop("release")?;
+    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "under_load"]);
+    execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", orlop))
+}
+
+fn fuzz() -> Result<()> {
+    if !cargo::command(&["fuzz", "--version"]).output().is_ok_and(|output| output.status.success()) {
+        execute(&mut cargo::command(&["install", "--locked", "cargo-fuzz"]))?;
+    }
+    no_violations(fuzz::run(&[])?)
+}
+
+/// Fails only if a benchmark cannot finish: the figures depend on the machine.
+fn benchmarks() -> Result<()> {
+    execute(&mut cargo::command(&["build", "-p", "orlop", "--features", "jemalloc", "--profile", "dist"]))?;
+    let mut scheduler =
+        cargo::command(&["test", "--release", "-p", "orlop-scheduler-core", "--test", "speed"]);
+    let scheduler = execute(scheduler.args(["--", "--ignored", "--nocapture"]));
+    all(BENCHMARKS.iter().map(|name| execute(&mut cargo::command(&["benchmark", name]))).chain([scheduler]))
+}
+
+// === steps ===
+
+/// Returns the command for a script of the workspace.
+fn script(path: &str) -> Command {
+    let mut command = Command::new(sources::root().join(path));
+    command.current_dir(sources::root());
+    command
+}
+
+/// Runs a command that must succeed.
+fn execute(command: &mut Command) -> Result<()> {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    let line = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    println!("$ {line}");
+    let status = command.status().with_context(|| format!("cannot start `{line}`"))?;
+    ensure!(status.success(), "`{line}` failed with {status}");
+    Ok(())
+}
+
+/// Joins the errors of steps that do not depend on each other.
+fn all(results: impl IntoIterator<Item = Result<()>>) -> Result<()> {
+    no_violations(results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect())
+}
+
+fn no_violations(violations: Vec<String>) -> Result<()> {
+    ensure!(violations.is_empty(), "{}", violations.join("; "));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stages_are_selected_by_name() {
+        let names = |arguments: &[&str]| {
+            let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+            selected(&arguments).ok().map(|stages| stages.iter().map(|stage| stage.name).collect::<Vec<_>>())
+        };
+        assert_eq!(names(&[]).unwrap().len(), STAGES.len());
+        assert_eq!(names(&["--only", "vm,fuzz"]), Some(vec!["vm", "fuzz"]));
+        assert_eq!(names(&["--only", "other"]), None);
+        assert_eq!(names(&["vm"]), None);
+    }
+
+    #[test]
+    fn failed_step_fails_the_stage_but_later_steps_run() {
+        let error = all(["false", "true", "no-such-program"].map(|name| execute(&mut Command::new(name))));
+        let error = error.unwrap_err().to_string();
+        assert!(
+            error.contains("`false` failed") && error.contains("cannot start `no-such-program`"),
+            "{error}"
+        );
+    }
+}
