@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::{Client, ClientError};
-use controller_core::api_resources::ApiResources;
+use controller_core::framework::api_resources::ApiResources;
 use http::Method;
 use http::header::{ACCEPT, HeaderValue};
 use tokio_util::sync::CancellationToken;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use controller_core::cache::Key;
+use controller_core::framework::cache::Key;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 

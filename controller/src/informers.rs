@@ -7,9 +7,9 @@ use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 use client_core::compact_meta::CompactMeta;
 use client_core::object::RestMapping;
 use client_core::reflector::{CacheChange, CacheObject};
-use controller_core::api_resources::ApiResources;
-use controller_core::manager::{CacheUpdate, InformerStarter};
-use controller_core::metadata::Object;
+use controller_core::framework::api_resources::ApiResources;
+use controller_core::framework::manager::{CacheUpdate, InformerStarter};
+use controller_core::framework::metadata::Object;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -87,7 +87,7 @@ pub(crate) fn start(
 ) -> impl Future<Output = ()> + use<> {
     let pending = CacheSync(Arc::new(watch::Sender::new(0)));
     let mut typed = TypedInformers { workers, informers, pending: &pending, stop, tasks, custom: Vec::new() };
-    let mut informed = workers.manager.start_informers(&mut typed);
+    let mut informed = controller_core::registry::start_informers(&workers.manager, &mut typed);
     let custom = typed.custom;
     informed.retain(|resource| custom.iter().all(|kind| kind.resource != *resource));
     // Counts itself as pending until it has started its informers.

@@ -1,7 +1,7 @@
 //! Controller manager: runs the controllers of `controller-core`.
 //!
-//! The informers fill the cache of one [`ControllerManager`]. Each change adds keys to the work queues of the affected
-//! controllers. Workers send the requests of each [`Attempt`](controller_core::attempt::Attempt) to reconcile a key,
+//! The informers fill the cache of one `ControllerManager`. Each change adds keys to the work queues of the affected
+//! controllers. Workers send the requests of each [`Attempt`](controller_core::framework::attempt::Attempt) to reconcile a key,
 //! as the controller's ServiceAccount.
 
 mod discovery;
@@ -13,12 +13,11 @@ mod workers;
 use std::sync::Arc;
 
 use client::{Client, InformerFactory};
-use controller_core::manager::ControllerManager;
-pub use controller_core::registry::roles;
-pub use controller_core::settings::{
+pub use controller_core::framework::settings::{
     AddressRange, CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions,
     NodeLifecycleOptions,
 };
+pub use controller_core::registry::roles;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -69,7 +68,7 @@ pub async fn run(
 ) -> Result<(), Error> {
     let stop = shutdown.child_token();
     let _stop_on_return = stop.clone().drop_guard();
-    let manager = ControllerManager::new(&config.settings);
+    let manager = controller_core::registry::manager(&config.settings);
     let workers = Arc::new(Workers::new(manager, &config, clients));
     let mut tasks = JoinSet::new();
     // API discovery comes first: without it, objects could be garbage collected by mistake.

@@ -73,8 +73,10 @@ async fn missing_objects_are_created_once() {
             as futures::future::BoxFuture<'static, Result<Response<BoxBody<Bytes, Infallible>>, Infallible>>
     });
     let client = Client::in_process(service, |_| {});
-    let settings =
-        controller_core::settings::ControllerSettings { root_ca: "PEM".into(), ..Default::default() };
+    let settings = controller_core::framework::settings::ControllerSettings {
+        root_ca: "PEM".into(),
+        ..Default::default()
+    };
     let reasons = controller::ReconcileReasons::default();
     let config = controller::Config { settings, reasons: reasons.clone(), ..controller::Config::default() };
     let stop = CancellationToken::new();

@@ -21,7 +21,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("apiserver/core/src/cluster_state/admission_policies.rs", "the index reads storage keys"),
     ("apiserver/core/src/cluster_state/rbac.rs", "the index reads storage keys, and rules name resources"),
     ("apiserver/core/src/request/path.rs", "the paths of namespaced objects contain `namespaces`"),
-    ("controller/core/src/gateway/gateway_api/address.rs", "a type of addresses looks like a kind"),
+    ("controller/core/src/network/gateway/gateway_api/address.rs", "a type of addresses looks like a kind"),
     (
         "cli/kubectl/src/",
         "like kubectl, commands know kinds from discovery, and name those that they support",

@@ -14,14 +14,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::api_resources::ApiResources;
-use crate::cache::Key;
-use crate::controller::{Context, Controller};
-use crate::manager::{ControllerIndex, ControllerManager};
-use crate::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, Step};
-use crate::plan_execution::ReconcileResult;
-use crate::settings::ControllerSettings;
-use crate::write::{ApiWrite, PatchType, RestMapping, WriteTarget};
+use crate::framework::api_resources::ApiResources;
+use crate::framework::cache::Key;
+use crate::framework::controller::{Context, Controller};
+use crate::framework::manager::{ControllerIndex, ControllerManager};
+use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, Step};
+use crate::framework::plan_execution::ReconcileResult;
+use crate::framework::settings::ControllerSettings;
+use crate::framework::write::{ApiWrite, PatchType, RestMapping, WriteTarget};
 
 /// Time at which every test starts.
 const START: i64 = 1_700_000_000;
@@ -57,7 +57,7 @@ impl FakeCluster {
     }
 
     pub fn with(settings: &ControllerSettings, seed: u64, controllers: &[&'static str]) -> Self {
-        let manager = ControllerManager::new(settings);
+        let manager = crate::registry::manager(settings);
         let names: Vec<&str> = manager.controllers().iter().map(|controller| controller.name).collect();
         for name in controllers {
             assert!(names.contains(name), "{name} is not in registry.rs");
@@ -148,7 +148,7 @@ impl FakeCluster {
 
     /// Replaces the controllers with new ones, which only know the stored objects.
     pub fn restart(&mut self) {
-        self.manager = ControllerManager::new(&self.settings);
+        self.manager = crate::registry::manager(&self.settings);
         for ((plural, _), object) in self.objects.clone() {
             self.notify(&plural, &object, true, false);
         }
@@ -429,7 +429,8 @@ impl FakeCluster {
                 self.remove("pods", &key_of(&pod));
             } else if !pod["spec"]["nodeName"].is_string() {
                 let typed: Pod = serde_json::from_value(pod.clone()).unwrap();
-                let target_node = crate::daemon_set::node_eligibility::target_node(&typed).map(str::to_owned);
+                let target_node =
+                    crate::workloads::daemon_set::node_eligibility::target_node(&typed).map(str::to_owned);
                 let default_node = || nodes.first().cloned().unwrap_or_else(|| "node".into());
                 pod["spec"]["nodeName"] = json!(target_node.unwrap_or_else(default_node));
                 self.put("pods", pod);
@@ -527,9 +528,9 @@ fn strategic_merge(target: &mut Value, patch: &Value) {
 
 mod tests {
     use super::*;
-    use crate::cache::{Cache, CacheSnapshot, ReadableKinds};
-    use crate::plan::delete;
-    use crate::replica_set::ReplicaSetController;
+    use crate::framework::cache::{Cache, CacheSnapshot, ReadableKinds};
+    use crate::framework::plan::delete;
+    use crate::workloads::replica_set::ReplicaSetController;
 
     #[test]
     #[should_panic(expected = "replicaset-controller must not delete nodes: add it to its RULES")]

@@ -1,56 +1,72 @@
-//! List of all controllers. To add one, declare its module in `lib.rs` and add its line to [`register`].
+//! List of all controllers. To add one, declare its module in the file of its group and add its line to [`register`].
 
 use api::rbac::ComponentRole;
 
-use crate::controller::Controller;
-use crate::settings::ControllerSettings;
-
-/// Receives the controllers.
-pub trait Registry {
-    /// Adds a controller, which `new` creates from the settings.
-    fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C);
-}
+use crate::framework::controller::{Controller, ControllerList, Registry};
+use crate::framework::manager::{ControllerManager, InformerStarter, ManagerBuilder};
+use crate::framework::settings::ControllerSettings;
+use crate::framework::write::RestMapping;
+use crate::{cluster, network, storage, workloads};
 
 /// Registers all controllers.
 pub fn register(registry: &mut impl Registry) {
-    registry.add(|_| crate::deployment::DeploymentController);
-    registry.add(|_| crate::replica_set::ReplicaSetController);
-    registry.add(|_| crate::replication_controller::ReplicationManager);
-    registry.add(|_| crate::persistent_volume::PersistentVolumeBinder);
-    registry.add(|_| crate::attach_detach::AttachDetachController::default());
-    registry.add(|_| crate::ephemeral_volume::EphemeralVolumeController);
-    registry.add(|_| crate::pvc_protection::PvcProtection);
-    registry.add(|_| crate::pv_protection::PvProtection);
-    registry.add(|_| crate::vac_protection::VacProtection);
-    registry.add(|_| crate::daemon_set::DaemonSetController::default());
-    registry.add(|_| crate::stateful_set::StatefulSetController::default());
-    registry.add(|_| crate::job::JobController::default());
-    registry.add(|_| crate::cron_job::CronJobController::default());
-    registry.add(|_| crate::ttl_after_finished::TtlAfterFinishedController);
-    registry.add(|_| crate::endpoint::EndpointController);
-    registry.add(|_| crate::endpoint_slice::EndpointSliceController);
-    registry.add(crate::load_balancer::LoadBalancerController::new);
-    registry.add(|_| crate::gateway::classes::ClassController);
-    registry.add(|_| crate::gateway::ingress::IngressController::default());
-    registry.add(|_| crate::gateway::gateway_api::GatewayController::default());
-    registry.add(|_| crate::horizontal_pod_autoscaler::HorizontalController::default());
-    registry.add(|_| crate::namespace::NamespaceController);
-    registry.add(|_| crate::crd_finalizer::CrdFinalizer::default());
-    registry.add(|_| crate::garbage_collector::GarbageCollector::default());
-    registry.add(crate::node_lifecycle::NodeLifecycleController::new);
-    registry.add(|_| crate::taint_eviction::TaintEvictionController::default());
-    registry.add(|_| crate::disruption::DisruptionController);
-    registry.add(|_| crate::stale_disruption::StaleDisruptionController);
-    registry.add(crate::pod_gc::PodGarbageCollector::new);
-    registry.add(crate::certificate_signing_request::CertificateController::new);
-    registry.add(|_| crate::pod_certificate_cleaner::PodCertificateCleaner);
-    registry.add(|_| crate::service_account::ServiceAccountController);
-    registry.add(crate::root_ca::RootCaPublisher::new);
-    registry.add(crate::node_ipam::NodeIpamController::new);
-    registry.add(|_| crate::local_storage_class::LocalStorageClassController);
-    registry.add(|_| crate::local_volume::LocalVolumeController);
-    registry.add(|_| crate::volume_snapshot::VolumeSnapshotController);
-    registry.add(|_| crate::resource_quota::ResourceQuotaController);
+    registry.add(|_| workloads::deployment::DeploymentController);
+    registry.add(|_| workloads::replica_set::ReplicaSetController);
+    registry.add(|_| workloads::replication_controller::ReplicationManager);
+    registry.add(|_| storage::persistent_volume::PersistentVolumeBinder);
+    registry.add(|_| storage::attach_detach::AttachDetachController::default());
+    registry.add(|_| storage::ephemeral_volume::EphemeralVolumeController);
+    registry.add(|_| storage::pvc_protection::PvcProtection);
+    registry.add(|_| storage::pv_protection::PvProtection);
+    registry.add(|_| storage::vac_protection::VacProtection);
+    registry.add(|_| workloads::daemon_set::DaemonSetController::default());
+    registry.add(|_| workloads::stateful_set::StatefulSetController::default());
+    registry.add(|_| workloads::job::JobController::default());
+    registry.add(|_| workloads::cron_job::CronJobController::default());
+    registry.add(|_| workloads::ttl_after_finished::TtlAfterFinishedController);
+    registry.add(|_| network::endpoint::EndpointController);
+    registry.add(|_| network::endpoint_slice::EndpointSliceController);
+    registry.add(network::load_balancer::LoadBalancerController::new);
+    registry.add(|_| network::gateway::classes::ClassController);
+    registry.add(|_| network::gateway::ingress::IngressController::default());
+    registry.add(|_| network::gateway::gateway_api::GatewayController::default());
+    registry.add(|_| workloads::horizontal_pod_autoscaler::HorizontalController::default());
+    registry.add(|_| cluster::namespace::NamespaceController);
+    registry.add(|_| cluster::crd_finalizer::CrdFinalizer::default());
+    registry.add(|_| cluster::garbage_collector::GarbageCollector::default());
+    registry.add(cluster::node_lifecycle::NodeLifecycleController::new);
+    registry.add(|_| cluster::taint_eviction::TaintEvictionController::default());
+    registry.add(|_| workloads::disruption::DisruptionController);
+    registry.add(|_| workloads::stale_disruption::StaleDisruptionController);
+    registry.add(cluster::pod_gc::PodGarbageCollector::new);
+    registry.add(cluster::certificate_signing_request::CertificateController::new);
+    registry.add(|_| cluster::pod_certificate_cleaner::PodCertificateCleaner);
+    registry.add(|_| cluster::service_account::ServiceAccountController);
+    registry.add(cluster::root_ca::RootCaPublisher::new);
+    registry.add(network::node_ipam::NodeIpamController::new);
+    registry.add(|_| storage::local_storage_class::LocalStorageClassController);
+    registry.add(|_| storage::local_volume::LocalVolumeController);
+    registry.add(|_| storage::volume_snapshot::VolumeSnapshotController);
+    registry.add(|_| cluster::resource_quota::ResourceQuotaController);
+}
+
+/// Creates all controllers, with an empty cache.
+pub fn manager(settings: &ControllerSettings) -> ControllerManager {
+    let mut builder = ManagerBuilder::new(settings);
+    register(&mut builder);
+    builder.build()
+}
+
+/// Starts an informer for each kind that the controllers watch. Returns the resources of which all objects are watched.
+/// For all others, the caller must watch the metadata.
+pub fn start_informers(manager: &ControllerManager, starter: &mut impl InformerStarter) -> Vec<RestMapping> {
+    struct All;
+    impl ControllerList for All {
+        fn register(registry: &mut impl Registry) {
+            register(registry);
+        }
+    }
+    manager.start_informers::<All>(starter)
 }
 
 /// Returns the RBAC roles of all controllers.
@@ -69,11 +85,10 @@ pub fn roles() -> Vec<ComponentRole> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manager::ControllerManager;
 
     #[test]
     fn names_are_unique_and_roles_allow_to_watch_the_declared_kinds() {
-        let manager = ControllerManager::new(&ControllerSettings::default());
+        let manager = manager(&ControllerSettings::default());
         let controllers = manager.controllers();
         for (index, controller) in controllers.iter().enumerate() {
             let name = controller.name;

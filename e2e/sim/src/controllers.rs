@@ -9,12 +9,12 @@ use bytes::Bytes;
 use client_core::error::ClientError;
 use client_core::object::RestMapping;
 use client_core::reflector::{CacheChange, CacheObject};
-use controller_core::api_resources::ApiResources;
-use controller_core::attempt::{ApiCall, ApiRequest, Attempt};
-use controller_core::cache::Key;
-use controller_core::manager::{CacheUpdate, ControllerIndex, ControllerManager, InformerStarter};
-use controller_core::metadata::Object;
-use controller_core::settings::{CidrSet, ControllerSettings};
+use controller_core::framework::api_resources::ApiResources;
+use controller_core::framework::attempt::{ApiCall, ApiRequest, Attempt};
+use controller_core::framework::cache::Key;
+use controller_core::framework::manager::{CacheUpdate, ControllerIndex, ControllerManager, InformerStarter};
+use controller_core::framework::metadata::Object;
+use controller_core::framework::settings::{CidrSet, ControllerSettings};
 use futures::StreamExt as _;
 use futures::future::select;
 use futures::stream::FuturesUnordered;
@@ -58,7 +58,7 @@ pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc
         root_ca: "a certificate".into(),
         ..ControllerSettings::default()
     };
-    let manager = ControllerManager::new(&settings);
+    let manager = controller_core::registry::manager(&settings);
     let users = manager.controllers().iter().map(|each| User::service_account("kube-system", each.name));
     let context = |user: User| ControllerContext { added: Rc::default(), client: caches.acting_as(user) };
     let manager = Rc::new(SimControllerManager {
@@ -138,7 +138,10 @@ fn start_informers(
     caches: &ApiClient,
     process_id: ProcessId,
 ) {
-    let known = manager.manager.start_informers(&mut TypedInformers { manager, caches, process_id });
+    let known = controller_core::registry::start_informers(
+        &manager.manager,
+        &mut TypedInformers { manager, caches, process_id },
+    );
     for resource in watchable.iter().filter(|resource| !known.contains(resource)) {
         let take: ChangeHandler<_> = |cache, resource, change| cache.apply_metadata(resource, change);
         start_informer(manager, caches, process_id, resource.clone(), Selection::All, true, take);

@@ -1,0 +1,196 @@
+//! CertificateSigningRequest controller: approves the client certificates of nodes, issues the certificates of the
+//! built-in signers, and deletes old requests.
+
+use std::sync::Arc;
+
+use api::component::certificate_request::{BUILT_IN_SIGNERS, CertificateRequest, NODE_CLIENT_SIGNER};
+use api::rbac::Rule;
+use jiff::Timestamp;
+use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
+use serde_json::{Value, json};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::metadata::{after, creation_timestamp, is_terminating, to_api_time};
+use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite, delete, merge_patch_at_revision};
+use crate::framework::settings::{CertificateIssuer, ControllerSettings};
+use crate::framework::watches::Watches;
+
+#[cfg(test)]
+mod tests;
+
+const GROUP: &str = "certificates.k8s.io";
+const HOUR: i64 = 60 * 60;
+/// Lifetime of certificates in seconds, unless a request asks for less.
+const MAX_LIFETIME: i64 = 365 * 24 * HOUR;
+/// Seconds by which the validity starts earlier, to tolerate clock differences.
+const BACKDATE: i64 = 5 * 60;
+/// Lifetime in seconds from which [`BACKDATE`] is part of it.
+const LONG_LIFETIME: i64 = 8 * HOUR;
+/// Seconds after which a request that was issued, denied or has failed is deleted.
+const FINISHED_RETENTION: i64 = HOUR;
+/// Seconds after which a request that nobody has approved or signed is deleted.
+const PENDING_RETENTION: i64 = 24 * HOUR;
+/// Maximum number of seconds until the permissions of a requestor are checked again.
+const MAX_REVIEW_INTERVAL: i64 = 15 * 60;
+
+/// CertificateSigningRequest controller.
+pub struct CertificateController {
+    issuer: Option<Arc<dyn CertificateIssuer>>,
+}
+
+impl Controller for CertificateController {
+    const NAME: &'static str = "certificate-controller";
+    /// The permissions for single signers are among the default roles of the API server.
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: GROUP,
+            resources: &["certificatesigningrequests"],
+            verbs: &["delete", "get", "list", "watch"],
+        },
+        Rule {
+            group: GROUP,
+            resources: &["certificatesigningrequests/approval", "certificatesigningrequests/status"],
+            verbs: &["patch", "update"],
+        },
+        Rule { group: "authorization.k8s.io", resources: &["subjectaccessreviews"], verbs: &["create"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<CertificateSigningRequest>();
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let mut plan = Plan::default();
+        let request = cache.get::<CertificateSigningRequest>(key).map(|it| &**it);
+        let Some(request) = request.filter(|it| !is_terminating(*it)) else { return plan };
+        let has = |kind| condition(request, kind).is_some();
+        if plan.is_due(deletion_time(request), cx.now) {
+            plan.push_sequential(delete::<CertificateSigningRequest>(&request.metadata));
+        } else if certificate(request).is_none() && !has("Denied") && !has("Failed") {
+            match has("Approved") {
+                true => self.sign(request, cx.now, &mut plan),
+                false => approve(request, cx, &mut plan),
+            }
+        }
+        plan
+    }
+}
+
+// === impl CertificateController ===
+
+impl CertificateController {
+    /// Creates the controller.
+    pub fn new(settings: &ControllerSettings) -> Self {
+        Self { issuer: settings.certificate_issuer.clone() }
+    }
+
+    /// Issues the certificate of an approved request for a built-in signer, or marks the request as failed.
+    fn sign(&self, request: &CertificateSigningRequest, now: Timestamp, plan: &mut Plan) {
+        let spec = &request.spec;
+        let is_built_in = BUILT_IN_SIGNERS.contains(&&*spec.signer_name);
+        let Some(issuer) = self.issuer.as_ref().filter(|_| is_built_in) else { return };
+        let lifetime = spec.expiration_seconds.map_or(MAX_LIFETIME, i64::from).min(MAX_LIFETIME);
+        let not_before = after(now, -BACKDATE);
+        let not_after = after(if lifetime < LONG_LIFETIME { now } else { not_before }, lifetime);
+        let issued = checked_contents(request)
+            .and_then(|contents| issuer.issue(&contents, usages(request), not_before..=not_after));
+        let status = match issued {
+            Ok(pem) => json!({"certificate": k8s_openapi::ByteString(pem.into_bytes())}),
+            Err(why) => with_condition(request, "Failed", "SignerValidationFailure", &why, now),
+        };
+        plan.push_sequential(patch_status(request, "status", status));
+    }
+}
+
+/// Approves a request for the client certificate of a node, if the requestor has the permission for it.
+fn approve(request: &CertificateSigningRequest, cx: &Context, plan: &mut Plan) {
+    let spec = &request.spec;
+    let is_for_node = spec.signer_name == NODE_CLIENT_SIGNER;
+    let Some(Ok(contents)) = is_for_node.then(|| checked_contents(request)) else { return };
+    let is_for_requestor = spec.username.as_ref() == Some(&contents.common_name);
+    for subresource in is_for_requestor.then_some("selfnodeclient").into_iter().chain(["nodeclient"]) {
+        let attributes = json!({"verb": "create", "group": GROUP, "version": "*",
+            "resource": "certificatesigningrequests", "subresource": subresource});
+        let review = json!({"user": spec.username, "uid": spec.uid, "groups": spec.groups, "extra": spec.extra,
+            "resourceAttributes": attributes});
+        let read = LiveRead::AccessReview(review.to_string());
+        match cx.live_reads.get(&read) {
+            Some(LiveReadResult::Document(review)) if review["status"]["allowed"] == true => {
+                let message = format!("The requestor may create certificatesigningrequests/{subresource}.");
+                let status = with_condition(request, "Approved", "AutoApproved", &message, cx.now);
+                plan.has_next_stage = true;
+                return plan.push_sequential(patch_status(request, "approval", status));
+            }
+            Some(LiveReadResult::Document(_)) => {}
+            _ => plan.live_reads.push(read),
+        }
+    }
+    // The requestor may still get the permission. Waiting as long as the request is old doubles the interval.
+    let age = cx.now.as_second() - creation_timestamp(request).as_second();
+    plan.requeue_at(after(cx.now, age.clamp(1, MAX_REVIEW_INTERVAL)));
+}
+
+/// Returns the time at which a request is deleted.
+fn deletion_time(request: &CertificateSigningRequest) -> Timestamp {
+    let created = creation_timestamp(request);
+    let since =
+        |kind| Some(condition(request, kind)?.last_update_time.as_ref().map_or(created, |time| time.0));
+    let approved = since("Approved");
+    let issued = approved.filter(|_| certificate(request).is_some());
+    let Some(finished) = [issued, since("Denied"), since("Failed")].into_iter().flatten().min() else {
+        return after(approved.unwrap_or(created), PENDING_RETENTION);
+    };
+    let expiry = certificate(request).and_then(api::component::certificate_request::not_after);
+    after(finished, FINISHED_RETENTION).min(expiry.unwrap_or(Timestamp::MAX))
+}
+
+/// Returns the contents of a request that follows the rules of its built-in signer, or the reason why it does not.
+fn checked_contents(request: &CertificateSigningRequest) -> Result<CertificateRequest, String> {
+    let contents =
+        CertificateRequest::parse_verified(&request.spec.request.0).map_err(|error| error.to_string())?;
+    contents.check(&request.spec.signer_name, usages(request)).map_err(|error| error.to_string())?;
+    Ok(contents)
+}
+
+fn usages(request: &CertificateSigningRequest) -> &[String] {
+    request.spec.usages.as_deref().unwrap_or_default()
+}
+
+fn certificate(request: &CertificateSigningRequest) -> Option<&[u8]> {
+    Some(&*request.status.as_ref()?.certificate.as_ref()?.0).filter(|pem| !pem.is_empty())
+}
+
+fn conditions(request: &CertificateSigningRequest) -> &[CertificateSigningRequestCondition] {
+    request.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
+}
+
+fn condition<'a>(
+    request: &'a CertificateSigningRequest,
+    kind: &str,
+) -> Option<&'a CertificateSigningRequestCondition> {
+    conditions(request).iter().find(|condition| condition.type_ == kind)
+}
+
+/// Returns the patch of the status that adds a condition.
+fn with_condition(
+    request: &CertificateSigningRequest,
+    kind: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> Value {
+    let now = to_api_time(now);
+    let added = json!({"type": kind, "status": "True", "reason": reason, "message": message,
+        "lastUpdateTime": now, "lastTransitionTime": now});
+    json!({"conditions": conditions(request).iter().map(|it| json!(it)).chain([added]).collect::<Value>()})
+}
+
+fn patch_status(
+    request: &CertificateSigningRequest,
+    subresource: &'static str,
+    status: Value,
+) -> PlannedWrite {
+    let body = json!({"status": status});
+    merge_patch_at_revision::<CertificateSigningRequest>(&request.metadata, Some(subresource), body)
+}

@@ -1,0 +1,239 @@
+//! CRD finalizer: deletes the custom objects of a terminating CustomResourceDefinition, then removes its finalizer.
+//!
+//! The API server rejects new objects of such a CRD, so an empty list stays empty.
+
+use std::collections::BTreeMap;
+
+use api::rbac::Rule;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::metadata::after;
+use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite};
+use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
+use crate::framework::write::{
+    ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
+};
+
+/// Finalizer that this controller removes.
+const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+/// Interval of checks for remaining objects.
+const RETRY_SECONDS: i64 = 5;
+
+const GROUP: &str = "apiextensions.k8s.io";
+const PLURAL: &str = "customresourcedefinitions";
+
+/// CRD finalizer.
+#[derive(Default)]
+pub struct CrdFinalizer {
+    /// CRDs that wait for the deletion of their objects. Their complete documents are too large to cache.
+    waiting: ControllerState<BTreeMap<Key, TerminatingDefinition>>,
+}
+
+/// Terminating CRD with this controller's finalizer.
+#[derive(Clone, Debug, PartialEq)]
+struct TerminatingDefinition {
+    key: Key,
+    uid: String,
+    revision: u64,
+    finalizers: Vec<String>,
+}
+
+impl Controller for CrdFinalizer {
+    const NAME: &'static str = "custom-resource-definition-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: GROUP, resources: &[PLURAL], verbs: &["get", "list", "patch", "update", "watch"] },
+        Rule { group: "*", resources: &["*"], verbs: &["delete", "get", "list"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.all_metadata(Self::object_changed);
+    }
+
+    fn reconcile(&self, _: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let definition = self.waiting.lock().get(key).cloned();
+        definition.map_or_else(Plan::default, |definition| reconcile(&definition, cx.live_reads, cx.now))
+    }
+}
+
+impl CrdFinalizer {
+    /// Reconciles a terminating CRD when it has changed, and when one of its objects was deleted.
+    fn object_changed(&self, change: &MetadataChange) -> Vec<Key> {
+        let (resource, object) = (change.resource, change.object);
+        let mut waiting = self.waiting.lock();
+        if resource.group == GROUP && resource.plural == PLURAL {
+            let key = Key::cluster(object.name);
+            let is_waiting = object.is_terminating && object.finalizers.iter().any(|each| each == FINALIZER);
+            if change.kind == ChangeKind::Deleted || !is_waiting {
+                waiting.remove(&key);
+                return Vec::new();
+            }
+            let definition = TerminatingDefinition {
+                key: key.clone(),
+                uid: object.uid.to_string(),
+                revision: object.revision,
+                finalizers: object.finalizers.to_vec(),
+            };
+            waiting.insert(key.clone(), definition);
+            return vec![key];
+        }
+        if change.kind != ChangeKind::Deleted || waiting.is_empty() {
+            return Vec::new();
+        }
+        let defined_by = Key::cluster(format!("{}.{}", resource.plural, resource.group));
+        Some(defined_by).filter(|key| waiting.contains_key(key)).into_iter().collect()
+    }
+}
+
+/// Reconciles a CRD. Reads the complete CRD with a live read, then lists its objects.
+fn reconcile(
+    definition: &TerminatingDefinition,
+    live_read_results: &LiveReadResults,
+    now: Timestamp,
+) -> Plan {
+    let crd_read = LiveRead::GetObject(target(definition));
+    let document = match live_read_results.get(&crd_read) {
+        None => return Plan::with_live_reads(vec![crd_read]),
+        Some(LiveReadResult::Document(document)) => document,
+        Some(LiveReadResult::Failed(error)) => return retry_later(error.clone(), now),
+        Some(_) => return Plan::default(),
+    };
+    // A CRD that was never established has no objects.
+    let Some(served_resource) = served_resource(document) else {
+        return remove_finalizer(definition);
+    };
+    let objects = LiveRead::List(served_resource.clone(), String::new());
+    match live_read_results.get(&objects) {
+        None => Plan::with_live_reads(vec![objects]),
+        Some(LiveReadResult::Listed(remaining)) if remaining.is_empty() => remove_finalizer(definition),
+        Some(LiveReadResult::Listed(remaining)) => {
+            let mut plan = Plan::default();
+            let to_delete = remaining.iter().filter(|meta| meta.deletion_timestamp.is_none());
+            plan.push_parallel(to_delete.map(|meta| delete_object(&served_resource, meta)).collect());
+            plan.requeue_at(after(now, RETRY_SECONDS));
+            plan.reasons.push(format!("{} objects of {served_resource} remain", remaining.len()));
+            plan
+        }
+        Some(LiveReadResult::Failed(error)) => retry_later(error.clone(), now),
+        Some(_) => Plan::default(),
+    }
+}
+
+fn retry_later(reason: String, now: Timestamp) -> Plan {
+    let mut plan = Plan::default();
+    plan.requeue_at(after(now, RETRY_SECONDS));
+    plan.reasons.push(reason);
+    plan
+}
+
+fn target(definition: &TerminatingDefinition) -> ObjectRef {
+    let resource = RestMapping::new(GROUP, "v1", "CustomResourceDefinition", PLURAL, false);
+    ObjectRef { resource, key: definition.key.clone() }
+}
+
+/// Returns the resource for a served version, or `None` if the CRD is not established.
+fn served_resource(definition: &Value) -> Option<RestMapping> {
+    let (spec, status) = (&definition["spec"], &definition["status"]);
+    let established =
+        |condition: &&Value| condition["type"] == "Established" && condition["status"] == "True";
+    status["conditions"].as_array()?.iter().find(established)?;
+    let version = spec["versions"].as_array()?.iter().find(|version| version["served"] == true)?;
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    Some(RestMapping::new(
+        text(&spec["group"])?,
+        text(&version["name"])?,
+        text(&status["acceptedNames"]["kind"])?,
+        text(&status["acceptedNames"]["plural"])?,
+        spec["scope"] == "Namespaced",
+    ))
+}
+
+fn delete_object(resource: &RestMapping, meta: &ObjectMeta) -> PlannedWrite {
+    PlannedWrite::from(ApiWrite::Delete {
+        target: ObjectRef { resource: resource.clone(), key: ObjectKey::of_meta(meta) },
+        precondition: Precondition { uid: meta.uid.clone(), resource_version: None },
+        grace_period_seconds: None,
+        propagation: Some(Propagation::Background),
+    })
+    .ignore_missing_or_existing()
+}
+
+fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
+    let rest: Vec<&String> = definition.finalizers.iter().filter(|each| *each != FINALIZER).collect();
+    let mut plan = Plan::default();
+    plan.push_sequential(
+        PlannedWrite::from(ApiWrite::Patch {
+            target: target(definition),
+            subresource: None,
+            precondition: Precondition {
+                uid: Some(definition.uid.clone()),
+                resource_version: Some(definition.revision.to_string()),
+            },
+            kind: PatchType::Merge,
+            body: json!({"metadata": {"finalizers": rest}}),
+        })
+        .ignore_missing_or_existing(),
+    );
+    plan
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::framework::metadata::to_api_time;
+
+    fn definition() -> TerminatingDefinition {
+        TerminatingDefinition {
+            key: Key::cluster("widgets.example.com"),
+            uid: "u".into(),
+            revision: 7,
+            finalizers: vec![FINALIZER.into(), "other".into()],
+        }
+    }
+
+    /// `left` has the names of the remaining objects; the suffix `!` marks a terminating one.
+    fn check(established: &str, left: &[&str], expected: &[&str]) {
+        let (definition, now) = (definition(), Timestamp::UNIX_EPOCH);
+        let document = json!({
+            "spec": {"group": "example.com", "scope": "Namespaced",
+                "versions": [{"name": "v1beta1", "served": false}, {"name": "v1", "served": true}]},
+            "status": {"acceptedNames": {"plural": "widgets", "kind": "Widget"},
+                "conditions": [{"type": "Established", "status": established}]}});
+        let objects = left.iter().map(|text| ObjectMeta {
+            name: Some(text.trim_end_matches('!').into()),
+            namespace: Some("default".into()),
+            deletion_timestamp: text.ends_with('!').then(|| to_api_time(now)),
+            ..ObjectMeta::default()
+        });
+        let widgets = RestMapping::new("example.com", "v1", "Widget", "widgets", true);
+        let live_read_results = LiveReadResults::from([
+            (LiveRead::GetObject(target(&definition)), LiveReadResult::Document(Box::new(document))),
+            (LiveRead::List(widgets, String::new()), LiveReadResult::Listed(objects.collect())),
+        ]);
+        let plan = reconcile(&definition, &live_read_results, now);
+        let shown: Vec<String> = plan
+            .actions()
+            .map(|action| match &action.write {
+                ApiWrite::Delete { target, .. } => format!("delete {}", target.key.name),
+                ApiWrite::Patch { body, .. } => body["metadata"]["finalizers"].to_string(),
+                other => panic!("unexpected {other:?}"),
+            })
+            .collect();
+        assert_eq!(shown, expected);
+    }
+
+    #[test]
+    fn objects_are_deleted_before_the_finalizer_is_removed() {
+        check("True", &["a", "b!"], &["delete a"]);
+        check("True", &["b!"], &[]);
+        check("True", &[], &[r#"["other"]"#]);
+    }
+
+    #[test]
+    fn crd_that_was_never_established_is_released_immediately() {
+        check("False", &[], &[r#"["other"]"#]);
+    }
+}

@@ -1,0 +1,325 @@
+//! Dependency graph of all objects. To save memory, it only stores details of objects that have owners or a garbage
+//! collection finalizer. For all others it only stores that they exist.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use client_core::uid::Uid;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use serde_json::{Value, json};
+
+use crate::framework::watches::{ChangeKind, MetadataChange, ObjectSummary};
+use crate::framework::write::{ObjectKey, RestMapping};
+
+/// Finalizer of an owner that is deleted in the foreground, after its dependents.
+pub const FOREGROUND: &str = "foregroundDeletion";
+/// Finalizer of an owner whose dependents become orphans.
+pub const ORPHAN: &str = "orphan";
+
+/// Owner reference of a dependent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnerRef {
+    /// Group and version.
+    pub api_version: Arc<str>,
+    /// Kind.
+    pub kind: Arc<str>,
+    /// Name.
+    pub name: Arc<str>,
+    /// Uid.
+    pub uid: Arc<str>,
+    /// Whether it is the dependent's controller.
+    pub controller: bool,
+    /// Whether foreground deletion of the owner waits for the dependent.
+    pub block_owner_deletion: bool,
+}
+
+/// Object with owners or a garbage collection finalizer.
+#[derive(Clone, Debug)]
+pub struct GraphNode {
+    /// Resource.
+    pub resource: RestMapping,
+    /// Namespace and name.
+    pub key: ObjectKey,
+    /// Revision.
+    pub revision: u64,
+    /// Whether it is being deleted.
+    pub is_terminating: bool,
+    /// Finalizers.
+    pub finalizers: Vec<Arc<str>>,
+    /// Owner references.
+    pub owners: Vec<OwnerRef>,
+}
+
+/// Resource and namespace of an object, as indices into `resources` and `namespaces`.
+type ResourceNamespaceId = (u16, u32);
+
+/// Dependency graph.
+#[derive(Default)]
+pub struct DependencyGraph {
+    nodes: BTreeMap<Arc<str>, GraphNode>,
+    /// Objects without details. Most objects are here.
+    plain: BTreeMap<Uid, ResourceNamespaceId>,
+    dependents: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
+    resources: Vec<RestMapping>,
+    /// Index of each namespace.
+    namespaces: BTreeMap<Box<str>, u32>,
+    /// Recently deleted owners. A uid is never reused.
+    deleted_owners: BTreeSet<Arc<str>>,
+    deleted_order: VecDeque<Arc<str>>,
+}
+
+/// Maximum number of deleted owners to store.
+const ABSENT_OWNER_CACHE_SIZE: usize = 500;
+
+// === impl DependencyGraph ===
+
+impl DependencyGraph {
+    /// Returns the details of an object.
+    pub fn node(&self, uid: &str) -> Option<&GraphNode> {
+        self.nodes.get(uid)
+    }
+
+    /// Returns whether an object with this uid, namespace and resource exists without details.
+    pub fn exists(&self, uid: &str, namespace: &str, resource: &RestMapping) -> bool {
+        self.plain.get(&Uid::from(uid)).is_some_and(|(resource_index, location)| {
+            self.namespaces.get(namespace) == Some(location)
+                && self.resources.get(usize::from(*resource_index)) == Some(resource)
+        })
+    }
+
+    /// Returns the dependents of the object `uid`.
+    pub fn dependents<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Arc<str>> {
+        self.dependents.get(uid).into_iter().flatten()
+    }
+
+    /// Returns the objects with an owner that satisfies `is`.
+    pub fn owned_by<'a>(&'a self, is: impl Fn(&OwnerRef) -> bool + 'a) -> impl Iterator<Item = &'a Arc<str>> {
+        self.nodes.iter().filter(move |(_, node)| node.owners.iter().any(&is)).map(|(uid, _)| uid)
+    }
+
+    /// Returns whether the object was deleted recently.
+    pub fn is_deleted(&self, uid: &str) -> bool {
+        self.deleted_owners.contains(uid)
+    }
+
+    /// Applies a change. Returns the uids of the objects to reconcile.
+    pub fn process_event(&mut self, change: &MetadataChange) -> Vec<Arc<str>> {
+        if change.object.uid.is_empty() {
+            return Vec::new();
+        }
+        match change.kind {
+            ChangeKind::Created | ChangeKind::Updated => self.applied(change.resource, change.object),
+            ChangeKind::Deleted => self.deleted(change.object),
+        }
+    }
+
+    fn applied(&mut self, resource: &RestMapping, seen: &ObjectSummary<'_>) -> Vec<Arc<str>> {
+        let (uid_text, uid) = (&*seen.uid, Uid::from(&*seen.uid));
+        let location = (self.resource_index(resource), self.namespace_index(seen.namespace));
+        if let Some(old) = self.nodes.get_mut(uid_text) {
+            if old.revision > seen.revision {
+                return Vec::new();
+            }
+            if old.is_unchanged(seen) {
+                old.revision = seen.revision;
+                return Vec::new();
+            }
+        }
+        // An owner that is deleted in the foreground may have waited for a reference that has changed now.
+        let mut affected = self.terminating_owners(uid_text);
+        let has_gc_finalizer = seen.finalizers.iter().any(|each| each == FOREGROUND || each == ORPHAN);
+        if seen.owners.is_empty() && !has_gc_finalizer {
+            if !self.plain.contains_key(&uid) {
+                self.remove_details(uid_text);
+                self.plain.insert(uid, location);
+            }
+            return affected;
+        }
+        self.plain.remove(&uid);
+        let old = self.nodes.get(uid_text);
+        let uid: Arc<str> = uid_text.into();
+        let owners: Vec<OwnerRef> = seen.owners.iter().map(|owner| self.owner(owner)).collect();
+        let node = GraphNode {
+            resource: resource.clone(),
+            key: ObjectKey::new(seen.namespace, seen.name),
+            revision: seen.revision,
+            is_terminating: seen.is_terminating,
+            finalizers: seen.finalizers.iter().map(|each| Arc::from(each.as_str())).collect(),
+            owners,
+        };
+        let old_owners: Vec<Arc<str>> =
+            old.iter().flat_map(|old| &old.owners).map(|owner| Arc::clone(&owner.uid)).collect();
+        affected.extend(self.affected(&uid, &node));
+        for owner in old_owners.iter().filter(|owner| node.owners.iter().all(|new| new.uid != **owner)) {
+            self.remove_dependent(owner, &uid);
+        }
+        for owner in &node.owners {
+            self.dependents.entry(Arc::clone(&owner.uid)).or_default().insert(Arc::clone(&uid));
+        }
+        self.nodes.insert(uid, node);
+        affected
+    }
+
+    /// Returns the uids to reconcile after an object has changed.
+    fn affected(&self, uid: &Arc<str>, node: &GraphNode) -> Vec<Arc<str>> {
+        let mut affected = Vec::new();
+        if node.is_terminating && (node.has(FOREGROUND) || node.has(ORPHAN)) {
+            affected.push(Arc::clone(uid));
+            let was_waiting =
+                self.nodes.get(uid).is_some_and(|old| old.is_terminating && old.has(FOREGROUND));
+            if node.has(FOREGROUND) && !was_waiting {
+                affected.extend(self.dependents(uid).cloned());
+            }
+        }
+        let is_new_owner = |owner: &OwnerRef| {
+            self.nodes.get(uid).is_none_or(|old| old.owners.iter().all(|each| each.uid != owner.uid))
+        };
+        let in_other_namespace = |location: &str| !location.is_empty() && *location != *node.key.namespace;
+        let cluster_scoped = self.namespaces.get("");
+        let own_namespace = self.namespaces.get(&*node.key.namespace);
+        let needs_check = |owner: &OwnerRef| match self.nodes.get(&owner.uid) {
+            Some(owner) => owner.is_terminating || in_other_namespace(&owner.key.namespace),
+            None => self.plain.get(&Uid::from(&*owner.uid)).is_none_or(|(_, location)| {
+                Some(location) != cluster_scoped && Some(location) != own_namespace
+            }),
+        };
+        if !node.is_terminating && node.owners.iter().any(|owner| is_new_owner(owner) && needs_check(owner)) {
+            affected.push(Arc::clone(uid));
+        }
+        affected
+    }
+
+    fn deleted(&mut self, seen: &ObjectSummary<'_>) -> Vec<Arc<str>> {
+        let uid = &*seen.uid;
+        self.plain.remove(&Uid::from(uid));
+        let owners = self.terminating_owners(uid);
+        self.remove_details(uid);
+        let mut affected: Vec<Arc<str>> = self.dependents(uid).cloned().collect();
+        if !affected.is_empty() {
+            self.record_deleted_owner(uid);
+        }
+        affected.extend(owners);
+        affected
+    }
+
+    /// Returns the owners of an object that are being deleted.
+    fn terminating_owners(&self, uid: &str) -> Vec<Arc<str>> {
+        let owners = self.nodes.get(uid).into_iter().flat_map(|node| &node.owners).map(|owner| &owner.uid);
+        owners.filter(|uid| self.nodes.get(*uid).is_some_and(|owner| owner.is_terminating)).cloned().collect()
+    }
+
+    fn record_deleted_owner(&mut self, uid: &str) {
+        let uid: Arc<str> = uid.into();
+        if self.deleted_owners.insert(Arc::clone(&uid)) {
+            self.deleted_order.push_back(uid);
+        }
+        if self.deleted_order.len() > ABSENT_OWNER_CACHE_SIZE
+            && let Some(oldest) = self.deleted_order.pop_front()
+        {
+            self.deleted_owners.remove(&oldest);
+        }
+    }
+
+    fn remove_details(&mut self, uid: &str) {
+        if let Some((uid, node)) = self.nodes.remove_entry(uid) {
+            for owner in &node.owners {
+                self.remove_dependent(&owner.uid, &uid);
+            }
+        }
+    }
+
+    fn remove_dependent(&mut self, owner: &str, dependent: &Arc<str>) {
+        if let Some(dependents) = self.dependents.get_mut(owner) {
+            dependents.remove(dependent);
+            if dependents.is_empty() {
+                self.dependents.remove(owner);
+            }
+        }
+    }
+
+    /// Converts an owner reference. Shares the strings with other dependents of the same owner.
+    fn owner(&self, reference: &OwnerReference) -> OwnerRef {
+        let sibling = self
+            .dependents
+            .get_key_value(reference.uid.as_str())
+            .and_then(|(_, dependents)| self.nodes.get(dependents.first()?))
+            .and_then(|node| node.owners.iter().find(|owner| *owner.uid == *reference.uid));
+        let share = |known: Option<&Arc<str>>, text: &str| match known {
+            Some(known) if **known == *text => Arc::clone(known),
+            _ => Arc::from(text),
+        };
+        OwnerRef {
+            api_version: share(sibling.map(|owner| &owner.api_version), &reference.api_version),
+            kind: share(sibling.map(|owner| &owner.kind), &reference.kind),
+            name: share(sibling.map(|owner| &owner.name), &reference.name),
+            uid: share(sibling.map(|owner| &owner.uid), &reference.uid),
+            controller: reference.controller == Some(true),
+            block_owner_deletion: reference.block_owner_deletion == Some(true),
+        }
+    }
+
+    fn resource_index(&mut self, resource: &RestMapping) -> u16 {
+        let position = self.resources.iter().position(|known| known == resource).unwrap_or_else(|| {
+            self.resources.push(resource.clone());
+            self.resources.len() - 1
+        });
+        u16::try_from(position).unwrap_or(u16::MAX)
+    }
+
+    fn namespace_index(&mut self, namespace: &str) -> u32 {
+        if let Some(known) = self.namespaces.get(namespace) {
+            return *known;
+        }
+        let next = u32::try_from(self.namespaces.len()).unwrap_or(u32::MAX);
+        self.namespaces.insert(namespace.into(), next);
+        next
+    }
+}
+
+// === impl GraphNode ===
+
+impl GraphNode {
+    /// Returns whether only the revision has changed.
+    fn is_unchanged(&self, seen: &ObjectSummary<'_>) -> bool {
+        self.is_terminating == seen.is_terminating
+            && self.finalizers.iter().map(|each| &**each).eq(seen.finalizers.iter().map(String::as_str))
+            && self.owners.len() == seen.owners.len()
+            && self.owners.iter().zip(seen.owners).all(|(old, new)| {
+                *old.uid == *new.uid
+                    && *old.name == *new.name
+                    && *old.kind == *new.kind
+                    && *old.api_version == *new.api_version
+                    && old.controller == (new.controller == Some(true))
+                    && old.block_owner_deletion == (new.block_owner_deletion == Some(true))
+            })
+    }
+
+    /// Returns whether the object has this finalizer.
+    pub fn has(&self, finalizer: &str) -> bool {
+        self.finalizers.iter().any(|each| **each == *finalizer)
+    }
+}
+
+// === impl OwnerRef ===
+
+impl OwnerRef {
+    /// Returns the owner reference as JSON.
+    pub fn document(&self) -> Value {
+        let mut document = json!({
+            "apiVersion": &*self.api_version,
+            "kind": &*self.kind,
+            "name": &*self.name,
+            "uid": &*self.uid,
+        });
+        if let Value::Object(map) = &mut document {
+            for (field, set) in
+                [("controller", self.controller), ("blockOwnerDeletion", self.block_owner_deletion)]
+            {
+                if set {
+                    map.insert(field.into(), true.into());
+                }
+            }
+        }
+        document
+    }
+}

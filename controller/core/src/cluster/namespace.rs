@@ -1,0 +1,330 @@
+//! Namespace controller: deletes the contents of a terminating namespace, then removes its finalizer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::rbac::Rule;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
+
+use crate::framework::api_resources::ApiResources;
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::{diff_field, to_json};
+use crate::framework::metadata::{after, is_terminating, name, to_api_time};
+use crate::framework::plan::{
+    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, merge_patch_at_revision, target_of,
+};
+use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
+use crate::framework::write::{ApiWrite, ObjectKey, ObjectRef, Precondition, Propagation, RestMapping};
+
+/// Finalizer that this controller removes.
+const FINALIZER: &str = "kubernetes";
+/// Interval of checks for remaining objects.
+const RETRY_SECONDS: i64 = 5;
+
+/// Namespace controller.
+pub struct NamespaceController;
+
+/// Remaining objects of one resource.
+struct RemainingObjects<'a> {
+    resource: &'a RestMapping,
+    objects: &'a [ObjectMeta],
+}
+
+impl Controller for NamespaceController {
+    const NAME: &'static str = "namespace-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["namespaces"], verbs: &["delete", "get", "list", "watch"] },
+        Rule {
+            group: "",
+            resources: &["namespaces/finalize", "namespaces/status"],
+            verbs: &["patch", "update"],
+        },
+        Rule {
+            group: "*",
+            resources: &["*"],
+            verbs: &["delete", "deletecollection", "get", "list", "watch"],
+        },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Namespace>()
+            .when(|change| change.new.is_some_and(|namespace| is_terminating(&**namespace)));
+        w.all_metadata(Self::object_changed);
+        w.api_resources(Self::resources_changed);
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let namespace = cache.get::<Namespace>(key);
+        namespace.map_or_else(Plan::default, |each| reconcile(each, cache.resources(), cx.live_reads, cx.now))
+    }
+}
+
+impl NamespaceController {
+    /// Checks a terminating namespace again when an object in it was deleted.
+    fn object_changed(&self, change: &MetadataChange) -> Vec<Key> {
+        if change.kind != ChangeKind::Deleted || change.object.namespace.is_empty() {
+            return Vec::new();
+        }
+        let key = Key::cluster(change.object.namespace);
+        let namespace = change.cache.get::<Namespace>(&key);
+        namespace.filter(|namespace| is_terminating(&***namespace)).map(|_| key).into_iter().collect()
+    }
+
+    /// Checks all terminating namespaces again when API discovery succeeds after a failure.
+    fn resources_changed(&self, cache: &Cache, previous: &ApiResources) -> Vec<Key> {
+        if previous.failure.is_none() {
+            return Vec::new();
+        }
+        let terminating = cache.all::<Namespace>().filter(|namespace| is_terminating(&***namespace));
+        terminating.map(|namespace| Key::of_meta(&namespace.metadata)).collect()
+    }
+}
+
+/// Reconciles a namespace. Lists its contents with live reads first.
+fn reconcile(
+    namespace: &Namespace,
+    discovery: &ApiResources,
+    live_read_results: &LiveReadResults,
+    now: Timestamp,
+) -> Plan {
+    let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_deref()).unwrap_or_default();
+    if !is_terminating(namespace) || !finalizers.iter().any(|each| each == FINALIZER) {
+        return Plan::default();
+    }
+    let live_read = |resource: &RestMapping| LiveRead::List(resource.clone(), name(namespace).to_owned());
+    let missing: Vec<LiveRead> = discovery
+        .namespaced()
+        .map(live_read)
+        .filter(|live_read| !live_read_results.contains_key(live_read))
+        .collect();
+    if !missing.is_empty() {
+        return Plan::with_live_reads(missing);
+    }
+    let mut failures: Vec<String> = Vec::new();
+    let mut remaining = Vec::new();
+    for resource in discovery.namespaced() {
+        match live_read_results.get(&live_read(resource)) {
+            Some(LiveReadResult::Listed(objects)) if !objects.is_empty() => {
+                remaining.push(RemainingObjects { resource, objects })
+            }
+            Some(LiveReadResult::Failed(error)) => failures.push(format!("{resource}: {error}")),
+            _ => {}
+        }
+    }
+    let mut plan = Plan::default();
+    if remaining.is_empty() && failures.is_empty() && discovery.failure.is_none() {
+        plan.push_sequential(finalize(namespace, finalizers));
+        plan.reasons.push(format!("namespace {} is empty", name(namespace)));
+        return plan;
+    }
+    // Delete pods first: they may need other objects while they stop.
+    let pods_left = remaining.iter().any(|remaining| remaining.resource.is::<Pod>());
+    let to_delete = remaining.iter().filter(|remaining| !pods_left || remaining.resource.is::<Pod>());
+    plan.push_parallel(to_delete.flat_map(delete_objects).collect());
+    let conditions = conditions(namespace, discovery, &failures, &remaining, now);
+    plan.reasons.extend(
+        conditions.iter().filter(|each| each.status == "True").filter_map(|each| each.message.clone()),
+    );
+    let mut status = namespace.status.clone().unwrap_or_default();
+    status.conditions = Some(conditions);
+    if let Some(body) = diff_field("status", &namespace.status, &Some(status)) {
+        plan.push_finally(merge_patch_at_revision::<Namespace>(&namespace.metadata, Some("status"), body));
+    }
+    plan.requeue_at(after(now, RETRY_SECONDS));
+    plan
+}
+
+fn delete_objects<'a>(remaining: &'a RemainingObjects<'a>) -> impl Iterator<Item = PlannedWrite> + 'a {
+    remaining.objects.iter().filter(|meta| meta.deletion_timestamp.is_none()).map(|meta| {
+        PlannedWrite::from(ApiWrite::Delete {
+            target: ObjectRef { resource: remaining.resource.clone(), key: ObjectKey::of_meta(meta) },
+            precondition: Precondition { uid: meta.uid.clone(), resource_version: None },
+            grace_period_seconds: None,
+            propagation: Some(Propagation::Background),
+        })
+        .ignore_missing_or_existing()
+    })
+}
+
+fn finalize(namespace: &Namespace, finalizers: &[String]) -> PlannedWrite {
+    let rest: Vec<&String> = finalizers.iter().filter(|each| *each != FINALIZER).collect();
+    let object = json!({
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {
+            "name": name(namespace),
+            "uid": namespace.metadata.uid,
+            "resourceVersion": namespace.metadata.resource_version,
+        },
+        "spec": {"finalizers": to_json(&rest)},
+    });
+    let target = target_of::<Namespace>(&namespace.metadata);
+    PlannedWrite::from(ApiWrite::ReplaceSubresource { target, subresource: "finalize", object })
+        .ignore_missing_or_existing()
+}
+
+fn conditions(
+    namespace: &Namespace,
+    discovery: &ApiResources,
+    failures: &[String],
+    remaining: &[RemainingObjects],
+    now: Timestamp,
+) -> Vec<NamespaceCondition> {
+    let discovery_failure = match &discovery.failure {
+        Some(failure) => (true, "DiscoveryFailed", format!("Discovery failed for some groups, {failure}")),
+        None => (false, "ResourcesDiscovered", "All resources successfully discovered".into()),
+    };
+    let parsing_failure = (false, "ParsedGroupVersions", "All legacy kube types successfully parsed".into());
+    let content_failure = if failures.is_empty() {
+        (false, "ContentDeleted", "All content successfully deleted, may be waiting on finalization".into())
+    } else {
+        let message = format!(
+            "Failed to delete all resource types, {} remaining: {}",
+            failures.len(),
+            failures.join(", ")
+        );
+        (true, "ContentDeletionFailed", message)
+    };
+    let content_remaining = if remaining.is_empty() {
+        (false, "ContentRemoved", "All content successfully removed".into())
+    } else {
+        let each = remaining.iter().map(|remaining| {
+            format!(
+                "{} has {} resource instances",
+                qualified_name(remaining.resource),
+                remaining.objects.len()
+            )
+        });
+        let list = each.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ");
+        (true, "SomeResourcesRemain", format!("Some resources are remaining: {list}"))
+    };
+    let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
+    for finalizer in remaining
+        .iter()
+        .flat_map(|remaining| remaining.objects)
+        .flat_map(|meta| meta.finalizers.iter().flatten())
+    {
+        *finalizers.entry(finalizer.as_str()).or_default() += 1;
+    }
+    let finalizers_remaining = if finalizers.is_empty() {
+        (false, "ContentHasNoFinalizers", "All content-preserving finalizers finished".into())
+    } else {
+        let each =
+            finalizers.iter().map(|(finalizer, count)| format!("{finalizer} in {count} resource instances"));
+        let list = each.collect::<Vec<_>>().join(", ");
+        let message = format!("Some content in the namespace has finalizers remaining: {list}");
+        (true, "SomeFinalizersRemain", message)
+    };
+    let current =
+        namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let computed = [
+        ("NamespaceDeletionDiscoveryFailure", discovery_failure),
+        ("NamespaceDeletionGroupVersionParsingFailure", parsing_failure),
+        ("NamespaceDeletionContentFailure", content_failure),
+        ("NamespaceContentRemaining", content_remaining),
+        ("NamespaceFinalizersRemaining", finalizers_remaining),
+    ];
+    let mut next: Vec<NamespaceCondition> =
+        current.iter().filter(|each| computed.iter().all(|(kind, _)| *kind != each.type_)).cloned().collect();
+    for (kind, (is_true, reason, message)) in computed {
+        let status = if is_true { "True" } else { "False" };
+        let previous = current.iter().find(|each| each.type_ == kind && each.status == status);
+        next.push(NamespaceCondition {
+            type_: kind.into(),
+            status: status.into(),
+            reason: Some(reason.into()),
+            message: Some(message),
+            last_transition_time: previous
+                .and_then(|previous| previous.last_transition_time.clone())
+                .or_else(|| Some(to_api_time(now))),
+        });
+    }
+    next
+}
+
+fn qualified_name(resource: &RestMapping) -> String {
+    format!("{}.{}", resource.plural, resource.group)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn terminating() -> Namespace {
+        let mut namespace = Namespace::default();
+        namespace.metadata.name = Some("gone".into());
+        namespace.metadata.uid = Some("u".into());
+        namespace.metadata.deletion_timestamp = Some(to_api_time(Timestamp::UNIX_EPOCH));
+        namespace.spec.get_or_insert_default().finalizers = Some(vec!["kubernetes".into(), "other".into()]);
+        namespace
+    }
+
+    /// `content`: objects by resource, as `name` or `name!finalizer`.
+    fn check(content: &[(&str, &[&str])], expected: &[&str]) {
+        let namespace = terminating();
+        let resources = content.iter().map(|(plural, _)| RestMapping::new("", "v1", *plural, *plural, true));
+        let discovery = ApiResources { deletable: resources.collect(), ..ApiResources::default() };
+        let now = Timestamp::UNIX_EPOCH;
+        let listing = reconcile(&namespace, &discovery, &LiveReadResults::new(), now);
+        assert_eq!(listing.live_reads.len(), content.len());
+        let mut live_read_results = LiveReadResults::new();
+        for (resource, (_, objects)) in discovery.deletable.iter().zip(content) {
+            let objects = objects.iter().map(|text| {
+                let (object, finalizer) =
+                    text.split_once('!').map_or((*text, None), |(object, rest)| (object, Some(rest)));
+                ObjectMeta {
+                    name: Some(object.into()),
+                    finalizers: finalizer.map(|finalizer| vec![finalizer.to_owned()]),
+                    deletion_timestamp: finalizer.map(|_| to_api_time(now)),
+                    ..ObjectMeta::default()
+                }
+            });
+            live_read_results.insert(
+                LiveRead::List(resource.clone(), "gone".into()),
+                LiveReadResult::Listed(objects.collect()),
+            );
+        }
+        let plan = reconcile(&namespace, &discovery, &live_read_results, now);
+        let shown: Vec<String> = plan
+            .actions()
+            .map(|action| match &action.write {
+                ApiWrite::Delete { target, .. } => format!("delete {}", target.key.name),
+                ApiWrite::ReplaceSubresource { object, .. } => {
+                    format!("finalize {}", object["spec"]["finalizers"])
+                }
+                ApiWrite::Patch { body, .. } => {
+                    let conditions = body["status"]["conditions"].as_array().unwrap();
+                    let bad = conditions.iter().filter(|each| each["status"] == "True");
+                    format!(
+                        "status {}",
+                        bad.map(|each| each["message"].as_str().unwrap()).collect::<Vec<_>>().join("; ")
+                    )
+                }
+                other => format!("{other:?}"),
+            })
+            .collect();
+        assert_eq!(shown, expected);
+    }
+
+    #[test]
+    fn pods_are_deleted_first_and_the_finalizer_last() {
+        check(
+            &[("configmaps", &["a"]), ("pods", &["p"])],
+            &[
+                "delete p",
+                "status Some resources are remaining: configmaps. has 1 resource instances, pods. has 1 resource instances",
+            ],
+        );
+        check(
+            &[("configmaps", &["a", "b!keep"]), ("pods", &[])],
+            &[
+                "delete a",
+                "status Some resources are remaining: configmaps. has 2 resource instances; Some content in the namespace has finalizers remaining: keep in 1 resource instances",
+            ],
+        );
+        check(&[("configmaps", &[]), ("pods", &[])], &["finalize [\"other\"]"]);
+    }
+}

@@ -1,0 +1,191 @@
+//! Node lifecycle controller: marks nodes without heartbeats as `Unknown`, taints unhealthy nodes, and marks their pods
+//! as not ready.
+
+mod node_health;
+mod taints;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use api::rbac::{READ, Rule};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
+use serde_json::json;
+
+use self::node_health::NodeHealthTracker;
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::merge_patch::to_json;
+use crate::framework::metadata::{creation_timestamp, name, namespace, to_api_time};
+use crate::framework::node::{condition, lifecycle_state};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, patch_with_uid};
+use crate::framework::pod::{is_ready, node_name};
+use crate::framework::settings::ControllerSettings;
+use crate::framework::watches::{Change, Watches};
+use crate::framework::write::PatchType;
+
+/// Conditions that become `Unknown` when the kubelet stops sending heartbeats.
+const KUBELET_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
+
+/// Namespace of the Leases that the kubelets renew.
+const NODE_LEASES: &str = "kube-node-lease";
+
+/// Node lifecycle controller.
+pub struct NodeLifecycleController {
+    health: ControllerState<NodeHealthTracker>,
+}
+
+/// Input of [`reconcile`].
+struct NodeLifecycleInput<'a> {
+    node: &'a Node,
+    /// Pods on the node.
+    pods: Vec<Arc<Pod>>,
+}
+
+impl Controller for NodeLifecycleController {
+    const NAME: &'static str = "node-controller";
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: "",
+            resources: &["nodes"],
+            verbs: &["delete", "get", "list", "patch", "update", "watch"],
+        },
+        Rule { group: "", resources: &["nodes/status"], verbs: &["patch", "update"] },
+        Rule { group: "", resources: &["pods"], verbs: &["delete", "get", "list", "watch"] },
+        Rule { group: "", resources: &["pods/status"], verbs: &["patch", "update"] },
+        Rule { group: "coordination.k8s.io", resources: &["leases"], verbs: READ },
+        Rule { group: "apps", resources: &["daemonsets"], verbs: READ },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Node>()
+            .when(|change| !change.is_deleted() && change.differs(|node| lifecycle_state(node)))
+            .maps::<Node>(Self::node_changed)
+            .maps::<Lease>(Self::lease_changed)
+            .when(|change| namespace(&**change.object) == NODE_LEASES)
+            .maps::<Pod>(|_, change| unready_node_of(change).into_iter().collect())
+            .when(|change| change.has_become(is_ready));
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let Some(node) = cache.get::<Node>(key) else { return Plan::default() };
+        let input = NodeLifecycleInput { node, pods: cache.on_node(&key.name).cloned().collect() };
+        reconcile(&input, &mut self.health.lock(), cx.now)
+    }
+}
+
+impl NodeLifecycleController {
+    /// Creates the controller.
+    pub fn new(settings: &ControllerSettings) -> Self {
+        Self { health: ControllerState::new(NodeHealthTracker::new(settings.node_lifecycle.clone())) }
+    }
+
+    /// Records a heartbeat in the node's status. Reconciles all nodes when the last ready one has become unready.
+    fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
+        let mut health = self.health.lock();
+        match change.new {
+            Some(node) if health.observe_node(node, change.now) => {
+                change.cache.all::<Node>().map(|node| Key::of_meta(&node.metadata)).collect()
+            }
+            Some(_) => Vec::new(),
+            None => {
+                health.forget(name(&**change.object));
+                Vec::new()
+            }
+        }
+    }
+
+    /// Records a heartbeat. It requires no reconcile.
+    fn lease_changed(&self, change: &Change<Lease>) -> Vec<Key> {
+        if let Some(lease) = change.new {
+            self.health.lock().observe_lease(lease, change.now);
+        }
+        Vec::new()
+    }
+}
+
+/// Returns the node of a pod that reports to be ready although the node is not.
+fn unready_node_of(change: &Change<Pod>) -> Option<Key> {
+    let key = Key::cluster(node_name(change.new?)?);
+    let node = change.cache.get::<Node>(&key)?;
+    condition(node, "Ready").filter(|ready| ready.status != "True").map(|_| key)
+}
+
+/// Reconciles a node: its conditions, its taints, and the readiness of its pods.
+fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: Timestamp) -> Plan {
+    let node = input.node;
+    let mut plan = Plan::default();
+    let deadline = tracker.deadline(node);
+    let is_unresponsive = now >= deadline;
+    if is_unresponsive {
+        plan.reasons.push(format!("node {} has sent no heartbeat within the grace period", name(node)));
+    } else {
+        plan.requeue_at(deadline);
+    }
+    let reported = condition(node, "Ready").map_or("Unknown", |ready| ready.status.as_str());
+    let never_reported = condition(node, "Ready").is_none() && !is_unresponsive;
+    let ready = if is_unresponsive { "Unknown" } else { reported };
+    if tracker.update_readiness(node, ready == "True") {
+        let message = format!("Node {} status is now: NodeNotReady", name(node));
+        plan.events.push(EventInfo::normal(&InvolvedObject::of(node), "NodeNotReady", message));
+    }
+    // Taints first, because their patch requires the unchanged resourceVersion.
+    taints::sync(
+        node,
+        taints::desired_taints(node, ready, never_reported, is_unresponsive),
+        tracker,
+        now,
+        &mut plan,
+    );
+    if is_unresponsive {
+        plan.push_parallel(set_conditions_unknown(node, now).into_iter().collect());
+    }
+    if ready != "True" && !never_reported {
+        plan.push_parallel(
+            input.pods.iter().filter(|pod| is_ready(pod)).map(|pod| set_pod_not_ready(pod, now)).collect(),
+        );
+    }
+    plan
+}
+
+/// Returns the patch that sets the conditions of an unresponsive node to `Unknown`.
+fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
+    let changed: Vec<NodeCondition> = KUBELET_CONDITIONS
+        .into_iter()
+        .filter_map(|kind| match condition(node, kind) {
+            Some(current) if current.status == "Unknown" => None,
+            Some(current) => Some(NodeCondition {
+                status: "Unknown".into(),
+                reason: Some("NodeStatusUnknown".into()),
+                message: Some("Kubelet stopped posting node status.".into()),
+                last_transition_time: Some(to_api_time(now)),
+                ..current.clone()
+            }),
+            None => Some(NodeCondition {
+                type_: kind.into(),
+                status: "Unknown".into(),
+                reason: Some("NodeStatusNeverUpdated".into()),
+                message: Some("Kubelet never posted node status.".into()),
+                last_heartbeat_time: Some(to_api_time(creation_timestamp(node))),
+                last_transition_time: Some(to_api_time(now)),
+            }),
+        })
+        .collect();
+    if changed.is_empty() {
+        return None;
+    }
+    let body = json!({"status": {"conditions": to_json(&changed)}});
+    Some(patch_with_uid::<Node>(&node.metadata, Some("status"), PatchType::Strategic, body))
+}
+
+fn set_pod_not_ready(pod: &Pod, now: Timestamp) -> PlannedWrite {
+    let change =
+        json!({"type": "Ready", "status": "False", "lastTransitionTime": to_json(&to_api_time(now))});
+    let body = json!({"status": {"conditions": [change]}});
+    let event = EventInfo::warning(&InvolvedObject::of(pod), "NodeNotReady", "Node is not ready");
+    patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
+        .on_success(event)
+        .ignore_missing_or_existing()
+}

@@ -1,0 +1,115 @@
+//! Taints of a node, derived from its conditions.
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Taint};
+use serde_json::json;
+
+use super::node_health::{EvictionPermit, NodeHealthTracker};
+use crate::framework::merge_patch::to_json;
+use crate::framework::metadata::to_api_time;
+use crate::framework::node::{condition, taints};
+use crate::framework::plan::{Plan, merge_patch_at_revision};
+
+const NOT_READY: &str = "node.kubernetes.io/not-ready";
+const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
+const PRESSURES: [(&str, &str); 4] = [
+    ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
+    ("DiskPressure", "node.kubernetes.io/disk-pressure"),
+    ("PIDPressure", "node.kubernetes.io/pid-pressure"),
+    ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
+];
+
+/// Desired taints of a node, of those that this controller manages.
+pub struct DesiredTaints {
+    no_schedule: Vec<&'static str>,
+    no_execute: Option<&'static str>,
+}
+
+/// Returns the desired taints. A node that has never reported its status keeps the not-ready taints from its
+/// registration.
+pub fn desired_taints(
+    node: &Node,
+    ready: &str,
+    never_reported: bool,
+    is_unresponsive: bool,
+) -> DesiredTaints {
+    let not_ready_taint = match ready {
+        "True" => None,
+        _ if never_reported => Some(NOT_READY),
+        "False" => Some(NOT_READY),
+        _ => Some(UNREACHABLE),
+    };
+    let mut no_schedule: Vec<&'static str> = not_ready_taint.into_iter().collect();
+    for (kind, key) in PRESSURES {
+        let is_current = !is_unresponsive || kind == "NetworkUnavailable";
+        if is_current && condition(node, kind).is_some_and(|condition| condition.status == "True") {
+            no_schedule.push(key);
+        }
+    }
+    if node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
+        no_schedule.push(UNSCHEDULABLE);
+    }
+    DesiredTaints { no_schedule, no_execute: not_ready_taint.filter(|_| !never_reported) }
+}
+
+/// Updates the node's taints. NoExecute taints are limited by the eviction rate.
+pub fn sync(
+    node: &Node,
+    desired: DesiredTaints,
+    tracker: &mut NodeHealthTracker,
+    now: Timestamp,
+    plan: &mut Plan,
+) {
+    let current = taints(node);
+    let has =
+        |key: &str, effect: &str| current.iter().any(|taint| taint.key == key && taint.effect == effect);
+    let mut no_execute = desired.no_execute;
+    if let Some(key) = no_execute {
+        let evicting = has(NOT_READY, "NoExecute") || has(UNREACHABLE, "NoExecute");
+        if !evicting || tracker.is_full_disruption() {
+            no_execute = match tracker.may_evict(node, now) {
+                EvictionPermit::Granted => Some(key),
+                EvictionPermit::NotBefore(at) => {
+                    plan.requeue_at(at);
+                    None
+                }
+                EvictionPermit::Refused => {
+                    plan.requeue_at(tracker.retry_at(now));
+                    None
+                }
+            };
+        }
+    }
+    let should_keep = |taint: &&Taint| match taint.effect.as_str() {
+        "NoExecute" if taint.key == NOT_READY || taint.key == UNREACHABLE => {
+            no_execute == Some(taint.key.as_str())
+        }
+        "NoSchedule" if is_managed(&taint.key) => desired.no_schedule.contains(&taint.key.as_str()),
+        _ => true,
+    };
+    let mut next: Vec<Taint> = current.iter().filter(should_keep).cloned().collect();
+    let missing = desired.no_schedule.iter().map(|key| (*key, "NoSchedule"));
+    for (key, effect) in missing.chain(no_execute.map(|key| (key, "NoExecute"))) {
+        if !has(key, effect) {
+            next.push(Taint {
+                key: key.into(),
+                effect: effect.into(),
+                value: None,
+                time_added: Some(to_api_time(now)),
+            });
+        }
+    }
+    if next != current {
+        plan.push_sequential(merge_patch_at_revision::<Node>(
+            &node.metadata,
+            None,
+            json!({"spec": {"taints": to_json(&next)}}),
+        ));
+    }
+}
+
+fn is_managed(key: &str) -> bool {
+    [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&key)
+        || PRESSURES.iter().any(|(_, managed)| *managed == key)
+}

@@ -1,0 +1,222 @@
+//! Pod garbage collector: deletes pods of missing nodes and of nodes that are out of service, terminating pods that
+//! were never scheduled, and the oldest finished pods above a threshold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::rbac::{READ, Rule};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use serde_json::json;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::merge_patch::to_json;
+use crate::framework::metadata::{after, creation_timestamp, is_terminating, name, to_api_time};
+use crate::framework::node::{is_node_ready, lifecycle_state, taints};
+use crate::framework::plan::{
+    LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_with, patch_with_uid, target_of,
+};
+use crate::framework::pod::{is_terminal, node_name};
+use crate::framework::settings::ControllerSettings;
+use crate::framework::watches::{Change, Watches};
+use crate::framework::write::PatchType;
+
+/// How long a node must be missing before its pods are deleted.
+const ORPHAN_QUARANTINE_SECONDS: i64 = 40;
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+/// Pod garbage collector.
+///
+/// A key is a node whose pods are checked, a terminating pod that was never scheduled, or empty: then finished pods are
+/// counted.
+pub struct PodGarbageCollector {
+    /// Maximum number of finished pods.
+    threshold: usize,
+    /// Finished pods by creation time.
+    finished: ControllerState<BTreeSet<(Timestamp, Key)>>,
+    /// Missing nodes with pods, and since when they are missing.
+    missing_nodes: ControllerState<MissingNodes>,
+}
+
+/// Time since when each node is missing.
+type MissingNodes = BTreeMap<String, Timestamp>;
+
+impl Controller for PodGarbageCollector {
+    const NAME: &'static str = "pod-garbage-collector";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["pods"], verbs: &["delete", "list", "get", "watch"] },
+        Rule { group: "", resources: &["nodes"], verbs: READ },
+        Rule { group: "", resources: &["pods/status"], verbs: &["patch"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.maps::<Node>(Self::node_changed).maps::<Pod>(Self::pod_changed);
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        if !key.namespace.is_empty() {
+            return cache.get::<Pod>(key).map_or_else(Plan::default, |pod| delete_unscheduled(pod));
+        }
+        if key.name.is_empty() {
+            let finished = self.finished.lock();
+            let surplus = finished.len().saturating_sub(self.threshold);
+            return delete_finished(finished.iter().take(surplus).filter_map(|(_, key)| cache.get(key)));
+        }
+        let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
+        let node = cache.get::<Node>(key).map(|node| &**node);
+        plan_node(&key.name, node, &pods, &mut self.missing_nodes.lock(), cx.live_reads, cx.now)
+    }
+}
+
+impl PodGarbageCollector {
+    /// Creates the controller.
+    pub fn new(settings: &ControllerSettings) -> Self {
+        Self {
+            threshold: settings.terminated_pod_gc_threshold,
+            finished: ControllerState::default(),
+            missing_nodes: ControllerState::default(),
+        }
+    }
+
+    /// Checks the pods of a node that was deleted or is not ready.
+    fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
+        if let Some(node) = change.new {
+            self.missing_nodes.lock().remove(name(&**node));
+            if is_node_ready(node) || !change.differs(|node| lifecycle_state(node)) {
+                return Vec::new();
+            }
+        }
+        vec![change.key()]
+    }
+
+    fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
+        let mut finished = self.finished.lock();
+        if let Some(old) = change.old.filter(|old| is_terminal(old)) {
+            finished.remove(&(creation_timestamp(&**old), change.key()));
+        }
+        let Some(new) = change.new else { return Vec::new() };
+        if is_terminal(new) {
+            finished.insert((creation_timestamp(&**new), change.key()));
+        }
+        if is_terminating(&**new) && node_name(new).is_none() {
+            return vec![change.key()];
+        }
+        let mut keys = Vec::new();
+        if change.has_become(is_terminal) && finished.len() > self.threshold {
+            keys.push(Key::cluster(""));
+        }
+        let Some(node) = node_name(new).map(Key::cluster) else { return keys };
+        let is_affected = match change.cache.get::<Node>(&node) {
+            None => change.has_become(|pod| node_name(pod).is_some()),
+            Some(node) => change.has_become(is_terminating) && !is_node_ready(node),
+        };
+        keys.extend(Some(node).filter(|_| is_affected));
+        keys
+    }
+}
+
+/// Reconciles the pods of a node.
+fn plan_node(
+    node_name: &str,
+    node: Option<&Node>,
+    pods: &[Arc<Pod>],
+    missing: &mut MissingNodes,
+    live_read_results: &LiveReadResults,
+    now: Timestamp,
+) -> Plan {
+    let Some(node) = node else { return plan_orphans(node_name, pods, missing, live_read_results, now) };
+    missing.remove(node_name);
+    let mut plan = Plan::default();
+    let out_of_service = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
+    if out_of_service && !is_node_ready(node) {
+        let message = "PodGC: node is out of service";
+        force_delete(pods.iter().filter(|pod| is_terminating(&***pod)), message, now, &mut plan);
+    }
+    plan
+}
+
+fn plan_orphans(
+    node: &str,
+    pods: &[Arc<Pod>],
+    missing: &mut MissingNodes,
+    live_read_results: &LiveReadResults,
+    now: Timestamp,
+) -> Plan {
+    let mut plan = Plan::default();
+    if pods.is_empty() {
+        missing.remove(node);
+        return plan;
+    }
+    let since = *missing.entry(node.to_owned()).or_insert(now);
+    let deadline = after(since, ORPHAN_QUARANTINE_SECONDS);
+    if now < deadline {
+        plan.requeue_at(deadline);
+        return plan;
+    }
+    let mut node_object = Node::default();
+    node_object.metadata.name = Some(node.to_owned());
+    let live_read = LiveRead::Get(target_of::<Node>(&node_object.metadata));
+    match live_read_results.get(&live_read) {
+        None => return Plan::with_live_reads(vec![live_read]),
+        Some(LiveReadResult::Absent) => {
+            plan.reasons.push(format!("node {node} no longer exists; removing its {} pods", pods.len()));
+            force_delete(pods.iter(), "PodGC: node no longer exists", now, &mut plan);
+        }
+        Some(_) => plan.requeue_at(after(now, ORPHAN_QUARANTINE_SECONDS)),
+    }
+    plan
+}
+
+/// Deletes a terminating pod that was never scheduled.
+fn delete_unscheduled(pod: &Pod) -> Plan {
+    let mut plan = Plan::default();
+    if is_terminating(pod) && node_name(pod).is_none() {
+        // No kubelet ends this pod, and a Job may keep its finalizer until it has ended.
+        if !is_terminal(pod) {
+            let body = json!({"status": {"phase": "Failed"}});
+            let write = patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body);
+            plan.push_sequential(write.ignore_missing_or_existing());
+        }
+        plan.push_sequential(delete_with::<Pod>(&pod.metadata, Some(0), None));
+    }
+    plan
+}
+
+/// Deletes finished pods, oldest first.
+fn delete_finished<'a>(oldest: impl Iterator<Item = &'a Arc<Pod>>) -> Plan {
+    let mut plan = Plan::default();
+    plan.push_parallel(
+        oldest
+            .filter(|pod| is_terminal(pod) && !is_terminating(&***pod))
+            .map(|pod| delete_with::<Pod>(&pod.metadata, Some(0), None))
+            .collect(),
+    );
+    plan
+}
+
+/// Marks unfinished pods as failed, then deletes all with grace period 0: no kubelet is left to stop them gracefully.
+fn force_delete<'a>(
+    pods: impl Iterator<Item = &'a Arc<Pod>> + Clone,
+    message: &str,
+    now: Timestamp,
+    plan: &mut Plan,
+) {
+    plan.push_parallel(
+        pods.clone().filter(|pod| !is_terminal(pod)).map(|pod| mark_failed(pod, message, now)).collect(),
+    );
+    plan.push_parallel(pods.map(|pod| delete_with::<Pod>(&pod.metadata, Some(0), None)).collect());
+}
+
+fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> PlannedWrite {
+    let condition = json!({
+        "type": "DisruptionTarget",
+        "status": "True",
+        "reason": "DeletionByPodGC",
+        "message": message,
+        "lastTransitionTime": to_json(&to_api_time(now)),
+    });
+    let body = json!({"status": {"phase": "Failed", "conditions": [condition]}});
+    patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
+        .ignore_missing_or_existing()
+}

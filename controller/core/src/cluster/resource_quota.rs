@@ -1,0 +1,295 @@
+//! ResourceQuota controller: updates hard limits and usage in the status.
+//!
+//! The API server adds the usage of new objects to the quota in the transaction of each write, but never subtracts
+//! anything. This controller recalculates the usage after objects were deleted, have finished or were resized. A cache
+//! that misses a new object would reduce the usage wrongly. So the usage is reduced only if a live list confirms the
+//! cache, and the patch requires the quota's resourceVersion.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::quota::{self, Quota, QuotaResource, ResourceList, counted_until};
+use api::rbac::Rule;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::{diff, to_json};
+use crate::framework::metadata::{Object, after, is_terminating, namespace, revision};
+use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision};
+use crate::framework::pod::is_terminal;
+use crate::framework::watches::{Change, ChangeKind, MetadataChange, Watches};
+use crate::framework::write::RestMapping;
+
+/// Delay before the next attempt if the cache is stale.
+const STALE_CACHE_RETRY_SECONDS: i64 = 1;
+
+/// ResourceQuota controller.
+pub struct ResourceQuotaController;
+
+/// Input of [`reconcile`].
+pub struct ResourceQuotaInput<'a> {
+    /// ResourceQuota.
+    pub quota: &'a ResourceQuota,
+    /// Pods of its namespace.
+    pub pods: Vec<Arc<Pod>>,
+    /// Services of its namespace.
+    pub services: Vec<Arc<Service>>,
+    /// PersistentVolumeClaims of its namespace.
+    pub claims: Vec<Arc<PersistentVolumeClaim>>,
+    /// All resources that the API server serves.
+    pub resources: &'a [RestMapping],
+    /// Returns the number of objects of a resource in its namespace.
+    pub count: &'a dyn Fn(&RestMapping) -> usize,
+}
+
+/// JSON and revision of a cached object.
+struct CachedObject {
+    document: Value,
+    revision: u64,
+}
+
+impl Controller for ResourceQuotaController {
+    const NAME: &'static str = "resourcequota-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "*", resources: &["*"], verbs: &["list", "watch"] },
+        Rule { group: "", resources: &["resourcequotas/status"], verbs: &["patch", "update"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<ResourceQuota>()
+            .when(|change| !change.is_deleted())
+            .maps::<Pod>(|_, change| quotas_of(change))
+            .when(|change| change.old.zip(change.new).is_some_and(|(old, new)| is_usage_changed(old, new)))
+            .maps::<Service>(|_, change| quotas_of(change))
+            .when(|change| !change.is_created() && !change.is_deleted())
+            .maps::<PersistentVolumeClaim>(|_, change| quotas_of(change))
+            .when(|change| !change.is_created() && !change.is_deleted());
+        // Created and deleted objects, of any resource.
+        w.all_metadata(|_, change: &MetadataChange| {
+            if change.kind == ChangeKind::Updated {
+                return Vec::new();
+            }
+            limiting_quotas(&change.cache, change.resource, change.object.namespace)
+        });
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let Some(quota) = cache.get::<ResourceQuota>(key) else { return Plan::default() };
+        let ns = &*key.namespace;
+        let resources: Vec<RestMapping> = cache.resources().by_kind.values().cloned().collect();
+        let input = ResourceQuotaInput {
+            quota,
+            pods: cache.in_namespace(ns).cloned().collect(),
+            services: cache.in_namespace(ns).cloned().collect(),
+            claims: cache.in_namespace(ns).cloned().collect(),
+            resources: &resources,
+            count: &|resource| cache.count(resource, ns),
+        };
+        reconcile(&input, cx.live_reads, cx.now)
+    }
+}
+
+/// Returns the quotas that limit the kind of a changed object.
+fn quotas_of<K: Object>(change: &Change<K>) -> Vec<Key> {
+    limiting_quotas(&change.cache, &RestMapping::of::<K>(), namespace(&**change.object))
+}
+
+/// Returns the quotas of a namespace that limit a resource.
+fn limiting_quotas(cache: &Cache, resource: &RestMapping, namespace: &str) -> Vec<Key> {
+    if namespace.is_empty() {
+        return Vec::new();
+    }
+    let limits = |quota: &ResourceQuota| {
+        let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
+        hard.into_iter().flatten().any(|(name, _)| quota_resource(resource).counts_as(name))
+    };
+    let quotas = cache.in_namespace::<ResourceQuota>(namespace).filter(|quota| limits(quota));
+    quotas.map(|quota| Key::of_meta(&quota.metadata)).collect()
+}
+
+/// Returns whether a change affects the quota usage of a pod.
+fn is_usage_changed(old: &Pod, new: &Pod) -> bool {
+    is_terminal(old) != is_terminal(new)
+        || is_terminating(old) != is_terminating(new)
+        || old.metadata.deletion_grace_period_seconds != new.metadata.deletion_grace_period_seconds
+        || old.metadata.generation != new.metadata.generation
+        || container_resources(old) != container_resources(new)
+}
+
+/// Returns the actual resources of the pod's containers.
+fn container_resources(pod: &Pod) -> Vec<Option<&ResourceRequirements>> {
+    let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
+    statuses.into_iter().flatten().map(|status| status.resources.as_ref()).collect()
+}
+
+/// Converts a resource to the form that quotas use.
+fn quota_resource(resource: &RestMapping) -> QuotaResource<'_> {
+    QuotaResource { group: &resource.group, plural: &resource.plural }
+}
+
+/// Reconciles a quota.
+fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults, now: Timestamp) -> Plan {
+    let mut plan = Plan::default();
+    if is_terminating(input.quota) {
+        return plan;
+    }
+    let document = to_json(input.quota);
+    let hard = quota::amounts(&document["spec"]["hard"]);
+    // `stored` is the quota as last written to status; `wanted` uses the current spec.hard.
+    let stored = Quota::of(&document);
+    let wanted = Quota { hard: hard.clone(), ..stored.clone() };
+    let resources = limited_resources(input, &hard);
+    let caches = CachedUsage::of(input, &resources);
+    let used = caches.used(&wanted, &resources, now);
+    let is_reduced = |name: &String| stored.used.get(name).is_none_or(|before| used[name] < *before);
+    let reduced: BTreeSet<&String> = used.keys().filter(|name| is_reduced(name)).collect();
+    let to_verify = resources.iter().filter(|(_, names)| names.iter().any(|name| reduced.contains(name)));
+    let ns = namespace(input.quota);
+    let live_reads: Vec<LiveRead> =
+        to_verify.map(|(resource, _)| LiveRead::List((*resource).clone(), ns.to_owned())).collect();
+    let missing: Vec<LiveRead> =
+        live_reads.iter().filter(|each| !live_read_results.contains_key(each)).cloned().collect();
+    if !missing.is_empty() {
+        return Plan::with_live_reads(missing);
+    }
+    if !live_reads.iter().all(|live_read| caches.is_confirmed(live_read, live_read_results)) {
+        plan.requeue_at(after(now, STALE_CACHE_RETRY_SECONDS));
+        plan.reasons.push("the cache is stale".to_owned());
+        return plan;
+    }
+    if let Some(next) = caches.next_expiry(&wanted, now) {
+        plan.requeue_at(next);
+    }
+    let (old_status, new_status) = (
+        json!({"hard": document["status"]["hard"], "used": document["status"]["used"]}),
+        json!({"hard": quota::document(&hard), "used": quota::document(&used)}),
+    );
+    if (&stored.hard, &stored.used) != (&hard, &used)
+        && let Some(change) = diff(&old_status, &new_status)
+    {
+        let body = json!({"status": change});
+        plan.push_sequential(merge_patch_at_revision::<ResourceQuota>(
+            &input.quota.metadata,
+            Some("status"),
+            body,
+        ));
+    }
+    plan
+}
+
+/// Returns the resources that the quota limits, each with the names of its limits.
+fn limited_resources<'a>(
+    input: &ResourceQuotaInput<'a>,
+    hard: &ResourceList,
+) -> Vec<(&'a RestMapping, Vec<String>)> {
+    let limits = |resource: &'a RestMapping| {
+        let names: Vec<String> =
+            hard.keys().filter(|name| quota_resource(resource).counts_as(name)).cloned().collect();
+        (resource.namespaced && !names.is_empty()).then_some((resource, names))
+    };
+    let mut limited: Vec<(&RestMapping, Vec<String>)> = Vec::new();
+    for (resource, names) in input.resources.iter().filter_map(limits) {
+        // A resource that is served in several versions counts once.
+        if !limited.iter().any(|(known, _)| quota_resource(known) == quota_resource(resource)) {
+            limited.push((resource, names));
+        }
+    }
+    limited
+}
+
+/// Cached objects of the quota's namespace.
+struct CachedUsage<'a> {
+    /// Objects by plural name and uid; only resources of the core group.
+    objects: BTreeMap<&'static str, BTreeMap<String, CachedObject>>,
+    count: &'a dyn Fn(&RestMapping) -> usize,
+}
+
+// === impl CachedUsage ===
+
+impl<'a> CachedUsage<'a> {
+    fn of(input: &ResourceQuotaInput<'a>, resources: &[(&RestMapping, Vec<String>)]) -> Self {
+        let is_limited = |plural: &str| {
+            resources
+                .iter()
+                .any(|(resource, _)| quota_resource(resource) == QuotaResource { group: "", plural })
+        };
+        let mut objects = BTreeMap::new();
+        if is_limited("pods") {
+            objects.insert("pods", cached_objects(&input.pods));
+        }
+        if is_limited("services") {
+            objects.insert("services", cached_objects(&input.services));
+        }
+        if is_limited("persistentvolumeclaims") {
+            objects.insert("persistentvolumeclaims", cached_objects(&input.claims));
+        }
+        Self { objects, count: input.count }
+    }
+
+    fn objects(&self, resource: &RestMapping) -> Option<&BTreeMap<String, CachedObject>> {
+        resource.group.is_empty().then(|| self.objects.get(&*resource.plural)).flatten()
+    }
+
+    /// Returns the usage for each limit. Limits that no resource counts towards are omitted.
+    fn used(&self, quota: &Quota, resources: &[(&RestMapping, Vec<String>)], now: Timestamp) -> ResourceList {
+        let mut used = ResourceList::new();
+        for (resource, names) in resources {
+            used.extend(names.iter().map(|name| (name.clone(), Default::default())));
+            let kind = quota_resource(resource);
+            let Some(objects) = self.objects(resource) else {
+                if quota.scopes.is_empty() {
+                    let count = i64::try_from((self.count)(resource)).unwrap_or(i64::MAX);
+                    let count = api::quantity::Quantity::from_value(count, Default::default());
+                    used.extend(names.iter().map(|name| (name.clone(), count)));
+                }
+                continue;
+            };
+            for object in objects.values().filter(|each| quota.covers(kind, &each.document)) {
+                let usage = kind.usage(&object.document, now);
+                let usage = usage.into_iter().filter(|(name, _)| names.contains(name)).collect();
+                quota::add(&mut used, &usage);
+            }
+        }
+        used
+    }
+
+    /// Returns whether the cache contains every object that the live list has, at the same or a newer revision.
+    fn is_confirmed(&self, live_read: &LiveRead, live_read_results: &LiveReadResults) -> bool {
+        let (LiveRead::List(resource, _), Some(LiveReadResult::Listed(live))) =
+            (live_read, live_read_results.get(live_read))
+        else {
+            return false;
+        };
+        match self.objects(resource) {
+            Some(objects) => live.iter().all(|meta| {
+                let cached = objects.get(meta.uid.as_deref().unwrap_or_default());
+                cached.is_some_and(|cached| cached.revision >= revision(meta).unwrap_or(0))
+            }),
+            None => live.len() <= (self.count)(resource),
+        }
+    }
+
+    /// Returns when the next terminating pod stops counting because its grace period ends.
+    fn next_expiry(&self, quota: &Quota, now: Timestamp) -> Option<Timestamp> {
+        let pods = self.objects.get("pods")?.values().map(|cached| &cached.document);
+        let pods = pods.filter(|pod| quota.covers(QuotaResource { group: "", plural: "pods" }, pod));
+        let expiries = pods.filter_map(counted_until).filter(|expiry| *expiry >= now);
+        expiries.min()?.checked_add(SignedDuration::from_secs(1)).ok()
+    }
+}
+
+fn cached_objects<K: Object>(objects: &[Arc<K>]) -> BTreeMap<String, CachedObject> {
+    let to_entry = |object: &Arc<K>| {
+        let meta: &ObjectMeta = object.metadata();
+        let cached = CachedObject { document: to_json(&**object), revision: revision(meta).unwrap_or(0) };
+        (meta.uid.clone().unwrap_or_default(), cached)
+    };
+    objects.iter().map(to_entry).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,182 @@
+//! Cache of the objects that the controllers watch.
+//!
+//! [`CacheSnapshot`] never changes: a change creates another version that shares nearly all memory with it. So
+//! controllers reconcile at the same time, each on its own snapshot, without a lock.
+
+mod table;
+
+use std::any::{Any, TypeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+pub use client_core::object::ObjectKey as Key;
+
+pub use self::table::{ObjectChange, Table};
+use crate::framework::api_resources::ApiResources;
+use crate::framework::metadata::{Object, namespace, uid};
+use crate::framework::write::RestMapping;
+
+/// Objects at one time, by kind. Cloning is cheap.
+#[derive(Clone, Default)]
+pub struct CacheSnapshot {
+    /// A [`Table`] for each type.
+    tables: BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>,
+    /// Number of objects by resource and namespace, also of resources without a table.
+    counts: OrdMap<(String, Arc<str>), usize>,
+    /// Resources that the API server serves.
+    resources: Arc<ApiResources>,
+}
+
+/// Kinds that a controller has declared in its watches.
+#[derive(Clone, Debug, Default)]
+pub struct ReadableKinds {
+    /// Name of the controller.
+    pub controller: &'static str,
+    /// Types of the declared kinds.
+    pub types: BTreeSet<TypeId>,
+}
+
+/// Cache as one controller sees it.
+///
+/// Only kinds of the controller's watches may be read: other tables could be empty. Tests and debug builds check this.
+#[derive(Clone, Copy)]
+pub struct Cache<'a> {
+    snapshot: &'a CacheSnapshot,
+    readable: &'a ReadableKinds,
+}
+
+// === impl CacheSnapshot ===
+
+impl CacheSnapshot {
+    fn table<K: Object>(&self) -> Option<&Table<K>> {
+        self.tables.get(&TypeId::of::<K>())?.downcast_ref()
+    }
+
+    /// Changes the table of a kind.
+    pub fn update<K: Object, R>(&mut self, change: impl FnOnce(&mut Table<K>) -> R) -> R {
+        let id = TypeId::of::<K>();
+        let table = self.tables.remove(&id).and_then(|table| table.downcast::<Table<K>>().ok());
+        let mut table = table.unwrap_or_default();
+        let result = change(Arc::make_mut(&mut table));
+        self.tables.insert(id, table);
+        result
+    }
+
+    /// Adds a created object to the number of objects, or subtracts a deleted one.
+    pub fn count_change(&mut self, resource: &RestMapping, namespace: &str, is_created: bool) {
+        let key = (resource.to_string(), Arc::from(namespace));
+        let count = self.counts.get(&key).copied().unwrap_or(0);
+        match if is_created { count + 1 } else { count.saturating_sub(1) } {
+            0 => self.counts.remove(&key),
+            count => self.counts.insert(key, count),
+        };
+    }
+
+    /// Stores the resources that the API server serves, and returns the previous ones. Objects of resources that are
+    /// not served any more no longer count.
+    pub fn set_resources(&mut self, resources: ApiResources) -> Arc<ApiResources> {
+        if resources.failure.is_none() {
+            let served: BTreeSet<String> = resources.by_kind.values().map(ToString::to_string).collect();
+            let removed: Vec<_> =
+                self.counts.keys().filter(|(resource, _)| !served.contains(resource)).cloned().collect();
+            for key in removed {
+                self.counts.remove(&key);
+            }
+        }
+        std::mem::replace(&mut self.resources, Arc::new(resources))
+    }
+
+    /// Marks the list of served resources as incomplete.
+    pub fn set_resources_failure(&mut self, reason: &str) {
+        Arc::make_mut(&mut self.resources).failure = Some(reason.to_owned());
+    }
+}
+
+// === impl Cache ===
+
+impl<'a> Cache<'a> {
+    /// Returns the view of a controller.
+    pub fn new(snapshot: &'a CacheSnapshot, readable: &'a ReadableKinds) -> Self {
+        Self { snapshot, readable }
+    }
+
+    fn table<K: Object>(&self) -> Option<&'a Table<K>> {
+        debug_assert!(
+            self.readable.types.contains(&TypeId::of::<K>()),
+            "{} reads {}, but does not watch it: add w.reads::<{}>() to its watches",
+            self.readable.controller,
+            K::URL_PATH_SEGMENT,
+            K::KIND,
+        );
+        self.snapshot.table()
+    }
+
+    /// Whether objects of a custom resource are missing, because it is served but has not been listed yet.
+    pub fn is_listing<K: Object>(&self) -> bool {
+        self.table::<K>().is_some_and(Table::is_listing)
+    }
+
+    /// Returns an object by key.
+    pub fn get<K: Object>(&self, key: &Key) -> Option<&'a Arc<K>> {
+        self.table()?.get(key)
+    }
+
+    /// Returns an object by namespace and name. The namespace is empty for cluster-scoped objects.
+    pub fn named<K: Object>(&self, namespace: &str, name: &str) -> Option<&'a Arc<K>> {
+        self.get(&Key::new(namespace, name))
+    }
+
+    /// Returns all objects of a kind, ordered by namespace and name.
+    pub fn all<K: Object>(&self) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        self.table().into_iter().flat_map(Table::iter)
+    }
+
+    /// Returns the objects of a namespace, ordered by name.
+    pub fn in_namespace<K: Object>(&self, namespace: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        self.table().map(|table| table.in_namespace(namespace)).into_iter().flatten()
+    }
+
+    /// Returns the objects that the controller with this uid owns.
+    pub fn owned_by<K: Object>(&self, owner: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        self.table().map(|table| table.owned_by(owner)).into_iter().flatten()
+    }
+
+    /// Returns the objects that an owner may claim: its own, and those in its namespace that have no controller.
+    pub fn claimable<K: Object>(&self, owner: &impl Object) -> Vec<Arc<K>> {
+        let Some(table) = self.table() else { return Vec::new() };
+        table.owned_by(uid(owner)).chain(table.orphans(namespace(owner))).cloned().collect()
+    }
+
+    /// Returns the objects that belong to a node, for example its pods.
+    pub fn on_node<K: Object>(&self, node: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        self.table().map(|table| table.on_node(node)).into_iter().flatten()
+    }
+
+    /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
+    pub fn referring_to<K: Object>(&self, target: &Key) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+        self.table().map(|table| table.referring_to(target)).into_iter().flatten()
+    }
+
+    /// Returns the objects of a namespace that have a label with this value.
+    pub fn labeled<'q, K: Object>(
+        &self,
+        namespace: &str,
+        name: &'q str,
+        value: &'q str,
+    ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, 'q, K> {
+        self.table().map(|table| table.labeled(namespace, name, value)).into_iter().flatten()
+    }
+
+    /// Returns the number of objects of a resource in a namespace. Every served resource is counted, in all its
+    /// versions.
+    pub fn count(&self, resource: &RestMapping, namespace: &str) -> usize {
+        self.snapshot.counts.get(&(resource.to_string(), Arc::from(namespace))).copied().unwrap_or(0)
+    }
+
+    /// Returns the resources that the API server serves.
+    pub fn resources(&self) -> &'a ApiResources {
+        &self.snapshot.resources
+    }
+}

@@ -1,0 +1,75 @@
+//! A controller: its name, its permissions, the changes that concern it, and how it reconciles a key.
+
+use api::rbac::Rule;
+use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
+use rand::RngCore;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::plan::{LiveReadResults, Plan, ReconcileFailure};
+use crate::framework::settings::ControllerSettings;
+use crate::framework::watches::Watches;
+
+/// Brings the objects of one kind to their desired state.
+///
+/// A controller is one type in one file, registered in one line of [`crate::registry`]. It remembers nothing between
+/// two calls, except in fields of type [`ControllerState`].
+pub trait Controller: Send + Sync + Sized + 'static {
+    /// Name of its ServiceAccount in `kube-system`. Its ClusterRole is `system:controller:NAME`.
+    const NAME: &'static str;
+    /// Source component of its events, if it is not its name.
+    const EVENT_SOURCE: &'static str = Self::NAME;
+    /// Rules of its ClusterRole. Events and Leases need no rule.
+    const RULES: &'static [Rule];
+
+    /// Declares the kinds that the controller reads, and which changes require a reconcile.
+    fn watches(w: &mut impl Watches<Self>);
+
+    /// Returns the writes that bring the object with this key closer to its desired state.
+    ///
+    /// The object may not exist any more. The function must be idempotent: when its writes are in the cache, it
+    /// returns an empty plan.
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan;
+}
+
+/// Receives the controllers.
+pub trait Registry {
+    /// Adds a controller, which `new` creates from the settings.
+    fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C);
+}
+
+/// List of controllers. A trait instead of a value, because each [`Registry`] needs their types.
+pub(crate) trait ControllerList {
+    /// Adds all controllers to `registry`.
+    fn register(registry: &mut impl Registry);
+}
+
+/// Everything that a reconcile depends on, except the cache.
+pub struct Context<'a> {
+    /// Current time.
+    pub now: Timestamp,
+    /// Random number generator, for names.
+    pub rng: &'a mut dyn RngCore,
+    /// Results of the live reads that the previous plan requested.
+    pub live_reads: &'a LiveReadResults,
+    /// Failure of the previous attempt at the same key.
+    pub failure: Option<&'a ReconcileFailure>,
+}
+
+/// What a controller remembers between two reconciles, behind its own lock.
+#[derive(Debug, Default)]
+pub struct ControllerState<T>(Mutex<T>);
+
+// === impl ControllerState ===
+
+impl<T> ControllerState<T> {
+    /// Creates the state.
+    pub fn new(state: T) -> Self {
+        Self(Mutex::new(state))
+    }
+
+    /// Locks the state. Several keys of a controller are reconciled at the same time.
+    pub fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.lock()
+    }
+}

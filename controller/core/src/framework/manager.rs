@@ -1,0 +1,187 @@
+//! Cache and work queues of all controllers.
+//!
+//! A change first enters the cache. Then each controller that watches the kind says which keys it affects, and they
+//! enter the controller's queue. Workers take the keys and reconcile them, see [`Attempt`](crate::framework::attempt::Attempt).
+
+mod cache_update;
+mod watched_kinds;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::rbac::Rule;
+use client_core::clock::{ClockReading, MonotonicTime};
+use client_core::work_queue::{WorkQueue, WorkQueueStats};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+
+pub use self::cache_update::CacheUpdate;
+pub use self::watched_kinds::InformerStarter;
+use self::watched_kinds::WatchedKinds;
+use crate::framework::cache::{Cache, CacheSnapshot, Key, ReadableKinds};
+use crate::framework::controller::{Context, Controller, ControllerList, Registry};
+use crate::framework::plan::{Plan, ReconcileFailure};
+use crate::framework::plan_execution::{self, ReconcileResult};
+use crate::framework::settings::ControllerSettings;
+use crate::framework::write::RestMapping;
+
+/// All controllers, with their cache and work queues.
+pub struct ControllerManager {
+    snapshot: Mutex<Arc<CacheSnapshot>>,
+    controllers: Vec<RegisteredController>,
+    watches: WatchedKinds,
+}
+
+/// Index of a controller in [`ControllerManager::controllers`].
+pub type ControllerIndex = usize;
+
+/// Controller with its work queue.
+pub struct RegisteredController {
+    /// Name of its ServiceAccount.
+    pub name: &'static str,
+    /// Source component of its events.
+    pub event_source: &'static str,
+    /// Its permissions.
+    pub rules: &'static [Rule],
+    readable: ReadableKinds,
+    reconcile: ReconcileFunction,
+    queue: Mutex<WorkQueue<Key>>,
+    /// Latest failure of each key, if it should be shown to users.
+    failures: Mutex<BTreeMap<Key, ReconcileFailure>>,
+}
+
+type ReconcileFunction = Box<dyn Fn(&Cache, &Key, &mut Context) -> Plan + Send + Sync>;
+
+/// Adds the registered controllers to a manager.
+pub(crate) struct ManagerBuilder<'s> {
+    settings: &'s ControllerSettings,
+    controllers: Vec<RegisteredController>,
+    watches: WatchedKinds,
+}
+
+// === impl ManagerBuilder ===
+
+impl<'s> ManagerBuilder<'s> {
+    /// Creates a builder without controllers.
+    pub(crate) fn new(settings: &'s ControllerSettings) -> Self {
+        Self { settings, controllers: Vec::new(), watches: WatchedKinds::default() }
+    }
+
+    /// Returns the manager of the added controllers, with an empty cache.
+    pub(crate) fn build(self) -> ControllerManager {
+        ControllerManager { snapshot: Mutex::default(), controllers: self.controllers, watches: self.watches }
+    }
+}
+
+impl Registry for ManagerBuilder<'_> {
+    fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C) {
+        let controller = Arc::new(new(self.settings));
+        let types = self.watches.add(&controller, self.controllers.len());
+        self.controllers.push(RegisteredController {
+            name: C::NAME,
+            event_source: C::EVENT_SOURCE,
+            rules: C::RULES,
+            readable: ReadableKinds { controller: C::NAME, types },
+            reconcile: Box::new(move |cache, key, cx| controller.reconcile(cache, key, cx)),
+            queue: Mutex::default(),
+            failures: Mutex::default(),
+        });
+    }
+}
+
+// === impl ControllerManager ===
+
+impl ControllerManager {
+    /// Returns the controllers, in the order of their indexes.
+    pub fn controllers(&self) -> &[RegisteredController] {
+        &self.controllers
+    }
+
+    /// Starts an informer for each kind that the controllers watch. `L` is the list that they were created from.
+    pub(crate) fn start_informers<L: ControllerList>(
+        &self,
+        starter: &mut impl InformerStarter,
+    ) -> Vec<RestMapping> {
+        self.watches.start_informers::<L, _>(starter)
+    }
+
+    /// Changes the cache, and queues the affected keys. Returns the controllers that have new keys.
+    pub fn update(&self, now: Timestamp, change: impl FnOnce(&mut CacheUpdate)) -> Vec<ControllerIndex> {
+        let keys = {
+            let mut snapshot = self.snapshot.lock();
+            let mut update = CacheUpdate::new(self, &mut snapshot, now);
+            change(&mut update);
+            update.into_keys()
+        };
+        let mut ready: Vec<ControllerIndex> = Vec::new();
+        for (index, key) in keys {
+            let Some(controller) = self.controllers.get(index) else { continue };
+            controller.queue.lock().add(key);
+            if !ready.contains(&index) {
+                ready.push(index);
+            }
+        }
+        ready
+    }
+
+    /// Returns the next key of a controller, and when to ask again if there is none. The caller must
+    /// [release](Self::release) the key.
+    pub fn next_key(
+        &self,
+        index: ControllerIndex,
+        now: MonotonicTime,
+    ) -> (Option<Key>, Option<MonotonicTime>) {
+        let Some(controller) = self.controllers.get(index) else { return (None, None) };
+        let mut queue = controller.queue.lock();
+        (queue.pop(now), queue.poll_timeout())
+    }
+
+    /// Returns the counters of a controller's queue.
+    pub fn queue_stats(&self, index: ControllerIndex) -> WorkQueueStats {
+        self.controllers.get(index).map(|controller| controller.queue.lock().stats()).unwrap_or_default()
+    }
+
+    /// Returns a key to the queue. A failed key is retried with exponential backoff, others at `requeue_at` if set.
+    pub(crate) fn release(
+        &self,
+        index: ControllerIndex,
+        key: &Key,
+        result: &ReconcileResult,
+        requeue_at: Option<Timestamp>,
+        now: ClockReading,
+    ) {
+        let Some(controller) = self.controllers.get(index) else { return };
+        match result {
+            ReconcileResult::Done => drop(controller.failures.lock().remove(key)),
+            ReconcileResult::Failed(Some(failure)) => {
+                controller.failures.lock().insert(key.clone(), failure.clone());
+            }
+            ReconcileResult::TerminalError | ReconcileResult::Failed(None) => {}
+        }
+        plan_execution::requeue(&mut controller.queue.lock(), key, result, requeue_at, now);
+    }
+
+    /// Returns the resource with this plural name, and the only name that is watched.
+    #[cfg(test)]
+    pub(crate) fn watched_kind(&self, plural: &str) -> Option<(RestMapping, Option<&'static str>)> {
+        self.watches.named(plural).map(|kind| (kind.resource(), kind.only_name()))
+    }
+
+    /// Returns the kinds that a controller may read.
+    #[cfg(test)]
+    pub(crate) fn kinds_of(&self, index: ControllerIndex) -> Vec<RestMapping> {
+        self.watches.resources(&self.controllers[index].readable.types)
+    }
+
+    /// Returns the latest failure of a key, if it should be shown to users.
+    pub(crate) fn failure(&self, index: ControllerIndex, key: &Key) -> Option<ReconcileFailure> {
+        self.controllers.get(index)?.failures.lock().get(key).cloned()
+    }
+
+    /// Computes the plan for a key, on a snapshot of the cache.
+    pub(crate) fn plan(&self, index: ControllerIndex, key: &Key, cx: &mut Context) -> Plan {
+        let Some(controller) = self.controllers.get(index) else { return Plan::default() };
+        let snapshot = Arc::clone(&self.snapshot.lock());
+        (controller.reconcile)(&Cache::new(&snapshot, &controller.readable), key, cx)
+    }
+}

@@ -1,0 +1,256 @@
+//! Watches of all controllers by kind.
+
+use std::any::{Any, TypeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use api::registry::ResourceRegistry;
+#[cfg(test)]
+use client_core::reflector::CacheChange;
+
+use super::{CacheUpdate, ControllerIndex};
+use crate::framework::api_resources::ApiResources;
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Controller, ControllerList, Registry};
+use crate::framework::metadata::{Object, name};
+use crate::framework::settings::ControllerSettings;
+use crate::framework::watches::{Change, ChangeHandler, MetadataChange, Restriction, Watches};
+use crate::framework::write::{RestMapping, WriteTarget};
+
+/// Starts informers. The crate that has an API client implements it.
+pub trait InformerStarter {
+    /// Watches a kind: all its objects, or those with one name in all namespaces. Each change must be passed to
+    /// [`CacheUpdate::apply`].
+    fn start<K: Object>(&mut self, name: Option<&'static str>);
+
+    /// Watches all objects of a custom resource whenever it is served. Before an informer starts and after it has
+    /// stopped, [`CacheUpdate::reset`] must be called.
+    fn start_when_served<K: Object>(&mut self);
+}
+
+/// Watches of all controllers.
+#[derive(Default)]
+pub(super) struct WatchedKinds {
+    kinds: BTreeMap<TypeId, Box<dyn WatchedKind>>,
+    pub(super) metadata: Vec<(ControllerIndex, MetadataHandler)>,
+    pub(super) api_resources: Vec<(ControllerIndex, ResourcesHandler)>,
+}
+
+type KeysOfChange<K> = Box<dyn Fn(&Change<K>) -> Vec<Key> + Send + Sync>;
+type MetadataHandler = Box<dyn Fn(&MetadataChange) -> Vec<Key> + Send + Sync>;
+type ResourcesHandler = Box<dyn Fn(&Cache, &ApiResources) -> Vec<Key> + Send + Sync>;
+
+/// Watches of one kind, whatever its type is.
+pub(super) trait WatchedKind: Any + Send + Sync {
+    /// Returns the resource of the kind.
+    fn resource(&self) -> RestMapping;
+    /// Returns the only name that is watched, or `None` if all objects are.
+    fn only_name(&self) -> Option<&'static str>;
+    /// Applies the response to a write, an object in JSON.
+    fn apply_response(&self, update: &mut CacheUpdate, write: &WriteTarget, document: &str);
+    /// Applies a watch event, with an object in JSON.
+    #[cfg(test)]
+    fn apply_document(&self, update: &mut CacheUpdate, document: &str, is_deleted: bool);
+}
+
+/// Watches of the kind `K`.
+pub(super) struct KindWatches<K>(pub(super) Vec<KindWatch<K>>);
+
+/// Watch of one controller.
+pub(super) struct KindWatch<K> {
+    pub(super) controller: ControllerIndex,
+    /// `None` if the controller only reads the kind.
+    keys: Option<KeysOfChange<K>>,
+    when: Option<fn(&Change<K>) -> bool>,
+    name: Option<&'static str>,
+}
+
+/// Adds the watches of one controller.
+struct ControllerWatches<'k, C> {
+    kinds: &'k mut WatchedKinds,
+    controller: &'k Arc<C>,
+    index: ControllerIndex,
+    /// Kinds that the controller watches.
+    types: BTreeSet<TypeId>,
+}
+
+// === impl WatchedKinds ===
+
+impl WatchedKinds {
+    /// Adds the watches of a controller, and returns the types that it may read.
+    pub(super) fn add<C: Controller>(
+        &mut self,
+        controller: &Arc<C>,
+        index: ControllerIndex,
+    ) -> BTreeSet<TypeId> {
+        let mut watches = ControllerWatches { kinds: self, controller, index, types: BTreeSet::new() };
+        C::watches(&mut watches);
+        watches.types
+    }
+
+    /// Returns the watches of a kind.
+    pub(super) fn of<K: Object>(&self) -> Option<&KindWatches<K>> {
+        let kind: &dyn Any = &**self.kinds.get(&TypeId::of::<K>())?;
+        kind.downcast_ref()
+    }
+
+    /// Returns the kind of a resource, in any version.
+    pub(super) fn of_resource(&self, resource: &RestMapping) -> Option<&dyn WatchedKind> {
+        let is_same = |kind: &&dyn WatchedKind| {
+            let known = kind.resource();
+            known.plural == resource.plural && known.group == resource.group
+        };
+        self.kinds.values().map(|kind| &**kind).find(is_same)
+    }
+
+    #[cfg(test)]
+    pub(super) fn resources(&self, types: &BTreeSet<TypeId>) -> Vec<RestMapping> {
+        types.iter().map(|id| self.kinds[id].resource()).collect()
+    }
+
+    #[cfg(test)]
+    pub(super) fn named(&self, plural: &str) -> Option<&dyn WatchedKind> {
+        self.kinds.values().map(|kind| &**kind).find(|kind| kind.resource().plural == plural)
+    }
+
+    /// See [`super::ControllerManager::start_informers`].
+    pub(super) fn start_informers<L: ControllerList, S: InformerStarter>(
+        &self,
+        starter: &mut S,
+    ) -> Vec<RestMapping> {
+        let mut started = StartedInformers { kinds: self, starter, types: BTreeSet::new() };
+        L::register(&mut started);
+        let complete = self.kinds.values().filter(|kind| kind.only_name().is_none());
+        complete.map(|kind| kind.resource()).collect()
+    }
+}
+
+// === impl KindWatches ===
+
+impl<K: Object> WatchedKind for KindWatches<K> {
+    fn resource(&self) -> RestMapping {
+        RestMapping::of::<K>()
+    }
+
+    fn only_name(&self) -> Option<&'static str> {
+        let first = self.0.first()?.name;
+        first.filter(|_| self.0.iter().all(|watch| watch.name == first))
+    }
+
+    fn apply_response(&self, update: &mut CacheUpdate, write: &WriteTarget, document: &str) {
+        update.apply_object_response::<K>(write, document);
+    }
+
+    #[cfg(test)]
+    fn apply_document(&self, update: &mut CacheUpdate, document: &str, is_deleted: bool) {
+        let mut object: K = serde_json::from_str(document).unwrap();
+        // As in production, cached pods do not have all fields.
+        if let Some(pod) = (&mut object as &mut dyn Any).downcast_mut() {
+            (client_core::transform::POD.object)(pod);
+        }
+        let object = Arc::new(object);
+        update.apply(if is_deleted {
+            CacheChange::Deleted { last: object }
+        } else {
+            CacheChange::Applied { new: object, old: None }
+        });
+    }
+}
+
+// === impl KindWatch ===
+
+impl<K: Object> KindWatch<K> {
+    /// Returns the keys to reconcile after a change.
+    pub(super) fn keys(&self, change: &Change<K>) -> Vec<Key> {
+        let concerns = self.name.is_none_or(|only| name(&**change.object) == only)
+            && self.when.is_none_or(|when| when(change));
+        self.keys.as_ref().filter(|_| concerns).map(|keys| keys(change)).unwrap_or_default()
+    }
+}
+
+// === impl ControllerWatches ===
+
+impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
+    fn all_metadata(&mut self, keys: fn(&C, &MetadataChange) -> Vec<Key>) -> &mut Self {
+        let controller = Arc::clone(self.controller);
+        self.kinds.metadata.push((self.index, Box::new(move |change| keys(&controller, change))));
+        self
+    }
+
+    fn api_resources(&mut self, keys: fn(&C, &Cache, &ApiResources) -> Vec<Key>) -> &mut Self {
+        let controller = Arc::clone(self.controller);
+        let keys = move |cache: &Cache, previous: &ApiResources| keys(&controller, cache, previous);
+        self.kinds.api_resources.push((self.index, Box::new(keys)));
+        self
+    }
+
+    fn add_watch<K: Object>(&mut self, keys: Option<ChangeHandler<C, K>>) {
+        self.types.insert(TypeId::of::<K>());
+        let controller = Arc::clone(self.controller);
+        let keys = keys.map(|keys| -> KeysOfChange<K> { Box::new(move |change| keys(&controller, change)) });
+        let watch = KindWatch { controller: self.index, keys, when: None, name: None };
+        if let Some(KindWatches(watches)) = self.watches_of::<K>() {
+            watches.push(watch);
+        }
+    }
+
+    fn restrict_last_watch<K: Object>(&mut self, restriction: Restriction<K>) {
+        let Some(last) = self.watches_of::<K>().and_then(|watches| watches.0.last_mut()) else { return };
+        match restriction {
+            Restriction::When(condition) => last.when = Some(condition),
+            Restriction::Named(name) => last.name = Some(name),
+        }
+    }
+}
+
+impl<C> ControllerWatches<'_, C> {
+    fn watches_of<K: Object>(&mut self) -> Option<&mut KindWatches<K>> {
+        let new = || -> Box<dyn WatchedKind> { Box::new(KindWatches::<K>(Vec::new())) };
+        let kind: &mut dyn Any = &mut **self.kinds.kinds.entry(TypeId::of::<K>()).or_insert_with(new);
+        kind.downcast_mut()
+    }
+}
+
+/// Starts one informer for each kind. The registry is asked again for the controllers' watches, because only there
+/// the types of the kinds are known.
+struct StartedInformers<'k, S> {
+    kinds: &'k WatchedKinds,
+    starter: &'k mut S,
+    types: BTreeSet<TypeId>,
+}
+
+/// [`StartedInformers`] for one controller.
+struct InformersOf<'k, 's, S, C> {
+    started: &'s mut StartedInformers<'k, S>,
+    controller: PhantomData<C>,
+}
+
+impl<S: InformerStarter> Registry for StartedInformers<'_, S> {
+    fn add<C: Controller>(&mut self, _: impl FnOnce(&ControllerSettings) -> C) {
+        C::watches(&mut InformersOf { started: self, controller: PhantomData });
+    }
+}
+
+impl<S: InformerStarter, C> Watches<C> for InformersOf<'_, '_, S, C> {
+    fn all_metadata(&mut self, _: fn(&C, &MetadataChange) -> Vec<Key>) -> &mut Self {
+        self
+    }
+
+    fn api_resources(&mut self, _: fn(&C, &Cache, &ApiResources) -> Vec<Key>) -> &mut Self {
+        self
+    }
+
+    fn add_watch<K: Object>(&mut self, _: Option<ChangeHandler<C, K>>) {
+        let StartedInformers { kinds, starter, types } = &mut *self.started;
+        if !types.insert(TypeId::of::<K>()) {
+            return;
+        }
+        match ResourceRegistry::builtin().by_type(K::API_VERSION, K::KIND) {
+            Some(_) => starter.start::<K>(kinds.of::<K>().and_then(KindWatches::only_name)),
+            None => starter.start_when_served::<K>(),
+        }
+    }
+
+    fn restrict_last_watch<K: Object>(&mut self, _: Restriction<K>) {}
+}

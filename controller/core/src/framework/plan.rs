@@ -1,0 +1,378 @@
+//! Result of a reconcile: the writes to make, the time of the next reconcile, and the reasons.
+
+use crate::framework::write::{
+    ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
+};
+use client_core::event_correlator::EventType;
+use jiff::Timestamp;
+use k8s_openapi::Metadata;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
+
+/// Writes that bring an object closer to its desired state.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Plan {
+    /// Steps in order. After a failed step, only [`Step::Finally`] steps are executed.
+    pub steps: Vec<Step>,
+    /// Time of the next reconcile, if time alone can change the result.
+    pub requeue_at: Option<Timestamp>,
+    /// Live reads to execute first. Such a plan has no steps; the key is planned again with the results.
+    pub live_reads: Vec<LiveRead>,
+    /// Events to record immediately. Those of a write belong to [`PlannedWrite`].
+    pub events: Vec<EventInfo>,
+    /// Reasons for the plan, most important first.
+    pub reasons: Vec<String>,
+    /// Whether further writes depend on the result of these. They are planned when the watches report the changes.
+    /// Without this, tests require that the next plan only updates the status.
+    pub has_next_stage: bool,
+}
+
+/// Read that needs the latest state from the API server, because the cache may be stale.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LiveRead {
+    /// Metadata of one object.
+    Get(ObjectRef),
+    /// One complete object.
+    GetObject(ObjectRef),
+    /// The `scale` subresource of one object.
+    GetScale(ObjectRef),
+    /// Metadata of all objects of a resource in a namespace, or in all namespaces if it is empty.
+    List(RestMapping, String),
+    /// JSON document at a path with a query, such as a subresource or metrics. A missing one is a failure.
+    Path(String),
+    /// SubjectAccessReview with this spec, which is JSON.
+    AccessReview(String),
+}
+
+/// Result of a live read.
+#[derive(Clone, Debug, PartialEq)]
+pub enum LiveReadResult {
+    /// The object exists.
+    Found(Box<ObjectMeta>),
+    /// The complete object as JSON.
+    Document(Box<Value>),
+    /// The object does not exist.
+    Absent,
+    /// Metadata of the listed objects.
+    Listed(Vec<ObjectMeta>),
+    /// The read failed.
+    Failed(String),
+}
+
+/// Results by live read.
+pub type LiveReadResults = std::collections::BTreeMap<LiveRead, LiveReadResult>;
+
+/// One step of a plan.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// One write, which later steps depend on.
+    Sequential(PlannedWrite),
+    /// Independent writes, with limited concurrency. All are tried, even if one fails.
+    Parallel(Vec<PlannedWrite>),
+    /// Like `Parallel`, but in batches of 1, 2, 4… that stop after a failure. If a quota or admission rejects one pod,
+    /// it would also reject the next 500.
+    SlowStart(Vec<PlannedWrite>),
+    /// A write that is executed even after a failure; used for the status.
+    Finally(PlannedWrite),
+}
+
+/// Write with its precondition and events.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlannedWrite {
+    /// The write.
+    pub write: ApiWrite,
+    /// Condition to check with a live read before the write.
+    pub guard: Option<LivePrecondition>,
+    /// Event to record after success.
+    pub succeeded: Option<EventInfo>,
+    /// Event to record after a failure; the error is appended to its message.
+    pub failed: Option<EventInfo>,
+    /// Whether a missing target, or for a create an existing one, counts as success.
+    pub ignore_missing_or_existing: bool,
+}
+
+/// Live precondition of a write: the object exists, has this uid, and is not being deleted.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LivePrecondition {
+    /// Object to check.
+    pub target: ObjectRef,
+    /// Required uid.
+    pub uid: String,
+}
+
+/// Kubernetes event to record.
+#[derive(Clone, Debug, PartialEq)]
+pub struct EventInfo {
+    /// Object that the event is about.
+    pub regarding: InvolvedObject,
+    /// Whether the type is `Warning` instead of `Normal`.
+    pub warning: bool,
+    /// Reason in CamelCase.
+    pub reason: &'static str,
+    /// Human-readable message.
+    pub message: String,
+}
+
+/// Reference to the object of an event.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InvolvedObject {
+    /// For example `apps/v1`.
+    pub api_version: &'static str,
+    /// For example `ReplicaSet`.
+    pub kind: &'static str,
+    /// Namespace; empty for a cluster-scoped object.
+    pub namespace: String,
+    /// Name.
+    pub name: String,
+    /// Uid.
+    pub uid: String,
+    /// resourceVersion; empty if unknown.
+    pub resource_version: String,
+}
+
+/// Failure of the previous attempt at the same key. Controllers turn it into a condition.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ReconcileFailure {
+    /// Reason of the failed write's event, for example `FailedCreate`.
+    pub reason: &'static str,
+    /// Error message of the API server.
+    pub message: String,
+}
+
+// === impl Plan ===
+
+impl Plan {
+    /// Returns whether there are no writes.
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Requests the next reconcile at `at`, unless an earlier one is requested already.
+    pub fn requeue_at(&mut self, at: Timestamp) {
+        self.requeue_at = Some(self.requeue_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    /// Returns whether a time has come. If not, requests a reconcile for that time.
+    pub fn is_due(&mut self, at: Timestamp, now: Timestamp) -> bool {
+        if at > now {
+            self.requeue_at(at);
+        }
+        at <= now
+    }
+
+    /// Creates a plan that only has live reads.
+    pub fn with_live_reads(live_reads: Vec<LiveRead>) -> Plan {
+        Plan { live_reads, ..Plan::default() }
+    }
+
+    /// Adds a write that later steps depend on.
+    pub fn push_sequential(&mut self, action: PlannedWrite) {
+        self.steps.push(Step::Sequential(action));
+    }
+
+    /// Adds a write that is executed even after a failure.
+    pub fn push_finally(&mut self, action: PlannedWrite) {
+        self.steps.push(Step::Finally(action));
+    }
+
+    /// Adds independent writes, if there are any.
+    pub fn push_parallel(&mut self, actions: Vec<PlannedWrite>) {
+        if !actions.is_empty() {
+            self.steps.push(Step::Parallel(actions));
+        }
+    }
+
+    /// Adds independent writes with slow start, if there are any.
+    pub fn push_slow_start(&mut self, actions: Vec<PlannedWrite>) {
+        if !actions.is_empty() {
+            self.steps.push(Step::SlowStart(actions));
+        }
+    }
+
+    /// Returns all writes in order.
+    pub fn actions(&self) -> impl Iterator<Item = &PlannedWrite> {
+        self.steps.iter().flat_map(|step| match step {
+            Step::Sequential(action) | Step::Finally(action) => std::slice::from_ref(action),
+            Step::Parallel(actions) | Step::SlowStart(actions) => actions.as_slice(),
+        })
+    }
+}
+
+// === impl PlannedWrite ===
+
+impl From<ApiWrite> for PlannedWrite {
+    fn from(write: ApiWrite) -> Self {
+        PlannedWrite { write, guard: None, succeeded: None, failed: None, ignore_missing_or_existing: false }
+    }
+}
+
+impl PlannedWrite {
+    /// Records `event` after success.
+    pub fn on_success(mut self, event: EventInfo) -> Self {
+        self.succeeded = Some(event);
+        self
+    }
+
+    /// Records `event` after a failure, with the error appended.
+    pub fn on_failure(mut self, event: EventInfo) -> Self {
+        self.failed = Some(event);
+        self
+    }
+
+    /// Executes the write only if the live precondition holds.
+    pub fn guarded(mut self, guard: LivePrecondition) -> Self {
+        self.guard = Some(guard);
+        self
+    }
+
+    /// Treats a missing target, or for a create an existing one, as success.
+    pub fn ignore_missing_or_existing(mut self) -> Self {
+        self.ignore_missing_or_existing = true;
+        self
+    }
+}
+
+// === impl LivePrecondition ===
+
+impl LivePrecondition {
+    /// Returns whether the live metadata satisfies the precondition. `None` means that the object was not found.
+    pub fn holds(&self, live: Option<&ObjectMeta>) -> bool {
+        live.is_some_and(|meta| {
+            meta.uid.as_deref() == Some(self.uid.as_str()) && meta.deletion_timestamp.is_none()
+        })
+    }
+}
+
+// === impl EventInfo ===
+
+impl EventInfo {
+    /// Creates an event of type `Normal`.
+    pub fn normal(regarding: &InvolvedObject, reason: &'static str, message: impl Into<String>) -> Self {
+        EventInfo { regarding: regarding.clone(), warning: false, reason, message: message.into() }
+    }
+
+    /// Creates an event of type `Warning`.
+    pub fn warning(regarding: &InvolvedObject, reason: &'static str, message: impl Into<String>) -> Self {
+        EventInfo { regarding: regarding.clone(), warning: true, reason, message: message.into() }
+    }
+}
+
+// === impl InvolvedObject ===
+
+impl InvolvedObject {
+    /// Returns the reference to a typed object.
+    pub fn of<K: k8s_openapi::Resource + Metadata<Ty = ObjectMeta>>(object: &K) -> Self {
+        let meta = object.metadata();
+        InvolvedObject {
+            api_version: K::API_VERSION,
+            kind: K::KIND,
+            namespace: meta.namespace.clone().unwrap_or_default(),
+            name: meta.name.clone().unwrap_or_default(),
+            uid: meta.uid.clone().unwrap_or_default(),
+            resource_version: meta.resource_version.clone().unwrap_or_default(),
+        }
+    }
+}
+
+// === write constructors ===
+
+/// Kind that controllers can write.
+pub trait TypedObject: client_core::object::TypedObject {}
+impl<K: client_core::object::TypedObject> TypedObject for K {}
+
+/// Returns the reference to an object of kind `K`.
+pub fn target_of<K: TypedObject>(meta: &ObjectMeta) -> ObjectRef {
+    ObjectRef::of::<K>(ObjectKey::of_meta(meta))
+}
+
+/// Returns a write that creates `object`, a complete JSON document, in `namespace`.
+pub fn create<K: TypedObject>(namespace: Option<&str>, mut object: Value) -> PlannedWrite {
+    if let Value::Object(map) = &mut object {
+        map.insert("apiVersion".into(), K::API_VERSION.into());
+        map.insert("kind".into(), K::KIND.into());
+    }
+    let namespace = namespace.unwrap_or_default().to_owned();
+    ApiWrite::Create { resource: RestMapping::of::<K>(), namespace, object }.into()
+}
+
+/// Returns a merge patch that requires the resourceVersion of `meta`.
+pub fn merge_patch_at_revision<K: TypedObject>(
+    meta: &ObjectMeta,
+    subresource: Option<&'static str>,
+    body: Value,
+) -> PlannedWrite {
+    let precondition =
+        Precondition { uid: meta.uid.clone(), resource_version: meta.resource_version.clone() };
+    patch::<K>(meta, subresource, precondition, PatchType::Merge, body)
+}
+
+/// Returns a patch that only requires the uid of `meta`.
+pub fn patch_with_uid<K: TypedObject>(
+    meta: &ObjectMeta,
+    subresource: Option<&'static str>,
+    kind: PatchType,
+    body: Value,
+) -> PlannedWrite {
+    let precondition = Precondition { uid: meta.uid.clone(), resource_version: None };
+    patch::<K>(meta, subresource, precondition, kind, body)
+}
+
+fn patch<K: TypedObject>(
+    meta: &ObjectMeta,
+    subresource: Option<&'static str>,
+    precondition: Precondition,
+    kind: PatchType,
+    body: Value,
+) -> PlannedWrite {
+    ApiWrite::Patch { target: target_of::<K>(meta), subresource, precondition, kind, body }.into()
+}
+
+/// Returns a write that deletes the object with this uid, with its own grace period. A missing object counts as
+/// success.
+pub fn delete<K: TypedObject>(meta: &ObjectMeta) -> PlannedWrite {
+    delete_with::<K>(meta, None, None)
+}
+
+/// Like [`delete`], with grace period and propagation policy.
+pub fn delete_with<K: TypedObject>(
+    meta: &ObjectMeta,
+    grace_period_seconds: Option<i64>,
+    propagation: Option<Propagation>,
+) -> PlannedWrite {
+    let precondition = Precondition { uid: meta.uid.clone(), resource_version: None };
+    PlannedWrite::from(ApiWrite::Delete {
+        target: target_of::<K>(meta),
+        precondition,
+        grace_period_seconds,
+        propagation,
+    })
+    .ignore_missing_or_existing()
+}
+
+impl From<EventInfo> for client_core::event_correlator::EventInfo {
+    fn from(event: EventInfo) -> Self {
+        let InvolvedObject { api_version, kind, namespace, name, uid, resource_version } = event.regarding;
+        let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
+        client_core::event_correlator::EventInfo {
+            regarding: k8s_openapi::api::core::v1::ObjectReference {
+                api_version: Some(api_version.to_owned()),
+                kind: Some(kind.to_owned()),
+                namespace: non_empty(namespace),
+                name: non_empty(name),
+                uid: non_empty(uid),
+                resource_version: non_empty(resource_version),
+                field_path: None,
+            },
+            kind: if event.warning { EventType::Warning } else { EventType::Normal },
+            reason: event.reason.to_owned(),
+            action: String::new(),
+            message: event.message,
+        }
+    }
+}
+
+/// Returns whether a write was rejected because its namespace is being deleted.
+pub fn is_namespace_terminating(status: &k8s_openapi::apimachinery::pkg::apis::meta::v1::Status) -> bool {
+    let causes = status.details.as_ref().and_then(|details| details.causes.as_deref()).unwrap_or_default();
+    causes.iter().any(|cause| cause.reason.as_deref() == Some("NamespaceTerminating"))
+}

@@ -1,0 +1,359 @@
+//! Rules for executing plans: the order of writes, the effect of errors, and when a key is requeued.
+//!
+//! [`Attempt`](crate::framework::attempt::Attempt) combines them.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use client_core::clock::ClockReading;
+use client_core::error::ClientError;
+use client_core::object::{ObjectKey, ObjectRef};
+use client_core::work_queue::WorkQueue;
+use client_core::writes::ApiWrite;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::framework::cache::Key;
+use crate::framework::plan::{
+    LiveRead, Plan, PlannedWrite, ReconcileFailure, Step, is_namespace_terminating,
+};
+
+/// Maximum number of rounds of live reads before the key is requeued.
+const MAX_LIVE_READ_ROUNDS: usize = 4;
+/// Maximum number of retries of a create with unknown outcome.
+const MAX_CREATE_RETRIES: u32 = 5;
+/// Delay before the first retry; it triples with each further one.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+/// Minimum delay before a key is reconciled again.
+const MIN_REQUEUE_DELAY: Duration = Duration::from_millis(1);
+
+/// Result of a plan or of a part of it.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ReconcileResult {
+    /// All writes succeeded.
+    Done,
+    /// A write was rejected permanently; retrying immediately would not help.
+    TerminalError,
+    /// A write failed and the key will be retried. Contains the failure if it should be shown to users.
+    Failed(Option<ReconcileFailure>),
+}
+
+/// Execution state of a plan.
+#[derive(Debug)]
+pub struct PlanExecution {
+    steps: VecDeque<Step>,
+    /// Remaining actions of a slow-start step, and the size of the next batch.
+    slow: Option<(Vec<PlannedWrite>, usize)>,
+    outcome: ReconcileResult,
+}
+
+/// Remaining rounds of live reads.
+#[derive(Debug)]
+pub struct LiveReadRounds(usize);
+
+/// Retry state of a write. A create with unknown outcome is retried with the same name, so that the object is created
+/// at most once.
+#[derive(Debug)]
+pub struct WriteRetry {
+    /// Object of a create. `None` for other writes, which are not retried.
+    created_object: Option<ObjectRef>,
+    retries: u32,
+    outcome_unknown: bool,
+}
+
+/// What to do after a failed write.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RetryDecision {
+    /// Retry after this delay.
+    Again(Duration),
+    /// An earlier attempt has succeeded: read the object and use it as the response.
+    Read(ObjectRef),
+    /// Return the error.
+    Fail,
+}
+
+/// Effect of an error on an action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorClass {
+    /// The desired state exists already.
+    Done,
+    /// The write would be rejected again.
+    GivenUp,
+    /// The cache was stale; the next plan will be right.
+    Stale,
+    /// A failure to show to users.
+    Failed,
+}
+
+// === impl ReconcileResult ===
+
+impl ReconcileResult {
+    /// Combines two results. Returns the worse one.
+    #[must_use]
+    pub fn and(self, other: ReconcileResult) -> ReconcileResult {
+        match (self, other) {
+            (ReconcileResult::Done, other) => other,
+            (
+                ReconcileResult::Failed(None) | ReconcileResult::TerminalError,
+                ReconcileResult::Failed(failure),
+            ) => ReconcileResult::Failed(failure),
+            (result, _) => result,
+        }
+    }
+}
+
+// === impl PlanExecution ===
+
+impl PlanExecution {
+    /// Starts the execution of a plan.
+    pub fn new(steps: Vec<Step>) -> Self {
+        Self { steps: steps.into(), slow: None, outcome: ReconcileResult::Done }
+    }
+
+    /// Returns the next batch of independent writes. Report their results with [`PlanExecution::record_result`]. After
+    /// a failure only [`Step::Finally`] steps are returned.
+    pub fn next_actions(&mut self) -> Option<Vec<PlannedWrite>> {
+        let succeeded = self.outcome == ReconcileResult::Done;
+        if let Some((mut actions, size)) = self.slow.take()
+            && succeeded
+            && !actions.is_empty()
+        {
+            let rest = actions.split_off(size.min(actions.len()));
+            self.slow = Some((rest, size * 2));
+            return Some(actions);
+        }
+        while let Some(step) = self.steps.pop_front() {
+            match step {
+                Step::Finally(action) => return Some(vec![action]),
+                _ if !succeeded => {}
+                Step::Sequential(action) => return Some(vec![action]),
+                Step::Parallel(actions) => return Some(actions),
+                Step::SlowStart(actions) => {
+                    self.slow = Some((actions, 1));
+                    return self.next_actions();
+                }
+            }
+        }
+        None
+    }
+
+    /// Records the combined result of the latest batch.
+    pub fn record_result(&mut self, outcome: ReconcileResult) {
+        let before = std::mem::replace(&mut self.outcome, ReconcileResult::Done);
+        self.outcome = before.and(outcome);
+    }
+
+    /// Returns the result of the plan.
+    pub fn outcome(self) -> ReconcileResult {
+        self.outcome
+    }
+}
+
+// === impl LiveReadRounds ===
+
+impl Default for LiveReadRounds {
+    fn default() -> Self {
+        Self(MAX_LIVE_READ_ROUNDS)
+    }
+}
+
+impl LiveReadRounds {
+    /// Returns the live reads to execute before the key is planned again. `None` if there are none, or no rounds are
+    /// left.
+    pub fn next_live_reads(&mut self, plan: &mut Plan) -> Option<Vec<LiveRead>> {
+        if plan.live_reads.is_empty() {
+            return None;
+        }
+        self.0 = self.0.checked_sub(1)?;
+        Some(std::mem::take(&mut plan.live_reads))
+    }
+}
+
+// === impl WriteRetry ===
+
+impl WriteRetry {
+    /// Creates the state before the first attempt.
+    pub fn new(write: &ApiWrite) -> Self {
+        let created_object = match write {
+            ApiWrite::Create { resource, namespace, object } => {
+                let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
+                let key = ObjectKey::new(namespace.as_str(), name);
+                Some(ObjectRef { resource: resource.clone(), key })
+            }
+            _ => None,
+        };
+        Self { created_object, retries: 0, outcome_unknown: false }
+    }
+
+    /// Decides what to do after a failed attempt.
+    pub fn failed(&mut self, error: &ClientError) -> RetryDecision {
+        let Some(created_object) = &self.created_object else { return RetryDecision::Fail };
+        if self.outcome_unknown && error.is_already_exists() {
+            return RetryDecision::Read(created_object.clone());
+        }
+        if !error.is_outcome_unknown() || self.retries == MAX_CREATE_RETRIES {
+            return RetryDecision::Fail;
+        }
+        self.outcome_unknown = true;
+        self.retries += 1;
+        RetryDecision::Again(INITIAL_BACKOFF * 3_u32.pow(self.retries - 1))
+    }
+}
+
+// === impl ErrorClass ===
+
+impl ErrorClass {
+    /// Classifies an error. With `tolerant`, a missing or existing object counts as success.
+    pub fn of(error: &ClientError, tolerant: bool) -> Self {
+        match error {
+            _ if tolerant && (error.is_not_found() || error.is_already_exists()) => Self::Done,
+            _ if error.status().is_some_and(is_namespace_terminating) => Self::GivenUp,
+            _ if error.is_conflict() || error.is_already_exists() || error.is_not_found() => Self::Stale,
+            _ => Self::Failed,
+        }
+    }
+}
+
+/// Returns a key to its queue. A failed key is retried with exponential backoff, others at `requeue_at` if set.
+pub fn requeue(
+    queue: &mut WorkQueue<Key>,
+    key: &Key,
+    outcome: &ReconcileResult,
+    requeue_at: Option<Timestamp>,
+    now: ClockReading,
+) {
+    if let ReconcileResult::Failed(_) = outcome {
+        let backoff = queue.add_rate_limited(key.clone(), now.moment);
+        // The backoff must not delay a deadline, or the next time of a schedule.
+        let wait = requeue_at.and_then(|at| Duration::try_from(at.duration_since(now.wall)).ok());
+        if let Some(wait) = wait.filter(|wait| (MIN_REQUEUE_DELAY..backoff).contains(wait)) {
+            queue.add_after(key.clone(), wait, now.moment);
+        }
+    } else {
+        queue.forget(key);
+        if let Some(at) = requeue_at {
+            let wait = Duration::try_from(at.duration_since(now.wall)).unwrap_or(Duration::ZERO);
+            queue.add_after(key.clone(), wait.max(MIN_REQUEUE_DELAY), now.moment);
+        }
+    }
+    queue.done(key);
+}
+
+#[cfg(test)]
+mod tests {
+    use client_core::object::RestMapping;
+    use http::StatusCode;
+    use k8s_openapi::api::core::v1::Pod;
+    use serde_json::json;
+
+    use super::*;
+    use crate::framework::plan::create;
+
+    fn error(code: StatusCode, reason: &str) -> ClientError {
+        ClientError::from_response(
+            code,
+            json!({"code": code.as_u16(), "reason": reason}).to_string().as_bytes(),
+        )
+    }
+
+    fn unknown_outcome() -> ClientError {
+        error(StatusCode::GATEWAY_TIMEOUT, "Timeout")
+    }
+
+    fn action(name: &str) -> PlannedWrite {
+        create::<Pod>(Some("default"), json!({"metadata": {"name": name}}))
+    }
+
+    /// Returns the batch sizes and the result if the action with number `fails` fails.
+    fn sizes(steps: Vec<Step>, fails: usize) -> (Vec<usize>, ReconcileResult) {
+        let mut execution = PlanExecution::new(steps);
+        let mut sizes = Vec::new();
+        while let Some(actions) = execution.next_actions() {
+            let first: usize = sizes.iter().sum();
+            sizes.push(actions.len());
+            let failed = (first..first + actions.len()).contains(&fails);
+            execution.record_result(if failed {
+                ReconcileResult::Failed(None)
+            } else {
+                ReconcileResult::Done
+            });
+        }
+        (sizes, execution.outcome())
+    }
+
+    #[test]
+    fn slow_start_doubles_until_a_failure_and_finally_steps_always_run() {
+        let steps = || {
+            let pods = (0..10).map(|number| action(&format!("pod-{number}"))).collect();
+            vec![Step::Sequential(action("first")), Step::SlowStart(pods), Step::Finally(action("status"))]
+        };
+        assert_eq!(sizes(steps(), 99), (vec![1, 1, 2, 4, 3, 1], ReconcileResult::Done));
+        assert_eq!(sizes(steps(), 2), (vec![1, 1, 2, 1], ReconcileResult::Failed(None)));
+        assert_eq!(sizes(steps(), 0), (vec![1, 1], ReconcileResult::Failed(None)));
+        assert_eq!(sizes(Vec::new(), 0), (vec![], ReconcileResult::Done));
+    }
+
+    #[test]
+    fn create_with_unknown_outcome_is_retried() {
+        let write = action("a").write;
+        let mut retry = WriteRetry::new(&write);
+        assert_eq!(retry.failed(&unknown_outcome()), RetryDecision::Again(Duration::from_millis(100)));
+        assert_eq!(retry.failed(&unknown_outcome()), RetryDecision::Again(Duration::from_millis(300)));
+        let exists = error(StatusCode::CONFLICT, "AlreadyExists");
+        let target = ObjectRef { resource: RestMapping::of::<Pod>(), key: ObjectKey::new("default", "a") };
+        assert_eq!(retry.failed(&exists), RetryDecision::Read(target));
+        let mut first = WriteRetry::new(&write);
+        assert_eq!(first.failed(&exists), RetryDecision::Fail, "the first attempt cannot have created it");
+        let mut repeated = WriteRetry::new(&write);
+        let retries = (0..9).filter(|_| repeated.failed(&unknown_outcome()) != RetryDecision::Fail).count();
+        assert_eq!(retries, 5);
+        assert_eq!(
+            WriteRetry::new(&crate::framework::plan::delete::<Pod>(&Default::default()).write)
+                .failed(&unknown_outcome()),
+            RetryDecision::Fail
+        );
+    }
+
+    #[test]
+    fn error_classes() {
+        let class = |code, reason, tolerant| ErrorClass::of(&error(code, reason), tolerant);
+        assert_eq!(class(StatusCode::NOT_FOUND, "NotFound", true), ErrorClass::Done);
+        assert_eq!(class(StatusCode::NOT_FOUND, "NotFound", false), ErrorClass::Stale);
+        assert_eq!(class(StatusCode::CONFLICT, "Conflict", true), ErrorClass::Stale);
+        assert_eq!(class(StatusCode::FORBIDDEN, "Forbidden", true), ErrorClass::Failed);
+        let details = json!({"causes": [{"reason": "NamespaceTerminating"}]});
+        let body = json!({"code": 403, "reason": "Forbidden", "details": details}).to_string();
+        let terminating = ClientError::from_response(StatusCode::FORBIDDEN, body.as_bytes());
+        assert_eq!(ErrorClass::of(&terminating, false), ErrorClass::GivenUp);
+    }
+
+    #[test]
+    fn live_read_rounds_are_limited() {
+        let live_read = LiveRead::List(RestMapping::of::<Pod>(), String::new());
+        let mut rounds = LiveReadRounds::default();
+        let mut plan = Plan::default();
+        assert_eq!(rounds.next_live_reads(&mut plan), None);
+        for _ in 0..MAX_LIVE_READ_ROUNDS {
+            plan = Plan::with_live_reads(vec![live_read.clone()]);
+            assert!(rounds.next_live_reads(&mut plan).is_some());
+        }
+        plan = Plan::with_live_reads(vec![live_read]);
+        assert_eq!(rounds.next_live_reads(&mut plan), None);
+        assert!(!plan.live_reads.is_empty(), "no rounds of live reads are left");
+    }
+
+    #[test]
+    fn failed_key_is_requeued_with_backoff() {
+        let key = ObjectKey::new("default", "a");
+        let now = |ms| ClockReading { moment: Duration::from_millis(ms), wall: Timestamp::UNIX_EPOCH };
+        let mut queue = WorkQueue::default();
+        queue.add(key.clone());
+        assert!(queue.pop(now(0).moment).is_some());
+        requeue(&mut queue, &key, &ReconcileResult::Failed(None), None, now(0));
+        assert_eq!(queue.poll_timeout(), Some(Duration::from_millis(5)));
+        assert!(queue.pop(now(5).moment).is_some());
+        let later = Timestamp::from_second(3).expect("a time");
+        requeue(&mut queue, &key, &ReconcileResult::TerminalError, Some(later), now(5));
+        assert_eq!((queue.requeue_count(&key), queue.poll_timeout()), (0, Some(Duration::from_millis(3005))));
+    }
+}

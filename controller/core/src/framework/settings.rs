@@ -1,0 +1,94 @@
+//! Settings of the controllers.
+
+pub(crate) mod address_pool;
+pub(crate) mod cidr_set;
+
+use std::fmt::Debug;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use api::component::certificate_request::CertificateRequest;
+use jiff::{SignedDuration, Timestamp};
+
+pub use self::address_pool::{AddressRange, InvalidAddressRange};
+pub use self::cidr_set::{CidrSet, CidrSetError};
+
+/// Settings of the controllers.
+#[derive(Clone, Debug)]
+pub struct ControllerSettings {
+    /// Settings of the node lifecycle controller.
+    pub node_lifecycle: NodeLifecycleOptions,
+    /// Settings of the load balancer controller.
+    pub load_balancer: LoadBalancerOptions,
+    /// CIDR to allocate the nodes' pod CIDRs from. `None` if another component does that.
+    pub cluster_cidr: Option<CidrSet>,
+    /// CA certificate (PEM) to publish in every namespace. Empty: do not publish.
+    pub root_ca: String,
+    /// CA for the built-in signers of CertificateSigningRequests. `None` if this process has none.
+    pub certificate_issuer: Option<Arc<dyn CertificateIssuer>>,
+    /// Maximum number of finished pods.
+    pub terminated_pod_gc_threshold: usize,
+}
+
+impl Default for ControllerSettings {
+    fn default() -> Self {
+        ControllerSettings {
+            node_lifecycle: NodeLifecycleOptions::default(),
+            load_balancer: LoadBalancerOptions::default(),
+            cluster_cidr: None,
+            root_ca: String::new(),
+            certificate_issuer: None,
+            terminated_pod_gc_threshold: 12_500,
+        }
+    }
+}
+
+/// Options of the load balancer controller.
+#[derive(Clone, Debug, Default)]
+pub struct LoadBalancerOptions {
+    /// Addresses to allocate. Without any, Services get the addresses of the nodes.
+    pub pool: Vec<AddressRange>,
+    /// Whether Services without a `loadBalancerClass` are left to another controller.
+    pub requires_class: bool,
+}
+
+/// CA that issues certificates without revealing its key.
+pub trait CertificateIssuer: Debug + Send + Sync {
+    /// Returns the certificate (PEM) for a request, with the `usages` of a CertificateSigningRequest.
+    ///
+    /// # Errors
+    /// The reason why this request cannot get a certificate.
+    fn issue(
+        &self,
+        request: &CertificateRequest,
+        usages: &[String],
+        validity: RangeInclusive<Timestamp>,
+    ) -> Result<String, String>;
+}
+
+/// Options of the node lifecycle controller, named like those of kube-controller-manager.
+#[derive(Clone, Debug)]
+pub struct NodeLifecycleOptions {
+    /// Time without heartbeat after which a node becomes `Unknown`.
+    pub node_monitor_grace_period: SignedDuration,
+    /// The same for a new node that has never sent a heartbeat.
+    pub node_startup_grace_period: SignedDuration,
+    /// Time between the evictions of two nodes in a zone.
+    pub eviction_interval: SignedDuration,
+    /// The same while most nodes of the zone are not ready.
+    pub slow_eviction_interval: SignedDuration,
+    /// Zones up to this size evict no pods while most of their nodes are not ready.
+    pub large_cluster_size_threshold: usize,
+}
+
+impl Default for NodeLifecycleOptions {
+    fn default() -> Self {
+        NodeLifecycleOptions {
+            node_monitor_grace_period: SignedDuration::from_secs(40),
+            node_startup_grace_period: SignedDuration::from_secs(60),
+            eviction_interval: SignedDuration::from_secs(10),
+            slow_eviction_interval: SignedDuration::from_secs(100),
+            large_cluster_size_threshold: 50,
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Endpoints controller: publishes the endpoints of a Service with a selector as an Endpoints object.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::rbac::{READ, Rule};
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
+use serde_json::json;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::{diff, to_json};
+use crate::framework::metadata::{is_terminating, label, name, namespace};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete, merge_patch_at_revision};
+use crate::framework::pod::{is_ready, node_name};
+use crate::framework::watches::Watches;
+use crate::network::service_endpoints::{
+    HEADLESS, TargetPort, address_of_family, affects_endpoints, families, hostname, is_headless,
+    is_published, ports, publishes_not_ready, selected_pods, services_of, target_ref,
+};
+
+/// Maximum number of addresses in one Endpoints object.
+const MAX_ADDRESSES: usize = 1000;
+const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
+const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+
+/// Endpoints controller.
+pub struct EndpointController;
+
+impl Controller for EndpointController {
+    const NAME: &'static str = "endpoint-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["pods", "services"], verbs: READ },
+        Rule {
+            group: "",
+            resources: &["endpoints"],
+            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
+        },
+        Rule { group: "", resources: &["endpoints/restricted"], verbs: &["create"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Service>()
+            .maps::<Endpoints>(|_, change| vec![change.key()])
+            .maps::<Pod>(|_, change| services_of(change))
+            .when(affects_endpoints);
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
+        let endpoints = cache.get::<Endpoints>(key);
+        if let Some(service) = cache.get::<Service>(key) {
+            let pods = selected_pods(cache, service);
+            return pods.map_or_else(Plan::default, |pods| reconcile(service, &pods, endpoints));
+        }
+        let mut plan = Plan::default();
+        let is_ours = |endpoints: &Endpoints| label(&endpoints.metadata, MANAGED_BY) == Some(Self::NAME);
+        if let Some(endpoints) = endpoints.filter(|endpoints| is_ours(endpoints)) {
+            plan.push_sequential(delete::<Endpoints>(&endpoints.metadata));
+        }
+        plan
+    }
+}
+
+/// Reconciles the Endpoints object of a Service.
+fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoints>>) -> Plan {
+    let mut plan = Plan::default();
+    if is_terminating(service) {
+        return plan;
+    }
+    let (subsets, truncated) = truncate(subsets(service, pods));
+    let mut labels = service.metadata.labels.clone().unwrap_or_default();
+    labels.remove(HEADLESS);
+    if is_headless(service) {
+        labels.insert(HEADLESS.into(), String::new());
+    }
+    labels.insert(MANAGED_BY.into(), EndpointController::NAME.into());
+    let subsets = Some(subsets).filter(|subsets| !subsets.is_empty());
+    let Some(current) = endpoints.map(|endpoints| &**endpoints) else {
+        let mut annotations = BTreeMap::new();
+        if truncated {
+            annotations.insert(OVER_CAPACITY, "truncated");
+        }
+        let document = json!({
+            "metadata": {
+                "name": name(service),
+                "namespace": namespace(service),
+                "labels": labels,
+                "annotations": annotations,
+            },
+            "subsets": to_json(&subsets),
+        });
+        let subject = InvolvedObject::of(service);
+        let message =
+            format!("Failed to create endpoint for service {}/{}: ", namespace(service), name(service));
+        let failed = EventInfo::warning(&subject, "FailedToCreateEndpoint", message);
+        plan.push_sequential(create::<Endpoints>(Some(namespace(service)), document).on_failure(failed));
+        return plan;
+    };
+    let mut next = current.clone();
+    next.subsets = subsets;
+    next.metadata.labels = Some(labels);
+    if truncated {
+        next.metadata.annotations.get_or_insert_default().insert(OVER_CAPACITY.into(), "truncated".into());
+    } else if let Some(annotations) = &mut next.metadata.annotations {
+        annotations.remove(OVER_CAPACITY);
+    }
+    if next != *current
+        && let Some(body) = diff(&to_json(current), &to_json(&next))
+    {
+        plan.push_sequential(merge_patch_at_revision::<Endpoints>(&current.metadata, None, body));
+    }
+    plan
+}
+
+/// Addresses by IP and pod name.
+type AddressMap = BTreeMap<String, EndpointAddress>;
+
+/// Returns the endpoint addresses, grouped by ports and sorted.
+fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
+    let publish_not_ready = publishes_not_ready(service);
+    let family = families(service).into_iter().next().unwrap_or_else(|| "IPv4".into());
+    let mut by_ports: BTreeMap<Vec<TargetPort>, (AddressMap, AddressMap)> = BTreeMap::new();
+    for pod in pods.iter().filter(|pod| is_published(pod) && (publish_not_ready || !is_terminating(&***pod)))
+    {
+        let Some(ip) = address_of_family(pod, &family) else { continue };
+        let mut target_ports = ports(service, pod);
+        target_ports.sort();
+        if target_ports.is_empty() && !(is_headless(service) && has_no_ports(service)) {
+            continue;
+        }
+        let address = EndpointAddress {
+            ip: ip.to_owned(),
+            hostname: hostname(pod, service),
+            node_name: node_name(pod).map(str::to_owned),
+            target_ref: Some(target_ref(pod)),
+        };
+        let (ready, unready) = by_ports.entry(target_ports).or_default();
+        let group = if publish_not_ready || is_ready(pod) { ready } else { unready };
+        group.insert(format!("{ip}/{}", name(&**pod)), address);
+    }
+    let list = |addresses: BTreeMap<String, EndpointAddress>| {
+        Some(addresses.into_values().collect::<Vec<_>>()).filter(|list| !list.is_empty())
+    };
+    by_ports
+        .into_iter()
+        .map(|(target_ports, (ready, unready))| EndpointSubset {
+            addresses: list(ready),
+            not_ready_addresses: list(unready),
+            ports: Some(target_ports.into_iter().map(endpoint_port).collect::<Vec<_>>())
+                .filter(|list| !list.is_empty()),
+        })
+        .collect()
+}
+
+fn has_no_ports(service: &Service) -> bool {
+    service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).is_none_or(Vec::is_empty)
+}
+
+fn endpoint_port(port: TargetPort) -> EndpointPort {
+    EndpointPort {
+        name: Some(port.name).filter(|name| !name.is_empty()),
+        port: port.number,
+        protocol: Some(port.protocol),
+        app_protocol: port.app_protocol,
+    }
+}
+
+/// Truncates the subsets to the maximum number of addresses. Ready addresses are kept first.
+fn truncate(mut subsets: Vec<EndpointSubset>) -> (Vec<EndpointSubset>, bool) {
+    let count = |list: &Option<Vec<EndpointAddress>>| list.as_ref().map_or(0, Vec::len);
+    let total: usize =
+        subsets.iter().map(|subset| count(&subset.addresses) + count(&subset.not_ready_addresses)).sum();
+    if total <= MAX_ADDRESSES {
+        return (subsets, false);
+    }
+    let mut remaining = MAX_ADDRESSES;
+    let mut truncate_list = |list: &mut Option<Vec<EndpointAddress>>| {
+        if let Some(addresses) = list {
+            addresses.truncate(remaining);
+            remaining -= addresses.len();
+        }
+        *list = list.take().filter(|list| !list.is_empty());
+    };
+    subsets.iter_mut().for_each(|subset| truncate_list(&mut subset.addresses));
+    subsets.iter_mut().for_each(|subset| truncate_list(&mut subset.not_ready_addresses));
+    subsets.retain(|subset| subset.addresses.is_some() || subset.not_ready_addresses.is_some());
+    (subsets, true)
+}

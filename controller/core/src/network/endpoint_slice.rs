@@ -1,0 +1,480 @@
+//! EndpointSlice controller: publishes the endpoints of a Service as EndpointSlices.
+//!
+//! It changes as little as possible: endpoints stay in their slice. New endpoints first fill slices that change anyway,
+//! then other slices, then new ones.
+
+mod hints;
+mod mirror;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::rbac::{READ, Rule};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use rand::RngCore;
+use serde_json::{Value, json};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::{diff, to_json};
+use crate::framework::metadata::{
+    controller_reference, generate_name, is_terminating, label, name, namespace,
+};
+use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision};
+use crate::framework::pod::{condition, is_ready, node_name};
+use crate::framework::selector::{Labels, map_matches};
+use crate::framework::watches::{Change, Watches};
+use crate::network::service_endpoints::{
+    HEADLESS, TRIGGER_TIME, TargetPort, address_of_family, affects_endpoints, families, hostname,
+    is_headless, is_published, managed_selector, ports, publishes_not_ready, selected_pods, services_of,
+    target_ref,
+};
+
+/// Maximum number of endpoints per slice.
+const MAX_ENDPOINTS: usize = 100;
+/// Label with the controller that manages a slice.
+pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+/// Value of this label for slices of this controller.
+pub const MANAGER: &str = "endpointslice-controller.k8s.io";
+/// Label with the Service name of a slice.
+pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
+/// Label with the zone of a node.
+const ZONE: &str = "topology.kubernetes.io/zone";
+
+/// EndpointSlice controller.
+pub struct EndpointSliceController;
+
+/// Input of [`reconcile`].
+struct EndpointSliceInput<'a> {
+    service: &'a Service,
+    /// Source of the endpoints.
+    source: EndpointSource<'a>,
+    /// EndpointSlices of the Service, whoever created them.
+    slices: Vec<Arc<EndpointSlice>>,
+    /// All nodes if the Service uses Topology Aware Routing, otherwise none.
+    nodes: Vec<Arc<Node>>,
+    /// Returns the zone of a node.
+    zone_of: &'a dyn Fn(&str) -> Option<String>,
+}
+
+/// Source of a Service's endpoints.
+enum EndpointSource<'a> {
+    /// Pods matched by the selector.
+    Pods(Vec<Arc<Pod>>),
+    /// Endpoints object, for a Service without a selector.
+    Endpoints(Option<&'a Arc<Endpoints>>),
+}
+
+/// Desired content of a Service's slices.
+#[derive(Default)]
+pub struct DesiredSlices {
+    /// Owner of the slices.
+    pub owner: OwnerReference,
+    /// Labels of each slice.
+    pub labels: Labels,
+    /// Annotations of each slice. `None`: leave existing annotations unchanged.
+    pub annotations: Option<Labels>,
+    /// Endpoints.
+    pub desired: DesiredEndpoints,
+}
+
+/// Desired endpoints by address family and ports, then by [`identity`].
+pub type DesiredEndpoints = BTreeMap<(String, Vec<TargetPort>), BTreeMap<String, DesiredEndpoint>>;
+
+/// Desired endpoint.
+pub struct DesiredEndpoint {
+    /// Endpoint as stored in a slice.
+    pub endpoint: Endpoint,
+    /// Time of the pod change that triggered the update.
+    pub changed_at: Option<Timestamp>,
+}
+
+/// Slice with planned changes.
+struct PlannedSlice {
+    current: Arc<EndpointSlice>,
+    endpoints: Vec<Endpoint>,
+    changed: bool,
+    trigger: Option<Timestamp>,
+}
+
+impl Controller for EndpointSliceController {
+    const NAME: &'static str = "endpointslice-controller";
+    const EVENT_SOURCE: &'static str = "endpoint-slice-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["nodes", "pods", "services"], verbs: READ },
+        Rule { group: "", resources: &["endpoints"], verbs: READ },
+        Rule { group: "", resources: &["services/finalizers"], verbs: &["update"] },
+        Rule {
+            group: "discovery.k8s.io",
+            resources: &["endpointslices"],
+            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
+        },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Service>()
+            .maps::<EndpointSlice>(|_, change| {
+                let service = label(&change.object.metadata, SERVICE_NAME);
+                service.map(|service| Key::new(namespace(&**change.object), service)).into_iter().collect()
+            })
+            .maps::<Pod>(|_, change| services_of(change))
+            .when(affects_endpoints)
+            .maps::<Endpoints>(|_, change| vec![change.key()])
+            .when(|change| {
+                // The slices of a Service without a selector mirror its Endpoints.
+                let service = change.cache.get::<Service>(&change.key());
+                service.is_some_and(|service| managed_selector(service).is_none())
+            })
+            .maps::<Node>(|_, change| services_on_node(change))
+            .when(|change| {
+                let zone = |node: Option<&Arc<Node>>| label(&node?.metadata, ZONE).map(str::to_owned);
+                zone(change.old) != zone(change.new)
+            })
+            .maps::<Node>(|_, change| {
+                let services = change.cache.all::<Service>().filter(|each| hints::is_topology_aware(each));
+                services.map(|service| Key::of_meta(&service.metadata)).collect()
+            })
+            .when(|change| change.differs(hints::node_capacity));
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let slices = cache.labeled::<EndpointSlice>(&key.namespace, SERVICE_NAME, &key.name);
+        let Some(service) = cache.get::<Service>(key) else { return delete_mirrored(slices) };
+        let source = match selected_pods(cache, service) {
+            Some(pods) => EndpointSource::Pods(pods),
+            None => EndpointSource::Endpoints(cache.get(key)),
+        };
+        let zone_of = |node: &str| {
+            let node = cache.named::<Node>("", node)?;
+            label(&node.metadata, ZONE).map(str::to_owned)
+        };
+        let nodes = if hints::is_topology_aware(service) {
+            cache.all::<Node>().cloned().collect()
+        } else {
+            Vec::new()
+        };
+        let slices = slices.cloned().collect();
+        reconcile(&EndpointSliceInput { service, source, slices, nodes, zone_of: &zone_of }, cx.rng)
+    }
+}
+
+/// Returns the Services with pods on a node: their slices contain its zone.
+fn services_on_node(change: &Change<Node>) -> Vec<Key> {
+    let mut keys = Vec::new();
+    for pod in change.cache.on_node::<Pod>(name(&**change.object)) {
+        for service in change.cache.in_namespace::<Service>(namespace(&**pod)) {
+            let selector = managed_selector(service);
+            if selector.is_some_and(|selector| map_matches(selector, pod.metadata.labels.as_ref())) {
+                keys.push(Key::of_meta(&service.metadata));
+            }
+        }
+    }
+    keys
+}
+
+/// Deletes the mirrored slices of a deleted Service. The garbage collector deletes the others with their owner.
+fn delete_mirrored<'a>(slices: impl Iterator<Item = &'a Arc<EndpointSlice>>) -> Plan {
+    let mut plan = Plan::default();
+    let mirrored = slices.filter(|slice| mirror::is_mirrored(slice) && !is_terminating(&***slice));
+    plan.push_parallel(mirrored.map(|slice| delete::<EndpointSlice>(&slice.metadata)).collect());
+    plan
+}
+
+/// Reconciles the slices of a Service.
+fn reconcile(input: &EndpointSliceInput, rng: &mut dyn RngCore) -> Plan {
+    let mut plan = Plan::default();
+    if is_terminating(input.service) {
+        return plan;
+    }
+    let mut events = Vec::new();
+    let desired_slices = match &input.source {
+        EndpointSource::Pods(pods) => {
+            let mut desired = desired(input, pods);
+            events = hints::set_hints(input.service, &input.nodes, &input.slices, &mut desired, &mut plan);
+            let owner = controller_reference(input.service);
+            DesiredSlices { owner, labels: labels(input.service), annotations: None, desired }
+        }
+        EndpointSource::Endpoints(endpoints) => {
+            mirror::desired_slices(input.service, endpoints.map(|endpoints| &**endpoints), &mut plan)
+        }
+    };
+    plan_writes(input, &desired_slices, events, &mut plan, rng);
+    plan
+}
+
+/// Plans the writes that give the slices their desired content. Each event is recorded after one of the writes.
+fn plan_writes(
+    input: &EndpointSliceInput,
+    desired_slices: &DesiredSlices,
+    events: Vec<EventInfo>,
+    plan: &mut Plan,
+    rng: &mut dyn RngCore,
+) {
+    let (mut creations, mut changes, mut deletions) = (Vec::new(), Vec::<PlannedWrite>::new(), Vec::new());
+    let mut groups: BTreeMap<(String, Vec<TargetPort>), Vec<PlannedSlice>> = BTreeMap::new();
+    for slice in input.slices.iter().filter(|slice| !is_terminating(&***slice)) {
+        match label(&slice.metadata, MANAGED_BY) {
+            Some(manager) if desired_slices.labels.get(MANAGED_BY).is_some_and(|value| value == manager) => {
+                let group = (slice.address_type.clone(), slice_ports(slice));
+                groups.entry(group).or_default().push(PlannedSlice::of(slice));
+            }
+            // Another controller's slice: the Service has gained or lost its selector, or its Endpoints are no longer
+            // mirrored.
+            Some(MANAGER | mirror::MANAGER) => deletions.push(delete::<EndpointSlice>(&slice.metadata)),
+            _ => {}
+        }
+    }
+    for (group, desired) in &desired_slices.desired {
+        let slices = groups.remove(group).unwrap_or_default();
+        let (slices, rest) = assign_endpoints(slices, desired);
+        for chunk in rest.chunks(MAX_ENDPOINTS) {
+            let trigger = chunk.iter().filter_map(|desired| desired.changed_at).min();
+            let endpoints: Vec<&Endpoint> = chunk.iter().map(|desired| &desired.endpoint).collect();
+            creations.push(create::<EndpointSlice>(
+                Some(namespace(input.service)),
+                document(input.service, group, desired_slices, &endpoints, trigger, rng),
+            ));
+        }
+        // Keep one empty slice as a placeholder if the Service has no endpoints.
+        let keep_placeholder = desired.is_empty();
+        let mut remaining = 0;
+        for slice in slices {
+            if slice.endpoints.is_empty() && !(keep_placeholder && remaining == 0) {
+                deletions.push(delete::<EndpointSlice>(&slice.current.metadata));
+                continue;
+            }
+            remaining += 1;
+            changes.extend(change(slice, desired_slices));
+        }
+        if keep_placeholder && remaining == 0 {
+            let document = document(input.service, group, desired_slices, &[], None, rng);
+            creations.push(create::<EndpointSlice>(Some(namespace(input.service)), document));
+        }
+    }
+    deletions
+        .extend(groups.into_values().flatten().map(|slice| delete::<EndpointSlice>(&slice.current.metadata)));
+    for (write, event) in creations.iter_mut().chain(&mut changes).chain(&mut deletions).zip(events) {
+        write.succeeded = Some(event);
+    }
+    // Add new endpoints before old slices are deleted.
+    plan.push_parallel(creations);
+    plan.push_parallel(changes);
+    plan.push_parallel(deletions);
+}
+
+fn desired(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredEndpoints {
+    let service = input.service;
+    let publish_not_ready = publishes_not_ready(service);
+    let mut desired = DesiredEndpoints::new();
+    for family in families(service) {
+        let mut any = false;
+        for pod in pods.iter().filter(|pod| is_published(pod)) {
+            let Some(address) = address_of_family(pod, &family) else { continue };
+            let mut target_ports = ports(service, pod);
+            target_ports.sort();
+            any = true;
+            let desired_endpoint = DesiredEndpoint {
+                endpoint: endpoint(input, pod, address, publish_not_ready),
+                changed_at: condition(pod, "Ready")
+                    .and_then(|ready| Some(ready.last_transition_time.as_ref()?.0)),
+            };
+            desired
+                .entry((family.clone(), target_ports))
+                .or_default()
+                .insert(identity(&desired_endpoint.endpoint), desired_endpoint);
+        }
+        if !any {
+            desired.insert((family, Vec::new()), BTreeMap::new());
+        }
+    }
+    desired
+}
+
+fn endpoint(input: &EndpointSliceInput, pod: &Pod, address: &str, publish_not_ready: bool) -> Endpoint {
+    let (serving, terminating) = (is_ready(pod), is_terminating(pod));
+    let ready = publish_not_ready || (serving && !terminating);
+    let zone = node_name(pod).and_then(|node| (input.zone_of)(node));
+    Endpoint {
+        addresses: vec![address.to_owned()],
+        conditions: Some(EndpointConditions {
+            ready: Some(ready),
+            serving: Some(serving),
+            terminating: Some(terminating),
+        }),
+        hostname: hostname(pod, input.service),
+        node_name: node_name(pod).map(str::to_owned),
+        target_ref: Some(target_ref(pod)),
+        zone,
+        ..Endpoint::default()
+    }
+}
+
+/// Returns the identity of an endpoint, which does not depend on its conditions.
+pub fn identity(endpoint: &Endpoint) -> String {
+    let uid = endpoint.target_ref.as_ref().and_then(|target| target.uid.as_deref()).unwrap_or_default();
+    format!("{uid} {}", endpoint.addresses.join(","))
+}
+
+/// Distributes the desired endpoints to the existing slices. Returns those that need new slices.
+fn assign_endpoints(
+    mut slices: Vec<PlannedSlice>,
+    desired: &BTreeMap<String, DesiredEndpoint>,
+) -> (Vec<PlannedSlice>, Vec<&DesiredEndpoint>) {
+    let mut unassigned: BTreeMap<&str, &DesiredEndpoint> =
+        desired.iter().map(|(key, desired)| (key.as_str(), desired)).collect();
+    for slice in &mut slices {
+        let current = std::mem::take(&mut slice.endpoints);
+        for endpoint in current {
+            match unassigned.remove(identity(&endpoint).as_str()) {
+                None => slice.changed = true,
+                Some(desired) if desired.endpoint == endpoint => slice.endpoints.push(endpoint),
+                Some(desired) => slice.add(desired),
+            }
+        }
+    }
+    let mut rest: Vec<&DesiredEndpoint> = unassigned.into_values().collect();
+    rest.reverse();
+    // First fill slices that are written anyway, then the fullest slice with enough space for the rest.
+    for slice in slices.iter_mut().filter(|slice| slice.changed && !slice.endpoints.is_empty()) {
+        slice.fill(&mut rest);
+    }
+    if !rest.is_empty() {
+        let has_room = |slice: &&mut PlannedSlice| slice.endpoints.len() + rest.len() <= MAX_ENDPOINTS;
+        if let Some(slice) = slices.iter_mut().filter(has_room).max_by_key(|slice| slice.endpoints.len()) {
+            slice.fill(&mut rest);
+        }
+    }
+    rest.reverse();
+    (slices, rest)
+}
+
+/// Returns the patch for a changed slice.
+fn change(slice: PlannedSlice, desired_slices: &DesiredSlices) -> Option<PlannedWrite> {
+    let current = &*slice.current;
+    if !slice.changed && desired_slices.has_metadata(current) {
+        return None;
+    }
+    let mut next = current.clone();
+    next.endpoints = Some(slice.endpoints);
+    next.metadata.labels = Some(desired_slices.labels.clone());
+    next.metadata.owner_references = Some(vec![desired_slices.owner.clone()]);
+    if let Some(annotations) = &desired_slices.annotations {
+        next.metadata.annotations = Some(annotations.clone());
+    }
+    if let Some(trigger) = slice.trigger {
+        next.metadata.annotations.get_or_insert_default().insert(TRIGGER_TIME.into(), trigger.to_string());
+    }
+    let mut body = diff(&to_json(current), &to_json(&next))?;
+    // The API stores a missing list like an empty one.
+    if let (Some(map), Some([]) | None) = (body.as_object_mut(), next.endpoints.as_deref()) {
+        map.insert("endpoints".into(), Value::Array(Vec::new()));
+    }
+    Some(merge_patch_at_revision::<EndpointSlice>(&current.metadata, None, body))
+}
+
+fn labels(service: &Service) -> Labels {
+    let mut labels = service.metadata.labels.clone().unwrap_or_default();
+    labels.remove(HEADLESS);
+    if is_headless(service) {
+        labels.insert(HEADLESS.into(), String::new());
+    }
+    labels.insert(SERVICE_NAME.into(), name(service).into());
+    labels.insert(MANAGED_BY.into(), MANAGER.into());
+    labels
+}
+
+fn document(
+    service: &Service,
+    (family, target_ports): &(String, Vec<TargetPort>),
+    desired_slices: &DesiredSlices,
+    endpoints: &[&Endpoint],
+    trigger: Option<Timestamp>,
+    rng: &mut dyn RngCore,
+) -> Value {
+    let prefix = format!("{}-", name(service));
+    let mut annotations = desired_slices.annotations.clone().unwrap_or_default();
+    if let Some(trigger) = trigger {
+        annotations.insert(TRIGGER_TIME.into(), trigger.to_string());
+    }
+    let ports: Vec<EndpointPort> = target_ports
+        .iter()
+        .map(|port| EndpointPort {
+            name: Some(port.name.clone()),
+            port: Some(port.number),
+            protocol: Some(port.protocol.clone()),
+            app_protocol: port.app_protocol.clone(),
+        })
+        .collect();
+    json!({
+        "metadata": {
+            "name": generate_name(&prefix, rng),
+            "generateName": prefix,
+            "namespace": namespace(service),
+            "labels": desired_slices.labels,
+            "annotations": annotations,
+            "ownerReferences": [to_json(&desired_slices.owner)],
+        },
+        "addressType": family,
+        "ports": to_json(&ports),
+        "endpoints": to_json(&endpoints),
+    })
+}
+
+fn slice_ports(slice: &EndpointSlice) -> Vec<TargetPort> {
+    let mut ports: Vec<TargetPort> = slice
+        .ports
+        .iter()
+        .flatten()
+        .map(|port| TargetPort {
+            name: port.name.clone().unwrap_or_default(),
+            protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
+            number: port.port.unwrap_or(0),
+            app_protocol: port.app_protocol.clone(),
+        })
+        .collect();
+    ports.sort();
+    ports
+}
+
+// === impl DesiredSlices ===
+
+impl DesiredSlices {
+    /// Returns whether the slice has the desired metadata.
+    fn has_metadata(&self, slice: &EndpointSlice) -> bool {
+        let meta = &slice.metadata;
+        meta.labels.as_ref() == Some(&self.labels)
+            && meta.owner_references.as_deref() == Some(std::slice::from_ref(&self.owner))
+            && self.annotations.as_ref().is_none_or(|desired| meta.annotations.iter().flatten().eq(desired))
+    }
+}
+
+// === impl PlannedSlice ===
+
+impl PlannedSlice {
+    fn of(slice: &Arc<EndpointSlice>) -> Self {
+        PlannedSlice {
+            current: Arc::clone(slice),
+            endpoints: slice.endpoints.clone().unwrap_or_default(),
+            changed: false,
+            trigger: None,
+        }
+    }
+
+    fn add(&mut self, desired: &DesiredEndpoint) {
+        self.endpoints.push(desired.endpoint.clone());
+        self.changed = true;
+        if let Some(at) = desired.changed_at {
+            self.trigger = Some(self.trigger.map_or(at, |earlier| earlier.min(at)));
+        }
+    }
+
+    fn fill(&mut self, rest: &mut Vec<&DesiredEndpoint>) {
+        while self.endpoints.len() < MAX_ENDPOINTS {
+            let Some(desired) = rest.pop() else { return };
+            self.add(desired);
+        }
+    }
+}

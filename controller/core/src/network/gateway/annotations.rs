@@ -1,0 +1,26 @@
+//! Annotations for settings that Ingress and Gateway API have no field for.
+
+use api::quantity::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::framework::metadata::annotation;
+
+/// Annotation of an Ingress, HTTPRoute or GRPCRoute: maximum size of request bodies, such as `10Mi`.
+const MAX_BODY_SIZE: &str = "orlop.dev/max-body-size";
+/// Annotation of an Ingress: with the value `true`, requests over HTTP are redirected to HTTPS.
+const SSL_REDIRECT: &str = "orlop.dev/ssl-redirect";
+
+/// Returns the maximum size of request bodies in bytes, or the message for an invalid value.
+pub fn max_body_bytes(meta: &ObjectMeta) -> Result<Option<u64>, String> {
+    let parse = |text: &str| {
+        let bytes = text.parse::<Quantity>().ok().and_then(|size| u64::try_from(size.value()).ok());
+        bytes.ok_or_else(|| format!("annotation {MAX_BODY_SIZE} is not a size; use a value such as 10Mi"))
+    };
+    annotation(meta, MAX_BODY_SIZE).map(parse).transpose()
+}
+
+/// Returns whether requests are redirected to HTTPS, or the message for an invalid value.
+pub fn ssl_redirect(meta: &ObjectMeta) -> Result<bool, String> {
+    let text = annotation(meta, SSL_REDIRECT).unwrap_or("false");
+    text.parse().map_err(|_| format!("annotation {SSL_REDIRECT} must be \"true\" or \"false\""))
+}

@@ -1,0 +1,138 @@
+//! Address of a Gateway: that of a LoadBalancer Service which the Gateway owns.
+//!
+//! The Service has no endpoints and no node ports. Its address is allocated and announced like any other, but the sockets
+//! of the gateway serve it.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use client_core::load_balancer::{self, AddressSource, GATEWAY_LABEL, is_gateway};
+use gateway_core::fragment::Address;
+use k8s_openapi::Resource;
+use k8s_openapi::api::core::v1::Service;
+use serde_json::{Value, json};
+
+use super::served_class;
+use super::status::Problem;
+use crate::framework::cache::Cache;
+use crate::framework::merge_patch::{diff, to_json};
+use crate::framework::metadata::{
+    controller_ref, controller_reference, is_terminating, name, namespace, uid,
+};
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, PlannedWrite, create, delete, merge_patch_at_revision,
+};
+use crate::network::gateway::kinds::Gateway;
+
+/// Label with the name of the Gateway, on all objects that are created for it (GEP-1762).
+const NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
+/// Maximum number of addresses in the status of a Gateway.
+const MAX_ADDRESSES: usize = 16;
+
+/// Address that a Gateway has got.
+pub struct Assignment {
+    /// Address of its sockets.
+    pub address: Address,
+    /// Addresses for clients.
+    pub ips: Vec<Ipv4Addr>,
+    /// Ports that it may use on these addresses.
+    pub ports: BTreeSet<i32>,
+}
+
+/// Returns why the requested addresses of a Gateway are not accepted.
+pub fn unsupported(gateway: &Gateway) -> Option<Problem> {
+    let other = gateway.spec.addresses.iter().find(|address| address.r#type != "IPAddress")?;
+    let message = format!("addresses of the type {} are not supported; use IPAddress", other.r#type);
+    Some(Problem::new("UnsupportedAddress", message))
+}
+
+/// Returns the address of a Gateway, or why it has none.
+pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Problem> {
+    let service = service(cache, gateway);
+    let entries = service.map(load_balancer::ingress).unwrap_or_default();
+    let mut ips: Vec<Ipv4Addr> = entries.iter().filter_map(load_balancer::ingress_address).collect();
+    let advice = format!("see the events of the Service {}", service_name(gateway));
+    match requested(gateway).collect::<Vec<_>>()[..] {
+        [] => {}
+        [ip] if ip.parse().is_ok_and(|ip| ips.contains(&ip)) => {}
+        [ip] => return Err(Problem::new("AddressNotUsable", format!("{ip} is not assigned; {advice}"))),
+        _ => return Err(Problem::new("AddressNotUsable", "a Gateway can request only one address")),
+    }
+    let address = match (service.and_then(AddressSource::of), ips.first()) {
+        (Some(AddressSource::Nodes), _) => Address::Node,
+        (Some(AddressSource::Pool), Some(&ip)) => Address::Floating(ip.into()),
+        _ => return Err(Problem::new("AddressNotAssigned", format!("no address is assigned; {advice}"))),
+    };
+    ips.truncate(MAX_ADDRESSES);
+    let ports = service.into_iter().flat_map(load_balancer::assigned_ports);
+    let ports = ports.filter_map(|(protocol, port)| (protocol == "TCP").then_some(port)).collect();
+    Ok(Assignment { address, ips, ports })
+}
+
+/// Returns the write that gives a Gateway a Service with these ports, unless it has one.
+pub fn sync_service(cache: &Cache, gateway: &Gateway, ports: &BTreeSet<u16>) -> Option<PlannedWrite> {
+    let infrastructure = &gateway.spec.infrastructure;
+    let mut labels = infrastructure.labels.clone();
+    let short_name = prefix(name(gateway), 63);
+    labels.extend([GATEWAY_LABEL, NAME_LABEL].map(|label| (label.to_owned(), short_name.to_owned())));
+    let port = |port: &u16| json!({"name": format!("tcp-{port}"), "protocol": "TCP", "port": port, "targetPort": port});
+    let current = service(cache, gateway);
+    let old = current.map_or(json!({"metadata": {}, "spec": {}}), to_json);
+    let mut new = old.clone();
+    // Labels and annotations of others stay.
+    for (field, entries) in [("labels", &labels), ("annotations", &infrastructure.annotations)] {
+        entries.iter().for_each(|(key, value)| new["metadata"][field][key] = json!(value));
+    }
+    let spec = &mut new["spec"];
+    spec["type"] = json!("LoadBalancer");
+    spec["allocateLoadBalancerNodePorts"] = json!(false);
+    spec["ports"] = ports.iter().map(port).collect::<Value>();
+    match (requested(gateway).next(), spec.as_object_mut()) {
+        (Some(ip), Some(spec)) => spec.insert("loadBalancerIP".into(), json!(ip)),
+        (_, spec) => spec.and_then(|spec| spec.remove("loadBalancerIP")),
+    };
+    let write = match current {
+        Some(current) => merge_patch_at_revision::<Service>(&current.metadata, None, diff(&old, &new)?),
+        None => {
+            let metadata = &mut new["metadata"];
+            metadata["namespace"] = json!(namespace(gateway));
+            metadata["name"] = json!(service_name(gateway));
+            metadata["ownerReferences"] = json!([controller_reference(gateway)]);
+            create::<Service>(Some(namespace(gateway)), new)
+        }
+    };
+    let message = "cannot write the Service that requests an address: ";
+    Some(write.on_failure(EventInfo::warning(&InvolvedObject::of(gateway), "FailedService", message)))
+}
+
+/// Returns the writes that delete the Services of Gateways that Orlop no longer serves. Those of deleted Gateways are
+/// left to the garbage collector.
+pub fn delete_unused_services(cache: &Cache) -> Vec<PlannedWrite> {
+    let others = cache
+        .all::<Gateway>()
+        .filter(|gateway| !is_terminating(&***gateway) && served_class(cache, gateway).is_none());
+    let services = others.filter_map(|gateway| service(cache, gateway));
+    let unused = services.filter(|service| is_gateway(service) && !is_terminating(*service));
+    unused.map(|service| delete::<Service>(&service.metadata)).collect()
+}
+
+fn requested(gateway: &Gateway) -> impl Iterator<Item = &str> {
+    let values = gateway.spec.addresses.iter().map(|address| address.value.as_str());
+    values.filter(|value| !value.is_empty())
+}
+
+fn service<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Option<&'a Service> {
+    let service = cache.named::<Service>(namespace(gateway), &service_name(gateway))?;
+    let owner = controller_ref(&service.metadata)?;
+    (owner.kind == Gateway::KIND && owner.uid == uid(gateway)).then_some(&**service)
+}
+
+/// Returns the name of the Service. A part of the uid keeps it apart from the Services of users.
+fn service_name(gateway: &Gateway) -> String {
+    format!("gateway-{}-{}", prefix(name(gateway), 46).replace('.', "-"), prefix(uid(gateway), 8))
+}
+
+/// Returns at most `length` bytes of a name, without a separator at the end.
+fn prefix(name: &str, length: usize) -> &str {
+    name.get(..length).unwrap_or(name).trim_end_matches(['-', '.'])
+}

@@ -1,0 +1,76 @@
+//! Status of a GatewayClass.
+
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::status::{ACCEPTED, Condition, Problem, StatusUpdate, Subject};
+use crate::framework::plan::PlannedWrite;
+use crate::network::gateway::kinds::GatewayClass;
+
+/// Supported features, sorted. The conformance suite tests those that the status lists.
+const FEATURES: &[&str] = &[
+    "BackendTLSPolicy",
+    "BackendTLSPolicySANValidation",
+    "GRPCRoute",
+    "GRPCRouteNamedRouteRule",
+    "GRPCRouteRequestHeaderModifier",
+    "Gateway",
+    "GatewayAddressEmpty",
+    "GatewayBackendClientCertificate",
+    "GatewayFrontendClientCertificateValidation",
+    "GatewayFrontendClientCertificateValidationInsecureFallback",
+    "GatewayHTTPListenerIsolation",
+    "GatewayHTTPSListenerDetectMisdirectedRequests",
+    "GatewayInfrastructure",
+    "GatewayPort8080",
+    "GatewayRouteHostnameIntersectionPrecedence",
+    "GatewayStaticAddresses",
+    "HTTPRoute",
+    "HTTPRoute303RedirectStatusCode",
+    "HTTPRoute307RedirectStatusCode",
+    "HTTPRoute308RedirectStatusCode",
+    "HTTPRouteBackendProtocolH2C",
+    "HTTPRouteBackendProtocolWebSocket",
+    "HTTPRouteBackendRequestHeaderModification",
+    "HTTPRouteBackendTimeout",
+    "HTTPRouteBackendURLRewrite",
+    "HTTPRouteCORS",
+    "HTTPRouteDestinationPortMatching",
+    "HTTPRouteHostRewrite",
+    "HTTPRouteMethodMatching",
+    "HTTPRouteNamedRouteRule",
+    "HTTPRouteParentRefPort",
+    "HTTPRoutePathRedirect",
+    "HTTPRoutePathRewrite",
+    "HTTPRoutePortRedirect",
+    "HTTPRouteQueryParamMatching",
+    "HTTPRouteRequestMirror",
+    "HTTPRouteRequestMultipleMirrors",
+    "HTTPRouteRequestPercentageMirror",
+    "HTTPRouteRequestTimeout",
+    "HTTPRouteResponseHeaderModification",
+    "HTTPRouteRetryCodes",
+    "HTTPRouteRetryConnectionError",
+    "HTTPRouteSchemeRedirect",
+    "ListenerSet",
+    "ReferenceGrant",
+    "TCPRoute",
+    "TLSRoute",
+    "TLSRouteModeMixed",
+    "TLSRouteModeTerminate",
+];
+
+/// Returns why a class of Orlop is not accepted.
+pub fn problem(class: &GatewayClass) -> Option<Problem> {
+    let message = "Orlop has no parameters; remove spec.parametersRef from the GatewayClass";
+    class.spec.parameters_ref.map(|_| Problem::new("InvalidParameters", message))
+}
+
+/// Returns the write for the status of a class of Orlop, unless it is up to date.
+pub fn status(class: &GatewayClass, now: Timestamp) -> Option<PlannedWrite> {
+    let subject = Subject::of(class);
+    let mut update = StatusUpdate::new(&subject, now);
+    update.set_conditions(&[Condition::unless(ACCEPTED, problem(class).as_ref())]);
+    update.set("supportedFeatures", FEATURES.iter().map(|name| json!({"name": name})).collect());
+    update.into_write()
+}

@@ -1,0 +1,277 @@
+//! A Gateway with its ListenerSets: their virtual hosts and their status.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway_core::fragment::{Address, Fragment, Host};
+use gateway_core::model::{Certificate, VirtualHost};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::address::{self, Assignment};
+use super::class;
+use super::listener::{self, INSECURE_FALLBACK, Listener};
+use super::resolver::Resolver;
+use super::status::{
+    ACCEPTED, Condition, INSECURE_VALIDATION, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, Subject,
+};
+use crate::framework::cache::Cache;
+use crate::framework::metadata::{is_terminating, name, namespace};
+use crate::network::gateway::kinds::{GROUP, Gateway, GatewayClass, ListenerSet, ListenerSpec};
+use crate::network::gateway::publisher::{Publication, source};
+
+const LISTENERS_NOT_VALID: &str = "ListenersNotValid";
+
+/// Gateway of Orlop with its resolved references.
+pub struct GatewayState<'a> {
+    /// Gateway.
+    pub gateway: &'a Gateway,
+    /// The Gateway itself, and then its ListenerSets in the order of precedence.
+    pub parents: Vec<Parent<'a>>,
+    /// Certificate for TLS to backends, with its key in the configuration.
+    pub client_certificate: Option<Result<(String, Certificate), Problem>>,
+    /// Address, or why nothing is served.
+    assignment: Result<Assignment, Problem>,
+}
+
+/// Gateway or ListenerSet.
+pub struct Parent<'a> {
+    /// Object.
+    pub subject: Subject<'a>,
+    /// Listeners. A ListenerSet that the Gateway does not accept has none.
+    pub listeners: Vec<Listener<'a>>,
+    /// Why it is not accepted.
+    rejection: Option<Problem>,
+}
+
+/// Returns the ListenerSets that name a Gateway as their parent, oldest first.
+fn listener_sets<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Vec<&'a ListenerSet> {
+    let is_child = |set: &&ListenerSet| {
+        let parent = &set.spec.parent_ref;
+        parent.is(GROUP, "Gateway")
+            && (parent.namespace_or(namespace(*set)), &*parent.name) == (namespace(gateway), name(gateway))
+            && !is_terminating(*set)
+    };
+    let mut sets: Vec<&ListenerSet> = cache.all::<ListenerSet>().map(|set| &**set).filter(is_child).collect();
+    sets.sort_by_cached_key(|set| source(*set));
+    sets
+}
+
+fn no_valid_listener() -> Problem {
+    Problem::new(LISTENERS_NOT_VALID, "no listener is valid; see the conditions of the listeners")
+}
+
+// === impl GatewayState ===
+
+impl<'a> GatewayState<'a> {
+    /// Resolves the references of a Gateway and its ListenerSets. The `older` Gateways have precedence.
+    pub fn new(resolver: Resolver<'a>, gateway: &'a Gateway, class: &GatewayClass, older: &[Self]) -> Self {
+        let mut own = Parent::new(resolver, gateway, Subject::of(gateway), &gateway.spec.listeners, &[]);
+        let parameters = gateway.spec.infrastructure.parameters_ref.map(|_| {
+            Problem::new(
+                "InvalidParameters",
+                "Orlop has no parameters; remove spec.infrastructure.parametersRef",
+            )
+        });
+        // A listener without a certificate counts: ACME needs the address to get one.
+        let has_listener = own.listeners.iter().any(|listener| listener.rejection.is_none());
+        own.rejection = class::problem(class)
+            .or(parameters)
+            .or_else(|| address::unsupported(gateway))
+            .or_else(|| (!has_listener).then(no_valid_listener));
+        let reference = gateway.spec.tls.backend.client_certificate_ref.as_ref();
+        let client_certificate =
+            reference.map(|to| resolver.certificate(&own.subject.object, to, "InvalidClientCertificateRef"));
+        let assignment = match &own.rejection {
+            Some(rejection) => Err(Problem::new("Invalid", &rejection.message)),
+            None => address::assignment(&resolver.cache, gateway),
+        };
+        let mut state = Self { gateway, parents: vec![own], client_certificate, assignment };
+        for set in listener_sets(&resolver.cache, gateway) {
+            state.add_listener_set(resolver, set);
+        }
+        listener::mark_overlaps(state.parents.iter_mut().flat_map(|parent| &mut parent.listeners));
+        state.check_ports(older);
+        state
+    }
+
+    /// Marks the listeners that cannot use their port. Gateways on the addresses of the nodes share ports, but not
+    /// hostnames.
+    fn check_ports(&mut self, older: &[Self]) {
+        let address = self.address();
+        let neighbours = older.iter().filter(|other| other.address() == address).flat_map(Self::listeners);
+        let neighbours: Vec<_> = neighbours.filter(|other| other.unavailable.is_none()).collect();
+        for listener in self.parents.iter_mut().flat_map(|parent| &mut parent.listeners) {
+            let port = listener.spec.port;
+            let message = match &self.assignment {
+                Err(problem) => problem.message.clone(),
+                Ok(assigned) if !assigned.ports.contains(&port.into()) => {
+                    format!("port {port} is not assigned; see the events of the Gateway's Service")
+                }
+                Ok(_) if neighbours.iter().any(|other| listener.interferes_with(other)) => format!(
+                    "an older Gateway has port {port} of the nodes, for these hostnames or with another protocol; \
+                     choose another hostname or port, or use a load balancer pool"
+                ),
+                Ok(_) => continue,
+            };
+            listener.unavailable = Some(Problem::new("Pending", message));
+        }
+    }
+
+    fn address(&self) -> Option<Address> {
+        self.assignment.as_ref().ok().map(|assigned| assigned.address)
+    }
+
+    fn listeners(&self) -> impl Iterator<Item = &Listener<'a>> {
+        self.parents.iter().flat_map(|parent| &parent.listeners)
+    }
+
+    fn add_listener_set(&mut self, resolver: Resolver<'a>, set: &'a ListenerSet) {
+        let (gateway, subject) = (self.gateway, Subject::of(set));
+        let allowed = &gateway.spec.allowed_listeners.namespaces;
+        let rejection = if !resolver.allows(allowed, "None", namespace(gateway), namespace(set)) {
+            Some(Problem::new(
+                "NotAllowed",
+                "spec.allowedListeners of the Gateway does not allow this namespace",
+            ))
+        } else {
+            (!self.is_accepted()).then(|| Problem::new("ParentNotAccepted", "the Gateway is not accepted"))
+        };
+        let parent = match rejection {
+            Some(_) => Parent { subject, listeners: Vec::new(), rejection },
+            None => {
+                let mut parent = Parent::new(resolver, gateway, subject, &set.spec.listeners, &self.parents);
+                parent.rejection = (!parent.has_valid_listener()).then(no_valid_listener);
+                parent
+            }
+        };
+        self.parents.push(parent);
+    }
+
+    fn is_accepted(&self) -> bool {
+        self.parents.first().is_some_and(|own| own.rejection.is_none())
+    }
+
+    /// Adds the fragments, the Service and the status of the Gateway and its ListenerSets.
+    pub fn publish(&self, cache: &Cache, now: Timestamp, publication: &mut Publication<'_>) {
+        let ports: BTreeSet<u16> =
+            self.listeners().filter(|each| each.protocol.is_some()).map(|each| each.spec.port).collect();
+        // An invalid Gateway keeps its Service, and so its address.
+        if self.is_accepted() {
+            publication.write(address::sync_service(cache, self.gateway, &ports));
+        }
+        for (index, parent) in self.parents.iter().enumerate() {
+            let fragment = self.address().map(|address| parent.fragment(address));
+            let mut too_large = None;
+            if let Some(fragment) = fragment.filter(|fragment| !fragment.hosts.is_empty()) {
+                let published = publication.publish(&parent.subject.object, &fragment, Vec::new());
+                too_large = published.err().map(|message| Problem::new("Invalid", message));
+            }
+            let mut update = StatusUpdate::new(&parent.subject, now);
+            let previous = &parent.subject.status["listeners"];
+            let status = |each: &Listener<'_>| each.status(too_large.as_ref(), &mut update, previous);
+            let listeners: Value = parent.listeners.iter().map(status).collect();
+            update.set("listeners", listeners);
+            match index {
+                0 => self.set_gateway_status(parent, too_large.as_ref(), &mut update),
+                _ => self.set_listener_set_status(parent, too_large.as_ref(), &mut update),
+            }
+            publication.write(update.into_write());
+        }
+    }
+
+    fn set_gateway_status(
+        &self,
+        own: &Parent<'_>,
+        too_large: Option<&Problem>,
+        update: &mut StatusUpdate<'_>,
+    ) {
+        let names = |has_problem: fn(&Listener<'_>) -> bool| {
+            let names: Vec<&str> =
+                own.listeners.iter().filter(|each| has_problem(each)).map(|each| &*each.spec.name).collect();
+            (!names.is_empty())
+                .then(|| format!("see the conditions of these listeners: {}", names.join(", ")))
+        };
+        let accepted = match (&own.rejection, names(|listener| listener.rejection.is_some())) {
+            (None, Some(message)) => {
+                Condition::new(ACCEPTED, true, &Problem::new(LISTENERS_NOT_VALID, message))
+            }
+            (rejection, _) => Condition::unless(ACCEPTED, rejection.as_ref()),
+        };
+        let is_idle = !self.parents.iter().any(Parent::has_valid_listener);
+        let idle = is_idle
+            .then(|| Problem::new("Invalid", "no listener is served; see the conditions of the listeners"));
+        let unresolved = self.client_certificate.clone().and_then(Result::err).or_else(|| {
+            names(|listener| listener.unresolved.is_some())
+                .map(|message| Problem::new("ListenersNotResolved", message))
+        });
+        let mut conditions = vec![
+            accepted,
+            Condition::unless(PROGRAMMED, self.assignment.as_ref().err().or(idle.as_ref()).or(too_large)),
+            Condition::unless(RESOLVED_REFS, unresolved.as_ref()),
+        ];
+        let frontend = &self.gateway.spec.tls.frontend;
+        let settings = frontend.per_port.iter().map(|port| &port.tls).chain([&frontend.default]);
+        if settings
+            .filter_map(|tls| tls.validation.as_ref())
+            .any(|validation| validation.mode == INSECURE_FALLBACK)
+        {
+            let insecure =
+                Problem::new("ConfigurationChanged", "clients without a valid certificate are accepted");
+            conditions.push(Condition::new(INSECURE_VALIDATION, true, &insecure));
+        }
+        update.set_conditions(&conditions);
+        let ips = self.assignment.iter().flat_map(|assigned| &assigned.ips);
+        update.set("addresses", ips.map(|ip| json!({"type": "IPAddress", "value": ip})).collect());
+        let sets = self.parents.iter().skip(1).filter(|set| set.rejection.is_none());
+        update.set("attachedListenerSets", sets.count().into());
+    }
+
+    fn set_listener_set_status(
+        &self,
+        set: &Parent<'_>,
+        too_large: Option<&Problem>,
+        update: &mut StatusUpdate<'_>,
+    ) {
+        let pending = self.assignment.as_ref().err().map(|problem| Problem::new("Pending", &problem.message));
+        update.set_conditions(&[
+            Condition::unless(ACCEPTED, set.rejection.as_ref()),
+            Condition::unless(PROGRAMMED, set.rejection.as_ref().or(pending.as_ref()).or(too_large)),
+        ]);
+    }
+}
+
+// === impl Parent ===
+
+impl<'a> Parent<'a> {
+    /// Resolves the listeners of an object. Those of the `earlier` parents have precedence.
+    fn new(
+        resolver: Resolver<'a>,
+        gateway: &Gateway,
+        subject: Subject<'a>,
+        specs: &'a [ListenerSpec],
+        earlier: &[Parent<'a>],
+    ) -> Self {
+        let mut listeners: Vec<_> =
+            specs.iter().map(|spec| Listener::new(resolver, gateway, &subject.object, spec)).collect();
+        let earlier: Vec<_> = earlier.iter().flat_map(|parent| &parent.listeners).collect();
+        listener::reject_conflicts(&mut listeners, &earlier);
+        Self { subject, listeners, rejection: None }
+    }
+
+    fn has_valid_listener(&self) -> bool {
+        self.listeners.iter().any(|listener| listener.problem().is_none())
+    }
+
+    /// Returns the virtual hosts of the listeners that can use their port.
+    fn fragment(&self, address: Address) -> Fragment {
+        let (mut hosts, mut certificates) = (Vec::new(), BTreeMap::new());
+        for listener in self.listeners.iter().filter(|listener| listener.unavailable.is_none()) {
+            let ListenerSpec { port, hostname, .. } = listener.spec;
+            let Some(protocol) = &listener.protocol else { continue };
+            let host = VirtualHost::new(hostname, protocol.clone());
+            hosts.push(Host { id: listener.id.clone(), address, port: *port, host });
+            certificates.extend(listener.certificates.clone());
+        }
+        Fragment { source: self.subject.source.clone(), hosts, certificates, ..Fragment::default() }
+    }
+}

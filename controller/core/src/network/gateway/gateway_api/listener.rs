@@ -1,0 +1,262 @@
+//! Listeners of Gateways and ListenerSets: their protocols, certificates and conflicts.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use gateway_core::model::{Certificate, ClientValidation, Protocol, ServerTls};
+use serde_json::{Value, json};
+
+use super::resolver::Resolver;
+use super::status::{
+    ACCEPTED, CONFLICTED, Condition, OVERLAPPING_TLS, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, items,
+};
+use crate::framework::plan::InvolvedObject;
+use crate::network::gateway::hostname;
+use crate::network::gateway::kinds::{FrontendValidation, GROUP, Gateway, ListenerSpec};
+
+/// Value of `mode` with which clients need no valid certificate.
+pub const INSECURE_FALLBACK: &str = "AllowInsecureFallback";
+
+/// Listener with its resolved references.
+pub struct Listener<'a> {
+    /// Id of its virtual host.
+    pub id: String,
+    /// Specification.
+    pub spec: &'a ListenerSpec,
+    /// Kinds of the routes that may attach.
+    pub kinds: Vec<&'static str>,
+    /// Protocol of its virtual host; `None` if it has none. An invalid listener keeps its virtual host, so that a less
+    /// specific listener does not get its requests.
+    pub protocol: Option<Protocol>,
+    /// Certificates of its virtual host.
+    pub certificates: BTreeMap<String, Certificate>,
+    /// Why it is not accepted.
+    pub rejection: Option<Problem>,
+    /// Problem of its first invalid reference.
+    pub unresolved: Option<Problem>,
+    /// Why it cannot use its port on the address of the Gateway.
+    pub unavailable: Option<Problem>,
+    /// Number of attached routes.
+    pub attached_routes: Cell<u32>,
+    is_conflicted: bool,
+    /// Name of another TLS listener on the same port that matches some of its hostnames.
+    overlaps: Option<&'a str>,
+}
+
+/// What the first bytes of a connection are. All listeners on a port must expect the same.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Transport {
+    Http,
+    Tls,
+    Tcp,
+}
+
+/// Rejects the `listeners` of one object that conflict with the `earlier` ones of other objects, or with each other.
+pub fn reject_conflicts<'a>(listeners: &mut [Listener<'a>], earlier: &[&Listener<'a>]) {
+    for listener in listeners.iter_mut() {
+        let conflict = earlier.iter().find_map(|other| listener.conflict_with(other));
+        listener.reject_for(conflict);
+    }
+    let conflict = |listener: &Listener<'a>| listeners.iter().find_map(|other| listener.conflict_with(other));
+    let conflicts: Vec<_> = listeners.iter().map(conflict).collect();
+    listeners.iter_mut().zip(conflicts).for_each(|(listener, conflict)| listener.reject_for(conflict));
+}
+
+/// Marks the TLS listeners of one Gateway that share a port and some hostnames (GEP-3567).
+pub fn mark_overlaps<'l, 'a: 'l>(listeners: impl Iterator<Item = &'l mut Listener<'a>>) {
+    let mut tls: Vec<_> = listeners.filter(|listener| listener.transport() == Some(Transport::Tls)).collect();
+    let specs: Vec<&'a ListenerSpec> = tls.iter().map(|listener| listener.spec).collect();
+    for listener in &mut tls {
+        let spec = listener.spec;
+        let mut others =
+            specs.iter().copied().filter(|other| other.port == spec.port && other.hostname != spec.hostname);
+        let other = others.find(|other| hostname::intersect(&other.hostname, &spec.hostname));
+        listener.overlaps = other.map(|other| other.name.as_str());
+    }
+}
+
+/// Returns the validation of client certificates on a port of a Gateway.
+fn frontend_validation(gateway: &Gateway, port: u16) -> Option<&FrontendValidation> {
+    let frontend = &gateway.spec.tls.frontend;
+    let per_port = frontend.per_port.iter().find(|each| each.port == port);
+    per_port.map_or(&frontend.default, |each| &each.tls).validation.as_ref()
+}
+
+// === impl Listener ===
+
+impl<'a> Listener<'a> {
+    /// Resolves a listener of `owner`, which is `gateway` or one of its ListenerSets.
+    pub fn new(
+        resolver: Resolver<'_>,
+        gateway: &Gateway,
+        owner: &InvolvedObject,
+        spec: &'a ListenerSpec,
+    ) -> Self {
+        let mut listener = Self {
+            id: format!("{}/{}", owner.uid, spec.name),
+            spec,
+            kinds: Vec::new(),
+            protocol: None,
+            certificates: BTreeMap::new(),
+            rejection: None,
+            unresolved: None,
+            unavailable: None,
+            attached_routes: Cell::new(0),
+            is_conflicted: false,
+            overlaps: None,
+        };
+        let (protocol, kinds): (_, &[&'static str]) = match (&*spec.protocol, &*spec.tls.mode) {
+            ("HTTP", _) => (Protocol::Http(Vec::new()), &["HTTPRoute", "GRPCRoute"]),
+            ("HTTPS", _) => {
+                let mut tls = listener.resolve_certificates(resolver, owner);
+                listener.resolve_client_validation(resolver, gateway, &mut tls);
+                (Protocol::Https(tls, Vec::new()), &["HTTPRoute", "GRPCRoute"])
+            }
+            ("TLS", "Passthrough") => (Protocol::TlsPassthrough(Vec::new()), &["TLSRoute"]),
+            ("TLS", _) => (
+                Protocol::TlsTerminate(listener.resolve_certificates(resolver, owner), Vec::new()),
+                &["TLSRoute"],
+            ),
+            ("TCP", _) => (Protocol::Tcp(Vec::new()), &["TCPRoute"]),
+            (other, _) => {
+                let message = format!("protocol {other} is not supported; use HTTP, HTTPS, TLS or TCP");
+                listener.rejection = Some(Problem::new("UnsupportedProtocol", message));
+                return listener;
+            }
+        };
+        listener.protocol = Some(protocol);
+        listener.select_kinds(kinds);
+        if spec.filters.is_some() {
+            listener.rejection =
+                Some(Problem::new("UnsupportedValue", "filters of listeners are not supported"));
+        }
+        listener
+    }
+
+    fn resolve_certificates(&mut self, resolver: Resolver<'_>, owner: &InvolvedObject) -> ServerTls {
+        let (spec, mut tls) = (self.spec, ServerTls::default());
+        if spec.tls.certificate_refs.is_empty() {
+            self.unresolved =
+                Some(Problem::new("InvalidCertificateRef", "tls.certificateRefs must name a Secret"));
+        }
+        for reference in &spec.tls.certificate_refs {
+            match resolver.certificate(owner, reference, "InvalidCertificateRef") {
+                Ok((key, certificate)) => {
+                    tls.certificates.push(key.clone());
+                    self.certificates.insert(key, certificate);
+                }
+                Err(problem) => self.unresolved = self.unresolved.take().or(Some(problem)),
+            }
+        }
+        tls
+    }
+
+    fn resolve_client_validation(&mut self, resolver: Resolver<'_>, gateway: &Gateway, tls: &mut ServerTls) {
+        let Some(validation) = frontend_validation(gateway, self.spec.port) else { return };
+        let (ca_pem, problem) = resolver.ca_pem(
+            &InvolvedObject::of(gateway),
+            &validation.ca_certificate_refs,
+            "InvalidCACertificateKind",
+        );
+        self.unresolved = self.unresolved.take().or(problem);
+        if ca_pem.is_empty() {
+            let message = "no CA certificate for clients is valid; see the condition ResolvedRefs";
+            self.rejection = Some(Problem::new("NoValidCACertificate", message));
+            // Without certificates, all handshakes fail.
+            tls.certificates.clear();
+            self.certificates.clear();
+        } else {
+            let insecure_fallback = validation.mode == INSECURE_FALLBACK;
+            tls.client_validation = Some(ClientValidation { ca_pem, insecure_fallback });
+        }
+    }
+
+    fn select_kinds(&mut self, supported: &[&'static str]) {
+        let allowed = &self.spec.allowed_routes.kinds;
+        let is_allowed = |kind: &&str| allowed.is_empty() || allowed.iter().any(|each| each.is(GROUP, kind));
+        self.kinds = supported.iter().copied().filter(is_allowed).collect();
+        if let Some(other) = allowed.iter().find(|each| !supported.iter().any(|kind| each.is(GROUP, kind))) {
+            let (protocol, supported) = (&self.spec.protocol, supported.join(" or "));
+            let message =
+                format!("{} cannot attach to the protocol {protocol}; allow {supported}", other.kind);
+            self.unresolved = Some(Problem::new("InvalidRouteKinds", message));
+        }
+    }
+
+    fn transport(&self) -> Option<Transport> {
+        Some(match self.protocol.as_ref()? {
+            Protocol::Http(_) => Transport::Http,
+            Protocol::Https(..) | Protocol::TlsPassthrough(_) | Protocol::TlsTerminate(..) => Transport::Tls,
+            Protocol::Tcp(_) => Transport::Tcp,
+        })
+    }
+
+    fn conflict_with(&self, other: &Listener<'_>) -> Option<Problem> {
+        if self.id == other.id || self.spec.port != other.spec.port {
+            return None;
+        }
+        let (reason, difference) = match self.transport()? == other.transport()? {
+            false => ("ProtocolConflict", "another protocol"),
+            true if self.spec.hostname == other.spec.hostname => ("HostnameConflict", "the same hostname"),
+            true => return None,
+        };
+        Some(Problem::new(reason, format!("listener {} has the same port and {difference}", other.spec.name)))
+    }
+
+    fn reject_for(&mut self, conflict: Option<Problem>) {
+        if conflict.is_some() {
+            (self.rejection, self.is_conflicted, self.protocol) = (conflict, true, None);
+            self.certificates.clear();
+        }
+    }
+
+    /// Returns why the listener cannot serve routes.
+    pub fn problem(&self) -> Option<Problem> {
+        let terminates_tls = matches!(self.protocol, Some(Protocol::Https(..) | Protocol::TlsTerminate(..)));
+        match &self.rejection {
+            Some(conflict) if self.is_conflicted => Some(conflict.clone()),
+            Some(rejection) => Some(Problem::new("Invalid", &rejection.message)),
+            None if terminates_tls && self.certificates.is_empty() => {
+                Some(Problem::new("Invalid", "there is no valid certificate; see the condition ResolvedRefs"))
+            }
+            None => self.unavailable.clone(),
+        }
+    }
+
+    /// Whether the listener could take connections or requests from one of another Gateway on the same address.
+    pub fn interferes_with(&self, other: &Listener<'_>) -> bool {
+        let (Some(own), Some(theirs)) = (self.transport(), other.transport()) else { return false };
+        self.spec.port == other.spec.port
+            && (own != theirs || hostname::intersect(&self.spec.hostname, &other.spec.hostname))
+    }
+
+    /// Returns the entry for the list `previous` in the status. `too_large` says why its parent is not served.
+    pub fn status(
+        &self,
+        too_large: Option<&Problem>,
+        update: &mut StatusUpdate<'_>,
+        previous: &Value,
+    ) -> Value {
+        let mut conditions = vec![
+            Condition::unless(ACCEPTED, self.rejection.as_ref()),
+            Condition::unless(PROGRAMMED, self.problem().as_ref().or(too_large)),
+            Condition::unless(RESOLVED_REFS, self.unresolved.as_ref()),
+            match self.rejection.as_ref().filter(|_| self.is_conflicted) {
+                Some(conflict) => Condition::new(CONFLICTED, true, conflict),
+                None => Condition::new(CONFLICTED, false, &Problem::new("NoConflicts", "")),
+            },
+        ];
+        if let Some(other) = self.overlaps {
+            let overlap =
+                Problem::new("OverlappingHostnames", format!("listener {other} has overlapping hostnames"));
+            conditions.push(Condition::new(OVERLAPPING_TLS, true, &overlap));
+        }
+        let previous = items(previous).iter().find(|entry| entry["name"] == *self.spec.name);
+        json!({
+            "name": self.spec.name,
+            "supportedKinds": self.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect::<Value>(),
+            "attachedRoutes": self.attached_routes.get(),
+            "conditions": update.merge(previous.map_or(&Value::Null, |entry| &entry["conditions"]), &conditions),
+        })
+    }
+}

@@ -1,0 +1,179 @@
+//! Attaches routes of all kinds to listeners, and computes their status.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway_core::fragment::{Attachment, Fragment};
+use gateway_core::model::Protocol;
+use jiff::Timestamp;
+
+use super::backend_tls::Policies;
+use super::gateway::{GatewayState, Parent};
+use super::listener::Listener;
+use super::resolver::Resolver;
+use super::rule::{RuleProblems, RuleTranslator};
+use super::status::{ACCEPTED, Condition, PARTIALLY_INVALID, Problem, RESOLVED_REFS, StatusUpdate, Subject};
+use crate::framework::merge_patch::to_json;
+use crate::network::gateway::hostname;
+use crate::network::gateway::kinds::{GROUP, GatewayKind, Reference, RouteSpec};
+use crate::network::gateway::publisher::{Publication, by_age};
+
+/// Translates routes for the Gateways of Orlop.
+pub struct RouteTranslator<'a> {
+    resolver: Resolver<'a>,
+    gateways: &'a [GatewayState<'a>],
+    policies: &'a Policies<'a>,
+    /// Parents by kind, namespace and name, each with the index of its Gateway.
+    parents: BTreeMap<(&'a str, &'a str, &'a str), (usize, &'a Parent<'a>)>,
+    now: Timestamp,
+}
+
+/// Reference of a route to a parent of Orlop.
+struct Binding<'a> {
+    reference: &'a Reference,
+    /// Index of the Gateway.
+    gateway: usize,
+    /// Listeners that accept the route, or why none does.
+    listeners: Result<Vec<&'a Listener<'a>>, Problem>,
+}
+
+// === impl RouteTranslator ===
+
+impl<'a> RouteTranslator<'a> {
+    /// Indexes the parents.
+    pub fn new(
+        resolver: Resolver<'a>,
+        gateways: &'a [GatewayState<'a>],
+        policies: &'a Policies<'a>,
+        now: Timestamp,
+    ) -> Self {
+        let mut parents = BTreeMap::new();
+        for (index, gateway) in gateways.iter().enumerate() {
+            for parent in &gateway.parents {
+                let object = &parent.subject.object;
+                parents.insert((object.kind, &*object.namespace, &*object.name), (index, parent));
+            }
+        }
+        Self { resolver, gateways, policies, parents, now }
+    }
+
+    /// Adds the fragments and the status of all routes of a kind, and counts them in their listeners.
+    pub fn translate_all<K: GatewayKind<Spec = RouteSpec>>(&self, publication: &mut Publication<'_>) {
+        for route in by_age::<K>(&self.resolver.cache) {
+            self.translate(&Subject::of(route), route.spec(), publication);
+        }
+    }
+
+    fn translate(&self, route: &Subject<'a>, spec: &'a RouteSpec, publication: &mut Publication<'_>) {
+        let bindings: Vec<Binding<'a>> =
+            spec.parent_refs.iter().filter_map(|reference| self.bind(route, spec, reference)).collect();
+        let (mut rejection, mut problems) = (None, RuleProblems::default());
+        if !bindings.is_empty() {
+            // The problems of the rules are the same for all parents.
+            let mut rules = RuleTranslator::new(self.resolver, route, None);
+            rules.translate(spec);
+            problems = rules.problems;
+            let fragment = self.fragment(route, spec, &bindings);
+            let mut unsupported = problems.rejection.clone();
+            if unsupported.is_none() && !fragment.attachments.is_empty() {
+                unsupported = publication.publish(&route.object, &fragment, Vec::new()).err();
+            }
+            rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));
+        }
+        let (mut entries, mut counted) = (Vec::new(), BTreeSet::new());
+        for Binding { reference, listeners, .. } in &bindings {
+            let rejection = listeners.as_ref().err().or(rejection.as_ref());
+            let mut conditions = vec![
+                Condition::unless(ACCEPTED, rejection),
+                Condition::unless(RESOLVED_REFS, problems.unresolved.as_ref()),
+            ];
+            if rejection.is_none() {
+                for listener in listeners.iter().flatten().filter(|listener| counted.insert(&listener.id)) {
+                    listener.attached_routes.update(|count| count + 1);
+                }
+                if !problems.dropped.is_empty() {
+                    let dropped = Problem::new("UnsupportedValue", problems.dropped.join("; "));
+                    conditions.push(Condition::new(PARTIALLY_INVALID, true, &dropped));
+                }
+            }
+            entries.push((to_json(reference), conditions));
+        }
+        let mut update = StatusUpdate::new(route, self.now);
+        update.set_entries("parents", "parentRef", entries);
+        publication.write(update.into_write());
+    }
+
+    /// Selects the listeners of a parent. Returns `None` if the parent is not one of Orlop's.
+    fn bind(&self, route: &Subject<'_>, spec: &RouteSpec, reference: &'a Reference) -> Option<Binding<'a>> {
+        let (kind, namespace) = (route.object.kind, &*route.object.namespace);
+        let parent_namespace = reference.namespace_or(namespace);
+        let found = self.parents.get(&(&*reference.kind, parent_namespace, &*reference.name));
+        let &(gateway, parent) = found.filter(|_| reference.group == GROUP)?;
+        let select = |mut listeners: Vec<&'a Listener<'a>>,
+                      is_kept: &dyn Fn(&Listener<'_>) -> bool,
+                      reason,
+                      message| {
+            listeners.retain(|listener| is_kept(listener));
+            if listeners.is_empty() { Err(Problem::new(reason, message)) } else { Ok(listeners) }
+        };
+        let is_named = |listener: &Listener<'_>| {
+            reference.section_name.as_ref().is_none_or(|name| *name == listener.spec.name)
+                && reference.port.is_none_or(|port| port == i32::from(listener.spec.port))
+        };
+        let allows = |listener: &Listener<'_>| {
+            let allowed = &listener.spec.allowed_routes.namespaces;
+            listener.kinds.contains(&kind)
+                && self.resolver.allows(allowed, "Same", parent_namespace, namespace)
+        };
+        let has_hostname = |listener: &Listener<'_>| {
+            spec.hostnames.is_empty()
+                || spec.hostnames.iter().any(|each| hostname::intersect(each, &listener.spec.hostname))
+        };
+        let all = parent.listeners.iter().collect();
+        let listeners =
+            select(all, &is_named, "NoMatchingParent", "the parent has no listener with this name and port")
+                .and_then(|named| {
+                    select(
+                        named,
+                        &allows,
+                        "NotAllowedByListeners",
+                        "no listener allows routes of this kind and namespace",
+                    )
+                })
+                .and_then(|allowing| {
+                    select(
+                        allowing,
+                        &has_hostname,
+                        "NoMatchingListenerHostname",
+                        "no listener has a matching hostname",
+                    )
+                });
+        Some(Binding { reference, gateway, listeners })
+    }
+
+    /// Returns the routes for all listeners that are served.
+    fn fragment(&self, route: &Subject<'a>, spec: &'a RouteSpec, bindings: &[Binding<'a>]) -> Fragment {
+        // TLS to backends depends on the Gateway, and is impossible if the listener only forwards bytes.
+        let mut groups: BTreeMap<(usize, bool), BTreeSet<&str>> = BTreeMap::new();
+        for binding in bindings {
+            for listener in binding.listeners.iter().flatten().filter(|listener| listener.problem().is_none())
+            {
+                let forwards =
+                    matches!(listener.protocol, Some(Protocol::TlsPassthrough(_) | Protocol::Tcp(_)));
+                groups.entry((binding.gateway, forwards)).or_default().insert(&listener.id);
+            }
+        }
+        let mut fragment = Fragment { source: route.source.clone(), ..Fragment::default() };
+        for ((gateway, forwards), hosts) in groups {
+            let Some(gateway) = self.gateways.get(gateway) else { continue };
+            let mut rules =
+                RuleTranslator::new(self.resolver, route, (!forwards).then_some((gateway, self.policies)));
+            let attachment = rules.translate(spec);
+            fragment
+                .attachments
+                .push(Attachment { hosts: hosts.into_iter().map(str::to_owned).collect(), ..attachment });
+            fragment.services.append(&mut rules.fragment.services);
+            fragment.certificates.append(&mut rules.fragment.certificates);
+        }
+        fragment
+    }
+}

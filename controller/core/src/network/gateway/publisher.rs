@@ -1,0 +1,226 @@
+//! Publishes fragments of the gateway's configuration for the nodes, each in a Secret.
+
+use std::collections::BTreeMap;
+
+use gateway_core::fragment::{Attachment, Fragment, NAMESPACE, SECRET_KEY, SECRET_TYPE, Source};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use super::tls_cache::{TlsCache, TlsReader};
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::Context;
+use crate::framework::metadata::{Object, annotation, creation_timestamp, name, namespace, uid};
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create, delete,
+    merge_patch_at_revision,
+};
+use crate::framework::watches::MetadataChange;
+use crate::framework::write::RestMapping;
+
+/// Annotation of a Secret with a fragment: the object that it was translated from, for readers.
+const SOURCE: &str = "orlop.dev/gateway-source";
+/// Annotation of a Secret with a fragment: hash of the fragment and its problems.
+const HASH: &str = "orlop.dev/gateway-hash";
+/// Maximum size of a fragment in bytes: that of a Secret.
+const MAX_BYTES: usize = 1024 * 1024;
+/// Maximum of [`bytes_on_node`] for all objects of a kind in a namespace. All namespaces share the memory of the gateway.
+const MAX_BYTES_PER_NAMESPACE: usize = 16 * 1024 * 1024;
+
+/// State of a controller that publishes fragments. Such a controller has a single key, and translates all its objects
+/// in each reconcile.
+pub struct Publisher {
+    /// Start of the names of its Secrets. The uid of the source follows.
+    prefix: &'static str,
+    tls: TlsCache,
+}
+
+/// Writes of one reconcile.
+pub struct Publication<'a> {
+    prefix: &'static str,
+    /// Secrets that were published before, and not again so far, by name.
+    previous: BTreeMap<&'a str, &'a ObjectMeta>,
+    /// Sum of [`bytes_on_node`] of the published fragments, by namespace and kind.
+    used_bytes: BTreeMap<(String, String), usize>,
+    writes: Vec<PlannedWrite>,
+}
+
+/// Fragment that is within the limits.
+struct Encoded {
+    json: Vec<u8>,
+    /// Value for [`Publication::used_bytes`] after it is published.
+    used_bytes: usize,
+}
+
+/// Returns the only key of a controller that publishes fragments.
+pub fn only_key() -> Vec<Key> {
+    vec![Key::cluster("all")]
+}
+
+/// Returns the source of the fragment of an object, which is also its rank among objects that conflict.
+pub fn source<K: Object>(object: &K) -> Source {
+    Source {
+        created: creation_timestamp(object).as_second(),
+        namespace: namespace(object).to_owned(),
+        name: name(object).to_owned(),
+        kind: K::KIND.to_owned(),
+        api_version: K::API_VERSION.to_owned(),
+        uid: uid(object).to_owned(),
+    }
+}
+
+/// Returns all objects of a kind, the oldest first. In this order, a new object cannot push another one over a limit.
+pub fn by_age<'a, K: Object>(cache: &Cache<'a>) -> Vec<&'a K> {
+    let mut objects: Vec<&K> = cache.all::<K>().map(AsRef::as_ref).collect();
+    objects.sort_by_key(|object| creation_timestamp(*object));
+    objects
+}
+
+/// Returns the size of a fragment in the configuration of a node, where each virtual host and route table has a copy of
+/// its routes. `encoded` is the length of the fragment as JSON.
+fn bytes_on_node(fragment: &Fragment, encoded: usize) -> usize {
+    let further_copies = |attachment: &Attachment| {
+        let routes = serde_json::to_vec(&(&attachment.routes, &attachment.stream_routes)).unwrap_or_default();
+        routes.len() * (attachment.hosts.len() + attachment.route_tables.len()).saturating_sub(1)
+    };
+    encoded + fragment.attachments.iter().map(further_copies).sum::<usize>()
+}
+
+fn namespace_and_kind(fragment: &Fragment) -> (String, String) {
+    (fragment.source.namespace.clone(), fragment.source.kind.clone())
+}
+
+// === impl Publisher ===
+
+impl Publisher {
+    /// Creates the state of a controller whose Secrets have names with this prefix.
+    pub fn new(prefix: &'static str) -> Self {
+        Self { prefix, tls: TlsCache::default() }
+    }
+
+    /// Returns the keys to reconcile after a change of any object.
+    pub fn keys(&self, change: &MetadataChange<'_>) -> Vec<Key> {
+        let is_published = change.resource.is::<Secret>()
+            && change.object.namespace == NAMESPACE
+            && change.object.name.starts_with(self.prefix);
+        if self.tls.record_change(change) || is_published { only_key() } else { Vec::new() }
+    }
+
+    /// Returns the plan with the writes of `translate`. It also deletes the fragments that were not published again.
+    pub fn plan(&self, cx: &Context, translate: impl FnOnce(&TlsReader, &mut Publication<'_>)) -> Plan {
+        let list = LiveRead::List(RestMapping::of::<Secret>(), NAMESPACE.to_owned());
+        let Some(LiveReadResult::Listed(secrets)) = cx.live_reads.get(&list) else {
+            let changed = if cx.live_reads.is_empty() { self.tls.begin() } else { Vec::new() };
+            return Plan::with_live_reads([vec![list], changed].concat());
+        };
+        let named = secrets.iter().filter_map(|meta| Some((meta.name.as_deref()?, meta)));
+        let previous =
+            named.filter(|(name, meta)| name.starts_with(self.prefix) && annotation(meta, HASH).is_some());
+        let mut publication = Publication {
+            prefix: self.prefix,
+            previous: previous.collect(),
+            used_bytes: BTreeMap::new(),
+            writes: Vec::new(),
+        };
+        let tls = self.tls.reader(cx.live_reads);
+        translate(&tls, &mut publication);
+        let missing = self.tls.end(tls);
+        if !missing.is_empty() {
+            return Plan::with_live_reads(missing);
+        }
+        let Publication { previous, mut writes, .. } = publication;
+        writes.extend(previous.into_values().map(delete::<Secret>));
+        // One step, so that a write that is refused does not keep back those for other objects.
+        let mut plan = Plan { has_next_stage: !writes.is_empty(), ..Plan::default() };
+        plan.push_parallel(writes);
+        plan
+    }
+}
+
+// === impl Publication ===
+
+impl Publication<'_> {
+    /// Adds other writes.
+    pub fn write(&mut self, writes: impl IntoIterator<Item = PlannedWrite>) {
+        self.writes.extend(writes);
+    }
+
+    /// Whether an object that was not published in this reconcile still has a fragment.
+    pub fn was_published(&self, uid: &str) -> bool {
+        self.previous.contains_key(&*format!("{}{uid}", self.prefix))
+    }
+
+    /// Encodes a fragment, or says which limit it exceeds. The fragments that are already published count too.
+    fn encode(&self, fragment: &Fragment) -> Result<Encoded, String> {
+        // Cannot fail: all keys of its maps are strings.
+        let json = serde_json::to_vec(fragment).unwrap_or_default();
+        let size = json.len();
+        if size > MAX_BYTES {
+            return Err(format!(
+                "its configuration has {size} bytes, more than {MAX_BYTES}; split the object"
+            ));
+        }
+        let earlier = self.used_bytes.get(&namespace_and_kind(fragment)).copied().unwrap_or(0);
+        let used_bytes = earlier + bytes_on_node(fragment, size);
+        if used_bytes > MAX_BYTES_PER_NAMESPACE {
+            return Err(format!(
+                "the objects of this kind in the namespace need more than {MAX_BYTES_PER_NAMESPACE} bytes of \
+                 configuration on each node; remove some, or move them to another namespace"
+            ));
+        }
+        Ok(Encoded { json, used_bytes })
+    }
+
+    /// Publishes the fragment of an object, and reports `problems` in an event whenever they or the fragment change.
+    ///
+    /// # Errors
+    /// If the fragment exceeds a limit. An empty one is then published.
+    pub fn publish(
+        &mut self,
+        object: &InvolvedObject,
+        fragment: &Fragment,
+        mut problems: Vec<String>,
+    ) -> Result<(), String> {
+        match self.encode(fragment) {
+            Ok(Encoded { json, used_bytes }) => {
+                self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);
+                self.write_secret(object, json, &problems);
+                Ok(())
+            }
+            Err(problem) => {
+                problems.push(format!("nothing is served: {problem}"));
+                self.write_secret(object, b"{}".to_vec(), &problems);
+                Err(problem)
+            }
+        }
+    }
+
+    /// Adds the write of an object's Secret, unless that is up to date.
+    fn write_secret(&mut self, object: &InvolvedObject, json: Vec<u8>, problems: &[String]) {
+        let problems = problems.join("; ");
+        let hash = hex::encode(Sha256::new().chain_update(&json).chain_update(&problems).finalize());
+        let name = format!("{}{}", self.prefix, object.uid);
+        let previous = self.previous.remove(&*name);
+        if previous.is_some_and(|meta| annotation(meta, HASH) == Some(&hash)) {
+            return;
+        }
+        let source = format!("{}/{}/{}", object.kind, object.namespace, object.name);
+        let secret = json!({
+            "metadata": {"namespace": NAMESPACE, "name": name, "annotations": {SOURCE: source, HASH: hash}},
+            "type": SECRET_TYPE,
+            "data": {SECRET_KEY: ByteString(json)},
+        });
+        let mut write = match previous {
+            Some(meta) => merge_patch_at_revision::<Secret>(meta, None, secret),
+            None => create::<Secret>(Some(NAMESPACE), secret),
+        };
+        if !problems.is_empty() {
+            write = write.on_success(EventInfo::warning(object, "InvalidConfiguration", problems));
+        }
+        let failure =
+            EventInfo::warning(object, "FailedPublish", "cannot publish the configuration for the nodes: ");
+        self.writes.push(write.on_failure(failure));
+    }
+}

@@ -1,0 +1,65 @@
+//! Finds the port of a Service that a route or an Ingress names as its backend.
+
+use gateway_core::fragment::{Fragment, ServicePort};
+use gateway_core::model::{self, BackendProtocol};
+use k8s_openapi::api::core::v1::Service;
+
+use crate::framework::cache::{Cache, Key};
+
+/// Values of `appProtocol` for HTTP/2 without TLS. The first is that of KEP-3726.
+const HTTP2_PROTOCOLS: [&str; 3] = ["kubernetes.io/h2c", "h2c", "grpc"];
+
+/// Port of a Service, as a backend names it.
+#[derive(Clone, Copy)]
+pub enum PortRef<'a> {
+    /// By number.
+    Number(i32),
+    /// By name.
+    Name(&'a str),
+}
+
+/// Returns a TCP port of a Service, or the message why it cannot be a backend.
+pub fn find(cache: &Cache, key: &Key, port: PortRef<'_>) -> Result<ServicePort, String> {
+    let service = cache.get::<Service>(key).and_then(|service| service.spec.as_ref());
+    let spec = service.ok_or_else(|| format!("Service {key} does not exist"))?;
+    // Such a name could lead to the node itself, or to another namespace (CVE-2021-25740).
+    if spec.type_.as_deref() == Some("ExternalName") {
+        return Err(format!("Service {key} has the type ExternalName; use a Service with endpoints"));
+    }
+    let mut ports =
+        spec.ports.iter().flatten().filter(|each| each.protocol.as_deref().unwrap_or("TCP") == "TCP");
+    let found = match port {
+        PortRef::Number(number) => ports.find(|each| each.port == number).ok_or_else(|| number.to_string()),
+        PortRef::Name(name) => {
+            ports.find(|each| each.name.as_deref() == Some(name)).ok_or_else(|| name.to_owned())
+        }
+    };
+    let found = found.map_err(|port| format!("Service {key} has no TCP port {port}"))?;
+    let is_http2 = found.app_protocol.as_deref().is_some_and(|protocol| HTTP2_PROTOCOLS.contains(&protocol));
+    let protocol = if is_http2 { BackendProtocol::Http2 } else { BackendProtocol::Http1 };
+    Ok(ServicePort {
+        namespace: key.namespace.to_string(),
+        name: key.name.to_string(),
+        port_name: found.name.clone().unwrap_or_default(),
+        service: model::Service { protocol, ..model::Service::default() },
+    })
+}
+
+/// Adds a port to the services of a fragment, and returns its key.
+///
+/// The key names everything that differs between users of the same port, because they share the entry with this key.
+pub fn add(fragment: &mut Fragment, port: ServicePort) -> String {
+    let mut key = format!("{}/{}", port.namespace, port.name);
+    if !port.port_name.is_empty() {
+        key += &format!(":{}", port.port_name);
+    }
+    if port.service.protocol == BackendProtocol::Http2 {
+        key += "+h2";
+    }
+    if let Some(tls) = &port.service.tls {
+        key += "+tls";
+        key.extend(tls.client_certificate.iter().map(|certificate| format!("={certificate}")));
+    }
+    fragment.services.insert(key.clone(), port);
+    key
+}

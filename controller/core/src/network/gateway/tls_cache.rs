@@ -1,0 +1,167 @@
+//! Cache of the certificates that Ingresses and Gateways refer to.
+//!
+//! Controllers have only the metadata of Secrets and ConfigMaps in their cache. The few objects with certificates are
+//! fetched with live reads, and again when their metadata changes.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use gateway_core::model::Certificate;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use pem::{EncodeConfig, LineEnding, Pem};
+use serde_json::Value;
+
+use crate::framework::cache::Key;
+use crate::framework::controller::ControllerState;
+use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults};
+use crate::framework::watches::MetadataChange;
+use crate::framework::write::ObjectRef;
+
+/// Maximum size of the PEM text in one key of a Secret or ConfigMap, in bytes.
+const MAX_PEM_BYTES: usize = 256 * 1024;
+
+/// Certificates of an object, or the message why it has none. Those of a ConfigMap have no key.
+type Content = Result<Certificate, String>;
+
+/// Certificates that a controller with a single key needs.
+#[derive(Default)]
+pub struct TlsCache(ControllerState<Entries>);
+
+#[derive(Default)]
+struct Entries {
+    /// `None` if the object must be read. An entry is made before the read, so that no change is missed.
+    contents: BTreeMap<ObjectRef, Option<Arc<Content>>>,
+    /// Objects that have changed since the last reconcile began.
+    changed: BTreeSet<ObjectRef>,
+}
+
+/// Snapshot of a [`TlsCache`], which records what a translation asks for.
+pub struct TlsReader {
+    contents: BTreeMap<ObjectRef, Option<Arc<Content>>>,
+    used: RefCell<BTreeSet<ObjectRef>>,
+}
+
+// === impl TlsCache ===
+
+impl TlsCache {
+    /// Records a change. Returns whether the object is in use.
+    pub fn record_change(&self, change: &MetadataChange<'_>) -> bool {
+        if !change.resource.is::<Secret>() && !change.resource.is::<ConfigMap>() {
+            return false;
+        }
+        let key = Key::new(change.object.namespace, change.object.name);
+        let object = ObjectRef { resource: change.resource.clone(), key };
+        let mut entries = self.0.lock();
+        let is_used = entries.contents.contains_key(&object);
+        if is_used {
+            entries.changed.insert(object);
+        }
+        is_used
+    }
+
+    /// Begins a reconcile. Returns the reads of the objects that have changed.
+    pub fn begin(&self) -> Vec<LiveRead> {
+        let mut entries = self.0.lock();
+        for object in std::mem::take(&mut entries.changed) {
+            entries.contents.insert(object, None);
+        }
+        let outdated = entries.contents.iter().filter(|(_, content)| content.is_none());
+        outdated.map(|(object, _)| LiveRead::GetObject(object.clone())).collect()
+    }
+
+    /// Stores the results of live reads, and returns a snapshot.
+    pub fn reader(&self, results: &LiveReadResults) -> TlsReader {
+        let mut entries = self.0.lock();
+        for (object, content) in entries.contents.iter_mut().filter(|(_, content)| content.is_none()) {
+            let parsed = match results.get(&LiveRead::GetObject(object.clone())) {
+                Some(LiveReadResult::Document(document)) if object.resource.is::<Secret>() => {
+                    key_pair(document)
+                }
+                Some(LiveReadResult::Document(document)) => ca_bundle(document),
+                Some(LiveReadResult::Absent) => Err("does not exist".to_owned()),
+                _ => continue,
+            };
+            let describe = |problem| format!("{} {} {problem}", object.resource.kind, object.key);
+            *content = Some(Arc::new(parsed.map_err(describe)));
+        }
+        TlsReader { contents: entries.contents.clone(), used: RefCell::default() }
+    }
+
+    /// Ends a translation. Returns the reads of the objects that it lacked; if there are any, its result is invalid.
+    pub fn end(&self, reader: TlsReader) -> Vec<LiveRead> {
+        let used = reader.used.into_inner();
+        let mut entries = self.0.lock();
+        let missing =
+            used.iter().filter(|object| entries.contents.entry((*object).clone()).or_default().is_none());
+        let reads: Vec<LiveRead> = missing.cloned().map(LiveRead::GetObject).collect();
+        if reads.is_empty() {
+            entries.contents.retain(|object, _| used.contains(object));
+        }
+        reads
+    }
+}
+
+// === impl TlsReader ===
+
+impl TlsReader {
+    /// Returns the certificate and key in a Secret, or the message why they cannot be used.
+    pub fn certificate(&self, secret: &Key) -> Result<Certificate, String> {
+        self.content(ObjectRef::of::<Secret>(secret.clone()))
+    }
+
+    /// Returns the CA certificates in a ConfigMap as PEM, or the message why they cannot be used.
+    pub fn ca_pem(&self, config_map: &Key) -> Result<String, String> {
+        self.content(ObjectRef::of::<ConfigMap>(config_map.clone())).map(|bundle| bundle.chain_pem)
+    }
+
+    fn content(&self, object: ObjectRef) -> Content {
+        let content = self.contents.get(&object).cloned().flatten();
+        self.used.borrow_mut().insert(object);
+        content.map_or_else(|| Err("not read yet".to_owned()), Arc::unwrap_or_clone)
+    }
+}
+
+/// Returns the certificates and the key of a Secret, and nothing else that it contains.
+fn key_pair(secret: &Value) -> Content {
+    if secret["type"] != "kubernetes.io/tls" {
+        return Err(
+            "does not have the type kubernetes.io/tls; create it with `kubectl create secret tls`".into()
+        );
+    }
+    let blocks = |name: &str| {
+        let bytes = serde_json::from_value::<k8s_openapi::ByteString>(secret["data"][name].clone());
+        pem_blocks(name, &bytes.unwrap_or_default().0)
+    };
+    let chain_pem = certificates("tls.crt", blocks("tls.crt")?)?;
+    let is_key = |block: &Pem| matches!(block.tag(), "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY");
+    let key =
+        blocks("tls.key")?.into_iter().find(is_key).ok_or("has no unencrypted private key in tls.key")?;
+    Ok(Certificate { chain_pem, key_pem: encode(&[key]) })
+}
+
+fn ca_bundle(config_map: &Value) -> Content {
+    let text = config_map["data"]["ca.crt"].as_str().unwrap_or_default();
+    let chain_pem = certificates("ca.crt", pem_blocks("ca.crt", text.as_bytes())?)?;
+    Ok(Certificate { chain_pem, key_pem: String::new() })
+}
+
+fn pem_blocks(name: &str, text: &[u8]) -> Result<Vec<Pem>, String> {
+    if text.len() > MAX_PEM_BYTES {
+        return Err(format!("has more than {MAX_PEM_BYTES} bytes in {name}"));
+    }
+    pem::parse_many(text).map_err(|_| format!("has invalid PEM in {name}"))
+}
+
+fn certificates(name: &str, mut blocks: Vec<Pem>) -> Result<String, String> {
+    blocks.retain(|block| block.tag() == "CERTIFICATE");
+    let is_valid = |block: &Pem| x509_parser::parse_x509_certificate(block.contents()).is_ok();
+    match !blocks.is_empty() && blocks.iter().all(is_valid) {
+        true => Ok(encode(&blocks)),
+        false => Err(format!("has no valid certificate in {name}")),
+    }
+}
+
+fn encode(blocks: &[Pem]) -> String {
+    pem::encode_many_config(blocks, EncodeConfig::new().set_line_ending(LineEnding::LF))
+}

@@ -1,0 +1,209 @@
+//! Load balancer controller: gives each Service of type LoadBalancer the addresses of the nodes, or one of a pool.
+//!
+//! It only writes the status. The service proxies bind the ports and announce the addresses.
+
+mod allocations;
+mod assignment;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use api::rbac::{READ, Rule};
+use client_core::load_balancer::{
+    AddressSource, READY_CONDITION, has_local_policy, ingress, is_excluded, is_gateway, is_load_balancer,
+    node_address, ready_condition,
+};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use serde_json::json;
+
+use self::allocations::{Allocations, Claim};
+use self::assignment::{Assignment, Request};
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::merge_patch::to_json;
+use crate::framework::metadata::{after, label, namespace, to_api_time};
+use crate::framework::node::is_node_ready;
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::settings::{ControllerSettings, LoadBalancerOptions};
+use crate::framework::watches::{Change, Watches};
+use crate::network::endpoint_slice::SERVICE_NAME;
+
+/// `loadBalancerClass` for the addresses of the nodes.
+const NODES_CLASS: &str = "orlop.dev/nodes";
+/// `loadBalancerClass` for an address of the pool.
+const POOL_CLASS: &str = "orlop.dev/pool";
+/// Time after which a waiting Service tries again. No watch reports the end of a reservation that was never written.
+const RETRY_SECONDS: i64 = 60;
+/// Maximum number of problems in a condition.
+const MAX_PROBLEMS: usize = 5;
+
+/// Load balancer controller.
+pub struct LoadBalancerController {
+    options: LoadBalancerOptions,
+    /// Allocates under its own lock, because two Services must not get the same address from an old snapshot.
+    allocations: ControllerState<Allocations>,
+}
+
+impl Controller for LoadBalancerController {
+    const NAME: &'static str = "load-balancer-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["nodes", "services"], verbs: READ },
+        Rule { group: "", resources: &["services/status"], verbs: &["patch"] },
+        Rule { group: "discovery.k8s.io", resources: &["endpointslices"], verbs: READ },
+        Rule { group: "networking.k8s.io", resources: &["ingressclasses", "ingresses"], verbs: READ },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Service>()
+            .when(is_relevant)
+            .maps::<Service>(Self::service_changed)
+            .when(is_relevant)
+            .maps::<Node>(|_, change| services(&change.cache, is_load_balancer))
+            .when(|change| {
+                change.differs(|node| (is_node_ready(node), is_excluded(node), node_address(node)))
+            })
+            .reads::<Ingress>()
+            .reads::<IngressClass>()
+            .maps::<EndpointSlice>(|_, change| {
+                let name = label(&change.object.metadata, SERVICE_NAME);
+                let service =
+                    name.and_then(|name| change.cache.named::<Service>(namespace(&**change.object), name));
+                let service =
+                    service.filter(|service| is_load_balancer(service) && has_local_policy(service));
+                service.map(|service| Key::of_meta(&service.metadata)).into_iter().collect()
+            });
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let mut plan = Plan::default();
+        let mut allocations = self.allocations.lock();
+        let service = cache.get::<Service>(key);
+        let Some((service, source)) = service.and_then(|service| Some((&**service, self.source(service)?)))
+        else {
+            allocations.reserve(key, BTreeSet::new());
+            if let Some(service) = service.filter(|service| ready_condition(service).is_some()) {
+                plan.push_sequential(set_status(service, &[], None));
+            }
+            return plan;
+        };
+        let request = Request { cache, key, service, pool: &self.options.pool, allocations: &allocations };
+        let assignment = request.assign(source);
+        allocations.reserve(key, assignment.claims.clone());
+        drop(allocations);
+
+        let condition = condition(service, &assignment, cx.now);
+        let subject = InvolvedObject::of(service);
+        let event = if assignment.problems.is_empty() {
+            EventInfo::normal(&subject, "EnsuredLoadBalancer", "Ensured load balancer")
+        } else {
+            plan.reasons.push(condition.message.clone());
+            plan.requeue_at(after(cx.now, RETRY_SECONDS));
+            EventInfo::warning(&subject, "SyncLoadBalancerFailed", condition.message.clone())
+        };
+        let desired = desired_ingress(&assignment, source);
+        if ready_condition(service) != Some(&condition) {
+            plan.push_sequential(set_status(service, &desired, Some(condition)).on_success(event));
+        } else if ingress(service) != desired {
+            plan.push_sequential(set_status(service, &desired, Some(condition)));
+        }
+        plan
+    }
+}
+
+impl LoadBalancerController {
+    /// Creates the controller.
+    pub fn new(settings: &ControllerSettings) -> Self {
+        Self { options: settings.load_balancer.clone(), allocations: ControllerState::default() }
+    }
+
+    /// Returns the origin of a Service's addresses. `None` if this controller is not responsible for it.
+    fn source(&self, service: &Service) -> Option<AddressSource> {
+        let has_foreign_address = ready_condition(service).is_none() && !ingress(service).is_empty();
+        match service.spec.as_ref()?.load_balancer_class.as_deref() {
+            _ if !is_load_balancer(service) => None,
+            Some(NODES_CLASS) => Some(AddressSource::Nodes),
+            Some(POOL_CLASS) => Some(AddressSource::Pool),
+            Some(_) => None,
+            None if has_foreign_address => None,
+            // No other load balancer delivers connections to the sockets of the gateway.
+            None if self.options.requires_class && !is_gateway(service) => None,
+            None if self.options.pool.is_empty() => Some(AddressSource::Nodes),
+            None => Some(AddressSource::Pool),
+        }
+    }
+
+    /// Updates the allocations. Returns the waiting Services if an address or port has become free.
+    fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
+        let (key, mut allocations) = (change.key(), self.allocations.lock());
+        let claims = change.new.map(|service| Claim::observed(service)).unwrap_or_default();
+        let mut has_released = allocations.observe(&key, claims);
+        if change.is_deleted() {
+            has_released |= allocations.reserve(&key, BTreeSet::new());
+        }
+        let is_waiting =
+            |service: &Service| ready_condition(service).is_some_and(|ready| ready.status != "True");
+        if has_released { services(&change.cache, is_waiting) } else { Vec::new() }
+    }
+}
+
+/// Returns whether a Service is or was a load balancer, or still has the status of one.
+fn is_relevant(change: &Change<Service>) -> bool {
+    let mut states = [change.object].into_iter().chain(change.old);
+    states.any(|service| is_load_balancer(service) || ready_condition(service).is_some())
+}
+
+fn services(cache: &Cache, matches: impl Fn(&Service) -> bool) -> Vec<Key> {
+    let services = cache.all::<Service>().filter(|service| matches(service));
+    services.map(|service| Key::of_meta(&service.metadata)).collect()
+}
+
+fn desired_ingress(assignment: &Assignment, source: AddressSource) -> Vec<LoadBalancerIngress> {
+    let ports = assignment.ports.iter().cloned();
+    let ports: Vec<_> = ports.map(|(protocol, port)| PortStatus { protocol, port, error: None }).collect();
+    let ingress = assignment.addresses.iter().map(|address| LoadBalancerIngress {
+        ip: Some(address.to_string()),
+        ip_mode: Some(source.ip_mode().to_owned()),
+        ports: Some(ports.clone()),
+        hostname: None,
+    });
+    ingress.collect()
+}
+
+fn condition(service: &Service, assignment: &Assignment, now: Timestamp) -> Condition {
+    let problems: Vec<&str> = assignment.problems.iter().take(MAX_PROBLEMS).map(String::as_str).collect();
+    let (status, reason, message) = match (problems.is_empty(), assignment.addresses.is_empty()) {
+        (true, _) => ("True", "Assigned", "The Service has its addresses and ports".to_owned()),
+        (false, true) => ("False", "Pending", format!("No address: {}", problems.join(". Also, "))),
+        (false, false) => ("False", "PortsUnavailable", format!("Incomplete: {}", problems.join(". Also, "))),
+    };
+    let unchanged = ready_condition(service).filter(|current| current.status == status);
+    Condition {
+        type_: READY_CONDITION.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message,
+        last_transition_time: unchanged
+            .map_or(to_api_time(now), |current| current.last_transition_time.clone()),
+        observed_generation: None,
+    }
+}
+
+/// Returns the write that replaces the addresses and the condition of this controller.
+fn set_status(
+    service: &Service,
+    ingress: &[LoadBalancerIngress],
+    condition: Option<Condition>,
+) -> PlannedWrite {
+    let others = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let others = others.filter(|other| other.type_ != READY_CONDITION);
+    let conditions: Vec<&Condition> = others.chain(&condition).collect();
+    let conditions = (!conditions.is_empty()).then(|| to_json(&conditions));
+    let ingress = (!ingress.is_empty()).then(|| to_json(&ingress));
+    let body = json!({"status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});
+    merge_patch_at_revision::<Service>(&service.metadata, Some("status"), body)
+}

@@ -1,0 +1,109 @@
+//! Addresses and ports that the load balancers hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use client_core::load_balancer::{AddressSource, assigned_ports, ingress, ingress_address, is_gateway};
+use k8s_openapi::api::core::v1::Service;
+
+use crate::framework::cache::Key;
+
+/// Protocol and number of a port.
+pub type Port = (String, i32);
+
+/// What a Service can hold.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Claim {
+    /// Address with all its ports.
+    Address(Ipv4Addr),
+    /// Port on the addresses of the nodes.
+    Port(Port),
+    /// Port of the gateway on the addresses of the nodes. Several Gateways can share it.
+    GatewayPort(Port),
+}
+
+/// Claims of all Services.
+///
+/// A Service holds what its status has, and what its latest plan has reserved. So a claim is not given to a second
+/// Service while a write is in flight, nor before the write that releases it has been observed.
+#[derive(Debug, Default)]
+pub struct Allocations {
+    observed: BTreeMap<Key, BTreeSet<Claim>>,
+    reserved: BTreeMap<Key, BTreeSet<Claim>>,
+    holders: BTreeMap<Claim, BTreeSet<Key>>,
+}
+
+impl Claim {
+    /// Returns the claim of a Service for a port of the nodes.
+    pub fn port_of(service: &Service, port: Port) -> Claim {
+        if is_gateway(service) { Claim::GatewayPort(port) } else { Claim::Port(port) }
+    }
+
+    /// Returns the claims in the status of a Service. Addresses of other controllers count too.
+    pub fn observed(service: &Service) -> BTreeSet<Claim> {
+        match AddressSource::of(service) {
+            Some(AddressSource::Nodes) => assigned_ports(service)
+                .map(|(protocol, number)| Claim::port_of(service, (protocol.to_owned(), number)))
+                .collect(),
+            _ => ingress(service).iter().filter_map(ingress_address).map(Claim::Address).collect(),
+        }
+    }
+}
+
+// === impl Allocations ===
+
+impl Allocations {
+    /// Records the claims in the status of a Service. Returns whether it has released any.
+    pub fn observe(&mut self, key: &Key, claims: BTreeSet<Claim>) -> bool {
+        self.update(key, claims, |this| &mut this.observed)
+    }
+
+    /// Replaces the reservations of a Service. Returns whether it has released any claim.
+    pub fn reserve(&mut self, key: &Key, claims: BTreeSet<Claim>) -> bool {
+        self.update(key, claims, |this| &mut this.reserved)
+    }
+
+    fn update(
+        &mut self,
+        key: &Key,
+        claims: BTreeSet<Claim>,
+        table: fn(&mut Self) -> &mut BTreeMap<Key, BTreeSet<Claim>>,
+    ) -> bool {
+        let before = self.held_by(key);
+        match claims.is_empty() {
+            true => table(self).remove(key),
+            false => table(self).insert(key.clone(), claims),
+        };
+        let after = self.held_by(key);
+        for claim in after.difference(&before) {
+            self.holders.entry(claim.clone()).or_default().insert(key.clone());
+        }
+        for claim in before.difference(&after) {
+            if self.holders.get_mut(claim).is_some_and(|keys| keys.remove(key) && keys.is_empty()) {
+                self.holders.remove(claim);
+            }
+        }
+        !before.is_subset(&after)
+    }
+
+    /// Returns the claims of a Service.
+    pub fn held_by(&self, key: &Key) -> BTreeSet<Claim> {
+        self.observed.get(key).into_iter().chain(self.reserved.get(key)).flatten().cloned().collect()
+    }
+
+    /// Returns another Service because of which the Service `key` cannot have a claim.
+    ///
+    /// If several hold it, for example after somebody has edited a status, the first one keeps it.
+    pub fn conflict(&self, key: &Key, claim: &Claim) -> Option<&Key> {
+        let other_holder = |claim: &Claim| self.holders.get(claim)?.first().filter(|first| *first != key);
+        match claim {
+            Claim::Address(_) => other_holder(claim),
+            Claim::Port(port) => {
+                let mut gateways = self.holders.get(&Claim::GatewayPort(port.clone())).into_iter().flatten();
+                other_holder(claim).or(gateways.find(|gateway| *gateway != key))
+            }
+            Claim::GatewayPort(_) if self.holders.get(claim).is_some_and(|keys| keys.contains(key)) => None,
+            Claim::GatewayPort(port) => other_holder(&Claim::Port(port.clone())),
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Decides which addresses and ports a load balancer gets.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use client_core::load_balancer::{
+    AddressSource, has_local_policy, ingress, ingress_address, is_excluded, is_gateway, node_address,
+};
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::Ingress;
+
+use super::allocations::{Allocations, Claim, Port};
+use crate::framework::cache::{Cache, Key};
+use crate::framework::metadata::name;
+use crate::framework::node::is_node_ready;
+use crate::framework::settings::address_pool::AddressRange;
+use crate::network::endpoint_slice::SERVICE_NAME;
+use crate::network::gateway::ingress::{PORTS as INGRESS_PORTS, is_served};
+
+/// Ports of the nodes that no Service gets, even while nothing listens on them.
+const RESERVED_PORTS: [(i32, &str); 4] =
+    [(22, "SSH"), (6443, "the API server"), (8472, "VXLAN"), (10250, "the kubelet")];
+/// Range that the API server allocates node ports from.
+const NODE_PORTS: RangeInclusive<i32> = 30000..=32767;
+/// Maximum number of ports of a Service on the addresses of the nodes. Each needs a socket on every node.
+const MAX_PORTS: usize = 100;
+/// Maximum number of node addresses in a status. The other nodes serve the ports too.
+const MAX_NODE_ADDRESSES: usize = 32;
+
+/// Addresses and ports of a load balancer.
+#[derive(Debug, Default)]
+pub struct Assignment {
+    /// Addresses; empty if the Service has to wait.
+    pub addresses: Vec<Ipv4Addr>,
+    /// Ports that are served on these addresses.
+    pub ports: Vec<Port>,
+    /// What the Service must hold for this.
+    pub claims: BTreeSet<Claim>,
+    /// Why it has no address or lacks ports, and what to do.
+    pub problems: Vec<String>,
+}
+
+/// Input of an [`Assignment`].
+pub struct Request<'a> {
+    pub cache: &'a Cache<'a>,
+    pub key: &'a Key,
+    pub service: &'a Service,
+    pub pool: &'a [AddressRange],
+    pub allocations: &'a Allocations,
+}
+
+impl Request<'_> {
+    /// Returns what the Service gets. A port that it cannot have does not affect its other ports.
+    pub fn assign(&self, source: AddressSource) -> Assignment {
+        let addresses = match source {
+            AddressSource::Nodes => self.node_addresses(),
+            AddressSource::Pool => self.pool_address().map(|address| vec![address]),
+        };
+        let mut assignment = match addresses {
+            Ok(addresses) => Assignment { addresses, ..Assignment::default() },
+            Err(problem) => return Assignment { problems: vec![problem], ..Assignment::default() },
+        };
+        for port in self.service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()) {
+            let port = (port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), port.port);
+            match self.check_port(source, &port, assignment.ports.len()) {
+                Ok(()) => assignment.ports.push(port),
+                Err(why) => assignment.problems.push(format!("port {}/{} {why}", port.1, port.0)),
+            }
+        }
+        if assignment.ports.is_empty() {
+            assignment.addresses.clear();
+        }
+        let port_claim = |port: &Port| Claim::port_of(self.service, port.clone());
+        assignment.claims = match source {
+            AddressSource::Nodes => assignment.ports.iter().map(port_claim).collect(),
+            AddressSource::Pool => assignment.addresses.iter().copied().map(Claim::Address).collect(),
+        };
+        assignment
+    }
+
+    fn requested_address(&self) -> Option<&str> {
+        self.service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|text| !text.is_empty())
+    }
+
+    /// Returns the addresses of the ready nodes. With `externalTrafficPolicy: Local`, those with endpoints come first,
+    /// and hide the others.
+    fn node_addresses(&self) -> Result<Vec<Ipv4Addr>, String> {
+        if self.requested_address().is_some() {
+            return Err("loadBalancerIP needs an address pool; remove the field, or use a pool".to_owned());
+        }
+        let nodes = self.cache.all::<Node>().filter(|node| is_node_ready(node) && !is_excluded(node));
+        let mut nodes: Vec<_> = nodes.filter_map(|node| Some((name(&**node), node_address(node)?))).collect();
+        if has_local_policy(self.service) {
+            let with_endpoints = self.nodes_with_endpoints();
+            if nodes.iter().any(|(name, _)| with_endpoints.contains(name)) {
+                nodes.retain(|(name, _)| with_endpoints.contains(name));
+            }
+        }
+        let mut addresses: Vec<_> =
+            nodes.iter().take(MAX_NODE_ADDRESSES).map(|(_, address)| *address).collect();
+        // The ports are stored with the addresses, and must not go to another Service while all nodes restart.
+        if addresses.is_empty() && AddressSource::of(self.service) == Some(AddressSource::Nodes) {
+            addresses.extend(ingress(self.service).iter().filter_map(ingress_address));
+        }
+        match addresses.is_empty() {
+            true => Err("no node that serves load balancers is ready; see kubectl get nodes".to_owned()),
+            false => Ok(addresses),
+        }
+    }
+
+    fn nodes_with_endpoints(&self) -> BTreeSet<&str> {
+        let slices = self.cache.labeled::<EndpointSlice>(&self.key.namespace, SERVICE_NAME, &self.key.name);
+        slices
+            .flat_map(|slice| slice.endpoints.iter().flatten())
+            .filter(|endpoint| {
+                endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false)
+            })
+            .filter_map(|endpoint| endpoint.node_name.as_deref())
+            .collect()
+    }
+
+    /// Returns the address of `loadBalancerIP`, otherwise the one that the Service has, otherwise the first free one.
+    fn pool_address(&self) -> Result<Ipv4Addr, String> {
+        if self.pool.is_empty() {
+            return Err("there is no address pool; start the servers with --load-balancer-pool".to_owned());
+        }
+        let nodes: BTreeSet<_> = self.cache.all::<Node>().filter_map(|node| node_address(node)).collect();
+        let in_pool = |address: &Ipv4Addr| self.pool.iter().any(|range| range.contains(*address));
+        let holder = |address: &Ipv4Addr| self.allocations.conflict(self.key, &Claim::Address(*address));
+        if let Some(text) = self.requested_address() {
+            let address = text.parse().ok().filter(|address| in_pool(address) && !nodes.contains(address));
+            let address = address.ok_or("loadBalancerIP is not in the address pool; choose another one")?;
+            return match holder(&address) {
+                Some(holder) => {
+                    Err(format!("address {address} is used by Service {holder}; choose another one"))
+                }
+                None => Ok(address),
+            };
+        }
+        let held = self.allocations.held_by(self.key).into_iter().filter_map(|claim| match claim {
+            Claim::Address(address) => Some(address),
+            _ => None,
+        });
+        let unused = self.pool.iter().flat_map(|range| range.addresses());
+        let unused = unused.filter(|address| !nodes.contains(address));
+        let address = held.filter(in_pool).chain(unused).find(|address| holder(address).is_none());
+        address.ok_or("all addresses of the pool are in use; extend it with --load-balancer-pool".to_owned())
+    }
+
+    /// Returns why the Service cannot have a port, after it got `assigned` others.
+    fn check_port(&self, source: AddressSource, port: &Port, assigned: usize) -> Result<(), String> {
+        let (protocol, number) = port;
+        // The programs of a node never see these connections.
+        if source == AddressSource::Pool && !is_gateway(self.service) {
+            return Ok(());
+        }
+        if let Some((_, program)) = RESERVED_PORTS.iter().find(|(reserved, _)| reserved == number) {
+            return Err(format!("is reserved for {program}; choose another port"));
+        }
+        if source == AddressSource::Pool {
+            return Ok(());
+        }
+        let claim = Claim::port_of(self.service, port.clone());
+        let why = if NODE_PORTS.contains(number) {
+            "is in the range of node ports".to_owned()
+        } else if protocol == "SCTP" {
+            "cannot be bound on the nodes".to_owned()
+        } else if assigned >= MAX_PORTS {
+            format!("exceeds the limit of {MAX_PORTS} ports")
+        } else if let Some(holder) = self.allocations.conflict(self.key, &claim) {
+            format!("is used by Service {holder}")
+        } else if self.is_used_by_ingresses(port) && !self.allocations.held_by(self.key).contains(&claim) {
+            "is used by Ingresses".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(format!("{why}; choose another port, or use an address pool"))
+    }
+
+    /// Whether the gateway needs a port for Ingresses. Otherwise the Service could bind it first after a reboot.
+    fn is_used_by_ingresses(&self, (protocol, number): &Port) -> bool {
+        protocol == "TCP"
+            && INGRESS_PORTS.map(i32::from).contains(number)
+            && !is_gateway(self.service)
+            && self.cache.all::<Ingress>().any(|it| is_served(self.cache, it))
+    }
+}

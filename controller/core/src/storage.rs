@@ -1,0 +1,15 @@
+//! Controllers of claims, volumes, attachments and snapshots.
+
+pub mod attach_detach;
+pub mod ephemeral_volume;
+pub mod local_storage_class;
+pub mod local_volume;
+pub mod persistent_volume;
+pub mod pv_protection;
+pub mod pvc_protection;
+pub mod vac_protection;
+pub mod volume_snapshot;
+
+// What they have in common.
+mod in_use_protection;
+mod snapshot_kinds;

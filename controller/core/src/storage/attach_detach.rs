@@ -1,0 +1,156 @@
+//! Attach/detach controller: requests with VolumeAttachments that CSI volumes are attached to the nodes of their pods.
+//! The attacher of the driver does the work, and keeps a deleted attachment until the volume is detached.
+//!
+//! There are two sorts of keys, so that decisions which must not be concurrent have the same key:
+//!
+//! - A volume key creates the attachments of one volume, and keeps it off a second node ([`attach`]).
+//! - A node key lists the attached volumes in the status of one node, and deletes its attachments ([`detach`]).
+
+mod attach;
+mod detach;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use api::component::storage::attachment_name;
+use api::rbac::{READ, Rule};
+use client_core::storage::{
+    bound_volume_name, claim_key, csi_source, is_bound_to, pod_claim_keys, pod_claims, unique_name,
+};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::metadata::{is_controlled_by, name, namespace, uid};
+use crate::framework::plan::Plan;
+use crate::framework::pod::{is_terminal, node_name};
+use crate::framework::watches::{Change, Watches};
+
+/// Namespace of the keys of nodes. The key of a volume has none, and its name is the unique name of the volume.
+const NODE_KEYS: &str = "node";
+
+/// Controller of VolumeAttachments.
+#[derive(Default)]
+pub struct AttachDetachController {
+    /// What the controller remembers about the nodes that have attachments to delete.
+    detaches: ControllerState<BTreeMap<Key, detach::PendingDetaches>>,
+}
+
+/// Volume that must be attached to a node, because a pod there uses it.
+struct Need<'a> {
+    pod: &'a Pod,
+    node: &'a str,
+    volume: &'a PersistentVolume,
+    driver: &'a str,
+    handle: &'a str,
+}
+
+impl Controller for AttachDetachController {
+    const NAME: &'static str = "attachdetach-controller";
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: "",
+            resources: &["nodes", "persistentvolumeclaims", "persistentvolumes", "pods"],
+            verbs: READ,
+        },
+        Rule { group: "", resources: &["nodes/status"], verbs: &["patch"] },
+        Rule { group: "storage.k8s.io", resources: &["csidrivers"], verbs: READ },
+        Rule {
+            group: "storage.k8s.io",
+            resources: &["volumeattachments"],
+            verbs: &["create", "delete", "get", "list", "watch"],
+        },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.maps::<Pod>(|_, change| {
+            change.old.into_iter().chain(change.new).flat_map(|pod| keys_of_pod(&change.cache, pod)).collect()
+        })
+        .when(|change| change.differs(|pod| (uid(pod), node_name(pod), is_terminal(pod))))
+        .maps::<PersistentVolumeClaim>(|_, change| keys_of_claim(&change.cache, &change.key()))
+        .when(|change| change.differs(|claim| (uid(claim), bound_volume_name(claim))))
+        .maps::<PersistentVolume>(|_, change| {
+            let claims = change.old.into_iter().chain(change.new).filter_map(|volume| claim_key(volume));
+            claims.flat_map(|claim| keys_of_claim(&change.cache, &claim)).collect()
+        })
+        .maps::<CSIDriver>(|_, change| {
+            change.cache.all::<Pod>().flat_map(|pod| keys_of_pod(&change.cache, pod)).collect()
+        })
+        .when(|change| change.differs(uid))
+        .maps::<VolumeAttachment>(|_, change| keys_of_attachment(change))
+        .maps::<Node>(|_, change| {
+            let node = name(&**change.object);
+            let pods = change.cache.on_node::<Pod>(node).filter(|_| change.is_created());
+            pods.flat_map(|pod| keys_of_pod(&change.cache, pod)).chain([Key::new(NODE_KEYS, node)]).collect()
+        })
+        .when(|change| change.differs(detach::NodeVolumes::of));
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        if key.namespace.is_empty() {
+            return attach::reconcile(cache, key, cx);
+        }
+        let mut pending = self.detaches.lock().remove(key).unwrap_or_default();
+        let plan = detach::reconcile(cache, &key.name, &mut pending, cx);
+        if !pending.is_empty() {
+            self.detaches.lock().insert(key.clone(), pending);
+        }
+        plan
+    }
+}
+
+/// Returns the keys of the node and the volumes of a pod, if it has both a node and claims.
+fn keys_of_pod(cache: &Cache, pod: &Pod) -> Vec<Key> {
+    let Some(node) = node_name(pod).filter(|_| pod_claims(pod).next().is_some()) else { return Vec::new() };
+    let volumes = pod_claim_keys(pod).flat_map(|claim| cache.referring_to::<PersistentVolume>(&claim));
+    volumes
+        .filter_map(|volume| unique_name(volume))
+        .map(Key::cluster)
+        .chain([Key::new(NODE_KEYS, node)])
+        .collect()
+}
+
+fn keys_of_claim(cache: &Cache, claim: &Key) -> Vec<Key> {
+    cache.referring_to::<Pod>(claim).flat_map(|pod| keys_of_pod(cache, pod)).collect()
+}
+
+fn keys_of_attachment(change: &Change<VolumeAttachment>) -> Vec<Key> {
+    let spec = &change.object.spec;
+    let volume = spec
+        .source
+        .persistent_volume_name
+        .as_deref()
+        .and_then(|it| change.cache.named::<PersistentVolume>("", it));
+    let volume = volume.and_then(|volume| unique_name(volume)).map(Key::cluster);
+    volume.into_iter().chain([Key::new(NODE_KEYS, &*spec.node_name)]).collect()
+}
+
+/// Returns whether the volumes of a driver must be attached. This is the default without a CSIDriver.
+fn requires_attach(cache: &Cache, driver: &str) -> bool {
+    cache.named::<CSIDriver>("", driver).is_none_or(|driver| driver.spec.attach_required != Some(false))
+}
+
+/// Returns the volumes that must be attached for a pod.
+fn needs_of<'a>(cache: Cache<'a>, pod: &'a Pod) -> impl Iterator<Item = Need<'a>> {
+    pod_claims(pod).filter_map(move |used| {
+        let node = node_name(pod).filter(|_| !is_terminal(pod))?;
+        let claim = cache.named::<PersistentVolumeClaim>(namespace(pod), &used.name)?;
+        let volume = cache.named::<PersistentVolume>("", bound_volume_name(claim)?)?;
+        let source = csi_source(volume)?;
+        let may_use =
+            is_bound_to(volume, claim) && (!used.is_ephemeral || is_controlled_by(&claim.metadata, uid(pod)));
+        let need = Need { pod, node, volume, driver: &source.driver, handle: &source.volume_handle };
+        (may_use && requires_attach(&cache, need.driver)).then_some(need)
+    })
+}
+
+// === impl Need ===
+
+impl Need<'_> {
+    /// Returns the name that the attachment of the volume has on a node.
+    fn attachment_on(&self, node: &str) -> String {
+        attachment_name(self.handle, self.driver, node)
+    }
+}

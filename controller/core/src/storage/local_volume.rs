@@ -1,0 +1,167 @@
+//! Provisions, expands and deletes the volumes of `local.orlop.dev` and their snapshots, like the sidecars of a CSI
+//! driver do. The work on the disk is requested from the node: see [`client_core::local_volume`].
+//!
+//! A request to create a volume stays on the Node until a PersistentVolume records the file, or until the node has
+//! deleted the file again. So there is no moment at which a crash could make the cluster forget a file.
+
+mod delete;
+mod expand;
+mod node_work;
+mod provision;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+
+use api::rbac::{READ, Rule};
+use client_core::local_volume::{NodeRequests, PLACEMENT, Placement, node_of};
+use client_core::object::Object as _;
+use client_core::storage;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::json;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::plan::{Plan, merge_patch_at_revision};
+use crate::framework::watches::Watches;
+use crate::storage::snapshot_kinds::{
+    self, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, source_snapshot,
+};
+use node_work::NodeWork;
+
+/// Controller of local volumes. A key without a namespace is a node, whose requests are all decided together. A key
+/// with a namespace is a claim.
+pub struct LocalVolumeController;
+
+impl Controller for LocalVolumeController {
+    const NAME: &'static str = "local-volume-controller";
+    const EVENT_SOURCE: &'static str = client_core::local_volume::DRIVER;
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: "",
+            resources: &["nodes", "persistentvolumeclaims"],
+            verbs: &["get", "list", "patch", "watch"],
+        },
+        Rule { group: "", resources: &["persistentvolumeclaims/status"], verbs: &["patch"] },
+        Rule {
+            group: "",
+            resources: &["persistentvolumes"],
+            verbs: &["create", "delete", "get", "list", "patch", "watch"],
+        },
+        Rule { group: "storage.k8s.io", resources: &["storageclasses"], verbs: READ },
+        Rule { group: "", resources: &["pods"], verbs: READ },
+        Rule {
+            group: snapshot_kinds::GROUP,
+            resources: &["volumesnapshotclasses", "volumesnapshots"],
+            verbs: READ,
+        },
+        Rule {
+            group: snapshot_kinds::GROUP,
+            resources: &["volumesnapshotcontents"],
+            verbs: &["get", "list", "patch", "watch"],
+        },
+        Rule {
+            group: snapshot_kinds::GROUP,
+            resources: &["volumesnapshotcontents/status"],
+            verbs: &["patch"],
+        },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Node>()
+            .when(|change| change.differs(NodeRequests::of))
+            .maps::<PersistentVolumeClaim>(|_, change| {
+                let states = change.old.into_iter().chain([change.object]);
+                // A snapshot that is being deleted may have waited for this claim.
+                let snapshot =
+                    source_snapshot(change.object).and_then(|key| change.cache.get::<VolumeSnapshot>(&key));
+                let handle = snapshot.and_then(|snapshot| snapshot.bound_content(&change.cache)?.handle());
+                let keys = states.flat_map(|claim| keys_of(&change.cache, claim));
+                keys.chain(handle.map(|handle| Key::cluster(handle.node))).collect()
+            })
+            .maps::<PersistentVolume>(|_, change| {
+                node_of(change.object).map(Key::cluster).into_iter().collect()
+            })
+            .maps::<StorageClass>(|_, change| {
+                let claims =
+                    change.cache.all::<PersistentVolumeClaim>().filter(|claim| provision::is_waiting(claim));
+                claims.flat_map(|claim| keys_of(&change.cache, claim)).collect()
+            })
+            .maps::<VolumeSnapshotContent>(|_, change| {
+                keys_of_snapshot(&change.cache, &change.object.snapshot_key(), Some(change.object))
+            })
+            .maps::<VolumeSnapshot>(|_, change| {
+                let content = change.cache.get::<VolumeSnapshotContent>(&change.object.content_key());
+                keys_of_snapshot(&change.cache, &change.key(), content.map(|content| &**content))
+            })
+            .reads::<VolumeSnapshotClass>()
+            .reads::<Pod>();
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        if !key.namespace.is_empty() {
+            return cache
+                .get::<PersistentVolumeClaim>(key)
+                .map_or_else(Plan::default, |claim| reconcile_claim(cache, claim, cx));
+        }
+        let mut work = NodeWork::new(cache, key, cx.now);
+        for claim in cache.all::<PersistentVolumeClaim>() {
+            if storage::selected_node(claim) == Some(&key.name) && provision::is_waiting(claim) {
+                provision::provision(cache, claim, &mut work);
+            }
+        }
+        let snapshot_sources = snapshot::reconcile(cache, &mut work);
+        for volume in cache.all::<PersistentVolume>().filter(|volume| node_of(volume) == Some(&key.name)) {
+            match bound_claim(cache, volume) {
+                Some(claim) => expand::expand(volume, claim, &mut work),
+                None if is_being_bound(cache, volume) || snapshot_sources.contains(volume.name()) => {}
+                None => delete::reclaim(volume, &mut work),
+            }
+        }
+        work.into_plan(cache, cx)
+    }
+}
+
+/// Returns the keys that depend on a claim.
+fn keys_of(cache: &Cache, claim: &PersistentVolumeClaim) -> Vec<Key> {
+    let volume =
+        storage::volume_name(claim).and_then(|name| cache.get::<PersistentVolume>(&Key::cluster(name)));
+    let selected = storage::selected_node(claim).filter(|_| provision::is_waiting(claim));
+    let node = volume.and_then(|volume| node_of(volume)).or(selected);
+    let is_relevant = provision::is_waiting(claim) || claim.annotation(PLACEMENT).is_some();
+    node.map(Key::cluster).into_iter().chain(is_relevant.then(|| claim.key())).collect()
+}
+
+/// Returns the keys that depend on a snapshot: the node of its content, and the keys of the claims that wait for it.
+fn keys_of_snapshot(cache: &Cache, snapshot: &Key, content: Option<&VolumeSnapshotContent>) -> Vec<Key> {
+    let claims = cache.in_namespace::<PersistentVolumeClaim>(&snapshot.namespace);
+    let restored = claims.filter(|claim| source_snapshot(claim).as_ref() == Some(snapshot));
+    let node = content.and_then(|content| snapshot::node_of_content(cache, content)).map(Key::cluster);
+    restored.flat_map(|claim| keys_of(cache, claim)).chain(node).collect()
+}
+
+/// Whether the binder has reserved a volume for a claim, but has not updated the claim yet.
+fn is_being_bound(cache: &Cache, volume: &PersistentVolume) -> bool {
+    let claim = storage::claim_key(volume).and_then(|key| cache.get::<PersistentVolumeClaim>(&key));
+    claim
+        .is_some_and(|claim| storage::is_reserved_for(volume, claim) && storage::volume_name(claim).is_none())
+}
+
+fn bound_claim<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a PersistentVolumeClaim> {
+    let claim = cache.get::<PersistentVolumeClaim>(&storage::claim_key(volume)?)?;
+    storage::is_bound_to(volume, claim).then_some(claim)
+}
+
+/// Explains why a claim that has no node cannot be provisioned, and removes its [`Placement`] when that has expired.
+fn reconcile_claim(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Plan {
+    let mut plan = Plan::default();
+    if provision::is_waiting(claim) && storage::selected_node(claim).is_none() {
+        plan.events.extend(provision::check(cache, claim).err().map(|why| provision::failure(claim, why)));
+    }
+    let Some(placement) = Placement::of(claim) else { return plan };
+    if storage::volume_name(claim).is_some() || plan.is_due(placement.until, cx.now) {
+        let body = json!({"metadata": {"annotations": {PLACEMENT: null}}});
+        plan.push_sequential(merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body));
+    }
+    plan
+}

@@ -1,0 +1,50 @@
+//! Deletes the file of a released volume whose reclaim policy is `Delete`, and then its PersistentVolume.
+
+use client_core::local_volume::Request;
+use client_core::object::Object as _;
+use client_core::storage;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use serde_json::json;
+
+use super::node_work::{FINALIZER, NodeWork};
+use crate::framework::metadata::has_finalizer;
+use crate::framework::plan::{EventInfo, InvolvedObject, delete, merge_patch_at_revision};
+
+/// Plans the next step for a volume that no cached claim is bound to.
+pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
+    // Only the binder decides that a claim is gone: the cache may be stale.
+    let is_unclaimed = storage::claim_ref(volume).is_none();
+    let is_released = match storage::volume_phase(volume) {
+        // An administrator who removes the reference, or its uid, wants to use the volume again.
+        "Released" | "Failed" if storage::claim_uid(volume).is_some() => true,
+        _ => volume.is_terminating() && is_unclaimed,
+    };
+    if !is_released {
+        return;
+    }
+    let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+    if policy != Some("Delete") || (work.node.is_none() && volume.is_terminating()) {
+        return remove_finalizer(volume, work);
+    }
+    let why = match work.request(volume.name(), Request::Delete) {
+        Some(Ok(())) if volume.is_terminating() => return remove_finalizer(volume, work),
+        Some(Ok(())) => return work.writes.push(delete::<PersistentVolume>(&volume.metadata)),
+        Some(Err(why)) => why,
+        None if work.node.is_none() => {
+            "the node does not exist; if it will not return, delete this PersistentVolume".to_owned()
+        }
+        None => return,
+    };
+    let message = format!("cannot delete the volume on node {}: {why}", work.name);
+    work.events.push(EventInfo::warning(&InvolvedObject::of(volume), "VolumeFailedDelete", message));
+}
+
+/// Lets the deletion of a PersistentVolume finish, if it has begun.
+fn remove_finalizer(volume: &PersistentVolume, work: &mut NodeWork) {
+    if volume.is_terminating() && has_finalizer(volume, FINALIZER) {
+        let others: Vec<&String> =
+            volume.metadata.finalizers.iter().flatten().filter(|it| *it != FINALIZER).collect();
+        let body = json!({"metadata": {"finalizers": others}});
+        work.writes.push(merge_patch_at_revision::<PersistentVolume>(&volume.metadata, None, body));
+    }
+}

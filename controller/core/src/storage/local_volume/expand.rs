@@ -1,0 +1,106 @@
+//! Expands the file of a volume, and then leaves it to the node to grow the file system.
+//! <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#expanding-persistent-volumes-claims>
+
+use client_core::local_volume::Request;
+use client_core::object::Object as _;
+use client_core::storage;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
+use serde_json::{Value, json};
+
+use super::node_work::{NodeWork, size_for, storage_list};
+use crate::framework::metadata::to_api_time;
+use crate::framework::plan::{EventInfo, InvolvedObject, merge_patch_at_revision};
+
+/// State of an expansion in the status of a claim.
+struct Progress<'a> {
+    /// Entry of `allocatedResourceStatuses`.
+    status: &'static str,
+    /// Type of the condition.
+    condition: &'static str,
+    /// Message of the condition and of the event.
+    message: &'a str,
+    /// Reason of the event.
+    reason: &'static str,
+}
+
+const RESIZING: Progress = Progress {
+    status: "ControllerResizeInProgress",
+    condition: "Resizing",
+    message: "Waiting for the node to allocate the space",
+    reason: "Resizing",
+};
+const FAILED: Progress =
+    Progress { condition: "ControllerResizeError", reason: "VolumeResizeFailed", ..RESIZING };
+const PENDING: Progress = Progress {
+    status: "NodeResizePending",
+    condition: "FileSystemResizePending",
+    message: "Waiting for the node to grow the volume, which it does while a pod uses it",
+    reason: "FileSystemResizeRequired",
+};
+
+/// Plans the next step if a claim requests more than it has.
+pub(super) fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim, work: &mut NodeWork) {
+    let Some(status) = claim.status.as_ref().filter(|_| storage::claim_phase(claim) == "Bound") else {
+        return;
+    };
+    let (bytes, capacity) = (size_for(claim), storage::capacity_bytes(volume).unsigned_abs());
+    if bytes <= capacity {
+        let is_passed_to_node = resize_status(status).is_some_and(|status| status.starts_with("Node"));
+        if storage::storage_bytes(status.capacity.as_ref()).unsigned_abs() < capacity && !is_passed_to_node {
+            report(claim, status, capacity, &PENDING, work);
+        }
+        return;
+    }
+    match work.request(volume.name(), Request::Expand { bytes }) {
+        None => report(claim, status, bytes, &RESIZING, work),
+        Some(Err(why)) => {
+            let message = format!("cannot expand the volume on node {}: {why}", work.name);
+            report(claim, status, bytes, &Progress { message: &message, ..FAILED }, work);
+        }
+        Some(Ok(())) => {
+            let body = json!({"spec": {"capacity": storage_list(bytes)}});
+            work.writes.push(merge_patch_at_revision::<PersistentVolume>(&volume.metadata, None, body));
+        }
+    }
+}
+
+fn resize_status(status: &PersistentVolumeClaimStatus) -> Option<&str> {
+    status.allocated_resource_statuses.as_ref()?.get("storage").map(String::as_str)
+}
+
+/// Updates the status of a claim that is expanded to `bytes`, unless it shows this progress already.
+fn report(
+    claim: &PersistentVolumeClaim,
+    status: &PersistentVolumeClaimStatus,
+    bytes: u64,
+    progress: &Progress,
+    work: &mut NodeWork,
+) {
+    let stored = status.conditions.iter().flatten();
+    if resize_status(status) == Some(progress.status)
+        && storage::storage_bytes(status.allocated_resources.as_ref()).unsigned_abs() == bytes
+        && stored
+            .clone()
+            .any(|it| it.type_ == progress.condition && it.message.as_deref() == Some(progress.message))
+    {
+        return;
+    }
+    let replaced = [RESIZING.condition, FAILED.condition, PENDING.condition];
+    let mut conditions: Vec<Value> =
+        stored.filter(|it| !replaced.contains(&&*it.type_)).map(|it| json!(it)).collect();
+    conditions.push(json!({
+        "type": progress.condition,
+        "status": "True",
+        "message": progress.message,
+        "lastTransitionTime": to_api_time(work.now),
+    }));
+    let body = json!({"status": {
+        "allocatedResources": storage_list(bytes),
+        "allocatedResourceStatuses": {"storage": progress.status},
+        "conditions": conditions,
+    }});
+    let mut event = EventInfo::normal(&InvolvedObject::of(claim), progress.reason, progress.message);
+    event.warning = progress.reason == FAILED.reason;
+    let write = merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, Some("status"), body);
+    work.writes.push(write.on_success(event));
+}

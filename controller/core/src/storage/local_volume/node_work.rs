@@ -1,0 +1,192 @@
+//! Collects the requests for one node and the writes that follow from its responses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::quantity::{Quantity, QuantityFormat};
+use client_core::json::FromJson;
+use client_core::local_volume::{
+    NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode, node_of,
+};
+use client_core::object::Object as _;
+use client_core::storage;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use serde_json::{Map, Value, json};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::Context;
+use crate::framework::plan::{
+    EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision,
+};
+use crate::framework::write::ObjectRef;
+use crate::storage::snapshot_kinds::{Handle, VolumeSnapshotContent};
+
+/// Finalizer that keeps a PersistentVolume until its file is deleted.
+pub(super) const FINALIZER: &str = "local.orlop.dev/volume-deletion";
+
+/// Maximum number of requests on a Node, so that its annotations stay below their size limit. Further ones wait.
+const MAX_REQUESTS: usize = 200;
+
+const MIB: u64 = 1 << 20;
+/// Size of the smallest volume: ext4 needs 6 MiB for its journal and inodes.
+const MIN_BYTES: u64 = 16 * MIB;
+
+/// Result of reconciling the claims and volumes of one node.
+pub(super) struct NodeWork<'a> {
+    /// Name of the node.
+    pub name: &'a str,
+    /// `None` if the Node does not exist.
+    pub node: Option<&'a Node>,
+    pub now: Timestamp,
+    /// Independent writes to claims and volumes.
+    pub writes: Vec<PlannedWrite>,
+    pub events: Vec<EventInfo>,
+    requeue_at: Option<Timestamp>,
+    stored: NodeRequests,
+    wanted: BTreeMap<String, Request>,
+}
+
+/// Returns the size of the volume for a claim: its request, rounded up to whole MiB.
+pub(super) fn size_for(claim: &PersistentVolumeClaim) -> u64 {
+    storage::requested_bytes(claim).unsigned_abs().next_multiple_of(MIB).max(MIN_BYTES)
+}
+
+/// Returns a list of resources with this size as `storage`.
+pub(super) fn storage_list(bytes: u64) -> Value {
+    let quantity = Quantity::from_value(bytes.try_into().unwrap_or(i64::MAX), QuantityFormat::BinarySi);
+    json!({"storage": quantity.to_string()})
+}
+
+// === impl NodeWork ===
+
+impl<'a> NodeWork<'a> {
+    pub fn new(cache: &Cache<'a>, key: &'a Key, now: Timestamp) -> Self {
+        let node = cache.get::<Node>(key).map(|node| &**node);
+        let stored = node.map(NodeRequests::of).unwrap_or_default();
+        Self {
+            name: &key.name,
+            node,
+            now,
+            writes: Vec::new(),
+            events: Vec::new(),
+            requeue_at: None,
+            stored,
+            wanted: BTreeMap::new(),
+        }
+    }
+
+    /// Makes or keeps a request, and returns its result if the node has responded.
+    pub fn request(&mut self, volume: &str, request: Request) -> Option<Result<(), String>> {
+        let result = self.stored.result(volume, &request).map(|result| result.map_err(str::to_owned));
+        self.wanted.insert(volume.to_owned(), request);
+        result
+    }
+
+    /// Returns the requests for snapshots that the Node has.
+    pub fn requested_snapshots(&self) -> impl Iterator<Item = &SnapshotRequest> {
+        self.stored.requests.values().filter_map(|request| match request {
+            Request::Snapshot(request) => Some(request),
+            _ => None,
+        })
+    }
+
+    /// Returns the time in the response for a snapshot.
+    pub fn response_time(&self, snapshot: &str) -> Timestamp {
+        self.stored.responses.get(snapshot).and_then(|response| response.time).unwrap_or(self.now)
+    }
+
+    /// Requests the next reconcile at `at`, unless an earlier one is requested already.
+    pub fn requeue_at(&mut self, at: Timestamp) {
+        self.requeue_at = Some(self.requeue_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    /// Returns the plan. It also removes the requests that were not made again.
+    pub fn into_plan(mut self, cache: &Cache, cx: &Context) -> Plan {
+        let live_reads = self.delete_unrecorded_files(cache, cx);
+        if !live_reads.is_empty() {
+            return Plan::with_live_reads(live_reads);
+        }
+        let mut annotations = Map::new();
+        let Self { stored, wanted, .. } = &self;
+        let volumes: BTreeSet<&String> =
+            stored.requests.keys().chain(stored.responses.keys()).chain(wanted.keys()).collect();
+        let is_new = |volume: &&String| !stored.requests.contains_key(*volume);
+        let (mut count, mut postponed) = (stored.requests.len(), BTreeSet::new());
+        for volume in wanted.keys().filter(is_new) {
+            // An expansion that does not fit keeps its request. These must leave room for creation and deletion.
+            let is_expansion = matches!(wanted.get(volume), Some(Request::Expand { .. }));
+            let limit = if is_expansion { MAX_REQUESTS / 2 } else { MAX_REQUESTS };
+            if count < limit {
+                count += 1;
+            } else {
+                postponed.insert(volume);
+            }
+        }
+        for &volume in volumes.difference(&postponed) {
+            let request = wanted.get(volume);
+            if request.is_none() || request != stored.requests.get(volume) {
+                annotations.insert(format!("{REQUEST_PREFIX}{volume}"), request.map_or(Value::Null, encode));
+                annotations.insert(format!("{RESPONSE_PREFIX}{volume}"), Value::Null);
+            }
+        }
+        let mut plan = Plan {
+            events: self.events,
+            has_next_stage: !self.writes.is_empty(),
+            requeue_at: self.requeue_at,
+            ..Plan::default()
+        };
+        plan.push_parallel(self.writes);
+        // It does not depend on the other writes: a request is only removed after their results are in the cache.
+        if let Some(node) = self.node.filter(|_| !annotations.is_empty()) {
+            let body = json!({"metadata": {"annotations": annotations}});
+            plan.push_finally(merge_patch_at_revision::<Node>(&node.metadata, None, body));
+        }
+        plan
+    }
+
+    /// Requests the deletion of files that nothing wants any more, and that no PersistentVolume or
+    /// VolumeSnapshotContent records. Returns the live reads that must confirm this first.
+    fn delete_unrecorded_files(&mut self, cache: &Cache, cx: &Context) -> Vec<LiveRead> {
+        let is_here = |volume: &PersistentVolume| node_of(volume) == Some(self.name);
+        let mut live_reads = Vec::new();
+        for (volume, request) in &self.stored.requests {
+            let key = Key::cluster(volume.as_str());
+            if self.wanted.contains_key(volume)
+                || cache.get::<PersistentVolume>(&key).is_some_and(|it| is_here(it))
+            {
+                continue;
+            }
+            let is_recorded =
+                |json: &Value| PersistentVolume::from_json(&json.to_string()).is_ok_and(|it| is_here(&it));
+            let read = LiveRead::GetObject(match request {
+                Request::Snapshot(snapshot) => {
+                    ObjectRef::of::<VolumeSnapshotContent>(Key::cluster(&*snapshot.content))
+                }
+                _ => ObjectRef::of::<PersistentVolume>(key),
+            });
+            let must_delete = match (request, cx.live_reads.get(&read)) {
+                (Request::Expand { .. }, _) => false,
+                (Request::Delete, _) => self.stored.result(volume, request) != Some(Ok(())),
+                (_, Some(LiveReadResult::Absent)) => true,
+                (Request::Create { .. }, Some(LiveReadResult::Document(json))) => !is_recorded(json),
+                (Request::Snapshot(_), Some(LiveReadResult::Document(json))) => {
+                    let content = VolumeSnapshotContent::from_json(&json.to_string()).unwrap_or_default();
+                    if content.pending_volume().is_some() && volume.ends_with(content.uid()) {
+                        // The cache does not have the content yet.
+                        self.wanted.insert(volume.clone(), request.clone());
+                        continue;
+                    }
+                    content.handle() != Some(Handle { node: self.name, file: volume })
+                }
+                _ => {
+                    live_reads.push(read);
+                    continue;
+                }
+            };
+            if must_delete {
+                self.wanted.insert(volume.clone(), Request::Delete);
+            }
+        }
+        live_reads
+    }
+}

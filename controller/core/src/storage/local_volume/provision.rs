@@ -1,0 +1,214 @@
+//! Creates the volume of a claim on the node that the scheduler has selected.
+
+use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
+use client_core::local_volume::{DRIVER, PLACEMENT, Placement, Request, encode, node_of, set_node};
+use client_core::object::Object as _;
+use client_core::storage;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::{Value, json};
+
+use super::node_work::{FINALIZER, NodeWork, size_for, storage_list};
+use crate::framework::cache::{Cache, Key};
+use crate::framework::metadata::after;
+use crate::framework::plan::{EventInfo, InvolvedObject, create, merge_patch_at_revision};
+use crate::storage::snapshot_kinds::{VolumeSnapshot, source_snapshot};
+
+/// Time after the last failure at which all nodes are tried again.
+const RETRY_SECONDS: i64 = 60;
+
+/// What the volume of a claim is made from.
+pub(super) struct Inputs<'a> {
+    class: &'a StorageClass,
+    source: DataSource<'a>,
+}
+
+/// Initial content of a volume.
+enum DataSource<'a> {
+    Empty,
+    /// Copy of a volume or a snapshot.
+    File {
+        node: &'a str,
+        name: &'a str,
+    },
+    /// Copy of a snapshot that is not ready, for this reason.
+    Pending(String),
+}
+
+/// Returns whether the binder has passed a claim to this provisioner, and it has no volume yet.
+pub(super) fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
+    claim.annotation(STORAGE_PROVISIONER) == Some(DRIVER)
+        && storage::volume_name(claim).is_none()
+        && !claim.is_terminating()
+}
+
+/// Returns the event that explains why a claim gets no volume.
+pub(super) fn failure(claim: &PersistentVolumeClaim, why: String) -> EventInfo {
+    EventInfo::warning(&InvolvedObject::of(claim), "ProvisioningFailed", why)
+}
+
+/// Plans the next step for a waiting claim whose selected node is that of `work`.
+pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut NodeWork) {
+    let name = format!("pvc-{}", claim.uid());
+    if cache.get::<PersistentVolume>(&Key::cluster(name.as_str())).is_some() {
+        return;
+    }
+    let Inputs { class, source } = match check(cache, claim) {
+        Ok(inputs) => inputs,
+        Err(why) => return reschedule(claim, work, None, why),
+    };
+    let Some(node) = work.node else {
+        return reschedule(claim, work, None, format!("node {} does not exist", work.name));
+    };
+    let source = match source {
+        DataSource::Empty => None,
+        DataSource::Pending(why) => return work.events.push(failure(claim, why)),
+        DataSource::File { node: required, .. } if required != work.name => {
+            let why = format!("a copy can only be made on node {required}, which has the data source");
+            return reschedule(claim, work, Some(required), why);
+        }
+        DataSource::File { name, .. } => Some(name.to_owned()),
+    };
+    match work.request(&name, Request::Create { bytes: size_for(claim), block: is_block(claim), source }) {
+        None => {}
+        Some(Err(why)) => {
+            reschedule(claim, work, None, format!("cannot create the volume on node {}: {why}", work.name))
+        }
+        Some(Ok(())) => {
+            let message = format!("Successfully provisioned volume {name}");
+            let write = create::<PersistentVolume>(None, volume_document(&name, claim, class, node))
+                .on_success(EventInfo::normal(&InvolvedObject::of(claim), "ProvisioningSucceeded", message))
+                .on_failure(failure(claim, "cannot create the PersistentVolume".to_owned()));
+            work.writes.push(write);
+        }
+    }
+}
+
+/// Makes the scheduler select another node: the `required` one, or else any that has not failed yet.
+fn reschedule(claim: &PersistentVolumeClaim, work: &mut NodeWork, required: Option<&str>, why: String) {
+    let mut placement = Placement::of(claim).unwrap_or_default();
+    placement.failed.insert(work.name.to_owned());
+    placement.required = required.map(str::to_owned).or(placement.required);
+    placement.until = after(work.now, RETRY_SECONDS);
+    let body = json!({"metadata": {"annotations": {SELECTED_NODE: null, PLACEMENT: encode(&placement)}}});
+    let write = merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body);
+    work.writes.push(write.on_success(failure(claim, why)));
+}
+
+/// Checks that a claim and its class ask only for what local volumes can do.
+pub(super) fn check<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<Inputs<'a>, String> {
+    let name = storage::claim_class(claim).unwrap_or_default();
+    let class = cache.get::<StorageClass>(&Key::cluster(name)).filter(|class| class.provisioner == DRIVER);
+    let class =
+        class.ok_or_else(|| format!("there is no StorageClass {name:?} with the provisioner {DRIVER}"))?;
+    if !storage::waits_for_first_consumer(class) {
+        return Err(format!("StorageClass {name:?} must have the volumeBindingMode WaitForFirstConsumer"));
+    }
+    if let Some((parameter, _)) = class.parameters.iter().flatten().next() {
+        return Err(format!(
+            "StorageClass {name:?} has the parameter {parameter:?}, but {DRIVER} has no parameters"
+        ));
+    }
+    if let Some(mode) = storage::claim_access_modes(claim).iter().find(|mode| mode.ends_with("Many")) {
+        return Err(format!(
+            "a local volume is on one node, so it cannot be {mode}; use ReadWriteOnce or another StorageClass"
+        ));
+    }
+    let spec = claim.spec.as_ref();
+    if spec.is_some_and(|spec| spec.selector.is_some()) {
+        return Err("a claim with a selector gets only an existing volume; remove the selector".to_owned());
+    }
+    if spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()).is_some_and(|name| !name.is_empty()) {
+        return Err("local volumes have no attributes; remove volumeAttributesClassName".to_owned());
+    }
+    Ok(Inputs { class, source: data_source(cache, claim)? })
+}
+
+/// Returns what a claim wants a copy of.
+fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<DataSource<'a>, String> {
+    let Some(spec) = &claim.spec else { return Ok(DataSource::Empty) };
+    if let Some(snapshot) = source_snapshot(claim) {
+        return snapshot_source(cache, claim, &snapshot);
+    }
+    let (group, kind, namespace, name) = match (&spec.data_source_ref, &spec.data_source) {
+        (Some(source), _) => (&source.api_group, &source.kind, source.namespace.as_deref(), &source.name),
+        (None, Some(source)) => (&source.api_group, &source.kind, None, &source.name),
+        (None, None) => return Ok(DataSource::Empty),
+    };
+    if kind != PersistentVolumeClaim::KIND
+        || group.as_deref().is_some_and(|group| !group.is_empty())
+        || namespace.is_some_and(|namespace| namespace != claim.namespace())
+    {
+        return Err(format!(
+            "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the same namespace"
+        ));
+    }
+    let bound = cache.named::<PersistentVolumeClaim>(claim.namespace(), name).and_then(|source| {
+        let volume = cache.get::<PersistentVolume>(&Key::cluster(storage::volume_name(source)?))?;
+        storage::is_bound_to(volume, source).then_some((source, volume, node_of(volume)?))
+    });
+    let (source, volume, node) =
+        bound.ok_or_else(|| format!("data source {name:?} is not bound to a local volume"))?;
+    check_source(claim, name, is_block(source), storage::capacity_bytes(volume).unsigned_abs())?;
+    Ok(DataSource::File { node, name: volume.name() })
+}
+
+fn snapshot_source<'a>(
+    cache: &Cache<'a>,
+    claim: &PersistentVolumeClaim,
+    key: &Key,
+) -> Result<DataSource<'a>, String> {
+    let name = &*key.name;
+    let pending = |why: &str| Ok(DataSource::Pending(format!("VolumeSnapshot {name:?} {why}")));
+    let Some(snapshot) = cache.get::<VolumeSnapshot>(key) else { return pending("does not exist") };
+    let Some((content, handle)) = snapshot.bound_content(cache).and_then(|it| Some((it, it.handle()?)))
+    else {
+        return match snapshot.status["error"]["message"].as_str() {
+            Some(error) => pending(&format!("has failed: {error}")),
+            None if snapshot.status["readyToUse"] == true => pending("is not a snapshot of a local volume"),
+            None => pending("is not ready to use yet"),
+        };
+    };
+    // A pre-provisioned content may have neither a volume mode nor a size. The node checks both when it copies.
+    let block = content.spec.source_volume_mode.as_ref().map_or(is_block(claim), |mode| mode == "Block");
+    check_source(claim, name, block, content.status.restore_size.unwrap_or(0))?;
+    Ok(DataSource::File { node: handle.node, name: handle.file })
+}
+
+fn check_source(claim: &PersistentVolumeClaim, name: &str, block: bool, bytes: u64) -> Result<(), String> {
+    if block != is_block(claim) {
+        return Err(format!("data source {name:?} has another volumeMode"));
+    }
+    if bytes > size_for(claim) {
+        return Err(format!("data source {name:?} is larger than the request"));
+    }
+    Ok(())
+}
+
+fn is_block(claim: &PersistentVolumeClaim) -> bool {
+    claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
+}
+
+/// Returns the PersistentVolume. Nothing in it comes from the response of the node.
+fn volume_document(name: &str, claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node) -> Value {
+    let mut source = json!({"driver": DRIVER, "volumeHandle": name});
+    if !is_block(claim) {
+        source["fsType"] = json!("ext4");
+    }
+    let mut volume = json!({
+        "metadata": {"name": name, "annotations": {PROVISIONED_BY: DRIVER}, "finalizers": [FINALIZER]},
+        "spec": {
+            "accessModes": storage::claim_access_modes(claim),
+            "capacity": storage_list(size_for(claim)),
+            "claimRef": storage::reference_to(claim),
+            "csi": source,
+            "mountOptions": class.mount_options.as_ref().filter(|_| !is_block(claim)),
+            "persistentVolumeReclaimPolicy": class.reclaim_policy.as_deref().unwrap_or("Delete"),
+            "storageClassName": class.name(),
+            "volumeMode": if is_block(claim) { "Block" } else { "Filesystem" },
+        },
+    });
+    set_node(&mut volume["spec"], node);
+    volume
+}

@@ -1,0 +1,151 @@
+//! Takes and deletes the snapshots that VolumeSnapshotContents describe: `docs/adr/025-local-snapshots.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client_core::local_volume::{Request, SNAPSHOT_PREFIX, SnapshotRequest, node_of};
+use client_core::object::Object as _;
+use client_core::storage;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use serde_json::json;
+
+use super::node_work::NodeWork;
+use crate::framework::cache::Cache;
+use crate::framework::metadata::{after, creation_timestamp, has_finalizer};
+use crate::framework::plan::{EventInfo, InvolvedObject};
+use crate::framework::pod::{is_terminal, node_name};
+use crate::storage::snapshot_kinds::{
+    CONTENT_FINALIZER, DEFAULT_FREEZE_TIMEOUT_SECONDS, VolumeSnapshotClass, VolumeSnapshotContent,
+    is_listing, set_finalizer,
+};
+
+/// Time to wait for snapshots of the other volumes of a pod. Creation times are rounded down to whole seconds, so this
+/// includes all that are created within two seconds.
+const GROUP_DELAY_SECONDS: i64 = 3;
+
+/// Returns the node that has, or must take, the snapshot of a content.
+pub(super) fn node_of_content<'a>(cache: &Cache<'a>, content: &'a VolumeSnapshotContent) -> Option<&'a str> {
+    if let Some(handle) = content.handle() {
+        return content.is_local().then_some(handle.node);
+    }
+    node_of(cache.named::<PersistentVolume>("", content.spec.source.volume_handle.as_deref()?)?)
+}
+
+/// Plans the next steps for the snapshots of a node. Returns the volumes that must be kept for a snapshot.
+pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> {
+    let mut sources: BTreeSet<String> =
+        work.requested_snapshots().map(|request| request.source.clone()).collect();
+    if is_listing(cache) {
+        work.requeue_at(after(work.now, 1));
+        return sources;
+    }
+    let mut groups: BTreeMap<&str, Vec<(&VolumeSnapshotContent, &PersistentVolume)>> = BTreeMap::new();
+    for content in cache.all::<VolumeSnapshotContent>() {
+        if node_of_content(cache, content) != Some(work.name) || !has_finalizer(&**content, CONTENT_FINALIZER)
+        {
+            continue;
+        }
+        let Some(volume) =
+            content.pending_volume().and_then(|name| cache.named::<PersistentVolume>("", name))
+        else {
+            reclaim(cache, content, work);
+            continue;
+        };
+        sources.insert(volume.name().to_owned());
+        let requested = work.requested_snapshots().find(|request| request.content == content.name()).cloned();
+        match (requested, pod_with_other_claims(cache, volume)) {
+            (Some(request), _) => take(content, volume, request, work),
+            (None, Some(pod)) => groups.entry(pod.uid()).or_default().push((content, volume)),
+            (None, None) => take(content, volume, new_request(cache, content, volume, volume.name()), work),
+        }
+    }
+    // The requests of a group reach the node in one write.
+    for (group, members) in groups {
+        let newest = members.iter().map(|(content, _)| creation_timestamp(*content)).max();
+        let due = after(newest.unwrap_or(Timestamp::MIN), GROUP_DELAY_SECONDS);
+        if due > work.now {
+            work.requeue_at(due);
+            continue;
+        }
+        for (content, volume) in members {
+            take(content, volume, new_request(cache, content, volume, group), work);
+        }
+    }
+    sources
+}
+
+/// Returns the pod with the most claims that uses a volume, if it has more than one.
+fn pod_with_other_claims<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a Pod> {
+    let pods = cache.referring_to::<Pod>(&storage::claim_key(volume)?).map(|pod| &**pod);
+    let active = pods.filter(|pod| node_name(pod).is_some() && !is_terminal(pod));
+    let counted = active.map(|pod| (storage::pod_claims(pod).count(), pod));
+    counted
+        .filter(|(claims, _)| *claims > 1)
+        .max_by_key(|(claims, pod)| (*claims, pod.uid()))
+        .map(|(_, pod)| pod)
+}
+
+fn new_request(
+    cache: &Cache,
+    content: &VolumeSnapshotContent,
+    volume: &PersistentVolume,
+    group: &str,
+) -> SnapshotRequest {
+    let class = content.spec.volume_snapshot_class_name.as_deref();
+    let timeout = class.and_then(|name| cache.named::<VolumeSnapshotClass>("", name)?.freeze_timeout().ok());
+    SnapshotRequest {
+        source: volume.name().to_owned(),
+        block: volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block"),
+        content: content.name().to_owned(),
+        group: group.to_owned(),
+        freeze_timeout_seconds: timeout.unwrap_or(DEFAULT_FREEZE_TIMEOUT_SECONDS),
+    }
+}
+
+/// Requests a snapshot, and records its result in the content.
+fn take(
+    content: &VolumeSnapshotContent,
+    volume: &PersistentVolume,
+    request: SnapshotRequest,
+    work: &mut NodeWork,
+) {
+    let (file, node) = (format!("{SNAPSHOT_PREFIX}{}", content.uid()), work.name);
+    let write = match work.request(&file, Request::Snapshot(request)) {
+        None if work.node.is_none() => content.fail(&format!("node {node} does not exist"), work.now),
+        None => return,
+        Some(Err(why)) => content.fail(&format!("cannot take the snapshot on node {node}: {why}"), work.now),
+        Some(Ok(())) => content.patch_status(json!({
+            "creationTime": i64::try_from(work.response_time(&file).as_nanosecond()).ok(),
+            "readyToUse": true,
+            "restoreSize": storage::capacity_bytes(volume),
+            "snapshotHandle": format!("{node}/{file}"),
+        })),
+    };
+    work.writes.push(write);
+}
+
+/// Deletes the file of a released content with the policy `Delete`, and then lets its deletion finish.
+fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) {
+    let Some(handle) = content.handle().filter(|_| content.deletes_data() && content.is_released(cache))
+    else {
+        return;
+    };
+    match work.request(handle.file, Request::Delete) {
+        None if work.node.is_some() => {}
+        None => {
+            let message = format!("node {} does not exist; delete {} there yourself", work.name, handle.file);
+            let event = EventInfo::warning(&InvolvedObject::of(content), "SnapshotDeleteError", message);
+            work.writes
+                .extend(set_finalizer(content, CONTENT_FINALIZER, false).map(|it| it.on_success(event)));
+        }
+        Some(Ok(())) => work.writes.extend(set_finalizer(content, CONTENT_FINALIZER, false)),
+        Some(Err(why)) => {
+            let message = format!("cannot delete the snapshot on node {}: {why}", work.name);
+            work.events.push(EventInfo::warning(
+                &InvolvedObject::of(content),
+                "SnapshotDeleteError",
+                message,
+            ));
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! PersistentVolume binder: binds claims to volumes, passes other claims to their provisioner, and releases the volumes
+//! of deleted claims. <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#lifecycle-of-a-volume-and-claim>
+//!
+//! A binding has four writes, each with a resourceVersion. After a restart, the objects tell which one is next:
+//!
+//! 1. `claimRef` of the volume, which reserves it for one claim. Schedulers and provisioners write it too.
+//! 2. `volumeName` of the claim, which cannot change afterwards. Other reservations for the claim are then undone.
+//! 3. The phase of the volume.
+//! 4. The status of the claim.
+
+mod claims;
+#[cfg(test)]
+mod tests;
+mod volumes;
+
+use api::rbac::{READ, Rule};
+use client_core::storage::{
+    bound_volume_name, claim_key, claim_ref, is_available, pod_claim_keys, volume_name,
+};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::metadata::{name, uid};
+use crate::framework::plan::Plan;
+use crate::framework::watches::{Change, Watches};
+
+/// Controller of claims and volumes. Keys with a namespace are those of claims.
+pub struct PersistentVolumeBinder;
+
+impl Controller for PersistentVolumeBinder {
+    const NAME: &'static str = "persistent-volume-binder";
+    const EVENT_SOURCE: &'static str = "persistentvolume-controller";
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: "",
+            resources: &["persistentvolumeclaims", "persistentvolumes"],
+            verbs: &["get", "list", "patch", "watch"],
+        },
+        Rule {
+            group: "",
+            resources: &["persistentvolumeclaims/status", "persistentvolumes/status"],
+            verbs: &["patch"],
+        },
+        Rule { group: "", resources: &["pods"], verbs: READ },
+        Rule { group: "storage.k8s.io", resources: &["storageclasses"], verbs: READ },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.maps::<PersistentVolumeClaim>(|_, change| {
+            let reserved = change.cache.referring_to::<PersistentVolume>(&change.key());
+            reserved.map(|volume| Key::of_meta(&volume.metadata)).chain([change.key()]).collect()
+        })
+        .maps::<PersistentVolume>(|_, change| keys_of_volume(change))
+        .maps::<StorageClass>(|_, change| {
+            claims_where(&change.cache, |claim| bound_volume_name(claim).is_none())
+        })
+        .maps::<Pod>(|_, change| pod_claim_keys(change.object).collect())
+        .when(|change| change.differs(uid));
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let plan = match key.namespace_opt() {
+            Some(_) => {
+                cache.get::<PersistentVolumeClaim>(key).map(|claim| claims::reconcile(cache, claim, cx.now))
+            }
+            None => cache.get::<PersistentVolume>(key).map(|volume| volumes::reconcile(cache, volume, cx)),
+        };
+        Plan { has_next_stage: true, ..plan.unwrap_or_default() }
+    }
+}
+
+/// Returns the key of a changed volume, and those of the claims that have it or may get it.
+fn keys_of_volume(change: &Change<PersistentVolume>) -> Vec<Key> {
+    let mut keys = vec![change.key()];
+    keys.extend(change.old.into_iter().chain(change.new).filter_map(|volume| claim_key(volume)));
+    let is_free = change.new.is_some_and(|volume| is_available(volume));
+    if is_free || change.differs(claim_ref) {
+        keys.extend(claims_where(&change.cache, |claim| {
+            volume_name(claim).map_or(is_free, |it| it == name(&**change.object))
+        }));
+    }
+    keys
+}
+
+fn claims_where(cache: &Cache, condition: impl Fn(&PersistentVolumeClaim) -> bool) -> Vec<Key> {
+    let claims = cache.all::<PersistentVolumeClaim>().filter(|claim| condition(claim));
+    claims.map(|claim| Key::of_meta(&claim.metadata)).collect()
+}

@@ -1,0 +1,93 @@
+//! Sets the phase of a volume, and undoes reservations that their claim does not need.
+
+use api::component::storage::{BOUND_BY_CONTROLLER, PROVISIONED_BY};
+use client_core::storage::{claim_key, claim_uid, csi_source, volume_name, volume_phase};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use serde_json::json;
+
+use crate::framework::cache::Cache;
+use crate::framework::controller::Context;
+use crate::framework::metadata::{annotation, name, uid};
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision,
+};
+use crate::framework::write::ObjectRef;
+
+pub(super) fn reconcile(cache: &Cache, volume: &PersistentVolume, cx: &Context) -> Plan {
+    let write = match claim_key(volume).zip(claim_uid(volume)) {
+        None => set_phase(volume, "Available", None),
+        Some((key, reserved_for)) => match cache.get::<PersistentVolumeClaim>(&key) {
+            Some(claim) if uid(&**claim) == reserved_for => follow_claim(volume, claim),
+            _ if is_released(volume) => release(volume),
+            // The data of a released volume may be deleted, and the cache may lack a new claim.
+            _ => {
+                let read = LiveRead::Get(ObjectRef::of::<PersistentVolumeClaim>(key));
+                match cx.live_reads.get(&read) {
+                    Some(LiveReadResult::Found(claim)) if claim.uid.as_deref() == Some(reserved_for) => None,
+                    Some(LiveReadResult::Found(_) | LiveReadResult::Absent) => release(volume),
+                    _ => return Plan::with_live_reads(vec![read]),
+                }
+            }
+        },
+    };
+    let mut plan = Plan::default();
+    write.into_iter().for_each(|write| plan.push_sequential(write));
+    plan
+}
+
+/// Handles a volume that is reserved for an existing claim.
+fn follow_claim(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<PlannedWrite> {
+    if volume_name(claim)? == name(volume) {
+        return set_phase(volume, "Bound", None);
+    }
+    if annotation(&volume.metadata, PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" {
+        return release(volume);
+    }
+    let body = match annotation(&volume.metadata, BOUND_BY_CONTROLLER) {
+        Some(_) => {
+            json!({"metadata": {"annotations": {BOUND_BY_CONTROLLER: null}}, "spec": {"claimRef": null}})
+        }
+        // The reservation of an administrator stays, for a later claim with this name.
+        None => json!({"spec": {"claimRef": {"uid": null}}}),
+    };
+    Some(merge_patch_at_revision::<PersistentVolume>(&volume.metadata, None, body))
+}
+
+/// Releases a volume. With the policy `Delete`, its provisioner then deletes it. It fails if nothing can reclaim it.
+fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
+    if !is_released(volume) {
+        return set_phase(volume, "Released", None);
+    }
+    let has_deleter = match annotation(&volume.metadata, PROVISIONED_BY) {
+        Some(provisioner) => !provisioner.starts_with("kubernetes.io/"),
+        None => csi_source(volume).is_some(),
+    };
+    let (reason, message) = match reclaim_policy(volume) {
+        "Recycle" => (
+            "VolumeFailedRecycle",
+            "the reclaim policy Recycle is not supported; empty the volume, then remove spec.claimRef",
+        ),
+        "Delete" if !has_deleter => (
+            "VolumeFailedDelete",
+            "no provisioner can delete this volume; delete its data, then the PersistentVolume",
+        ),
+        _ => return None,
+    };
+    let event = EventInfo::warning(&InvolvedObject::of(volume), reason, message);
+    Some(set_phase(volume, "Failed", Some(message))?.on_success(event))
+}
+
+/// Returns the write that changes the phase, if it is another one.
+fn set_phase(volume: &PersistentVolume, phase: &str, message: Option<&str>) -> Option<PlannedWrite> {
+    let body = json!({"status": {"phase": phase, "message": message}});
+    (volume_phase(volume) != phase)
+        .then(|| merge_patch_at_revision::<PersistentVolume>(&volume.metadata, Some("status"), body))
+}
+
+fn is_released(volume: &PersistentVolume) -> bool {
+    matches!(volume_phase(volume), "Released" | "Failed")
+}
+
+fn reclaim_policy(volume: &PersistentVolume) -> &str {
+    volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
+}

@@ -1,0 +1,165 @@
+//! Protection of PersistentVolumeClaims: a finalizer keeps a deleted claim until no pod uses it.
+
+use api::component::storage::PVC_PROTECTION;
+use api::rbac::Rule;
+use client_core::json::FromJson;
+use client_core::storage::{pod_claim_keys, pod_claims};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use serde_json::json;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::metadata::{
+    has_finalizer, is_controlled_by, is_terminating, name, namespace, to_api_time, uid,
+};
+use crate::framework::plan::{LiveRead, LiveReadResult, Plan, patch_with_uid, target_of};
+use crate::framework::pod::{is_terminal, node_name};
+use crate::framework::watches::Watches;
+use crate::framework::write::{PatchType, RestMapping};
+use crate::storage::in_use_protection::protect;
+
+/// Controller of the finalizer `kubernetes.io/pvc-protection`.
+pub struct PvcProtection;
+
+impl Controller for PvcProtection {
+    const NAME: &'static str = "pvc-protection-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["persistentvolumeclaims"], verbs: &["get", "list", "patch", "watch"] },
+        Rule { group: "", resources: &["persistentvolumeclaims/status"], verbs: &["patch"] },
+        Rule { group: "", resources: &["pods"], verbs: &["get", "list", "watch"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<PersistentVolumeClaim>()
+            .maps::<Pod>(|_, change| {
+                change.old.into_iter().chain(change.new).flat_map(|pod| pod_claim_keys(pod)).collect()
+            })
+            .when(|change| change.differs(|pod| (uid(pod), is_terminal(pod), is_shut_down(pod))));
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let Some(claim) = cache.get::<PersistentVolumeClaim>(key).map(|claim| &**claim) else {
+            return Plan::default();
+        };
+        if !is_terminating(claim) && has_finalizer(claim, PVC_PROTECTION) {
+            return set_unused_condition(cache, claim, cx);
+        }
+        protect(claim, PVC_PROTECTION, || is_needed(cache, claim, cx))
+    }
+}
+
+/// Returns whether a pod blocks the deletion of a claim, or the live reads that the answer requires.
+fn is_needed(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Result<bool, Vec<LiveRead>> {
+    // A pod without a node does not count: no kubelet starts a pod whose claim is being deleted.
+    let blocks = |pod: &Pod| node_name(pod).is_some() && uses(pod, claim);
+    if cache.referring_to::<Pod>(&Key::of_meta(&claim.metadata)).any(|pod| blocks(pod)) {
+        return Ok(true);
+    }
+    // The cache may lack a pod that was just created or scheduled. A list has only metadata, so these pods are read.
+    let list = LiveRead::List(RestMapping::of::<Pod>(), namespace(claim).to_owned());
+    let Some(LiveReadResult::Listed(pods)) = cx.live_reads.get(&list) else { return Err(vec![list]) };
+    let mut missing = Vec::new();
+    for meta in pods {
+        if cache
+            .get::<Pod>(&Key::of_meta(meta))
+            .is_some_and(|pod| pod.metadata.uid == meta.uid && !uses(pod, claim))
+        {
+            continue;
+        }
+        let read = LiveRead::GetObject(target_of::<Pod>(meta));
+        match cx.live_reads.get(&read) {
+            Some(LiveReadResult::Document(pod))
+                if Pod::from_json(&pod.to_string()).is_ok_and(|pod| blocks(&pod)) =>
+            {
+                return Ok(true);
+            }
+            Some(LiveReadResult::Document(_) | LiveReadResult::Absent) => {}
+            _ => missing.push(read),
+        }
+    }
+    if missing.is_empty() { Ok(false) } else { Err(missing) }
+}
+
+/// Maintains the condition `Unused` of a bound claim, which tells since when no pod has needed it.
+fn set_unused_condition(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Plan {
+    let mut plan = Plan::default();
+    let Some(stored) = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound")) else {
+        return plan;
+    };
+    let (status, reason, message) = match cache
+        .referring_to::<Pod>(&Key::of_meta(&claim.metadata))
+        .any(|pod| !is_terminal(pod) && uses(pod, claim))
+    {
+        true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
+        false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
+    };
+    if !stored.conditions.iter().flatten().any(|each| each.type_ == "Unused" && each.status == status) {
+        let body = json!({"status": {"conditions": [{"type": "Unused", "status": status, "reason": reason,
+            "message": message, "lastTransitionTime": to_api_time(cx.now)}]}});
+        plan.push_finally(patch_with_uid::<PersistentVolumeClaim>(
+            &claim.metadata,
+            Some("status"),
+            PatchType::Strategic,
+            body,
+        ));
+    }
+    plan
+}
+
+/// A pod that is shut down does not use its ephemeral claims: in a foreground deletion, it waits until they are gone.
+fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    pod_claims(pod).any(|used| {
+        used.name == name(claim)
+            && (!used.is_ephemeral || (!is_shut_down(pod) && is_controlled_by(&claim.metadata, uid(pod))))
+    })
+}
+
+fn is_shut_down(pod: &Pod) -> bool {
+    is_terminating(pod) && pod.metadata.deletion_grace_period_seconds == Some(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake_cluster::FakeCluster;
+
+    const CLAIMS: &str = "persistentvolumeclaims";
+
+    #[test]
+    fn adds_the_finalizer() {
+        let mut cluster = FakeCluster::new(1, &[PvcProtection::NAME]);
+        cluster.put(CLAIMS, json!({"metadata": {"name": "data"}}));
+        cluster.settle();
+        assert_eq!(cluster.list(CLAIMS)[0]["metadata"]["finalizers"], json!([PVC_PROTECTION]));
+    }
+
+    #[test]
+    fn keeps_a_deleted_claim_for_a_pod_that_is_not_cached_yet() {
+        let mut cluster = FakeCluster::new(1, &[PvcProtection::NAME]);
+        cluster.put(CLAIMS, json!({"metadata": {"name": "data"}, "status": {"phase": "Bound"}}));
+        cluster.settle();
+        assert_eq!(cluster.get(CLAIMS, "data")["status"]["conditions"][0]["reason"], "NoPodsUsingPVC");
+        let spec = json!({"nodeName": "n", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+        let pod = json!({"metadata": {"namespace": "default", "name": "db"}, "spec": spec});
+        cluster.objects.insert(("pods".into(), Key::new("default", "db")), pod);
+        cluster.delete(CLAIMS, "data");
+        cluster.settle();
+        assert_eq!(cluster.names(CLAIMS), "data");
+    }
+
+    #[test]
+    fn keeps_a_deleted_claim_while_a_pod_uses_it() {
+        let mut cluster = FakeCluster::new(1, &[PvcProtection::NAME]);
+        cluster.put(CLAIMS, json!({"metadata": {"name": "data"}}));
+        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+        let spec = json!({"nodeName": "n", "containers": [], "volumes": volumes});
+        cluster.put("pods", json!({"metadata": {"name": "db"}, "spec": spec}));
+        cluster.settle();
+        cluster.delete(CLAIMS, "data");
+        cluster.settle();
+        assert_eq!(cluster.list(CLAIMS).len(), 1);
+        cluster.remove("pods", &Key::new("default", "db"));
+        cluster.settle();
+        assert!(cluster.list(CLAIMS).is_empty());
+    }
+}

@@ -1,0 +1,303 @@
+//! Binds the VolumeSnapshots of local volumes to VolumeSnapshotContents, as Kubernetes' snapshot controller does for CSI
+//! drivers. [`crate::storage::local_volume`] takes and deletes the snapshots of the contents.
+//!
+//! Both controllers use the same name for a content, so Kubernetes' controller may run as well.
+
+use api::quantity::{Quantity, QuantityFormat};
+use api::rbac::{READ, Rule};
+use client_core::local_volume::DRIVER;
+use client_core::local_volume::node_of;
+use client_core::object::Object as _;
+use client_core::storage;
+use jiff::Timestamp;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use serde_json::{Value, json};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::diff;
+use crate::framework::metadata::{after, has_finalizer, to_api_time};
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, merge_patch_at_revision,
+};
+use crate::framework::watches::Watches;
+use crate::framework::write::RestMapping;
+use crate::storage::snapshot_kinds::{
+    CONTENT_FINALIZER, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, is_listing,
+    set_finalizer, source_snapshot, status_error,
+};
+
+/// Finalizer that keeps a snapshot while claims are restored from it, and until its content is deleted.
+const FINALIZER: &str = "local.orlop.dev/snapshot-deletion";
+const IS_DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
+/// Name of the class that is created if the driver has none.
+const CLASS: &str = "local";
+
+/// Controller of snapshots. A key with a namespace is a snapshot, and one without is a content. The key
+/// `VolumeSnapshotClass` creates the default class.
+pub struct VolumeSnapshotController;
+
+impl Controller for VolumeSnapshotController {
+    const NAME: &'static str = "volume-snapshot-controller";
+    const EVENT_SOURCE: &'static str = DRIVER;
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["persistentvolumeclaims", "persistentvolumes"], verbs: READ },
+        Rule {
+            group: GROUP,
+            resources: &["volumesnapshotclasses"],
+            verbs: &["create", "get", "list", "watch"],
+        },
+        Rule { group: GROUP, resources: &["volumesnapshots"], verbs: &["get", "list", "patch", "watch"] },
+        Rule {
+            group: GROUP,
+            resources: &["volumesnapshotcontents"],
+            verbs: &["create", "delete", "get", "list", "patch", "watch"],
+        },
+        Rule {
+            group: GROUP,
+            resources: &["volumesnapshotcontents/status", "volumesnapshots/status"],
+            verbs: &["patch"],
+        },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.api_resources(|_, _, _| vec![Key::cluster(VolumeSnapshotClass::KIND)])
+            .maps::<VolumeSnapshot>(|_, change| vec![change.key(), change.object.content_key()])
+            .maps::<VolumeSnapshotContent>(|_, change| vec![change.key(), change.object.snapshot_key()])
+            .maps::<VolumeSnapshotClass>(|_, change| {
+                let snapshots = change.cache.all::<VolumeSnapshot>().map(|snapshot| snapshot.key());
+                snapshots.chain([Key::cluster(VolumeSnapshotClass::KIND)]).collect()
+            })
+            .maps::<PersistentVolumeClaim>(|_, change| {
+                let claim = change.object;
+                let snapshots = change.cache.in_namespace::<VolumeSnapshot>(claim.namespace());
+                let of_claim = snapshots.filter(|it| {
+                    it.spec.source.persistent_volume_claim_name.as_deref() == Some(claim.name())
+                });
+                of_claim.map(|snapshot| snapshot.key()).chain(source_snapshot(claim)).collect()
+            })
+            .maps::<PersistentVolume>(|_, change| {
+                let contents = change.cache.all::<VolumeSnapshotContent>();
+                let pending = contents.filter(|it| it.pending_volume() == Some(change.object.name()));
+                let claim = storage::claim_key(change.object);
+                let snapshots =
+                    claim.iter().flat_map(|it| change.cache.in_namespace::<VolumeSnapshot>(&it.namespace));
+                pending.map(|it| it.key()).chain(snapshots.map(|it| it.key())).collect()
+            });
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let mut plan = Plan::default();
+        if is_listing(cache) {
+            plan.requeue_at(after(cx.now, 1));
+            return plan;
+        }
+        let write = if let Some(snapshot) = cache.get::<VolumeSnapshot>(key) {
+            match snapshot.is_terminating() {
+                true => finalize(cache, snapshot, &mut plan),
+                false => bind(cache, snapshot, cx.now).unwrap_or_else(|why| fail(snapshot, &why, cx.now)),
+            }
+        } else if let Some(content) = cache.get::<VolumeSnapshotContent>(key).filter(|it| it.is_local()) {
+            reconcile_content(cache, content, cx.now)
+        } else if *key == Key::cluster(VolumeSnapshotClass::KIND) {
+            default_class(cache)
+        } else {
+            None
+        };
+        plan.has_next_stage = write.is_some();
+        plan.push_parallel(write.into_iter().collect());
+        plan
+    }
+}
+
+/// Returns the next write for a snapshot, or why it cannot be taken now. Ignores the snapshots of other drivers.
+fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Option<PlannedWrite>, String> {
+    let key = snapshot.content_key();
+    let Some(content) = cache.get::<VolumeSnapshotContent>(&key) else {
+        return match &snapshot.spec.source.persistent_volume_claim_name {
+            Some(claim) if snapshot.status["boundVolumeSnapshotContentName"].is_null() => {
+                create_content(cache, snapshot, claim)
+            }
+            _ if has_finalizer(snapshot, FINALIZER) => {
+                Err(format!("VolumeSnapshotContent {} was deleted", key.name))
+            }
+            _ => Ok(None),
+        };
+    };
+    if !content.is_local() {
+        return Ok(None);
+    }
+    let is_unbound = content.spec.volume_snapshot_ref.uid.as_deref().is_none_or(str::is_empty);
+    let is_reserved = is_unbound && content.snapshot_key() == snapshot.key();
+    if !is_reserved && !content.is_bound_to(snapshot) {
+        return Err(format!(
+            "volumeSnapshotRef of VolumeSnapshotContent {} names another snapshot",
+            key.name
+        ));
+    }
+    Ok(set_finalizer(snapshot, FINALIZER, true).or_else(|| {
+        if !is_unbound {
+            return copy_status(snapshot, content, now);
+        }
+        let body = json!({"spec": {"volumeSnapshotRef": {"uid": snapshot.uid()}}});
+        Some(merge_patch_at_revision::<VolumeSnapshotContent>(&content.metadata, None, body))
+    }))
+}
+
+fn create_content(
+    cache: &Cache,
+    snapshot: &VolumeSnapshot,
+    claim: &str,
+) -> Result<Option<PlannedWrite>, String> {
+    let named = snapshot.spec.volume_snapshot_class_name.as_deref();
+    let class = named.and_then(|name| cache.named::<VolumeSnapshotClass>("", name));
+    let bound = cache.named::<PersistentVolumeClaim>(snapshot.namespace(), claim).and_then(|claim| {
+        let volume = cache.named::<PersistentVolume>("", storage::volume_name(claim)?)?;
+        storage::is_bound_to(volume, claim).then_some(volume)
+    });
+    let Some(volume) = bound.filter(|volume| node_of(volume).is_some()) else {
+        let is_local = |class: &&std::sync::Arc<VolumeSnapshotClass>| class.driver == DRIVER;
+        let may_be_local = match class {
+            Some(class) => is_local(&class),
+            // Without a class, only the volume tells the driver.
+            None => bound.is_none() && cache.all::<VolumeSnapshotClass>().all(|class| is_local(&class)),
+        };
+        let why = format!("claim {claim:?} does not exist, or is not bound to a local volume");
+        return if may_be_local { Err(why) } else { Ok(None) };
+    };
+    let class = find_class(cache, named)?;
+    class.freeze_timeout()?;
+    let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
+    let content = json!({
+        "metadata": {"name": &*snapshot.content_key().name, "finalizers": [CONTENT_FINALIZER]},
+        "spec": {
+            "deletionPolicy": class.deletion_policy,
+            "driver": DRIVER,
+            "source": {"volumeHandle": volume.name()},
+            "sourceVolumeMode": mode.unwrap_or("Filesystem"),
+            "volumeSnapshotClassName": class.name(),
+            "volumeSnapshotRef": {
+                "apiVersion": VolumeSnapshot::API_VERSION,
+                "kind": VolumeSnapshot::KIND,
+                "name": snapshot.name(),
+                "namespace": snapshot.namespace(),
+                "uid": snapshot.uid(),
+            },
+        },
+    });
+    Ok(set_finalizer(snapshot, FINALIZER, true)
+        .or_else(|| Some(create::<VolumeSnapshotContent>(None, content))))
+}
+
+/// Returns the class with this name, or else the default class of the driver.
+fn find_class<'a>(cache: &Cache<'a>, name: Option<&str>) -> Result<&'a VolumeSnapshotClass, String> {
+    let mut classes =
+        cache.all::<VolumeSnapshotClass>().filter(|class| class.driver == DRIVER).filter(|class| {
+            name.map_or(class.annotation(IS_DEFAULT_CLASS) == Some("true"), |name| class.name() == name)
+        });
+    match (classes.next(), classes.next(), name) {
+        (Some(class), None, _) => Ok(class),
+        (_, _, Some(name)) => {
+            Err(format!("there is no VolumeSnapshotClass {name:?} with the driver {DRIVER}"))
+        }
+        _ => Err(format!(
+            "{DRIVER} needs exactly one default VolumeSnapshotClass; or set volumeSnapshotClassName"
+        )),
+    }
+}
+
+fn copy_status(
+    snapshot: &VolumeSnapshot,
+    content: &VolumeSnapshotContent,
+    now: Timestamp,
+) -> Option<PlannedWrite> {
+    let is_ready = content.handle().is_some();
+    let mut status = json!({"boundVolumeSnapshotContentName": content.name(), "readyToUse": is_ready});
+    if let Some(nanoseconds) = content.status.creation_time {
+        status["creationTime"] =
+            json!(to_api_time(Timestamp::from_nanosecond(nanoseconds.into()).unwrap_or(now)));
+    }
+    if let Some(bytes) = content.status.restore_size.and_then(|bytes| i64::try_from(bytes).ok()) {
+        status["restoreSize"] = json!(Quantity::from_value(bytes, QuantityFormat::BinarySi).to_string());
+    }
+    if let Some(error) = &content.status.error {
+        status["error"] = error.clone();
+    }
+    let write = patch_status(snapshot, diff(&snapshot.status, &status)?);
+    let subject = InvolvedObject::of(snapshot);
+    Some(match status["error"]["message"].as_str() {
+        Some(why) => write.on_success(EventInfo::warning(&subject, "SnapshotCreationFailed", why)),
+        None if is_ready => {
+            write.on_success(EventInfo::normal(&subject, "SnapshotReady", "The snapshot is ready to use"))
+        }
+        None => write,
+    })
+}
+
+/// Returns the write that reports why a snapshot cannot be taken now. It keeps an error of Kubernetes' controller, which
+/// would write it again.
+fn fail(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedWrite> {
+    let message = format!("{DRIVER}: {why}");
+    let stored = snapshot.status["error"]["message"].as_str();
+    stored.is_none_or(|stored| stored.starts_with(DRIVER) && stored != message).then(|| {
+        patch_status(snapshot, json!({"readyToUse": false, "error": status_error(&message, now)}))
+            .on_success(EventInfo::warning(&InvolvedObject::of(snapshot), "SnapshotCreationFailed", why))
+    })
+}
+
+fn patch_status(snapshot: &VolumeSnapshot, status: Value) -> PlannedWrite {
+    merge_patch_at_revision::<VolumeSnapshot>(&snapshot.metadata, Some("status"), json!({"status": status}))
+}
+
+/// Returns the next write for a snapshot that is being deleted.
+fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option<PlannedWrite> {
+    if let Some(content) = snapshot.bound_content(cache) {
+        if let Some(claim) = snapshot.restoring_claim(cache).filter(|_| content.handle().is_some()) {
+            let message =
+                format!("waiting until claim {:?} is restored from the snapshot, or deleted", claim.name());
+            plan.events.push(EventInfo::warning(
+                &InvolvedObject::of(snapshot),
+                "SnapshotDeletePending",
+                message,
+            ));
+            return None;
+        }
+        if content.deletes_data() {
+            return (!content.is_terminating()).then(|| delete::<VolumeSnapshotContent>(&content.metadata));
+        }
+    }
+    set_finalizer(snapshot, FINALIZER, false)
+}
+
+/// Returns the next write for a content, unless it depends on a node.
+fn reconcile_content(cache: &Cache, content: &VolumeSnapshotContent, now: Timestamp) -> Option<PlannedWrite> {
+    if content.is_terminating() {
+        let must_delete_file = content.handle().is_some() && content.deletes_data();
+        return set_finalizer(content, CONTENT_FINALIZER, false)
+            .filter(|_| content.is_released(cache) && !must_delete_file);
+    }
+    if let Some(write) = set_finalizer(content, CONTENT_FINALIZER, true) {
+        return Some(write);
+    }
+    if let Some(name) = content.pending_volume() {
+        let exists =
+            cache.named::<PersistentVolume>("", name).is_some_and(|volume| node_of(volume).is_some());
+        return (!exists).then(|| content.fail(&format!("the local volume {name} does not exist"), now));
+    }
+    let is_new = content.status.snapshot_handle.is_none() && content.status.error.is_none();
+    let handle = content.spec.source.snapshot_handle.as_deref().filter(|_| is_new)?;
+    Some(match Handle::parse(handle) {
+        Some(_) => content.patch_status(json!({"readyToUse": true, "snapshotHandle": handle})),
+        None => content.fail("snapshotHandle must have the form NODE/snapshot-UID", now),
+    })
+}
+
+/// Returns the write that creates the default class, if the driver has no class.
+fn default_class(cache: &Cache) -> Option<PlannedWrite> {
+    let is_missing = cache.resources().serves(&RestMapping::of::<VolumeSnapshotClass>())
+        && cache.all::<VolumeSnapshotClass>().all(|class| class.driver != DRIVER && class.name() != CLASS);
+    let metadata = json!({"name": CLASS, "annotations": {IS_DEFAULT_CLASS: "true"}});
+    let class = json!({"metadata": metadata, "driver": DRIVER, "deletionPolicy": "Delete"});
+    is_missing.then(|| create::<VolumeSnapshotClass>(None, class).ignore_missing_or_existing())
+}

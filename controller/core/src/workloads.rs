@@ -1,0 +1,19 @@
+//! Controllers that run and scale pods, and limit their disruption.
+
+pub mod cron_job;
+pub mod daemon_set;
+pub mod deployment;
+pub mod disruption;
+pub mod horizontal_pod_autoscaler;
+pub mod job;
+pub mod replica_set;
+pub mod replication_controller;
+pub mod stale_disruption;
+pub mod stateful_set;
+pub mod ttl_after_finished;
+
+// What they have in common.
+mod blocker;
+mod controller_ref;
+mod controller_revision;
+mod int_or_percent;

@@ -1,0 +1,108 @@
+//! Explains why a workload makes no progress: one sentence with the name of what blocks it.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::framework::cache::Key;
+use crate::framework::controller::ControllerState;
+use crate::framework::metadata::{after, creation_timestamp, name};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
+use crate::framework::pod::{condition, container_statuses, is_ready, is_terminal, node_name};
+
+/// Time in which a pod is expected to become ready, or to be gone after its grace period.
+const EXPECTED_SECONDS: i64 = 30;
+
+/// What a workload waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Blocker {
+    /// Reason in CamelCase.
+    pub reason: &'static str,
+    /// Sentence with the name of the blocking object.
+    pub message: String,
+    /// Whether the wait is unlikely to end by itself.
+    pub is_warning: bool,
+}
+
+/// Latest blocker of each workload. An event is only recorded when it changes, because events are rate limited.
+#[derive(Default)]
+pub struct ReportedBlockers(ControllerState<BTreeMap<Key, Blocker>>);
+
+// === impl Blocker ===
+
+impl Blocker {
+    /// Creates a blocker that the specification asks for, such as a backoff.
+    pub fn normal(reason: &'static str, message: String) -> Self {
+        Self { reason, message, is_warning: false }
+    }
+
+    /// Creates a blocker that may need a user's attention.
+    pub fn warning(reason: &'static str, message: String) -> Self {
+        Self { reason, message, is_warning: true }
+    }
+
+    /// Returns why a pod does not start, or does not terminate. Requeues the plan if it is too early to tell.
+    pub fn of_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
+        let pod_name = name(pod);
+        if let Some(deletion) = &pod.metadata.deletion_timestamp {
+            let cause = match pod.metadata.finalizers.iter().flatten().next().filter(|_| is_terminal(pod)) {
+                Some(finalizer) => format!("it has the finalizer {finalizer}"),
+                None => format!("node {} has not confirmed that it has stopped", node_name(pod)?),
+            };
+            let message = format!("Pod {pod_name} is still terminating: {cause}");
+            return is_overdue(deletion.0, now, plan).then(|| Self::warning("PodTerminating", message));
+        }
+        if is_terminal(pod) {
+            return None;
+        }
+        if let Some(scheduled) = condition(pod, "PodScheduled").filter(|each| each.status == "False") {
+            let cause = scheduled.message.as_deref().unwrap_or("no node fits");
+            return Some(Self::warning(
+                "PodUnschedulable",
+                format!("Pod {pod_name} is not scheduled: {cause}"),
+            ));
+        }
+        container_statuses(pod).find_map(|container| {
+            let reason = container.state.as_ref()?.waiting.as_ref()?.reason.as_deref()?;
+            let message = format!("Container {} of pod {pod_name} does not start: {reason}", container.name);
+            client_core::component::is_start_failure(reason).then(|| Self::warning("PodNotStarting", message))
+        })
+    }
+
+    /// Like [`Blocker::of_pod`], for a pod that also has to become ready.
+    pub fn of_unready_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
+        Self::of_pod(pod, now, plan).or_else(|| {
+            let ready = condition(pod, "Ready");
+            let since = ready.and_then(|ready| ready.last_transition_time.as_ref());
+            let since = since.map_or_else(|| creation_timestamp(pod), |time| time.0);
+            let cause = ready.and_then(|ready| ready.message.as_deref()).unwrap_or("see its events");
+            (crate::framework::pod::is_active(pod) && !is_ready(pod) && is_overdue(since, now, plan))
+                .then(|| Self::warning("PodNotReady", format!("Pod {} is not ready: {cause}", name(pod))))
+        })
+    }
+}
+
+fn is_overdue(since: Timestamp, now: Timestamp, plan: &mut Plan) -> bool {
+    plan.is_due(after(since, EXPECTED_SECONDS), now)
+}
+
+// === impl ReportedBlockers ===
+
+impl ReportedBlockers {
+    /// Adds the blocker to the reasons of the plan, and to its events if it has changed.
+    pub fn report(&self, subject: &InvolvedObject, blocker: Option<Blocker>, plan: &mut Plan) {
+        let key = Key::new(subject.namespace.as_str(), subject.name.as_str());
+        let Some(blocker) = blocker else { return self.forget(&key) };
+        plan.reasons.push(blocker.message.clone());
+        if self.0.lock().insert(key, blocker.clone()).as_ref() != Some(&blocker) {
+            let Blocker { reason, message, is_warning } = blocker;
+            plan.events.push(EventInfo { regarding: subject.clone(), warning: is_warning, reason, message });
+        }
+    }
+
+    /// Forgets the blocker of a workload.
+    pub fn forget(&self, key: &Key) {
+        self.0.lock().remove(key);
+    }
+}

@@ -1,0 +1,253 @@
+//! CronJob controller: creates a Job at each time of a schedule.
+//!
+//! The name of a Job follows from its scheduled time, so it cannot be created twice. `status.lastScheduleTime` only
+//! advances when the Job exists, so no run is lost if the controller stops in between.
+
+#[cfg(test)]
+mod tests;
+
+use api::cron::{Schedule, time_zone};
+use api::rbac::{READ, Rule};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::diff_field;
+use crate::framework::metadata::{
+    after, annotation, controller_reference, creation_timestamp, is_terminating, name, namespace, uid,
+};
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete_with, merge_patch_at_revision,
+};
+use crate::framework::watches::Watches;
+use crate::framework::write::Propagation;
+use crate::workloads::blocker::{Blocker, ReportedBlockers};
+use crate::workloads::job::finished_condition;
+
+/// Annotation of a Job with the time for which it was scheduled (KEP-4026).
+const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+/// Number of missed times above which a warning is recorded. Only the latest one gets a Job in any case.
+const MAX_MISSED: usize = 100;
+
+/// CronJob controller.
+#[derive(Default)]
+pub struct CronJobController {
+    blockers: ReportedBlockers,
+}
+
+impl Controller for CronJobController {
+    const NAME: &'static str = "cronjob-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "batch", resources: &["cronjobs"], verbs: READ },
+        Rule { group: "batch", resources: &["cronjobs/status"], verbs: &["patch", "update"] },
+        Rule { group: "batch", resources: &["cronjobs/finalizers"], verbs: &["update"] },
+        Rule { group: "batch", resources: &["jobs"], verbs: &["create", "delete", "get", "list", "watch"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<CronJob>().owns::<Job>().when(|change| {
+            change.differs(|job| (uid(job), &job.metadata.owner_references, finished_condition(job)))
+        });
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let mut plan = Plan::default();
+        let Some(cron_job) = cache.get::<CronJob>(key).map(|cron_job| &**cron_job) else {
+            self.blockers.forget(key);
+            return plan;
+        };
+        let subject = InvolvedObject::of(cron_job);
+        let jobs = cache.owned_by::<Job>(uid(cron_job)).map(|job| &**job);
+        let jobs: Vec<&Job> = jobs.filter(|job| namespace(*job) == namespace(cron_job)).collect();
+        let stored = cron_job.status.clone().unwrap_or_default();
+        let mut status = observe(cron_job, &stored, &jobs, &mut plan);
+        let run = due_run(cache, cron_job, &status, cx.now, &mut plan);
+        self.blockers.report(&subject, run.as_ref().err().cloned(), &mut plan);
+        let run = run.ok().flatten();
+        if run.is_some() && cron_job.spec.concurrency_policy.as_deref() == Some("Replace") {
+            let active = status.active.take().unwrap_or_default();
+            let replaced = jobs.iter().filter(|job| active.iter().any(|each| each.uid == job.metadata.uid));
+            plan.push_parallel(replaced.map(|job| delete_job(job, &subject)).collect());
+        }
+        let expired = beyond_history_limits(cron_job, &jobs);
+        if let Some(body) = diff_field("status", &stored, &status) {
+            let write = merge_patch_at_revision::<CronJob>(&cron_job.metadata, Some("status"), body);
+            // A Job that is deleted before the status has its time would be created again.
+            if run.is_some() || !expired.is_empty() {
+                plan.push_sequential(write)
+            } else {
+                plan.push_finally(write)
+            }
+        }
+        plan.push_parallel(expired.iter().map(|job| delete_job(job, &subject)).chain(run).collect());
+        plan
+    }
+}
+
+/// Returns the status with the Jobs that were created, have finished or were deleted since it was stored.
+fn observe(cron_job: &CronJob, stored: &CronJobStatus, jobs: &[&Job], plan: &mut Plan) -> CronJobStatus {
+    let mut status = stored.clone();
+    let mut active = status.active.take().unwrap_or_default();
+    for job in jobs {
+        let scheduled = scheduled_time(cron_job, job).map(Time);
+        if scheduled > stored.last_schedule_time && active.iter().all(|each| each.uid != job.metadata.uid) {
+            active.push(ObjectReference {
+                api_version: Some("batch/v1".into()),
+                kind: Some("Job".into()),
+                namespace: job.metadata.namespace.clone(),
+                name: job.metadata.name.clone(),
+                uid: job.metadata.uid.clone(),
+                resource_version: job.metadata.resource_version.clone(),
+                field_path: None,
+            });
+        }
+        status.last_schedule_time = status.last_schedule_time.max(scheduled);
+        let completion = job.status.as_ref().and_then(|status| status.completion_time.clone());
+        status.last_successful_time = status.last_successful_time.max(completion);
+    }
+    active.retain(|reference| {
+        let job_name = reference.name.as_deref().unwrap_or_default();
+        let job = jobs.iter().find(|job| job.metadata.uid == reference.uid);
+        let (reason, message) = match job.map(|job| finished_condition(job)) {
+            Some(None) => return true,
+            Some(Some(end)) => {
+                ("SawCompletedJob", format!("Saw completed job: {job_name}, condition: {}", end.type_))
+            }
+            None => ("MissingJob", format!("Active job went missing: {job_name}")),
+        };
+        plan.events.push(EventInfo::normal(&InvolvedObject::of(cron_job), reason, message));
+        false
+    });
+    status.active = Some(active).filter(|active| !active.is_empty());
+    status
+}
+
+/// Returns the time for which the controller has created a Job; `None` if a user has created it.
+fn scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
+    let time = annotation(&job.metadata, SCHEDULED_TIMESTAMP)?.parse().ok()?;
+    (name(job) == job_name(cron_job, time)).then_some(time)
+}
+
+fn job_name(cron_job: &CronJob, time: Timestamp) -> String {
+    format!("{}-{}", name(cron_job), time.as_second() / 60)
+}
+
+/// Returns the write that creates the Job of the latest due time, and requeues the plan for the next time.
+fn due_run(
+    cache: &Cache,
+    cron_job: &CronJob,
+    status: &CronJobStatus,
+    now: Timestamp,
+    plan: &mut Plan,
+) -> Result<Option<PlannedWrite>, Blocker> {
+    let spec = &cron_job.spec;
+    if spec.suspend == Some(true) || is_terminating(cron_job) {
+        return Ok(None);
+    }
+    let (text, zone) = (&spec.schedule, spec.time_zone.as_deref().unwrap_or("UTC"));
+    let zone = time_zone(zone)
+        .ok_or_else(|| Blocker::warning("UnknownTimeZone", format!("invalid timeZone: {zone:?}")))?;
+    let schedule = Schedule::parse(text).map_err(|error| {
+        Blocker::warning("UnparseableSchedule", format!("unparseable schedule: {text:?} : {error}"))
+    })?;
+    let last = status.last_schedule_time.as_ref().map_or_else(|| creation_timestamp(cron_job), |time| time.0);
+    let due = schedule.latest(last, now, &zone);
+    let never =
+        || Blocker::warning("InvalidSchedule", format!("invalid schedule: {text} : no date matches it"));
+    plan.requeue_at(schedule.next(due.unwrap_or(last), &zone).ok_or_else(never)?);
+    let Some(due) = due else { return Ok(None) };
+
+    let earliest =
+        spec.starting_deadline_seconds.map_or(last, |seconds| last.max(after(now, seconds.saturating_neg())));
+    if due < earliest {
+        let time = due.strftime("%a, %d %b %Y %T %z");
+        return Err(Blocker::warning(
+            "MissSchedule",
+            format!("Missed scheduled time to start a job: {time}"),
+        ));
+    }
+    if let Some(existing) = cache.named::<Job>(namespace(cron_job), &job_name(cron_job, due)) {
+        let message = format!("Not starting job because job {} exists already", name(&**existing));
+        return Err(Blocker::normal("JobAlreadyExists", message));
+    }
+    if spec.concurrency_policy.as_deref() == Some("Forbid")
+        && let Some(running) = status.active.iter().flatten().find_map(|job| job.name.as_deref())
+    {
+        let message = format!(
+            "Not starting job because prior execution is running and concurrency policy is Forbid: {running}"
+        );
+        return Err(Blocker::normal("JobAlreadyActive", message));
+    }
+    if schedule.times(earliest, now, &zone).nth(MAX_MISSED).is_some() {
+        let message =
+            "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
+        plan.events.push(EventInfo::warning(&InvolvedObject::of(cron_job), "TooManyMissedTimes", message));
+    }
+    Ok(Some(create_job(cron_job, due, &zone)))
+}
+
+fn create_job(cron_job: &CronJob, time: Timestamp, zone: &TimeZone) -> PlannedWrite {
+    let template = &cron_job.spec.job_template;
+    let meta = template.metadata.clone().unwrap_or_default();
+    let offset = zone.to_offset(time);
+    let local_time =
+        if offset.is_zero() { time.to_string() } else { time.display_with_offset(offset).to_string() };
+    let mut annotations = meta.annotations.unwrap_or_default();
+    annotations.insert(SCHEDULED_TIMESTAMP.into(), local_time);
+    let job_name = job_name(cron_job, time);
+    let mut document = json!({
+        "metadata": {
+            "name": job_name,
+            "namespace": namespace(cron_job),
+            "annotations": annotations,
+            "ownerReferences": [controller_reference(cron_job)],
+        },
+        "spec": template.spec,
+    });
+    if let Some(labels) = meta.labels {
+        document["metadata"]["labels"] = json!(labels);
+    }
+    let subject = InvolvedObject::of(cron_job);
+    create::<Job>(Some(namespace(cron_job)), document)
+        .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("Created job {job_name}")))
+        .on_failure(EventInfo::warning(&subject, "FailedCreate", "Error creating job: "))
+}
+
+fn delete_job(job: &Job, subject: &InvolvedObject) -> PlannedWrite {
+    delete_with::<Job>(&job.metadata, None, Some(Propagation::Background))
+        .on_success(EventInfo::normal(subject, "SuccessfulDelete", format!("Deleted job {}", name(job))))
+        .on_failure(EventInfo::warning(
+            subject,
+            "FailedDelete",
+            format!("Error deleting job {}: ", name(job)),
+        ))
+}
+
+/// Returns the oldest finished Jobs, for which the history has no room.
+fn beyond_history_limits<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Vec<&'a Job> {
+    let spec = &cron_job.spec;
+    let mut expired = Vec::new();
+    for (kind, limit) in
+        [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)]
+    {
+        let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { continue };
+        let mut finished = jobs.to_vec();
+        finished.retain(|job| {
+            !is_terminating(*job) && finished_condition(job).is_some_and(|end| end.type_ == kind)
+        });
+        finished.sort_by_key(|job| {
+            job.status
+                .as_ref()
+                .and_then(|status| status.start_time.as_ref())
+                .map_or(Timestamp::MAX, |time| time.0)
+        });
+        finished.truncate(finished.len().saturating_sub(limit));
+        expired.append(&mut finished);
+    }
+    expired
+}

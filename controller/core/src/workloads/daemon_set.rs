@@ -1,0 +1,213 @@
+//! DaemonSet controller: runs one pod on every eligible node.
+//!
+//! Each pod has a node affinity for `metadata.name` of its node; the scheduler binds it.
+
+mod history;
+pub(crate) mod node_eligibility;
+mod nodes;
+mod status;
+#[cfg(test)]
+mod tests;
+mod update;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::rbac::{READ, Rule};
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use rand::RngCore;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller, ControllerState};
+use crate::framework::metadata::{is_terminating, name, uid};
+use crate::framework::node::taints;
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure};
+use crate::framework::pod::next_available;
+use crate::framework::selector;
+use crate::framework::watches::{Change, Watches};
+use crate::workloads::controller_ref::{affects_owner, claim};
+
+/// DaemonSet controller.
+#[derive(Default)]
+pub struct DaemonSetController {
+    backoffs: ControllerState<PodBackoffs>,
+}
+
+/// Input of [`reconcile`].
+pub struct DaemonSetInput<'a> {
+    /// DaemonSet.
+    pub daemon_set: &'a DaemonSet,
+    /// Its pods, and the pods without a controller in its namespace.
+    pub pods: Vec<Arc<Pod>>,
+    /// Its ControllerRevisions, and those without a controller in its namespace.
+    pub revisions: Vec<Arc<ControllerRevision>>,
+    /// All nodes of the cluster.
+    pub nodes: Vec<Arc<Node>>,
+    /// Failure of the previous attempt.
+    pub failure: Option<&'a ReconcileFailure>,
+}
+
+/// Backoff for replacing failed pods, by DaemonSet and node. Each failure doubles the delay.
+#[derive(Default)]
+pub struct PodBackoffs {
+    backoffs: BTreeMap<(String, String), PodBackoff>,
+}
+
+struct PodBackoff {
+    seconds: i64,
+    until: Timestamp,
+    /// uid of the failed pod that this backoff belongs to.
+    pod: String,
+}
+
+impl Controller for DaemonSetController {
+    const NAME: &'static str = "daemon-set-controller";
+    const EVENT_SOURCE: &'static str = "daemonset-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "apps", resources: &["daemonsets"], verbs: READ },
+        Rule { group: "apps", resources: &["daemonsets/status"], verbs: &["patch", "update"] },
+        Rule { group: "apps", resources: &["daemonsets/finalizers"], verbs: &["update"] },
+        Rule { group: "", resources: &["nodes"], verbs: READ },
+        Rule {
+            group: "",
+            resources: &["pods"],
+            verbs: &["create", "delete", "get", "list", "patch", "watch"],
+        },
+        Rule { group: "", resources: &["pods/binding"], verbs: &["create"] },
+        Rule {
+            group: "apps",
+            resources: &["controllerrevisions"],
+            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
+        },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<DaemonSet>()
+            .when(|change| !change.is_deleted())
+            .adopts::<Pod>(|set, labels| selector::matches(&set.spec.selector, labels))
+            .when(affects_owner)
+            .owns::<ControllerRevision>()
+            .maps::<Node>(|_, change| {
+                change.cache.all::<DaemonSet>().map(|set| Key::of_meta(&set.metadata)).collect()
+            })
+            .when(affects_eligibility)
+            .maps::<DaemonSet>(|this, change| {
+                this.backoffs.lock().forget(uid(&**change.object));
+                Vec::new()
+            })
+            .when(|change| change.is_deleted());
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let Some(set) = cache.get::<DaemonSet>(key) else { return Plan::default() };
+        let input = DaemonSetInput {
+            daemon_set: set,
+            pods: cache.claimable(&**set),
+            revisions: cache.claimable(&**set),
+            nodes: cache.all::<Node>().cloned().collect(),
+            failure: cx.failure,
+        };
+        reconcile(&input, &self.backoffs, cx.now, cx.rng)
+    }
+}
+
+/// Returns whether a change of a node can affect which daemon pods belong on it.
+fn affects_eligibility(change: &Change<Node>) -> bool {
+    let taints = |node| {
+        let taints = taints(node).iter();
+        taints.map(|taint| (&taint.key, &taint.value, &taint.effect)).collect::<Vec<_>>()
+    };
+    change.differs(|node| (&node.metadata.labels, taints(node)))
+}
+
+/// Reconciles a DaemonSet.
+pub fn reconcile(
+    input: &DaemonSetInput,
+    backoffs: &ControllerState<PodBackoffs>,
+    now: Timestamp,
+    rng: &mut dyn RngCore,
+) -> Plan {
+    let set = input.daemon_set;
+    let mut plan = Plan::default();
+    if selector::selects_all(&set.spec.selector) {
+        let message = "This daemon set is selecting all pods. A non-empty selector is required.";
+        plan.events.push(EventInfo::warning(&InvolvedObject::of(set), "SelectingAll", message));
+        plan.reasons.push(format!("{}: {message}", name(set)));
+        return plan;
+    }
+    if is_terminating(set) {
+        return plan;
+    }
+    let pods = claim(set, &set.spec.selector, input.pods.iter().cloned());
+    let revisions = claim(set, &set.spec.selector, input.revisions.iter().cloned());
+    plan.push_parallel(pods.patches);
+    plan.push_parallel(revisions.patches);
+    let Some(hash) = history::sync(set, &revisions.owned, &mut plan) else {
+        // Another revision has this name: the increased collision count leads to another name.
+        status::increment_collision_count(set, &mut plan);
+        return plan;
+    };
+
+    let by_node = nodes::by_node(&pods.owned);
+    let mut changes = nodes::PodChanges::default();
+    nodes::plan_pod_changes(input, &by_node, &hash, backoffs, now, &mut changes);
+    let on_delete =
+        set.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete");
+    if !on_delete {
+        update::rolling_update(input, &by_node, &hash, now, &mut changes);
+    }
+    plan.reasons.extend(changes.reasons());
+    plan.events.append(&mut changes.events);
+    if let Some(failure) = input.failure.filter(|_| !changes.is_settled()) {
+        plan.reasons.push(format!("{}: {}", failure.reason, failure.message));
+    }
+    if let Some(at) = changes.requeue_at {
+        plan.requeue_at(at);
+    }
+    changes.write_into(set, &hash, rng, &mut plan);
+    history::delete_old_revisions(set, &revisions.owned, &pods.owned, &hash, &mut plan);
+    status::write(input, &by_node, &hash, now, &mut plan);
+    let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
+    if let Some(at) = next_available(pods.owned.iter().map(|pod| &**pod), min_ready, now) {
+        plan.requeue_at(at);
+    }
+    plan
+}
+
+// === impl PodBackoffs ===
+
+impl PodBackoffs {
+    /// Returns `Ok` if the failed `pod` may be replaced now, otherwise the time when it may.
+    fn may_replace(&mut self, set: &str, node: &str, pod: &str, now: Timestamp) -> Result<(), Timestamp> {
+        const INITIAL_SECONDS: i64 = 1;
+        const MAX_SECONDS: i64 = 15 * 60;
+        let key = (set.to_owned(), node.to_owned());
+        match self.backoffs.get_mut(&key) {
+            Some(backoff) if backoff.pod == pod => {}
+            Some(backoff) => {
+                // Reset the backoff after twice the maximum delay without failures.
+                let expired = now > crate::framework::metadata::after(backoff.until, 2 * MAX_SECONDS);
+                backoff.seconds =
+                    if expired { INITIAL_SECONDS } else { (backoff.seconds * 2).min(MAX_SECONDS) };
+                backoff.until = crate::framework::metadata::after(now, backoff.seconds);
+                pod.clone_into(&mut backoff.pod);
+            }
+            None => {
+                let backoff = PodBackoff { seconds: INITIAL_SECONDS, until: now, pod: pod.to_owned() };
+                self.backoffs.insert(key, backoff);
+                return Ok(());
+            }
+        }
+        match self.backoffs.get(&key) {
+            Some(backoff) if backoff.until > now => Err(backoff.until),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the backoff of a deleted DaemonSet.
+    pub fn forget(&mut self, set_uid: &str) {
+        self.backoffs.retain(|(uid, _), _| uid != set_uid);
+    }
+}

@@ -1,0 +1,59 @@
+//! Status of a DaemonSet.
+
+use api::component::revision::CONTROLLER_REVISION_HASH;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
+
+use super::DaemonSetInput;
+use super::nodes::{ByNode, node_eligibilities};
+use crate::framework::merge_patch::{diff_field, non_zero};
+use crate::framework::metadata::{label, name};
+use crate::framework::plan::{Plan, merge_patch_at_revision};
+use crate::framework::pod::{is_available, is_ready};
+
+/// Adds a write for the status if it has changed.
+pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestamp, plan: &mut Plan) {
+    let set = input.daemon_set;
+    let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
+    let (mut desired, mut current, mut misscheduled, mut ready, mut available, mut updated) =
+        (0, 0, 0, 0, 0, 0);
+    for (node, eligible) in node_eligibilities(input) {
+        let pods = by_node.get(name(&**node)).map(Vec::as_slice).unwrap_or_default();
+        if !eligible.should_run {
+            misscheduled += i32::from(!pods.is_empty());
+            continue;
+        }
+        desired += 1;
+        // The oldest pod represents the node: a surge pod has not replaced it yet.
+        let Some(oldest) = pods.first() else { continue };
+        current += 1;
+        if is_ready(oldest) {
+            ready += 1;
+            available += i32::from(is_available(oldest, min_ready, now));
+        }
+        updated += i32::from(label(&oldest.metadata, CONTROLLER_REVISION_HASH) == Some(hash));
+    }
+    let mut next: DaemonSetStatus = set.status.clone().unwrap_or_default();
+    next.observed_generation = set.metadata.generation.filter(|generation| *generation != 0);
+    next.desired_number_scheduled = desired;
+    next.current_number_scheduled = current;
+    next.number_misscheduled = misscheduled;
+    next.number_ready = ready;
+    next.updated_number_scheduled = non_zero(updated);
+    next.number_available = non_zero(available);
+    next.number_unavailable = non_zero(desired - available);
+    store(set, next, plan);
+}
+
+/// Increments the collision count: the next hash will differ.
+pub fn increment_collision_count(set: &DaemonSet, plan: &mut Plan) {
+    let mut next = set.status.clone().unwrap_or_default();
+    next.collision_count = Some(next.collision_count.unwrap_or(0) + 1);
+    store(set, next, plan);
+}
+
+fn store(set: &DaemonSet, next: DaemonSetStatus, plan: &mut Plan) {
+    if let Some(body) = diff_field("status", &set.status, &Some(next)) {
+        plan.push_finally(merge_patch_at_revision::<DaemonSet>(&set.metadata, Some("status"), body));
+    }
+}

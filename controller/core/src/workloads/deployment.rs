@@ -1,0 +1,197 @@
+//! Deployment controller: updates the pods to a new template by scaling ReplicaSets.
+//!
+//! One plan contains all steps that do not depend on the progress of pods. It changes planned sizes
+//! ([`replica_sets::PlannedReplicaSets`]) and records each change as a separate write, in order, so that the total size
+//! never exceeds `replicas` plus `maxSurge`. Each scale patch tests the previous size.
+
+pub(crate) mod annotations;
+mod proportional_scaling;
+mod replica_sets;
+mod status;
+mod strategy;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use api::rbac::Rule;
+use jiff::Timestamp;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::diff_field;
+use crate::framework::metadata::{controller_ref, is_terminating, name, namespace, uid};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, merge_patch_at_revision};
+use crate::framework::pod::is_terminal;
+use crate::framework::selector;
+use crate::framework::watches::{Change, Watches};
+use crate::framework::write::PatchType;
+use crate::workloads::controller_ref::claim;
+
+use self::replica_sets::PlannedReplicaSets;
+
+/// Deployment controller.
+pub struct DeploymentController;
+
+/// Input of [`reconcile`].
+pub struct DeploymentInput<'a> {
+    /// Deployment.
+    pub deployment: &'a Deployment,
+    /// Its ReplicaSets, and those without a controller in its namespace.
+    pub replica_sets: Vec<Arc<ReplicaSet>>,
+    /// Returns the ReplicaSet with a name in the Deployment's namespace, whoever owns it.
+    pub by_name: &'a dyn Fn(&str) -> Option<Arc<ReplicaSet>>,
+    /// Returns whether a ReplicaSet has unfinished pods. Only used by the strategy `Recreate`.
+    pub has_running_pods: &'a dyn Fn(&ReplicaSet) -> bool,
+    /// Failure of the previous attempt.
+    pub failure: Option<&'a ReconcileFailure>,
+}
+
+impl Controller for DeploymentController {
+    const NAME: &'static str = "deployment-controller";
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: "apps",
+            resources: &["deployments"],
+            verbs: &["get", "list", "patch", "update", "watch"],
+        },
+        Rule { group: "apps", resources: &["deployments/status"], verbs: &["patch", "update"] },
+        Rule { group: "apps", resources: &["deployments/finalizers"], verbs: &["update"] },
+        Rule {
+            group: "apps",
+            resources: &["replicasets"],
+            verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
+        },
+        Rule { group: "", resources: &["pods"], verbs: &["get", "list", "update", "watch"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Deployment>()
+            .adopts::<ReplicaSet>(|deployment, labels| selector::matches(&deployment.spec.selector, labels))
+            .maps::<Pod>(|_, change| recreating_deployment(change).into_iter().collect())
+            .when(|change| {
+                change.new.is_none_or(|pod| is_terminal(pod))
+                    && change.old.is_some_and(|pod| !is_terminal(pod))
+            });
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let Some(deployment) = cache.get::<Deployment>(key) else { return Plan::default() };
+        let by_name = |set: &str| cache.named::<ReplicaSet>(&key.namespace, set).cloned();
+        let has_running_pods =
+            |set: &ReplicaSet| cache.owned_by::<Pod>(uid(set)).any(|pod| !is_terminal(pod));
+        let input = DeploymentInput {
+            deployment,
+            replica_sets: cache.claimable(&**deployment),
+            by_name: &by_name,
+            has_running_pods: &has_running_pods,
+            failure: cx.failure,
+        };
+        reconcile(&input, cx.now)
+    }
+}
+
+/// Returns the Deployment with the strategy `Recreate` that waits for a pod to finish.
+fn recreating_deployment(change: &Change<Pod>) -> Option<Key> {
+    let set = controller_ref(&change.object.metadata).filter(|owner| owner.kind == ReplicaSet::KIND)?;
+    let set = change.cache.named::<ReplicaSet>(namespace(&**change.object), &set.name)?;
+    let owner = controller_ref(&set.metadata).filter(|owner| owner.kind == Deployment::KIND)?;
+    let key = Key::new(namespace(&**set), owner.name.as_str());
+    let strategy = change.cache.get::<Deployment>(&key)?.spec.strategy.as_ref()?;
+    (strategy.type_.as_deref() == Some("Recreate")).then_some(key)
+}
+
+/// Reconciles a Deployment.
+pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
+    let deployment = input.deployment;
+    let mut plan = Plan::default();
+    let spec = &deployment.spec;
+    if selector::selects_all(&spec.selector) {
+        return reject_empty_selector(deployment);
+    }
+    let claimed = claim(deployment, &spec.selector, input.replica_sets.iter().cloned());
+    plan.push_parallel(claimed.patches);
+    let mut sets = PlannedReplicaSets::new(deployment, claimed.owned);
+    let mut next = status::StatusBuilder::new(deployment);
+    if is_terminating(deployment) {
+        next.count(&sets, now);
+        status::write(deployment, next, &mut plan);
+        return plan;
+    }
+    next.pause_or_resume(now);
+
+    let paused = spec.paused.unwrap_or(false);
+    let recreate = spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate");
+    let continue_rollout = if paused || proportional_scaling::is_due(&sets) {
+        sets.sync_revision();
+        proportional_scaling::scale(&mut sets);
+        !paused
+    } else {
+        true
+    };
+    if paused {
+        sets.delete_old_sets();
+    } else if recreate {
+        strategy::recreate(input, &mut sets, &mut next, now);
+    } else {
+        strategy::rolling_update(input, &mut sets, &mut next, now);
+    }
+    sets.sync_max_surge();
+    next.record_new_set(&sets, now);
+    next.count(&sets, now);
+    if continue_rollout {
+        next.progress(&sets, input.failure, now);
+        if next.is_complete(&sets) {
+            sets.delete_old_sets();
+        }
+    }
+    sets.write_into(&mut plan);
+    if let Some(at) = next.deadline(now) {
+        plan.requeue_at(at);
+    }
+    plan.reasons = next.reasons();
+    status::write(deployment, next, &mut plan);
+    // Must follow the status patch, which requires the unchanged resourceVersion.
+    write_revision(deployment, &sets, &mut plan);
+    plan
+}
+
+/// Copies the revision annotation from the newest ReplicaSet to the Deployment. Uses the status subresource, because a
+/// change of annotations in the main resource would increment the generation.
+fn write_revision(deployment: &Deployment, sets: &PlannedReplicaSets, plan: &mut Plan) {
+    let Some(revision) = sets.new_revision() else { return };
+    if annotations::revision_text(&deployment.metadata) == Some(revision.as_str()) {
+        return;
+    }
+    let body = json!({"metadata": {"annotations": {annotations::REVISION: revision}}});
+    plan.push_sequential(crate::framework::plan::patch_with_uid::<Deployment>(
+        &deployment.metadata,
+        Some("status"),
+        PatchType::Merge,
+        body,
+    ));
+}
+
+fn reject_empty_selector(deployment: &Deployment) -> Plan {
+    let mut plan = Plan::default();
+    let message = "This deployment is selecting all pods. A non-empty selector is required.";
+    let note = EventInfo::warning(&InvolvedObject::of(deployment), "SelectingAll", message);
+    plan.events.push(note);
+    plan.reasons.push(format!("{}: {message}", name(deployment)));
+    let mut next = deployment.status.clone().unwrap_or_default();
+    if next.observed_generation < deployment.metadata.generation {
+        next.observed_generation = deployment.metadata.generation;
+        if let Some(body) = diff_field("status", &deployment.status, &Some(next)) {
+            plan.push_finally(merge_patch_at_revision::<Deployment>(
+                &deployment.metadata,
+                Some("status"),
+                body,
+            ));
+        }
+    }
+    plan
+}

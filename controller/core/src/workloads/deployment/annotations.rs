@@ -1,0 +1,80 @@
+//! Annotations in which a Deployment and its ReplicaSets store revisions and sizes.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::framework::metadata::annotation;
+
+/// Revision number of the rollout.
+pub const REVISION: &str = "deployment.kubernetes.io/revision";
+/// Previous revisions of a ReplicaSet that was rolled back to.
+pub const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
+/// `spec.replicas` of the Deployment when the ReplicaSet was last scaled.
+pub const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
+/// The same plus the surge.
+pub const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
+
+/// Annotations of a Deployment that are not copied to its ReplicaSets.
+const NOT_COPIED: [&str; 6] = [
+    "kubectl.kubernetes.io/last-applied-configuration",
+    REVISION,
+    REVISION_HISTORY,
+    DESIRED_REPLICAS,
+    MAX_REPLICAS,
+    "deprecated.deployment.rollback.to",
+];
+
+/// Returns the revision as text.
+pub fn revision_text(meta: &ObjectMeta) -> Option<&str> {
+    annotation(meta, REVISION)
+}
+
+/// Returns the revision as a number, or 0 if there is none.
+pub fn revision(annotations: &BTreeMap<String, String>) -> i64 {
+    annotations.get(REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Copies annotations from a Deployment to a ReplicaSet.
+pub fn copy(from: &ObjectMeta, to: &mut BTreeMap<String, String>) {
+    for (key, value) in from.annotations.iter().flatten() {
+        if !NOT_COPIED.contains(&key.as_str()) && to.get(key) != Some(value) {
+            to.insert(key.clone(), value.clone());
+        }
+    }
+}
+
+/// Raises the revision of a ReplicaSet to `to`, and adds the previous one to its history.
+pub fn raise_revision(annotations: &mut BTreeMap<String, String>, to: i64) {
+    let old = annotations.get(REVISION).cloned().unwrap_or_default();
+    if revision(annotations) >= to {
+        return;
+    }
+    annotations.insert(REVISION.into(), to.to_string());
+    if !old.is_empty() {
+        let history = annotations.entry(REVISION_HISTORY.into()).or_default();
+        if !history.split(',').any(|entry| entry == old) {
+            if !history.is_empty() {
+                history.push(',');
+            }
+            history.push_str(&old);
+        }
+    }
+}
+
+/// Records the sizes that the ReplicaSet was scaled for.
+pub fn record_sizes(annotations: &mut BTreeMap<String, String>, desired: i32, max: i32) {
+    annotations.insert(DESIRED_REPLICAS.into(), desired.to_string());
+    annotations.insert(MAX_REPLICAS.into(), max.to_string());
+}
+
+/// Returns a recorded size.
+pub fn recorded_size(annotations: &BTreeMap<String, String>, key: &str) -> Option<i32> {
+    annotations.get(key)?.parse().ok()
+}
+
+/// Returns the `maxSurge` of the Deployment that controls a ReplicaSet. It is 0 for the strategy `Recreate`.
+pub fn max_surge(meta: &ObjectMeta) -> Option<usize> {
+    let size = |key| recorded_size(meta.annotations.as_ref()?, key);
+    usize::try_from(size(MAX_REPLICAS)?.checked_sub(size(DESIRED_REPLICAS)?)?).ok()
+}

@@ -1,0 +1,215 @@
+//! Computes the replicas at which a metric reaches its target. Values are in thousandths.
+//!
+//! See <https://kubernetes.io/docs/tasks/run-application/horizontal-pod-autoscale/#algorithm-details>.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use api::component::resources::ResourceKind;
+use client_core::component::{amounts, is_sidecar, pod_resources};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::framework::metadata::{after, is_terminating, name};
+use crate::framework::pod;
+
+/// Seconds after the start of a pod in which CPU usage counts only if the pod was ready during the whole measurement.
+const CPU_INITIALIZATION_SECONDS: i64 = 300;
+/// A pod whose readiness last changed to false within this many seconds after its start has never been ready.
+const INITIAL_READINESS_SECONDS: i64 = 30;
+const NO_PODS: &str = "no pods returned by selector while calculating replica count";
+
+/// State of a workload.
+pub struct ReplicaCalculator<'a> {
+    /// Pods that its selector matches.
+    pub pods: Vec<&'a Pod>,
+    /// Replicas in its spec.
+    pub replicas: i32,
+    /// Replicas in its status.
+    pub status_replicas: i32,
+    /// Ratios of usage to target that cause no scaling.
+    pub tolerated: RangeInclusive<f64>,
+    /// Current time.
+    pub now: Timestamp,
+}
+
+/// Measurement of one pod.
+pub struct Sample {
+    /// Measured value.
+    pub value: i64,
+    /// Start of the measurement, if the value is CPU usage.
+    pub cpu_since: Option<Timestamp>,
+}
+
+/// Target of a metric that each pod has.
+#[derive(Clone, Copy)]
+pub enum PodTarget<'a> {
+    /// Average of the values.
+    Average(i64),
+    /// Percentage of what the pods, or one container of each, request.
+    Utilization { percent: i32, resource: &'a str, container: Option<&'a str> },
+}
+
+/// Sums over some pods.
+#[derive(Clone, Copy, Default)]
+pub struct Totals {
+    pods: i32,
+    usage: i64,
+    requests: i64,
+}
+
+/// Rounds up, saturating at the limits of replicas.
+fn round_up(replicas: f64) -> i32 {
+    (replicas.ceil() as i32).max(0)
+}
+
+// === impl Totals ===
+
+impl Totals {
+    /// Returns the usage per pod.
+    pub fn average(self) -> i64 {
+        self.usage / i64::from(self.pods.max(1))
+    }
+
+    /// Returns the usage in percent of the requests; `None` without requests.
+    pub fn utilization(self) -> Option<i32> {
+        let percent = (i128::from(self.usage) * 100).checked_div(self.requests.into())?;
+        Some(i32::try_from(percent).unwrap_or(i32::MAX))
+    }
+
+    fn plus(self, other: Totals) -> Totals {
+        Totals {
+            pods: self.pods + other.pods,
+            usage: self.usage.saturating_add(other.usage),
+            requests: self.requests.saturating_add(other.requests),
+        }
+    }
+}
+
+// === impl PodTarget ===
+
+impl PodTarget<'_> {
+    fn ratio(self, totals: Totals) -> Result<f64, String> {
+        Ok(match self {
+            PodTarget::Average(target) => totals.average() as f64 / target as f64,
+            PodTarget::Utilization { percent, .. } => {
+                f64::from(totals.utilization().ok_or("the requests of the pods are zero")?)
+                    / f64::from(percent)
+            }
+        })
+    }
+
+    /// Returns the usage that is assumed for pods without metrics before scaling down.
+    fn full_usage(self, totals: Totals) -> i64 {
+        match self {
+            PodTarget::Average(target) => target.saturating_mul(totals.pods.into()),
+            PodTarget::Utilization { percent, .. } => {
+                totals.requests.saturating_mul(percent.max(100).into()) / 100
+            }
+        }
+    }
+
+    /// Returns the request that the usage of a pod is compared with.
+    fn request(self, pod: &Pod) -> Result<i64, String> {
+        let PodTarget::Utilization { resource, container, .. } = self else { return Ok(0) };
+        let (requests, pod_name) = (pod_resources(pod, ResourceKind::Requests), name(pod));
+        if container.is_none() && !requests.pod_level.is_empty() {
+            let request = requests.desired().get(resource).map(|amount| amount.milli_value());
+            return request
+                .ok_or_else(|| format!("missing pod-level request for {resource} in Pod {pod_name}"));
+        }
+        let running = pod.spec.iter().flat_map(|spec| {
+            spec.containers
+                .iter()
+                .chain(spec.init_containers.iter().flatten().filter(|each| is_sidecar(each)))
+        });
+        let mut total = None;
+        for each in running.filter(|each| container.is_none_or(|name| each.name == name)) {
+            let requests = amounts(each.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
+            let Some(request) = requests.get(resource) else {
+                return Err(format!(
+                    "missing request for {resource} in container {} of Pod {pod_name}",
+                    each.name
+                ));
+            };
+            total = Some(request.milli_value().saturating_add(total.unwrap_or(0)));
+        }
+        total
+            .ok_or_else(|| format!("container {} not found in Pod {pod_name}", container.unwrap_or_default()))
+    }
+}
+
+// === impl ReplicaCalculator ===
+
+impl ReplicaCalculator<'_> {
+    /// Returns the replicas for samples by pod name, and the totals of the pods whose samples count.
+    pub fn for_pod_samples(
+        &self,
+        samples: &BTreeMap<&str, Sample>,
+        target: PodTarget,
+    ) -> Result<(i32, Totals), String> {
+        if self.pods.is_empty() {
+            return Err(NO_PODS.into());
+        }
+        let [mut measured, mut unready, mut missing] = [Totals::default(); 3];
+        for &pod in self.pods.iter().filter(|pod| !is_terminating(**pod) && pod::phase(pod) != "Failed") {
+            let (totals, usage) = match samples.get(name(pod)) {
+                _ if pod::phase(pod) == "Pending" => (&mut unready, 0),
+                None => (&mut missing, 0),
+                Some(sample) if sample.cpu_since.is_some_and(|since| self.was_starting(pod, since)) => {
+                    (&mut unready, 0)
+                }
+                Some(sample) => (&mut measured, sample.value),
+            };
+            *totals = totals.plus(Totals { pods: 1, usage, requests: target.request(pod)? });
+        }
+        if measured.pods == 0 {
+            return Err("did not receive metrics for targeted pods (pods might be unready)".into());
+        }
+        // The other pods are assumed to have the usage that results in the smallest change.
+        let direction = target.ratio(measured)?.total_cmp(&1.0);
+        let assumed = match direction.is_gt() {
+            true => measured.plus(unready).plus(missing),
+            false => measured.plus(Totals { usage: target.full_usage(missing), ..missing }),
+        };
+        let ratio = target.ratio(assumed)?;
+        let replicas = round_up(ratio * f64::from(assumed.pods));
+        let is_reversed = assumed.pods > measured.pods
+            && (ratio.total_cmp(&1.0) != direction || replicas.cmp(&self.replicas) != direction);
+        Ok((if is_reversed || self.tolerated.contains(&ratio) { self.replicas } else { replicas }, measured))
+    }
+
+    /// Whether the CPU usage that was measured from `since` on includes the start of the pod.
+    fn was_starting(&self, pod: &Pod, since: Timestamp) -> bool {
+        let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+        let (Some(started), Some(ready)) = (started, pod::condition(pod, "Ready")) else { return true };
+        let changed = ready.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0);
+        match self.now < after(started.0, CPU_INITIALIZATION_SECONDS) {
+            true => ready.status == "False" || since < changed,
+            false => ready.status == "False" && changed < after(started.0, INITIAL_READINESS_SECONDS),
+        }
+    }
+
+    /// Returns the replicas at which a value of the whole workload reaches `target`.
+    pub fn for_value(&self, value: i64, target: i64) -> Result<i32, String> {
+        let ratio = value as f64 / target as f64;
+        let ready = self.pods.iter().filter(|pod| pod::phase(pod) == "Running" && pod::is_ready(pod));
+        match self.replicas {
+            0 => Ok(round_up(ratio)),
+            replicas if self.tolerated.contains(&ratio) => Ok(replicas),
+            _ if self.pods.is_empty() => Err(NO_PODS.into()),
+            _ => Ok(round_up(ratio * ready.count() as f64)),
+        }
+    }
+
+    /// Returns the replicas at which each one's share of `value` reaches `target`, and the current share.
+    pub fn for_average_value(&self, value: i64, target: i64) -> (i32, i64) {
+        let (needed, existing) = (value as f64 / target as f64, f64::from(self.status_replicas));
+        let replicas = if self.tolerated.contains(&(needed / existing)) {
+            self.status_replicas
+        } else {
+            round_up(needed)
+        };
+        (replicas, (value as f64 / existing.max(1.0)).ceil() as i64)
+    }
+}

@@ -1,0 +1,156 @@
+//! Status of a Job: counters, indexes and conditions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::outcome::{FAILURE_TARGET, Outcome, SUCCESS_CRITERIA_MET};
+use super::progress::{FailureAction, Progress};
+use super::{MAX_PODS_PER_PLAN, is_tracked, true_condition};
+use crate::framework::merge_patch::{diff_field, non_zero};
+use crate::framework::metadata::{is_terminating, to_api_time, uid};
+use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
+use crate::framework::pod::{count, is_ready, is_terminal, phase};
+
+const SUSPENDED: &str = "Suspended";
+/// Reasons of failed Jobs, which are also those of their events.
+const FAILURE_REASONS: [&str; 5] = [
+    "BackoffLimitExceeded",
+    "DeadlineExceeded",
+    "FailedIndexes",
+    "MaxFailedIndexesExceeded",
+    "PodFailurePolicy",
+];
+
+/// Next status of a Job.
+pub struct StatusUpdate<'a> {
+    progress: &'a Progress<'a>,
+    next: JobStatus,
+    now: Time,
+    /// Event to record when the status is stored.
+    event: Option<EventInfo>,
+}
+
+impl<'a> StatusUpdate<'a> {
+    /// Starts with the stored status, and the current numbers of running pods.
+    pub fn new(progress: &'a Progress<'a>, now: Timestamp) -> Self {
+        let (mut next, now) = (progress.status.clone(), to_api_time(now));
+        next.active = non_zero(count(progress.active.iter()));
+        next.ready = Some(count(progress.active.iter().filter(|pod| is_ready(pod))));
+        next.terminating = Some(count(progress.terminating.iter()));
+        if !progress.is_suspended() {
+            next.start_time.get_or_insert_with(|| now.clone());
+        }
+        Self { progress, next, now, event: None }
+    }
+
+    /// Returns the time from which the active deadline is measured.
+    pub fn start_time(&self) -> Option<Timestamp> {
+        self.next.start_time.as_ref().map(|time| time.0)
+    }
+
+    /// Records finished pods. Returns those whose finalizer can be removed once this status is stored.
+    pub fn count_pods(&mut self, outcome: Option<&Outcome>) -> Vec<Arc<Pod>> {
+        let (progress, next) = (self.progress, &mut self.next);
+        let mut tracked: Vec<&Arc<Pod>> = progress.pods.iter().filter(|pod| is_tracked(pod)).collect();
+        let tracked_uids: BTreeSet<&str> = tracked.iter().map(|pod| uid(&***pod)).collect();
+        let uncounted = next.uncounted_terminated_pods.get_or_insert_default();
+        for (uids, counter) in
+            [(&mut uncounted.succeeded, &mut next.succeeded), (&mut uncounted.failed, &mut next.failed)]
+        {
+            let (waiting, done): (Vec<_>, Vec<_>) =
+                uids.take().into_iter().flatten().partition(|uid| tracked_uids.contains(uid.as_str()));
+            *counter = non_zero(counter.unwrap_or(0).saturating_add(count(done.iter())));
+            *uids = Some(waiting).filter(|uids| !uids.is_empty());
+        }
+
+        let is_ending = outcome.is_some() || is_terminating(progress.job);
+        let is_failing = outcome.is_some_and(|outcome| !outcome.is_success);
+        let awaiting: BTreeSet<&str> = progress.awaiting_replacement.values().map(|pod| uid(*pod)).collect();
+        tracked.retain(|pod| {
+            is_ending || ((is_terminal(pod) || progress.has_failed(pod)) && !awaiting.contains(uid(&***pod)))
+        });
+        // Pods that are in the status already come first, so that its lists stay bounded.
+        tracked.sort_by_key(|pod| progress.needs_counting(pod));
+        tracked.truncate(MAX_PODS_PER_PLAN);
+        for pod in tracked.iter().filter(|pod| progress.needs_counting(pod)) {
+            let uids = match phase(pod) {
+                "Succeeded" if progress.is_indexed() => continue,
+                "Succeeded" => &mut uncounted.succeeded,
+                _ if progress.failure_action(pod) == FailureAction::Ignore => continue,
+                _ if is_failing || progress.has_failed(pod) => &mut uncounted.failed,
+                _ => continue,
+            };
+            uids.get_or_insert_default().push(uid(&***pod).to_owned());
+        }
+        if progress.is_indexed() {
+            next.succeeded = non_zero(progress.succeeded);
+            next.completed_indexes = next.succeeded.map(|_| progress.succeeded_indexes.to_string());
+            next.failed_indexes =
+                progress.spec.backoff_limit_per_index.map(|_| progress.failed_indexes.to_string());
+        }
+        tracked.into_iter().cloned().collect()
+    }
+
+    /// Records the outcome. The Job finishes when all its pods have stopped and are counted.
+    pub fn set_outcome(&mut self, outcome: &Outcome) {
+        let Outcome { is_success, reason, message } = outcome;
+        let (interim, terminal) =
+            if *is_success { (SUCCESS_CRITERIA_MET, "Complete") } else { (FAILURE_TARGET, "Failed") };
+        if true_condition(self.progress.job, interim).is_none() {
+            self.set_condition(interim, "True", reason, message);
+        }
+        if self.progress.pods.iter().any(|pod| is_tracked(pod) || !is_terminal(pod)) {
+            return;
+        }
+        self.set_condition(terminal, "True", reason, message);
+        let start = self.next.start_time.get_or_insert_with(|| self.now.clone()).0;
+        let subject = InvolvedObject::of(self.progress.job);
+        self.event = Some(if *is_success {
+            // The start time can be from a server whose clock is ahead.
+            self.next.completion_time = Some(Time(start.max(self.now.0)));
+            EventInfo::normal(&subject, "Completed", "Job completed")
+        } else {
+            let reason = FAILURE_REASONS.into_iter().find(|known| known == reason).unwrap_or("Failed");
+            EventInfo::warning(&subject, reason, message)
+        });
+    }
+
+    /// Records that the Job was suspended or resumed. The active deadline starts again when it is resumed.
+    pub fn set_suspended(&mut self) {
+        let job = self.progress.job;
+        let (status, reason, event, message, start) =
+            match (true_condition(job, SUSPENDED), self.progress.is_suspended()) {
+                (None, true) => ("True", "JobSuspended", "Suspended", "Job suspended", None),
+                (Some(_), false) => ("False", "JobResumed", "Resumed", "Job resumed", Some(self.now.clone())),
+                _ => return,
+            };
+        self.set_condition(SUSPENDED, status, reason, message);
+        self.next.start_time = start;
+        self.event = Some(EventInfo::normal(&InvolvedObject::of(job), event, message));
+    }
+
+    fn set_condition(&mut self, kind: &str, status: &str, reason: &str, message: &str) {
+        let conditions = self.next.conditions.get_or_insert_default();
+        conditions.retain(|condition| condition.type_ != kind);
+        conditions.push(JobCondition {
+            type_: kind.into(),
+            status: status.into(),
+            reason: Some(reason.into()),
+            message: Some(message.into()),
+            last_probe_time: Some(self.now.clone()),
+            last_transition_time: Some(self.now.clone()),
+        });
+    }
+
+    /// Returns the write, if the status has changed.
+    pub fn into_write(self) -> Option<PlannedWrite> {
+        let body = diff_field("status", &self.progress.status, &self.next)?;
+        let write = merge_patch_at_revision::<Job>(&self.progress.job.metadata, Some("status"), body);
+        Some(PlannedWrite { succeeded: self.event, ..write })
+    }
+}

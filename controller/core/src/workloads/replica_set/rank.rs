@@ -1,0 +1,94 @@
+//! Selects the pods to delete when a ReplicaSet is scaled down.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::framework::metadata::{annotation, creation_timestamp, uid};
+use crate::framework::pod::{is_active, is_ready, max_restarts, node_name, phase, ready_since};
+
+const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+
+/// Returns the `count` pods to delete first.
+///
+/// Ages are compared by their logarithm, so that among pods of similar age the choice is arbitrary (by uid) instead of
+/// always the newest. Ties are broken by restarts, then by uid.
+pub fn pods_to_delete(
+    pods: &[Arc<Pod>],
+    related: &[Arc<Pod>],
+    count: usize,
+    now: Timestamp,
+) -> Vec<Arc<Pod>> {
+    let mut selected: Vec<Arc<Pod>> = pods.to_vec();
+    if count < pods.len() {
+        let pods_by_node = count_pods_by_node(related);
+        selected.sort_by_cached_key(|pod| DeletionRank::of(pod, &pods_by_node, now));
+        selected.truncate(count);
+    }
+    selected
+}
+
+/// Sort key of a pod. Fields are compared in this order; smaller values are deleted first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DeletionRank {
+    assigned: bool,
+    phase: u8,
+    ready: bool,
+    deletion_cost: i32,
+    colocated: Reverse<usize>,
+    ready_age: Age,
+    restarts: Reverse<i32>,
+    age: Age,
+    uid: String,
+}
+
+/// Logarithm of an age. Unknown comes first, then young before old.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Age(Option<i32>);
+
+impl DeletionRank {
+    fn of(pod: &Pod, pods_by_node: &BTreeMap<String, usize>, now: Timestamp) -> DeletionRank {
+        let ready = is_ready(pod);
+        DeletionRank {
+            assigned: node_name(pod).is_some(),
+            phase: match phase(pod) {
+                "Pending" => 0,
+                "Running" => 2,
+                _ => 1,
+            },
+            ready,
+            deletion_cost: annotation(&pod.metadata, DELETION_COST)
+                .and_then(|cost| cost.parse().ok())
+                .unwrap_or(0),
+            colocated: Reverse(node_name(pod).and_then(|node| pods_by_node.get(node)).copied().unwrap_or(0)),
+            ready_age: Age(if ready { ready_since(pod).map(|since| log_age(since, now)) } else { None }),
+            restarts: Reverse(max_restarts(pod)),
+            age: Age(Some(log_age(creation_timestamp(pod), now))),
+            uid: uid(pod).to_owned(),
+        }
+    }
+}
+
+fn log_age(since: Timestamp, now: Timestamp) -> i32 {
+    let nanoseconds = now.duration_since(since).as_nanos();
+    match nanoseconds.cmp(&0) {
+        Ordering::Greater => i32::try_from(nanoseconds.ilog2()).unwrap_or(i32::MAX),
+        _ => -1,
+    }
+}
+
+fn count_pods_by_node(related: &[Arc<Pod>]) -> BTreeMap<String, usize> {
+    let mut pods_by_node = BTreeMap::new();
+    for node in related.iter().filter(|pod| is_active(pod)).filter_map(|pod| node_name(pod)) {
+        match pods_by_node.get_mut(node) {
+            Some(count) => *count += 1,
+            None => {
+                pods_by_node.insert(node.to_owned(), 1);
+            }
+        }
+    }
+    pods_by_node
+}

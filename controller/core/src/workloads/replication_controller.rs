@@ -1,0 +1,131 @@
+//! ReplicationController: an older kind that behaves like a ReplicaSet.
+//!
+//! As in Kubernetes, the object is converted to a ReplicaSet, and reconciled like one.
+
+use api::rbac::Rule;
+use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetSpec};
+use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::to_json;
+use crate::framework::metadata::uid;
+use crate::framework::plan::Plan;
+use crate::framework::selector::map_matches;
+use crate::framework::watches::Watches;
+use crate::workloads::controller_ref::affects_owner;
+use crate::workloads::replica_set::{self, ReplicaSetInput};
+
+/// Controller of ReplicationControllers.
+pub struct ReplicationManager;
+
+impl Controller for ReplicationManager {
+    const NAME: &'static str = "replication-controller";
+    const RULES: &'static [Rule] = &[
+        Rule {
+            group: "",
+            resources: &["replicationcontrollers"],
+            verbs: &["get", "list", "update", "watch"],
+        },
+        Rule { group: "", resources: &["replicationcontrollers/status"], verbs: &["patch", "update"] },
+        Rule { group: "", resources: &["replicationcontrollers/finalizers"], verbs: &["update"] },
+        Rule { group: "", resources: &["pods"], verbs: &["create", "delete", "list", "patch", "watch"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<ReplicationController>()
+            .adopts::<Pod>(|controller, labels| {
+                let selector = controller.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+                selector.is_some_and(|selector| map_matches(selector, labels))
+            })
+            .when(affects_owner);
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let Some(controller) = cache.get::<ReplicationController>(key) else { return Plan::default() };
+        let input = ReplicaSetInput {
+            owner: &**controller,
+            replica_set: &as_replica_set(controller),
+            counts_terminating: false,
+            pods: cache.claimable(&**controller),
+            related: cache.owned_by(uid(&**controller)).cloned().collect(),
+            failure: cx.failure,
+        };
+        replica_set::reconcile(&input, cx.now, cx.rng)
+    }
+}
+
+fn as_replica_set(controller: &ReplicationController) -> ReplicaSet {
+    let spec = controller.spec.clone().unwrap_or_default();
+    ReplicaSet {
+        metadata: controller.metadata.clone(),
+        spec: ReplicaSetSpec {
+            min_ready_seconds: spec.min_ready_seconds,
+            replicas: spec.replicas,
+            selector: LabelSelector { match_labels: spec.selector, match_expressions: None },
+            template: spec.template,
+        },
+        // Both have the same fields, but different types.
+        status: serde_json::from_value(to_json(&controller.status)).unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::fake_cluster::FakeCluster;
+
+    fn controller(replicas: u32) -> Value {
+        let template = json!({
+            "metadata": {"labels": {"app": "web"}},
+            "spec": {"containers": [{"name": "c", "image": "web"}]},
+        });
+        json!({
+            "metadata": {"name": "web", "uid": "u-web"},
+            "spec": {"replicas": replicas, "selector": {"app": "web"}, "template": template},
+        })
+    }
+
+    fn status(cluster: &FakeCluster) -> Value {
+        cluster.list("replicationcontrollers")[0]["status"].clone()
+    }
+
+    #[test]
+    fn runs_pods_adopts_orphans_and_releases_others() {
+        let mut cluster = FakeCluster::new(1, &[ReplicationManager::NAME]);
+        cluster.put("pods", json!({"metadata": {"name": "orphan", "labels": {"app": "web"}}}));
+        cluster.put("replicationcontrollers", controller(2));
+        for _ in 0..4 {
+            cluster.settle();
+            cluster.run_pods(100, |_| true);
+            cluster.advance(1);
+        }
+        let pods = cluster.list("pods");
+        assert_eq!(pods.len(), 2);
+        let owner = json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "web", "uid": "u-web",
+            "controller": true, "blockOwnerDeletion": true});
+        assert!(pods.iter().all(|pod| pod["metadata"]["ownerReferences"] == json!([owner])), "{pods:#?}");
+        let counts = json!({"replicas": 2, "fullyLabeledReplicas": 2, "readyReplicas": 2, "availableReplicas": 2,
+            "observedGeneration": 1});
+        assert_eq!(status(&cluster), counts);
+
+        let mut released = pods[0].clone();
+        released["metadata"]["labels"]["app"] = json!("other");
+        cluster.put("pods", released);
+        cluster.settle();
+        let pods = cluster.list("pods");
+        let released = pods.iter().find(|pod| pod["metadata"]["labels"]["app"] == "other");
+        assert_eq!(released.map(|pod| &pod["metadata"]["ownerReferences"]), Some(&json!([])));
+        assert_eq!(pods.len(), 3, "the released pod is replaced");
+
+        cluster.put("replicationcontrollers", controller(0));
+        cluster.settle();
+        cluster.run_pods(100, |_| true);
+        cluster.settle();
+        assert_eq!(cluster.list("pods").len(), 1);
+        assert_eq!(status(&cluster)["replicas"], 0);
+    }
+}

@@ -1,0 +1,97 @@
+//! Resets the condition `DisruptionTarget` of pods that were not deleted after all, for example because the scheduler
+//! stopped during a preemption. Otherwise, a Job would take a later failure for a disruption (KEP-3329).
+
+use api::component::disruption::DISRUPTION_TARGET;
+use api::rbac::{READ, Rule};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::json;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::metadata::{after, to_api_time};
+use crate::framework::plan::{Plan, patch_with_uid};
+use crate::framework::pod::{condition, is_active};
+use crate::framework::watches::Watches;
+use crate::framework::write::PatchType;
+
+/// Seconds after which the condition is stale.
+const TIMEOUT: i64 = 120;
+
+/// The controller. In Kubernetes, it is a part of the disruption controller.
+pub struct StaleDisruptionController;
+
+impl Controller for StaleDisruptionController {
+    const NAME: &'static str = "stale-pod-disruption-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["pods"], verbs: READ },
+        Rule { group: "", resources: &["pods/status"], verbs: &["patch"] },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Pod>().when(|change| stale_at(change.object).is_some());
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let mut plan = Plan::default();
+        let Some(pod) = cache.get::<Pod>(key) else { return plan };
+        match stale_at(pod) {
+            None => {}
+            Some(time) if time > cx.now => plan.requeue_at(time),
+            Some(_) => {
+                let condition = json!({
+                    "type": DISRUPTION_TARGET,
+                    "status": "False",
+                    "reason": null,
+                    "message": null,
+                    "lastTransitionTime": to_api_time(cx.now),
+                });
+                let body = json!({
+                    "metadata": {"resourceVersion": pod.metadata.resource_version},
+                    "status": {"conditions": [condition]},
+                });
+                plan.push_sequential(patch_with_uid::<Pod>(
+                    &pod.metadata,
+                    Some("status"),
+                    PatchType::Strategic,
+                    body,
+                ));
+            }
+        }
+        plan
+    }
+}
+
+/// Returns when the condition of a pod becomes stale. The kubelet stops pods without deleting them.
+fn stale_at(pod: &Pod) -> Option<Timestamp> {
+    let target = condition(pod, DISRUPTION_TARGET)?;
+    let awaits_deletion =
+        target.status == "True" && target.reason.as_deref() != Some("TerminationByKubelet") && is_active(pod);
+    let since = target.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+    awaits_deletion.then(|| after(since, TIMEOUT))
+}
+
+#[cfg(test)]
+mod tests {
+    use api::component::disruption::disruption_target;
+
+    use super::*;
+    use crate::fake_cluster::FakeCluster;
+
+    #[test]
+    fn condition_is_reset_after_the_timeout() {
+        for (reason, seconds, expected) in [
+            ("PreemptionByScheduler", TIMEOUT - 1, "True"),
+            ("PreemptionByScheduler", TIMEOUT, "False"),
+            ("TerminationByKubelet", TIMEOUT, "True"),
+        ] {
+            let mut cluster = FakeCluster::new(1, &[StaleDisruptionController::NAME]);
+            let conditions = [disruption_target(reason, "", cluster.now)];
+            cluster.put("pods", json!({"metadata": {"name": "p"}, "status": {"conditions": conditions}}));
+            cluster.settle();
+            cluster.advance(seconds);
+            cluster.settle();
+            assert_eq!(cluster.list("pods")[0]["status"]["conditions"][0]["status"], expected);
+        }
+    }
+}

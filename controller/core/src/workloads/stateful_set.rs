@@ -1,0 +1,209 @@
+//! StatefulSet controller: runs pods with stable names and claims.
+//!
+//! A pod is only created again when the previous one is gone from the API, and pods are never deleted by force. So a
+//! node that is cut off does not lead to two running pods with one name.
+
+mod claims;
+mod pods;
+mod rollout;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use api::component::revision::CONTROLLER_REVISION_HASH;
+use api::rbac::{READ, Rule};
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::metadata::{is_terminating, label, name, namespace};
+use crate::framework::plan::{InvolvedObject, Plan};
+use crate::framework::pod::{is_active, is_available, next_available};
+use crate::framework::watches::{Change, Watches};
+use crate::workloads::blocker::{Blocker, ReportedBlockers};
+use crate::workloads::controller_ref::{ClaimOptions, claim, claim_with};
+use crate::workloads::controller_revision::{History, truncate};
+
+/// StatefulSet controller.
+#[derive(Default)]
+pub struct StatefulSetController {
+    blockers: ReportedBlockers,
+}
+
+/// A StatefulSet with its pods and revisions.
+struct SetState<'a> {
+    cache: Cache<'a>,
+    set: &'a StatefulSet,
+    /// Its pods by ordinal.
+    pods: BTreeMap<i64, &'a Pod>,
+    /// Name of the revision that all pods had before the update.
+    current_revision: &'a str,
+    /// Name of the revision of `spec.template`.
+    update_revision: &'a str,
+    now: Timestamp,
+}
+
+impl Controller for StatefulSetController {
+    const NAME: &'static str = "statefulset-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "apps", resources: &["statefulsets"], verbs: READ },
+        Rule { group: "apps", resources: &["statefulsets/status"], verbs: &["patch", "update"] },
+        Rule { group: "apps", resources: &["statefulsets/finalizers"], verbs: &["update"] },
+        Rule {
+            group: "apps",
+            resources: &["controllerrevisions"],
+            verbs: &["create", "delete", "get", "list", "patch", "watch"],
+        },
+        Rule {
+            group: "",
+            resources: &["pods"],
+            verbs: &["create", "delete", "get", "list", "patch", "watch"],
+        },
+        Rule { group: "", resources: &["pods/finalizers"], verbs: &["update"] },
+        Rule {
+            group: "",
+            resources: &["persistentvolumeclaims"],
+            verbs: &["create", "get", "list", "patch", "watch"],
+        },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<StatefulSet>()
+            .owns::<ControllerRevision>()
+            .maps::<Pod>(|_, change| {
+                // By name and not by owner: a pod of another owner can occupy the name.
+                let pod = &**change.object;
+                let key = split_ordinal(name(pod)).map(|(set, _)| Key::new(namespace(pod), set));
+                key.into_iter().filter(|key| change.cache.get::<StatefulSet>(key).is_some()).collect()
+            })
+            .maps::<PersistentVolumeClaim>(|_, change| sets_of_claim(change));
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let mut plan = Plan::default();
+        let Some(set) = cache.get::<StatefulSet>(key).map(|set| &**set) else {
+            self.blockers.forget(key);
+            return plan;
+        };
+        let ordinal = |pod: &Pod| {
+            split_ordinal(name(pod)).filter(|(parent, _)| *parent == name(set)).map(|(_, ordinal)| ordinal)
+        };
+        let options = ClaimOptions { is_member: &|pod| ordinal(pod).is_some(), finalizer: None };
+        let pods = claim_with(set, &set.spec.selector, cache.claimable::<Pod>(set), &options);
+        let revisions = claim(set, &set.spec.selector, cache.claimable::<ControllerRevision>(set));
+        plan.push_parallel(pods.patches.into_iter().chain(revisions.patches).collect());
+        let (pods, revisions) = (pods.owned, revisions.owned);
+
+        let stored = set.status.clone().unwrap_or_default();
+        let update_revision = if is_terminating(set) {
+            stored.update_revision
+        } else {
+            let collision_count = stored.collision_count.or(Some(0));
+            let history = History {
+                owner: set,
+                revisions: &revisions,
+                hash_label: "controller.kubernetes.io/hash",
+                collision_count,
+            };
+            let is_taken = |name: &str| cache.named::<ControllerRevision>(&key.namespace, name).is_some();
+            let revision = history.sync(&set.spec.template, is_taken, &mut plan);
+            if revision.is_none() {
+                status::increment_collision_count(set, &mut plan);
+            }
+            revision.map(|revision| revision.name)
+        };
+        // Pods and the status only refer to revisions that are stored.
+        let Some(update_revision) = update_revision.filter(|_| plan.is_empty()) else {
+            return Plan { has_next_stage: true, ..plan };
+        };
+        let current =
+            stored.current_revision.filter(|current| revisions.iter().any(|each| name(&**each) == current));
+        let state = SetState {
+            cache: *cache,
+            set,
+            pods: pods.iter().filter_map(|pod| Some((ordinal(pod)?, &**pod))).collect(),
+            current_revision: current.as_deref().unwrap_or(&update_revision),
+            update_revision: &update_revision,
+            now: cx.now,
+        };
+        let blocker = if is_terminating(set) { None } else { rollout::plan(&state, &mut plan) };
+        let failure = cx
+            .failure
+            .filter(|_| !plan.is_empty())
+            .map(|failure| Blocker::warning(failure.reason, failure.message.clone()));
+        let used: BTreeSet<&str> = pods
+            .iter()
+            .map(|pod| revision_of(pod))
+            .chain([state.current_revision, state.update_revision])
+            .collect();
+        truncate(
+            revisions.iter().filter(|each| !used.contains(name(&***each))),
+            set.spec.revision_history_limit,
+            &mut plan,
+        );
+        status::write(&state, failure.as_ref().or(blocker.as_ref()), &mut plan);
+        self.blockers.report(&InvolvedObject::of(set), blocker, &mut plan);
+        if let Some(at) = next_available(state.pods.values().copied(), state.min_ready_seconds(), cx.now) {
+            plan.requeue_at(at);
+        }
+        plan
+    }
+}
+
+// === impl SetState ===
+
+impl SetState<'_> {
+    fn replicas(&self) -> i32 {
+        self.set.spec.replicas.unwrap_or(1).max(0)
+    }
+
+    /// Returns the ordinals that should have a pod (KEP-3335).
+    fn ordinals(&self) -> Range<i64> {
+        let start =
+            i64::from(self.set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0));
+        start..start + i64::from(self.replicas())
+    }
+
+    /// Returns whether the pod of an ordinal keeps the current revision during an update.
+    fn is_below_partition(&self, ordinal: i64) -> bool {
+        let strategy = self.set.spec.update_strategy.as_ref();
+        let partition = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition);
+        ordinal < self.ordinals().start + i64::from(partition.unwrap_or(0))
+    }
+
+    fn min_ready_seconds(&self) -> i32 {
+        self.set.spec.min_ready_seconds.unwrap_or(0)
+    }
+
+    fn is_available(&self, pod: &Pod) -> bool {
+        is_active(pod) && is_available(pod, self.min_ready_seconds(), self.now)
+    }
+
+    fn pod_name(&self, ordinal: i64) -> String {
+        format!("{}-{ordinal}", name(self.set))
+    }
+}
+
+fn revision_of(pod: &Pod) -> &str {
+    label(&pod.metadata, CONTROLLER_REVISION_HASH).unwrap_or_default()
+}
+
+/// Splits a name such as `web-2`.
+fn split_ordinal(name: &str) -> Option<(&str, i64)> {
+    let (parent, digits) = name.rsplit_once('-')?;
+    let ordinal = digits.parse().ok().filter(|_| digits == "0" || !digits.starts_with('0'))?;
+    Some((parent, ordinal))
+}
+
+/// Returns the StatefulSets that a claim can belong to. Its name is `TEMPLATE-SET-ORDINAL`.
+fn sets_of_claim(change: &Change<PersistentVolumeClaim>) -> Vec<Key> {
+    let claim = &**change.object;
+    let Some((prefix, _)) = split_ordinal(name(claim)) else { return Vec::new() };
+    let keys = prefix.match_indices('-').map(|(at, _)| Key::new(namespace(claim), &prefix[at + 1..]));
+    keys.filter(|key| change.cache.get::<StatefulSet>(key).is_some()).collect()
+}

@@ -1,0 +1,150 @@
+//! PersistentVolumeClaims of a StatefulSet.
+//!
+//! The retention policy (KEP-1847) only sets the owner of a claim. The garbage collector deletes it with its owner.
+
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use serde_json::json;
+
+use super::SetState;
+use crate::framework::metadata::{controller_reference, is_terminating, name, namespace, uid};
+use crate::framework::plan::{
+    EventInfo, InvolvedObject, LivePrecondition, Plan, PlannedWrite, create, merge_patch_at_revision,
+    target_of,
+};
+use crate::workloads::blocker::Blocker;
+
+/// Claim of one pod.
+pub(super) struct Claim<'a> {
+    pub template: &'a PersistentVolumeClaim,
+    pub name: String,
+    stored: Option<&'a PersistentVolumeClaim>,
+}
+
+/// Returns the claims of the pod with this ordinal.
+pub(super) fn of_ordinal<'a>(state: &SetState<'a>, ordinal: i64) -> Vec<Claim<'a>> {
+    let claim = |template| {
+        let name = format!("{}-{}", name(template), state.pod_name(ordinal));
+        let stored = state.cache.named::<PersistentVolumeClaim>(namespace(state.set), &name);
+        Claim { template, name, stored: stored.map(|stored| &**stored) }
+    };
+    state.set.spec.volume_claim_templates.iter().flatten().map(claim).collect()
+}
+
+/// Returns whether claims are deleted with the StatefulSet, and whether they are when it is scaled down.
+fn policy(state: &SetState) -> (bool, bool) {
+    let Some(policy) = &state.set.spec.persistent_volume_claim_retention_policy else {
+        return (false, false);
+    };
+    (policy.when_deleted.as_deref() == Some("Delete"), policy.when_scaled.as_deref() == Some("Delete"))
+}
+
+/// Returns why the pod of an ordinal cannot be created: a claim of its predecessor is about to be deleted.
+pub(super) fn blocker(state: &SetState, ordinal: i64) -> Option<Blocker> {
+    let pod = state.pod_name(ordinal);
+    let claim = of_ordinal(state, ordinal).into_iter().filter_map(|claim| claim.stored).find(|claim| {
+        let mut owners = claim.metadata.owner_references.iter().flatten();
+        is_terminating(*claim) || owners.any(|owner| owner.kind == Pod::KIND && owner.name == pod)
+    })?;
+    Some(Blocker::normal(
+        "ClaimTerminating",
+        format!("Pod {pod} is created when its previous claim {} is deleted", name(claim)),
+    ))
+}
+
+/// Returns the writes that create the missing claims of a pod.
+pub(super) fn create_missing(state: &SetState, ordinal: i64) -> Vec<PlannedWrite> {
+    let set = state.set;
+    let write = |claim: Claim| {
+        let (subject, pod) = (
+            InvolvedObject::of(set),
+            format!("Pod {} in StatefulSet {}", state.pod_name(ordinal), name(set)),
+        );
+        let success = format!("Create Claim {} {pod} success", claim.name);
+        let failure = format!("Create Claim {} for {pod} failed error: ", claim.name);
+        let mut metadata = ObjectMeta {
+            name: Some(claim.name),
+            namespace: set.metadata.namespace.clone(),
+            ..claim.template.metadata.clone()
+        };
+        metadata
+            .labels
+            .get_or_insert_default()
+            .extend(set.spec.selector.match_labels.clone().unwrap_or_default());
+        create::<PersistentVolumeClaim>(
+            Some(namespace(set)),
+            json!({"metadata": metadata, "spec": claim.template.spec}),
+        )
+        .ignore_missing_or_existing()
+        .on_success(EventInfo::normal(&subject, "SuccessfulCreate", success))
+        .on_failure(EventInfo::warning(&subject, "FailedCreate", failure))
+    };
+    of_ordinal(state, ordinal).into_iter().filter(|claim| claim.stored.is_none()).map(write).collect()
+}
+
+/// Adds the writes that give the claims of all pods the owner that the retention policy requires.
+pub(super) fn apply_retention_policy(state: &SetState, plan: &mut Plan) {
+    let mut writes = Vec::new();
+    for (ordinal, pod) in &state.pods {
+        let claims = of_ordinal(state, *ordinal).into_iter().filter_map(|claim| claim.stored);
+        writes.extend(claims.filter_map(|claim| set_owner(state, *ordinal, pod, claim, plan)));
+    }
+    plan.push_parallel(writes);
+}
+
+fn set_owner(
+    state: &SetState,
+    ordinal: i64,
+    pod: &Pod,
+    claim: &PersistentVolumeClaim,
+    plan: &mut Plan,
+) -> Option<PlannedWrite> {
+    let set = state.set;
+    let (of_set, of_pod) = (controller_reference(set), controller_reference(pod));
+    let (managed, mut owners): (Vec<&OwnerReference>, Vec<_>) =
+        claim.metadata.owner_references.iter().flatten().partition(|owner| {
+            [&of_set, &of_pod].iter().any(|each| {
+                (&each.api_version, &each.kind, &each.name) == (&owner.api_version, &owner.kind, &owner.name)
+            })
+        });
+    // The claim of a deleted StatefulSet or pod with the same name is left to the garbage collector.
+    if managed.iter().any(|owner| owner.uid != of_set.uid && owner.uid != of_pod.uid) {
+        return None;
+    }
+    let mut desired = match policy(state) {
+        (_, true) if !state.ordinals().contains(&ordinal) => Some(&of_pod),
+        (true, _) => Some(&of_set),
+        _ => None,
+    };
+    let subject = InvolvedObject::of(set);
+    if let Some(other) = owners.iter().find(|owner| owner.controller == Some(true))
+        && desired.take().is_some()
+    {
+        let message = format!(
+            "The retention policy is ignored for claim {}: {} {} controls it",
+            name(claim),
+            other.kind,
+            other.name
+        );
+        plan.events.push(EventInfo::warning(&subject, "ConflictingController", message));
+    }
+    if managed == desired.as_slice() {
+        return None;
+    }
+    owners.extend(desired);
+    // After a deletion with `--cascade=orphan`, a stale cache must not set the owner again: the data would be lost.
+    let guard =
+        LivePrecondition { target: target_of::<super::StatefulSet>(&set.metadata), uid: uid(set).to_owned() };
+    let failure = EventInfo::warning(
+        &subject,
+        "FailedUpdate",
+        format!("Error setting the owner of claim {}: ", name(claim)),
+    );
+    let body = json!({"metadata": {"ownerReferences": owners}});
+    Some(
+        merge_patch_at_revision::<PersistentVolumeClaim>(&claim.metadata, None, body)
+            .guarded(guard)
+            .on_failure(failure),
+    )
+}

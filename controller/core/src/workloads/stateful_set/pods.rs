@@ -1,0 +1,73 @@
+//! Writes of the pods of a StatefulSet.
+
+use api::component::revision::CONTROLLER_REVISION_HASH;
+use k8s_openapi::api::apps::v1::ControllerRevision;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, Volume};
+use serde_json::json;
+
+use super::{SetState, claims};
+use crate::framework::metadata::{label, name, namespace};
+use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, create, delete, patch_with_uid};
+use crate::framework::pod::is_active;
+use crate::framework::write::PatchType;
+use crate::workloads::blocker::Blocker;
+use crate::workloads::controller_revision::template_of;
+use crate::workloads::replica_set::pod_from_template;
+
+const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
+
+/// Returns the write that creates the pod of an ordinal, with the revision that the partition selects.
+pub(super) fn create_pod(state: &SetState, ordinal: i64) -> Result<PlannedWrite, Blocker> {
+    let (set, pod_name) = (state.set, state.pod_name(ordinal));
+    let (revision, mut template) = if state.is_below_partition(ordinal) {
+        let revision = state.current_revision;
+        let stored = state.cache.named::<ControllerRevision>(namespace(set), revision);
+        let invalid = || {
+            Blocker::warning(
+                "InvalidRevision",
+                format!("ControllerRevision {revision} has no valid pod template"),
+            )
+        };
+        (revision, stored.and_then(|stored| template_of(stored)).ok_or_else(invalid)?)
+    } else {
+        (state.update_revision, set.spec.template.clone())
+    };
+    template.metadata.get_or_insert_default().labels.get_or_insert_default().extend([
+        (CONTROLLER_REVISION_HASH.into(), revision.to_owned()),
+        (POD_NAME_LABEL.into(), pod_name.clone()),
+        (POD_INDEX_LABEL.into(), ordinal.to_string()),
+    ]);
+    let spec = template.spec.get_or_insert_default();
+    spec.hostname = Some(pod_name.clone());
+    spec.subdomain = set.spec.service_name.clone().filter(|service| !service.is_empty());
+    for claim in claims::of_ordinal(state, ordinal).into_iter().rev() {
+        let volumes = spec.volumes.get_or_insert_default();
+        let name = name(claim.template).to_owned();
+        volumes.retain(|volume| volume.name != name);
+        let source = PersistentVolumeClaimVolumeSource { claim_name: claim.name, read_only: None };
+        volumes.insert(0, Volume { name, persistent_volume_claim: Some(source), ..Volume::default() });
+    }
+    let (subject, action) =
+        (InvolvedObject::of(set), format!("Create Pod {pod_name} in StatefulSet {}", name(set)));
+    Ok(create::<Pod>(Some(namespace(set)), pod_from_template(set, Some(&template), &pod_name))
+        .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("{action} successful")))
+        .on_failure(EventInfo::warning(&subject, "FailedCreate", format!("{action} failed error: "))))
+}
+
+/// Returns the write that deletes a pod gracefully.
+pub(super) fn delete_pod(state: &SetState, pod: &Pod) -> PlannedWrite {
+    let subject = InvolvedObject::of(state.set);
+    let action = format!("Delete Pod {} in StatefulSet {}", name(pod), subject.name);
+    delete::<Pod>(&pod.metadata)
+        .on_success(EventInfo::normal(&subject, "SuccessfulDelete", format!("{action} successful")))
+        .on_failure(EventInfo::warning(&subject, "FailedDelete", format!("{action} failed error: ")))
+}
+
+/// Returns the write that sets the labels with a pod's identity, if they are missing.
+pub(super) fn restore_labels(ordinal: i64, pod: &Pod) -> Option<PlannedWrite> {
+    (is_active(pod) && label(&pod.metadata, POD_NAME_LABEL) != Some(name(pod))).then(|| {
+        let body = json!({"metadata": {"labels": {POD_NAME_LABEL: name(pod), POD_INDEX_LABEL: ordinal.to_string()}}});
+        patch_with_uid::<Pod>(&pod.metadata, None, PatchType::Merge, body)
+    })
+}

@@ -1,0 +1,186 @@
+//! Order in which the pods of a StatefulSet are created, deleted and updated.
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::{SetState, claims, pods, revision_of};
+use crate::framework::metadata::{after, creation_timestamp, is_terminating, namespace};
+use crate::framework::plan::{Plan, PlannedWrite};
+use crate::framework::pod::{condition, container_statuses, count, is_active, is_ready, is_terminal, phase};
+use crate::workloads::blocker::Blocker;
+use crate::workloads::int_or_percent::{Round, scaled_value};
+
+/// Maximum number of pods to create in one plan.
+const MAX_CREATES: usize = 500;
+
+struct Rollout<'a> {
+    state: &'a SetState<'a>,
+    plan: &'a mut Plan,
+    create_claims: Vec<PlannedWrite>,
+    create: Vec<PlannedWrite>,
+    delete: Vec<&'a Pod>,
+    blocker: Option<Blocker>,
+}
+
+/// Adds the next writes of pods and claims. Returns what blocks further progress.
+pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
+    // A claim must have its owner before its pod is deleted.
+    claims::apply_retention_policy(state, plan);
+    plan.push_parallel(
+        state.pods.iter().filter_map(|(ordinal, pod)| pods::restore_labels(*ordinal, pod)).collect(),
+    );
+    let mut rollout = Rollout {
+        state,
+        plan,
+        create_claims: Vec::new(),
+        create: Vec::new(),
+        delete: Vec::new(),
+        blocker: None,
+    };
+    match state.set.spec.pod_management_policy.as_deref() {
+        Some("Parallel") => rollout.parallel(),
+        _ => rollout.ordered(),
+    }
+    let Rollout { plan, create_claims, create, delete, blocker, .. } = rollout;
+    // A deleted pod can be gone at once, and an existing claim gets its owner when its pod exists.
+    plan.has_next_stage = !delete.is_empty() || !create.is_empty();
+    plan.push_parallel(delete.iter().map(|pod| pods::delete_pod(state, pod)).collect());
+    plan.push_slow_start(create_claims);
+    plan.push_slow_start(create);
+    blocker
+}
+
+impl<'a> Rollout<'a> {
+    /// Creates pods in ascending order, then scales down and updates in descending order. Each step waits for the
+    /// previous one.
+    fn ordered(&mut self) {
+        let state = self.state;
+        for ordinal in state.ordinals() {
+            match state.pods.get(&ordinal) {
+                None => return self.create_replica(ordinal),
+                Some(pod) if state.is_available(pod) => {}
+                Some(pod) if self.needs_update(ordinal, pod) && is_broken(state, pod) => {
+                    return self.delete.push(pod);
+                }
+                Some(pod) => return self.repair(ordinal, pod),
+            }
+        }
+        let surplus = self.surplus();
+        let Some((last, lower)) = surplus.split_last() else { return self.update() };
+        match lower.iter().find(|pod| !state.is_available(pod)) {
+            _ if is_terminating(*last) => self.wait_for(last),
+            Some(unavailable) if !state.is_available(last) => self.wait_for(unavailable),
+            _ => self.delete.push(last),
+        }
+    }
+
+    /// Creates and deletes pods without waiting. Only updates are limited.
+    fn parallel(&mut self) {
+        let state = self.state;
+        // Blocked ordinals add no write, and there can be billions of them.
+        for ordinal in state.ordinals().take(state.pods.len() + MAX_CREATES) {
+            match state.pods.get(&ordinal) {
+                None if self.create.len() == MAX_CREATES => break,
+                None => self.create_replica(ordinal),
+                Some(pod) if state.is_available(pod) => {}
+                Some(pod) if self.needs_update(ordinal, pod) => self.delete.push(pod),
+                Some(pod) => self.repair(ordinal, pod),
+            }
+        }
+        for pod in self.surplus() {
+            if is_terminating(pod) { self.wait_for(pod) } else { self.delete.push(pod) }
+        }
+        self.update();
+    }
+
+    /// Deletes available pods of other revisions, as far as `maxUnavailable` allows (KEP-961).
+    fn update(&mut self) {
+        let state = self.state;
+        let strategy = state.set.spec.update_strategy.as_ref();
+        let max = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.max_unavailable.as_ref());
+        let max = max.map_or(1, |max| scaled_value(max, state.replicas(), Round::Down)).max(1);
+        let available = state.pods.range(state.ordinals()).filter(|(_, pod)| state.is_available(pod));
+        let budget = usize::try_from(max - (state.replicas() - count(available.clone()))).unwrap_or(0);
+        let outdated = available.rev().filter(|(ordinal, pod)| self.needs_update(**ordinal, pod));
+        let mut outdated: Vec<&Pod> = outdated.map(|(_, pod)| *pod).take(budget).collect();
+        self.delete.append(&mut outdated);
+    }
+
+    fn needs_update(&self, ordinal: i64, pod: &Pod) -> bool {
+        let state = self.state;
+        state.set.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref())
+            != Some("OnDelete")
+            && is_active(pod)
+            && !state.is_below_partition(ordinal)
+            && revision_of(pod) != state.update_revision
+    }
+
+    /// Returns the pods outside of the desired ordinals, in ascending order.
+    fn surplus(&self) -> Vec<&'a Pod> {
+        let ordinals = self.state.ordinals();
+        self.state
+            .pods
+            .iter()
+            .filter(|(ordinal, _)| !ordinals.contains(ordinal))
+            .map(|(_, pod)| *pod)
+            .collect()
+    }
+
+    fn create_replica(&mut self, ordinal: i64) {
+        let state = self.state;
+        let pod_name = state.pod_name(ordinal);
+        let conflict = state.cache.named::<Pod>(namespace(state.set), &pod_name).map(|_| {
+            Blocker::warning(
+                "PodNameInUse",
+                format!("Pod {pod_name} exists, but does not belong to this StatefulSet"),
+            )
+        });
+        match conflict
+            .or_else(|| claims::blocker(state, ordinal))
+            .map_or_else(|| pods::create_pod(state, ordinal), Err)
+        {
+            Ok(write) => {
+                self.create_claims.extend(claims::create_missing(state, ordinal));
+                self.create.push(write);
+            }
+            Err(blocker) => self.blocker = self.blocker.take().or(Some(blocker)),
+        }
+    }
+
+    /// Handles an unavailable pod: deletes it if it has ended, and creates the claims that it may be waiting for.
+    fn repair(&mut self, ordinal: i64, pod: &'a Pod) {
+        let (created, now) = (creation_timestamp(pod), self.state.now);
+        // The minimum age limits the rate of writes if a node rejects every new pod. It is unknown if clocks differ.
+        if is_terminal(pod)
+            && !is_terminating(pod)
+            && (created > now || self.plan.is_due(after(created, 1), now))
+        {
+            self.delete.push(pod);
+        } else if is_active(pod) && phase(pod) == "Pending" {
+            self.create_claims.extend(claims::create_missing(self.state, ordinal));
+        }
+        self.wait_for(pod);
+    }
+
+    fn wait_for(&mut self, pod: &Pod) {
+        if self.blocker.is_none() {
+            self.blocker = Blocker::of_unready_pod(pod, self.state.now, self.plan);
+        }
+    }
+}
+
+/// Returns whether an outdated pod is replaced without waiting until it is ready: it is from an update that was never
+/// completed, it has never been ready, or it keeps crashing. Kubernetes waits for ever (kubernetes #67250).
+///
+/// Any other pod has worked with its revision and may recover, so the update waits for it, as in Kubernetes.
+fn is_broken(state: &SetState, pod: &Pod) -> bool {
+    let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+    let unready_since = condition(pod, "Ready").and_then(|ready| ready.last_transition_time.as_ref());
+    // The kubelet sets both times in its first status; they are rounded to seconds.
+    let has_been_ready = start.zip(unready_since).is_some_and(|(start, since)| since.0 > after(start.0, 1));
+    let mut waiting = container_statuses(pod)
+        .filter_map(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+    !is_ready(pod)
+        && (revision_of(pod) != state.current_revision
+            || !has_been_ready
+            || waiting.any(|reason| reason == "CrashLoopBackOff"))
+}

@@ -1,0 +1,69 @@
+//! Status of a StatefulSet.
+
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetCondition, StatefulSetStatus};
+
+use super::{SetState, revision_of};
+use crate::framework::merge_patch::{diff_field, non_zero};
+use crate::framework::metadata::{is_terminating, to_api_time};
+use crate::framework::plan::{Plan, merge_patch_at_revision};
+use crate::framework::pod::{count, is_available, is_ready, phase};
+use crate::workloads::blocker::Blocker;
+
+/// Condition that says what the StatefulSet waits for. Kubernetes does not have it.
+const BLOCKED: &str = "Blocked";
+
+/// Adds a write for the status if it has changed.
+pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan) {
+    let pods = || state.pods.values().copied();
+    let ready = || pods().filter(|pod| phase(pod) == "Running" && is_ready(pod));
+    let at_revision =
+        |revision: &str| count(pods().filter(|pod| !is_terminating(*pod) && revision_of(pod) == revision));
+    let updated = at_revision(state.update_revision);
+    let is_complete = [count(pods()), count(ready()), updated] == [state.replicas(); 3];
+    let current = if is_complete { state.update_revision } else { state.current_revision };
+    // The previous revision can be deleted when the status no longer names it.
+    plan.has_next_stage |= current != state.current_revision;
+
+    let stored = state.set.status.clone().unwrap_or_default();
+    let (previous, mut conditions): (Vec<_>, Vec<_>) = stored
+        .conditions
+        .into_iter()
+        .flatten()
+        .partition(|condition| condition.type_.as_deref() == Some(BLOCKED));
+    let since = previous.into_iter().find_map(|condition| condition.last_transition_time);
+    conditions.extend(blocker.map(|blocker| StatefulSetCondition {
+        type_: Some(BLOCKED.into()),
+        status: Some("True".into()),
+        reason: Some(blocker.reason.into()),
+        message: Some(blocker.message.clone()),
+        last_transition_time: since.or(Some(to_api_time(state.now))),
+    }));
+    let next = StatefulSetStatus {
+        observed_generation: state.set.metadata.generation,
+        replicas: count(pods()),
+        ready_replicas: non_zero(count(ready())),
+        available_replicas: Some(count(
+            ready().filter(|pod| is_available(pod, state.min_ready_seconds(), state.now)),
+        )),
+        current_replicas: non_zero(at_revision(current)),
+        updated_replicas: non_zero(updated),
+        current_revision: Some(current.into()),
+        update_revision: Some(state.update_revision.into()),
+        collision_count: stored.collision_count.or(Some(0)),
+        conditions: Some(conditions).filter(|conditions| !conditions.is_empty()),
+    };
+    store(state.set, next, plan);
+}
+
+/// Increments the collision count: the next revision gets another name.
+pub(super) fn increment_collision_count(set: &StatefulSet, plan: &mut Plan) {
+    let mut next = set.status.clone().unwrap_or_default();
+    next.collision_count = Some(next.collision_count.unwrap_or(0).saturating_add(1));
+    store(set, next, plan);
+}
+
+fn store(set: &StatefulSet, next: StatefulSetStatus, plan: &mut Plan) {
+    if let Some(body) = diff_field("status", &set.status, &Some(next)) {
+        plan.push_finally(merge_patch_at_revision::<StatefulSet>(&set.metadata, Some("status"), body));
+    }
+}

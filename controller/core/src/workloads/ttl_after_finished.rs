@@ -1,0 +1,74 @@
+//! TTL-after-finished controller: deletes a Job and its pods `ttlSecondsAfterFinished` after it has finished (KEP-592).
+
+use api::rbac::Rule;
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::metadata::{after, is_terminating};
+use crate::framework::plan::{Plan, delete_with};
+use crate::framework::watches::Watches;
+use crate::framework::write::{ApiWrite, Propagation};
+use crate::workloads::job::finished_condition;
+
+/// TTL-after-finished controller.
+pub struct TtlAfterFinishedController;
+
+impl Controller for TtlAfterFinishedController {
+    const NAME: &'static str = "ttl-after-finished-controller";
+    const RULES: &'static [Rule] =
+        &[Rule { group: "batch", resources: &["jobs"], verbs: &["delete", "get", "list", "watch"] }];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.reconciles::<Job>().when(|change| expiry(change.object).is_some());
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
+        let mut plan = Plan::default();
+        let Some(job) = cache.get::<Job>(key).filter(|job| !is_terminating(&***job)) else { return plan };
+        if expiry(job).is_some_and(|expiry| plan.is_due(expiry, cx.now)) {
+            let mut deletion = delete_with::<Job>(&job.metadata, None, Some(Propagation::Foreground));
+            // The TTL may have been extended since the cached revision.
+            if let ApiWrite::Delete { precondition, .. } = &mut deletion.write {
+                precondition.resource_version.clone_from(&job.metadata.resource_version);
+            }
+            plan.push_sequential(deletion);
+        }
+        plan
+    }
+}
+
+fn expiry(job: &Job) -> Option<Timestamp> {
+    let seconds = job.spec.as_ref()?.ttl_seconds_after_finished?;
+    Some(after(finished_condition(job)?.last_transition_time.as_ref()?.0, seconds.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fake_cluster::FakeCluster;
+
+    #[test]
+    fn deletes_only_finished_jobs_whose_time_has_passed() {
+        let mut cluster = FakeCluster::new(1, &[TtlAfterFinishedController::NAME]);
+        for (name, kind, ttl) in
+            [("a", "Failed", Some(60)), ("b", "FailureTarget", Some(0)), ("c", "Complete", None)]
+        {
+            let condition =
+                json!({"type": kind, "status": "True", "lastTransitionTime": cluster.now.to_string()});
+            let spec = json!({"ttlSecondsAfterFinished": ttl});
+            cluster.put(
+                "jobs",
+                json!({"metadata": {"name": name}, "spec": spec, "status": {"conditions": [condition]}}),
+            );
+        }
+        for (seconds, remaining) in [(59, "a b c"), (1, "b c")] {
+            cluster.advance(seconds);
+            cluster.settle();
+            assert_eq!(cluster.names("jobs"), remaining);
+        }
+    }
+}
