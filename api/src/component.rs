@@ -2,7 +2,7 @@
 //! is `k8s.io/component-helpers`.
 //!
 //! The rules take plain structs. Adapters create these from API objects: [`json`] from `serde_json` values, and
-//! `client_core::component` from the types of `k8s-openapi`.
+//! `api_typed::component` from the types of `k8s-openapi`.
 
 pub mod certificate_request;
 pub mod disruption;

@@ -86,7 +86,7 @@ impl CertificateManager {
         let owner = OwnerReference {
             controller: None,
             block_owner_deletion: None,
-            ..client::core::object::controller_reference(pod)
+            ..api_typed::object::controller_reference(pod)
         };
         let metadata = ObjectMeta {
             namespace: pod.metadata.namespace.clone(),

@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use client::core::object::TypedObject;
+use api_typed::object::TypedObject;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 use tokio_util::sync::CancellationToken;
 

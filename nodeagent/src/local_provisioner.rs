@@ -7,11 +7,11 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::ListScope;
-use client::core::local_volume::{
-    NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SnapshotRequest, encode,
+use api_typed::local_volume::{
+    NodeFailure, NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SnapshotRequest, encode,
 };
-use client::core::object::{Object, ObjectKey};
+use api_typed::object::{Object, ObjectKey};
+use client::ListScope;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;
@@ -95,7 +95,7 @@ async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
     let (stored, mut annotations) = (NodeRequests::of(&cached), Map::new());
     for (name, response) in responses {
         // The text of an error changes with the free space. Every new text would be sent to all nodes.
-        let is_reported = |result: Result<(), &str>| result.is_err() == response.error.is_some();
+        let is_reported = |result: Result<(), NodeFailure>| result.is_err() == response.error.is_some();
         if stored.requests.get(&name) == Some(&response.request)
             && !stored.result(&name, &response.request).is_some_and(is_reported)
         {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::core::json::{self, FromJson as _};
-use client::core::object::Object;
+use api_typed::json::{self, FromJson as _};
+use api_typed::object::Object;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;

@@ -188,7 +188,7 @@ impl PodManager {
         let name = &self.node.config.node_name;
         let informer =
             self.node.informers.get::<core::Node>(ListScope::fields(format!("metadata.name={name}")));
-        let Some(own_node) = informer.find(&client::core::object::ObjectKey::cluster(name.as_str())) else {
+        let Some(own_node) = informer.find(&api_typed::object::ObjectKey::cluster(name.as_str())) else {
             return Ok(());
         };
         let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();

@@ -23,8 +23,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use client::core::local_volume;
-use client::core::object::ObjectKey;
+use api_typed::local_volume;
+use api_typed::object::ObjectKey;
 use hostfile::{Access, Durability};
 use nodeagent_core::volume::mount_table::MountTable;
 use nodeagent_core::volume::policy::DriverPolicy;
@@ -35,13 +35,12 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio_util::task::TaskTracker;
 
 use self::driver::{DriverError, NodeDriver, Request};
+pub(crate) use self::publish::PodVolume;
+pub use self::unpublish::unmount_volumes;
 use crate::config::KubeletConfig;
 use crate::kubelet_dir::KubeletDir;
 use crate::object_cache::ReferencedObjects;
 use crate::token_manager::TokenManager;
-
-pub(crate) use self::publish::PodVolume;
-pub use self::unpublish::unmount_volumes;
 
 /// File in the node's state directory with the [`MountTable`].
 const TABLE_FILE: &str = "volume-mounts.json";

@@ -25,11 +25,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api_typed::load_balancer::is_gateway;
+use api_typed::object::Object;
 use arc_swap::ArcSwap;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
-use client_core::load_balancer::is_gateway;
-use client_core::object::Object;
 use client_core::reflector::CacheChange;
 use hostnet::links::Netlink;
 use hostnet::nfnetlink::NetlinkError;

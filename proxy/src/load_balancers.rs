@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::object::Object;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
-use client_core::object::Object;
 use client_core::reflector::Indexer;
 use hostnet::firewall::Transport;
 use hostnet::{netns, port_owner};

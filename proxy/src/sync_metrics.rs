@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use client_core::object::{Object, ObjectKey};
+use api_typed::object::{Object, ObjectKey};
 use client_core::reflector::CacheChange;
 use jiff::Timestamp;
 use k8s_openapi::api::discovery::v1::EndpointSlice;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use api::component::disruption::disruption_target;
+use api_typed::object::{Object, ObjectKey};
 use client::core::clock::MonotonicTime;
 use client::core::event_correlator::{EventInfo, EventType};
-use client::core::object::{Object, ObjectKey};
 use client::core::reflector::CacheChange;
 use client::core::writes::{PatchType, Precondition};
 use client::event_recorder::EventRecorder;

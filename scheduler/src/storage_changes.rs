@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::core::object::TypedObject;
+use api_typed::object::TypedObject;
 use client::{ChangeStream, InformerFactory, ListScope};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::object::Object;
 use bytes::Bytes;
-use client::core::object::Object;
 use client::{Client, InformerFactory, ResponseBody};
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full, StreamBody};

@@ -27,7 +27,6 @@ const KNOWN: &[(&str, &[&str])] = &[
             "webhook_client",
         ],
     ),
-    ("api/client/core", &["compact_meta", "json", "object", "reflector"]),
     ("e2e/sim", &["api_server", "cluster", "server", "watch_hub"]),
     ("kubectl", &["apply", "delete"]),
     ("kubectl", &["describe", "pod_lookup", "rollout"]),

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use api_typed::json::ToJson as _;
+use api_typed::object::{ObjectKey, TypedObject};
 use client_core::event_correlator::{
     CorrelateResult, CorrelatorOptions, EventCorrelator, EventInfo, EventRecord, EventType,
 };
-use client_core::json::ToJson as _;
-use client_core::object::{ObjectKey, ObjectRef, RestMapping, TypedObject};
+use client_core::object::{ObjectRef, RestMapping};
 use client_core::writes::PatchType;
 use http::Method;
 use k8s_openapi::api::core::v1::{Event, EventSource};

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use api_typed::object::{Object, ObjectKey, TypedObject};
 use bytes::Bytes;
 use client_core::compact_meta::CompactMeta;
 use client_core::list_watch_codec::{JSON, METADATA, METADATA_LIST, decode_page, decode_watch_event};
-use client_core::object::{Object, ObjectKey, RestMapping, TypedObject};
+use client_core::object::RestMapping;
 use client_core::reflector::{
     CacheChange, CacheObject, IndexFn, Indexer, ObjectPage, Reflector, ReflectorAction, ReflectorError,
     ReflectorEvent,

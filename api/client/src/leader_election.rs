@@ -74,7 +74,7 @@ async fn run(
     }
 }
 
-fn log_role(lease: &client_core::object::ObjectKey, before: &LeaderRole, now: &LeaderRole) {
+fn log_role(lease: &api_typed::object::ObjectKey, before: &LeaderRole, now: &LeaderRole) {
     match (before, now) {
         (_, LeaderRole::Leader { transitions }) => {
             tracing::info!(target: "orlop::leadership", %lease, transitions, "acquired the Lease");
@@ -98,11 +98,7 @@ async fn pending_response(
     }
 }
 
-async fn execute(
-    client: Client,
-    key: client_core::object::ObjectKey,
-    action: ElectionAction,
-) -> ElectionEvent {
+async fn execute(client: Client, key: api_typed::object::ObjectKey, action: ElectionAction) -> ElectionEvent {
     let written = match action {
         ElectionAction::Read => {
             return match client.get_opt::<Lease>(key.namespace_opt(), &key.name).await {

@@ -1,8 +1,9 @@
 //! Requests for typed objects.
 
+use api_typed::json::FromJson;
+use api_typed::object::{ObjectKey, TypedObject};
 use bytes::Bytes;
-use client_core::json::FromJson;
-use client_core::object::{ObjectKey, ObjectRef, RestMapping, TypedObject};
+use client_core::object::{ObjectRef, RestMapping};
 use http::Method;
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
@@ -106,7 +107,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn create<K: TypedObject>(&self, object: &K) -> Result<K, ClientError> {
         let path = RestMapping::of::<K>()
-            .collection_path(client_core::object::Object::metadata(object).namespace.as_deref());
+            .collection_path(api_typed::object::Object::metadata(object).namespace.as_deref());
         let body = object.to_json().map_err(ClientError::request)?;
         decode(&self.send_bytes(Method::POST, path, body, &WriteParams::default()).await?)
     }
@@ -200,5 +201,5 @@ fn target<K: TypedObject>(namespace: Option<&str>, name: &str) -> ObjectRef {
 }
 
 fn decode<T: FromJson>(body: &[u8]) -> Result<T, ClientError> {
-    client_core::json::decode(body).map_err(ClientError::Decode)
+    api_typed::json::decode(body).map_err(ClientError::Decode)
 }

@@ -6,22 +6,23 @@
 use std::io::Write as _;
 use std::time::Duration;
 
+use api_typed::object::ObjectKey;
 use apiserver_core::admin_api;
 use apiserver_core::authn::bootstrap;
 use clap::{Args, Subcommand};
 use client::Client;
-use client::core::object::{ObjectKey, ObjectRef, RestMapping};
+use client::core::object::{ObjectRef, RestMapping};
 use client::params::{DeleteOptions, ListParams, WriteParams};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
-use rand::Rng;
-use serde_json::{Value, json};
-
-use crate::join::JoinToken;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
 use kubectl::duration::parse_duration;
 use kubectl::error::{Error, Result};
 use kubectl::tabwriter;
+use rand::Rng;
+use serde_json::{Value, json};
+
+use crate::join::JoinToken;
 
 const NAMESPACE: &str = "kube-system";
 

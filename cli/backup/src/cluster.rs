@@ -4,10 +4,10 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use api_typed::local_volume::set_node;
+use api_typed::object::{Object as _, TypedObject};
+use api_typed::storage;
 use backup_core::selection::is_block;
-use client::core::local_volume::set_node;
-use client::core::object::{Object as _, TypedObject};
-use client::core::storage;
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, ListParams, Patch};
 use client::{Client, ClientError};

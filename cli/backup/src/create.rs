@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use api_typed::local_volume::node_of;
+use api_typed::object::Object as _;
 use backup_core::manifest::{Manifest, VolumeBackup};
 use backup_core::selection::{Group, groups};
 use bytes::Bytes;
-use client::core::local_volume::node_of;
-use client::core::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;

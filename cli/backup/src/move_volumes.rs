@@ -11,10 +11,10 @@ use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use client::core::component::is_terminal;
-use client::core::local_volume::node_of;
-use client::core::object::Object as _;
-use client::core::storage;
+use api_typed::local_volume::node_of;
+use api_typed::object::Object as _;
+use api_typed::pod::is_terminal;
+use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use transfer::{Client, VolumeId};
 

@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use api_typed::local_volume::{node_of, set_node};
+use api_typed::object::Object as _;
+use api_typed::storage;
 use backup_core::namespace::{OWNERS_PENDING, StoredObject, creation_order};
 use backup_core::selection::{EXCLUDE, is_being_deleted};
-use client::core::local_volume::{node_of, set_node};
-use client::core::object::Object as _;
-use client::core::storage;
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

@@ -2,11 +2,11 @@
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use api::time::human_duration;
+use api_typed::local_volume::node_of;
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
+use api_typed::storage;
 use backup_core::selection::{EXCLUDE, is_being_deleted};
-use client::core::component::is_node_ready;
-use client::core::local_volume::node_of;
-use client::core::object::Object as _;
-use client::core::storage;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use transfer::Size;

@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use api_typed::object::ObjectKey;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use client::Client;
-use client::core::object::{ObjectKey, ObjectRef};
+use client::core::object::ObjectRef;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::sync::OnceCell;

@@ -3,8 +3,9 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use api_typed::object::ObjectKey;
 use clap::Args;
-use client::core::object::{ObjectKey, ObjectRef};
+use client::core::object::ObjectRef;
 use serde_json::Value;
 
 use super::client_config::{CliSession, text_at};

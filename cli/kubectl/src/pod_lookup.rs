@@ -1,6 +1,7 @@
 //! Finds a pod by name, or the pods of a workload or service, and the container to use.
 
-use client::core::object::{ObjectKey, ObjectRef, RestMapping};
+use api_typed::object::ObjectKey;
+use client::core::object::{ObjectRef, RestMapping};
 use client::params::ListParams;
 use serde_json::Value;
 

@@ -258,7 +258,7 @@ pub async fn visit_list(
 
 /// Returns the reference to an object from the server.
 pub fn target_of(api: &ApiResource, value: &Value) -> ObjectRef {
-    use client::core::object::ObjectKey;
+    use api_typed::object::ObjectKey;
     let key = ObjectKey::new(text_at(value, "/metadata/namespace"), text_at(value, "/metadata/name"));
     ObjectRef { resource: api.resource.clone(), key }
 }

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use api_typed::object::ObjectKey;
 use client::core::event_correlator::{EventInfo, EventType};
-use client::core::object::{ObjectKey, ObjectRef, RestMapping};
+use client::core::object::{ObjectRef, RestMapping};
 use client::core::writes::{PatchType, Precondition, Propagation};
 use client::event_recorder::EventRecorder;
 use client::params::{DeleteOptions, Patch, WriteParams};
@@ -23,8 +24,8 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use inventory::{Inventory, ObjectId};
-use queue::ManifestQueue;
+use self::inventory::{Inventory, ObjectId};
+use self::queue::ManifestQueue;
 
 /// How often the directory is read. A file is applied when it has not changed for this time.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);

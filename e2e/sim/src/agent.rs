@@ -9,10 +9,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::storage::pod_claims;
 use apiserver_core::User;
 use client_core::object::{ObjectRef, RestMapping};
 use client_core::reflector::CacheChange;
-use client_core::storage::pod_claims;
 use client_core::writes::{PatchType, Precondition, delete_options};
 use cri::Image;
 use http::Method;

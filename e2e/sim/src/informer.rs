@@ -4,11 +4,12 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use api_typed::object::ObjectKey;
 use client_core::error::ClientError;
 use client_core::list_watch_codec::{
     JSON, METADATA, METADATA_LIST, decode_page, decode_watch_event, split_event,
 };
-use client_core::object::{ObjectKey, RestMapping};
+use client_core::object::RestMapping;
 use client_core::reflector::{
     CacheChange, CacheObject, ObjectPage, Reflector, ReflectorAction, ReflectorError, ReflectorEvent,
     WatchEvent,

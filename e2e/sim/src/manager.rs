@@ -4,12 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use api_typed::object::ObjectKey;
 use apiserver_core::User;
 use client_core::error::ClientError;
 use client_core::leader_election::{
     ElectionAction, ElectionEvent, LeaderElectionConfig, LeaderElector, LeaderRole, LeaderTerm,
 };
-use client_core::object::{ObjectKey, RestMapping};
+use client_core::object::RestMapping;
 use futures::future::{Either, select};
 use http::Method;
 use k8s_openapi::api::coordination::v1::Lease;

@@ -4,10 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use api_typed::object::{Object, ObjectKey};
 use apiserver_core::User;
 use client_core::clock::MonotonicTime;
 use client_core::error::ClientError;
-use client_core::object::{Object, ObjectKey, ObjectRef, RestMapping};
+use client_core::object::{ObjectRef, RestMapping};
 use client_core::reflector::CacheChange;
 use client_core::writes::PatchType;
 use futures::future::select;
@@ -74,7 +75,7 @@ fn start_informer<K>(
     caches: &ApiClient,
     take: fn(&SimScheduler, CacheChange<K>),
 ) where
-    K: client_core::object::TypedObject + Object + serde::de::DeserializeOwned,
+    K: api_typed::object::TypedObject,
 {
     let source = InformerConfig {
         client: caches.clone(),

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use client_core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 use hostnet::netns;
 use preconditions::harness::Failed;
 use proxy::network_policy::{LocalPod, PolicyFilter};

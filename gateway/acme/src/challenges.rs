@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use acme_core::request::Challenge;
 use acme_core::storage;
-use client::core::object::{Object as _, controller_reference};
+use api_typed::object::{Object as _, controller_reference};
 use client::params::DeleteOptions;
 use client::{Client, ClientError};
 use futures::StreamExt as _;

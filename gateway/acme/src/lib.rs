@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use acme_core::plan::{Snapshot, plan};
 use api::rbac::{ComponentRole, Rule};
-use client::core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory};
 use jiff::Timestamp;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use acme_core::source::{Gateway, Source};
 use acme_core::{storage, tls_secret};
+use api_typed::object::ObjectKey;
 use client::core::compact_meta::CompactMeta;
-use client::core::object::{ObjectKey, RestMapping};
+use client::core::object::RestMapping;
 use client::core::reflector::{CacheObject, Indexer};
 use client::{InformerFactory, ListScope, SharedInformer};
 use k8s_openapi::api::core::v1::Secret;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::component::resources::{ResourceKind, ResourceList};
-use client_core::component;
+use api_typed::component;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::{pod, qos};

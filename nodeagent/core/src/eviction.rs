@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use api::component::qos::QosClass;
 use api::component::taints::Taint;
-use client_core::component;
+use api_typed::component;
 use k8s_openapi::api::core::v1::Pod;
 
 pub use self::limits::{exceeded_limit, has_limits};

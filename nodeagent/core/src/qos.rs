@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use api::component::qos::QosClass;
 use api::component::resources::ResourceKind;
 use api::quantity::Quantity;
-use client_core::component;
+use api_typed::component;
 use cri::{CgroupResources, MIN_CPU_SHARES};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;

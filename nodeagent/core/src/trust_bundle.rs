@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use client_core::component::label_selector;
+use api_typed::component::label_selector;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
 use pem::{EncodeConfig, LineEnding, Pem};

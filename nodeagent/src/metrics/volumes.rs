@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client::core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 use metrics::{Labels, Snapshot};
 use nodeagent_core::volume::usage::VolumeUsage;
 

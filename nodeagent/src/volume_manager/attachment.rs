@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use api::component::storage::attachment_name;
-use client::core::object::{Object, ObjectKey};
+use api_typed::object::{Object, ObjectKey};
 use client::core::writes::PatchType;
 use client::params::Patch;
 use client::{ClientError, ListScope};

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use client::core::object::{Object, ObjectKey};
-use client::core::storage;
+use api_typed::object::{Object, ObjectKey};
+use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use nodeagent_core::pod;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use api_typed::object::Object;
+use api_typed::storage;
 use client::core::event_correlator::EventType;
-use client::core::object::Object;
-use client::core::storage;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use jiff::Timestamp;

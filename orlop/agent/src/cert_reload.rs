@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use api_typed::object::ObjectKey;
 use apiserver::keys::{ANNOTATION, KeyReport};
 use apiserver::pki;
 use client::Client;
-use client::core::object::{ObjectKey, ObjectRef, RestMapping};
+use client::core::object::{ObjectRef, RestMapping};
 use client::core::writes::PatchType;
 use client::params::{Patch, WriteParams};
 use jiff::Timestamp;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use api_typed::object::{Object, ObjectKey};
 use client::core::event_correlator::{EventInfo, EventType};
-use client::core::object::{Object, ObjectKey};
 use client::core::reflector::CacheChange;
 use client::event_recorder::EventRecorder;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use anyhow::Result;
+use api_typed::object::ObjectKey;
 use client::InformerFactory;
-use client_core::object::ObjectKey;
 use cri::{ContainerRuntime, SandboxStatus};
 use futures::future::BoxFuture;
 use proxy::network_policy::{LocalPod, PolicyConfig, PolicyEnforcer, PolicyError};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use api_typed::object::Object;
 use client::SharedInformer;
-use client_core::object::Object;
 use hostnet::firewall::AcceptRule;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use hostnet::{Ipv4Net, ipv4};

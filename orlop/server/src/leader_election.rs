@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use api_typed::object::ObjectKey;
 use client::Client;
 use client::core::leader_election::{self, LeaderTerm};
-use client::core::object::ObjectKey;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

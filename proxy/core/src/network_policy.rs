@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
-use client_core::component::label_selector;
-use client_core::object::{Object, ObjectKey};
+use api_typed::component::label_selector;
+use api_typed::object::{Object, ObjectKey};
 use client_core::reflector::Indexer;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;

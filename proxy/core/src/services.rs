@@ -8,8 +8,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
-use client_core::load_balancer::{has_local_policy, is_excluded, node_address};
-use client_core::object::Object;
+use api_typed::load_balancer::{has_local_policy, is_excluded, node_address};
+use api_typed::object::Object;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;

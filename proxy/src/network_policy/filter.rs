@@ -5,7 +5,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use client_core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 use hostnet::netns;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use proxy_core::network_policy::{PolicyInput, PolicyRuleset, compile, departed_peers};

@@ -7,7 +7,7 @@ mod volume_waits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client_core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use self::node_fits::EquivalenceCache;

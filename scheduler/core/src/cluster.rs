@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::component::host_ports::HostPort;
-use client_core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 
 pub(crate) use self::pod_counts::{PodCounts, TermEffect};
 pub(crate) use self::storage::{Capacity, StorageCache, VolumeInfo};

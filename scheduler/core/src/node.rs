@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::component::taints::Taint;
-use client_core::component;
-use client_core::object::Object;
+use api_typed::component;
+use api_typed::object::Object;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::resources::Resources;

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use api::component::host_ports::HostPort;
 use api::component::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
 use api::component::taints::Taint;
-use client_core::component;
-use client_core::object::{Object, ObjectKey};
-use client_core::storage::pod_claims;
+use api_typed::component;
+use api_typed::object::{Object, ObjectKey};
+use api_typed::pod::is_terminal;
+use api_typed::storage::pod_claims;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 
 pub use self::affinity::PodAffinity;
@@ -102,7 +103,7 @@ impl PodInfo {
             created: pod.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
             node,
             terminating: Object::is_terminating(pod),
-            finished: component::is_terminal(pod),
+            finished: is_terminal(pod),
             gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
             scheduler: spec.scheduler_name.clone().unwrap_or_else(|| "default-scheduler".to_owned()),
             requests: PodRequests::of(pod),

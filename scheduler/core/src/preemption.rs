@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
-use client_core::component::label_selector;
-use client_core::object::Object;
+use api_typed::component::label_selector;
+use api_typed::object::Object;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::cache::{Nomination, SchedulerCache};

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::object::ObjectKey;
 use client_core::backoff::exponential;
 use client_core::clock::MonotonicTime;
-use client_core::object::ObjectKey;
 
 use crate::diagnosis::ClusterEvents;
 use crate::pod::PodInfo;

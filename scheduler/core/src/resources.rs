@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::component::resources::{ResourceKind, ResourceList};
 use api::quantity::{Quantity, QuantityFormat};
-use client_core::component;
+use api_typed::component;
 use k8s_openapi::api::core::v1::Pod;
 
 /// CPU request for scoring if a container has none, in millicores.

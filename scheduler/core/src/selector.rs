@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use api::selector::{LabelSelector, Requirement, SelectorOperator};
-use client_core::component::label_selector;
+use api_typed::component::label_selector;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
 /// Labels of a pod, node or namespace.

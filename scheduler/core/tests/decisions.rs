@@ -123,7 +123,7 @@ fn check(script: &str, expected: &str) {
                 cluster.set_namespace(name, labels);
             }
             "delete-pod" => {
-                cluster.remove_pod(&client_core::object::ObjectKey::new("default", name));
+                cluster.remove_pod(&api_typed::object::ObjectKey::new("default", name));
             }
             "budget" => {
                 let budget = json!({

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::component::storage::{BIND_COMPLETED, NO_PROVISIONER, SELECTED_NODE};
-use client_core::json::FromJson;
-use client_core::local_volume::{DRIVER, PLACEMENT, Placement, encode};
-use client_core::object::ObjectKey;
+use api_typed::json::FromJson;
+use api_typed::local_volume::{DRIVER, PLACEMENT, Placement, encode};
+use api_typed::object::ObjectKey;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 use scheduler_core::{PodInfo, ScheduleResult, SchedulerCache, StorageChange, StorageObject, VolumePatch};

@@ -5,10 +5,11 @@
 
 use std::borrow::Cow;
 
+use api_typed::json::FromJson;
+use api_typed::object::ObjectKey;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use serde::Deserialize;
 
-use crate::object::ObjectKey;
 use crate::reflector::CacheObject;
 use crate::uid::Uid;
 
@@ -102,6 +103,12 @@ impl CompactMeta {
     }
 }
 
+impl FromJson for CompactMeta {
+    fn from_json(json: &str) -> Result<Self, serde_json::Error> {
+        serde_json::from_str(json)
+    }
+}
+
 impl CacheObject for CompactMeta {
     fn identity(&self) -> ObjectKey {
         self.key.clone()
@@ -161,8 +168,9 @@ impl From<String> for CompactVersion {
 
 #[cfg(test)]
 mod tests {
+    use api_typed::object::PartialObjectMetadata;
+
     use super::*;
-    use crate::object::PartialObjectMetadata;
 
     /// Checks that all metadata except the labels is preserved.
     fn check(json: &str, has_gc_meta: bool) {

@@ -135,7 +135,7 @@ impl EventType {
 
 impl EventInfo {
     /// Returns an event about an object.
-    pub fn new_for<K: crate::object::TypedObject>(
+    pub fn new_for<K: api_typed::object::TypedObject>(
         object: &K,
         kind: EventType,
         reason: impl Into<String>,
@@ -159,8 +159,8 @@ impl EventInfo {
 }
 
 /// Returns a reference to an object.
-pub fn reference<K: crate::object::TypedObject>(object: &K) -> ObjectReference {
-    let meta = crate::object::Object::metadata(object);
+pub fn reference<K: api_typed::object::TypedObject>(object: &K) -> ObjectReference {
+    let meta = api_typed::object::Object::metadata(object);
     ObjectReference {
         api_version: Some(K::API_VERSION.to_owned()),
         kind: Some(K::KIND.to_owned()),

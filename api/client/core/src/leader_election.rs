@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use api_typed::object::ObjectKey;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use rand::Rng;
 
 use crate::clock::{ClockReading, MonotonicTime};
-use crate::object::ObjectKey;
 
 /// Configuration of a leader election.
 #[derive(Clone, Debug)]

@@ -5,17 +5,12 @@
 pub mod backoff;
 pub mod clock;
 pub mod compact_meta;
-pub mod component;
 pub mod error;
 pub mod event_correlator;
-pub mod json;
 pub mod leader_election;
 pub mod list_watch_codec;
-pub mod load_balancer;
-pub mod local_volume;
 pub mod object;
 pub mod reflector;
-pub mod storage;
 pub mod transform;
 pub mod uid;
 pub mod work_queue;

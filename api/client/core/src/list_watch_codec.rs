@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
+use api_typed::json::FromJson as _;
+use api_typed::object::{Object, ObjectKey, PartialObjectMetadata};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::json::FromJson as _;
-use crate::object::{Object, ObjectKey, PartialObjectMetadata};
 use crate::reflector::{CacheObject, ObjectPage, ReflectorError, WatchEvent};
 use crate::transform::skip_lists;
 

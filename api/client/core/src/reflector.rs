@@ -9,13 +9,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::json::FromJson;
+use api_typed::object::{Object, ObjectKey};
 use rand::Rng;
 
 pub use self::indexer::{IndexFn, Indexer};
 use crate::backoff::Backoff;
 use crate::clock::MonotonicTime;
-use crate::json::FromJson;
-use crate::object::{Object, ObjectKey};
 
 /// Maximum number of objects per page of a list.
 pub const PAGE_SIZE: u32 = 500;

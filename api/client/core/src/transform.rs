@@ -3,10 +3,9 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use api_typed::pod::is_start_failure;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use memchr::memmem;
-
-use crate::component::is_start_failure;
 
 /// Start of the managed fields in JSON. No cache needs them, and they are often larger than the rest of the object.
 pub const MANAGED_FIELDS: &str = "\"managedFields\":[";

@@ -1,9 +1,10 @@
 //! Writes as data: planners return them, and callers execute them.
 
+use api_typed::object::{ObjectKey, TypedObject};
 use serde_json::{Value, json};
 
 use crate::event_correlator::EventInfo;
-use crate::object::{ObjectKey, ObjectRef, RestMapping, TypedObject};
+use crate::object::{ObjectRef, RestMapping};
 
 /// A complete write. The API server checks its preconditions again at commit.
 #[derive(Clone, Debug, PartialEq)]
@@ -107,8 +108,8 @@ impl ApiWrite {
     pub fn create<K: TypedObject>(object: &K) -> Result<Self, serde_json::Error> {
         Ok(Self::Create {
             resource: RestMapping::of::<K>(),
-            namespace: crate::object::Object::namespace(object).to_owned(),
-            object: crate::json::to_value(object)?,
+            namespace: api_typed::object::Object::namespace(object).to_owned(),
+            object: api_typed::json::to_value(object)?,
         })
     }
 
@@ -172,12 +173,12 @@ impl Precondition {
     }
 
     /// Requires the UID of `object`, so that the write cannot affect another object with the same name.
-    pub fn same_uid(object: &impl crate::object::Object) -> Self {
+    pub fn same_uid(object: &impl api_typed::object::Object) -> Self {
         Self { uid: object.metadata().uid.clone(), resource_version: None }
     }
 
     /// Requires that the object has not changed.
-    pub fn same_version(object: &impl crate::object::Object) -> Self {
+    pub fn same_version(object: &impl api_typed::object::Object) -> Self {
         Self {
             uid: object.metadata().uid.clone(),
             resource_version: object.metadata().resource_version.clone(),

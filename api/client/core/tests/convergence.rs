@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api_typed::object::{Object, PartialObjectMetadata};
 use client_core::backoff::Backoff;
 use client_core::clock::MonotonicTime;
-use client_core::object::{Object, PartialObjectMetadata};
 use client_core::reflector::{
     CacheChange, ObjectPage, Reflector, ReflectorAction, ReflectorError, ReflectorEvent, WatchEvent,
 };

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use client_core::object::{ObjectKey, ObjectRef, RestMapping};
+use api_typed::object::ObjectKey;
+use client_core::object::{ObjectRef, RestMapping};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use client_core::local_volume::node_of;
-use client_core::object::{Object as _, ObjectKey};
-use client_core::storage;
+use api_typed::local_volume::node_of;
+use api_typed::object::{Object as _, ObjectKey};
+use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
 /// Annotation of a claim. With the value `true`, backups do not contain its data.
@@ -63,7 +63,7 @@ pub fn groups<'a>(
 
 #[cfg(test)]
 mod tests {
-    use client_core::local_volume::DRIVER;
+    use api_typed::local_volume::DRIVER;
     use serde_json::{from_value, json};
 
     use super::*;

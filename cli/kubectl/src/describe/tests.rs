@@ -1,4 +1,5 @@
-use client::core::object::{ObjectKey, ObjectRef};
+use api_typed::object::ObjectKey;
+use client::core::object::ObjectRef;
 use serde_json::json;
 
 use super::*;

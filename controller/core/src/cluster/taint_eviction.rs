@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use api::component::disruption::disruption_target;
 use api::rbac::{READ, Rule};
-use client_core::component::{self, toleration};
+use api_typed::component::{self, toleration};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use serde_json::json;

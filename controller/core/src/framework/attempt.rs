@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use api::url_encoding;
+use api_typed::object::PartialObjectMetadata;
 use bytes::Bytes;
 use client_core::clock::ClockReading;
 use client_core::error::ClientError;
 use client_core::list_watch_codec::{JSON, METADATA, METADATA_LIST};
-use client_core::object::PartialObjectMetadata;
 use jiff::Timestamp;
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

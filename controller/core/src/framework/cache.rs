@@ -9,9 +9,8 @@ use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use api_typed::object::ObjectKey as Key;
 use imbl::OrdMap;
-
-pub use client_core::object::ObjectKey as Key;
 
 pub use self::table::{ObjectChange, Table};
 use crate::framework::api_resources::ApiResources;

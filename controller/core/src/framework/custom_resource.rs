@@ -24,13 +24,13 @@ macro_rules! impl_custom_resource {
             }
         }
 
-        impl client_core::json::FromJson for $type {
+        impl api_typed::json::FromJson for $type {
             fn from_json(json: &str) -> Result<Self, serde_json::Error> {
                 serde_json::from_str(json)
             }
         }
 
-        impl client_core::json::ToJson for $type {
+        impl api_typed::json::ToJson for $type {
             fn to_json(&self) -> Result<Vec<u8>, serde_json::Error> {
                 serde_json::to_vec(self)
             }

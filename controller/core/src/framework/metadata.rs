@@ -1,15 +1,14 @@
 //! Accessors for object metadata.
 
+pub use api::generate_name;
+pub use api_typed::object::{controller_of as controller_ref, controller_reference, is_controlled_by};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::Metadata;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
-pub use api::generate_name;
-pub use client_core::object::{controller_of as controller_ref, controller_reference, is_controlled_by};
-
 /// Typed object with standard metadata that can be read and written.
-pub trait Object: client_core::object::TypedObject {}
-impl<K: client_core::object::TypedObject> Object for K {}
+pub trait Object: api_typed::object::TypedObject {}
+impl<K: api_typed::object::TypedObject> Object for K {}
 
 /// Returns the name, or an empty string.
 pub fn name(object: &impl Metadata<Ty = ObjectMeta>) -> &str {

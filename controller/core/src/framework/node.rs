@@ -1,8 +1,7 @@
 //! Accessors for the state of nodes: conditions and taints.
 
+pub use api_typed::node::is_node_ready;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
-
-pub use client_core::component::is_node_ready;
 
 /// Returns a condition of a node.
 pub fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {

@@ -1,13 +1,15 @@
 //! Result of a reconcile: the writes to make, the time of the next reconcile, and the reasons.
 
-use crate::framework::write::{
-    ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
-};
+use api_typed::object::TypedObject;
 use client_core::event_correlator::EventType;
 use jiff::Timestamp;
 use k8s_openapi::Metadata;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
+
+use crate::framework::write::{
+    ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
+};
 
 /// Writes that bring an object closer to its desired state.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -275,10 +277,6 @@ impl InvolvedObject {
 }
 
 // === write constructors ===
-
-/// Kind that controllers can write.
-pub trait TypedObject: client_core::object::TypedObject {}
-impl<K: client_core::object::TypedObject> TypedObject for K {}
 
 /// Returns the reference to an object of kind `K`.
 pub fn target_of<K: TypedObject>(meta: &ObjectMeta) -> ObjectRef {

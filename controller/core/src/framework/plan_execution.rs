@@ -5,9 +5,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use api_typed::object::ObjectKey;
 use client_core::clock::ClockReading;
 use client_core::error::ClientError;
-use client_core::object::{ObjectKey, ObjectRef};
+use client_core::object::ObjectRef;
 use client_core::work_queue::WorkQueue;
 use client_core::writes::ApiWrite;
 use jiff::Timestamp;

@@ -1,10 +1,9 @@
 //! Accessors for the state of pods: phase, ready, available.
 
-use client_core::component::ready_condition;
+pub use api_typed::pod::is_terminal;
+use api_typed::pod::ready_condition;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
-
-pub use client_core::component::is_terminal;
 
 use crate::framework::metadata::is_terminating;
 

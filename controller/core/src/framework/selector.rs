@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client_core::component::label_selector;
+use api_typed::component::label_selector;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 /// Labels of an object.

@@ -1,6 +1,7 @@
 //! Types for API writes, most of them re-exported from `client-core`.
 
-pub use client_core::object::{ObjectKey, ObjectRef, RestMapping};
+pub use api_typed::object::ObjectKey;
+pub use client_core::object::{ObjectRef, RestMapping};
 pub use client_core::writes::{ApiWrite, PatchType, Precondition, Propagation};
 
 /// Resource of a controller's write, to recognise the object in its response.

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use api::rbac::{READ, Rule};
-use client_core::load_balancer::{
+use api_typed::load_balancer::{
     AddressSource, READY_CONDITION, has_local_policy, ingress, is_excluded, is_gateway, is_load_balancer,
     node_address, ready_condition,
 };

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use api::component::storage::attachment_name;
 use api::rbac::{READ, Rule};
-use client_core::storage::{
+use api_typed::storage::{
     bound_volume_name, claim_key, csi_source, is_bound_to, pod_claim_keys, pod_claims, unique_name,
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};

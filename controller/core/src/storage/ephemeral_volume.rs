@@ -2,7 +2,7 @@
 //! <https://kubernetes.io/docs/concepts/storage/ephemeral-volumes/#generic-ephemeral-volumes>
 
 use api::rbac::{READ, Rule};
-use client_core::storage::{foreign_claim_message, pod_claims};
+use api_typed::storage::{foreign_claim_message, pod_claims};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::json;
 

@@ -4,7 +4,7 @@
 
 use api::component::storage::IS_DEFAULT_CLASS;
 use api::rbac::{READ, Rule};
-use client_core::local_volume::DRIVER;
+use api_typed::local_volume::DRIVER;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::json;

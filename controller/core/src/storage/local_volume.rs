@@ -13,11 +13,12 @@ mod snapshot;
 mod tests;
 
 use api::rbac::{READ, Rule};
-use client_core::local_volume::{NodeRequests, PLACEMENT, Placement, node_of};
-use client_core::object::Object as _;
-use client_core::storage;
+use api_typed::local_volume::{NodeRequests, PLACEMENT, Placement, node_of};
+use api_typed::object::Object as _;
+use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
+use node_work::NodeWork;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
@@ -27,7 +28,6 @@ use crate::framework::watches::Watches;
 use crate::storage::snapshot_kinds::{
     self, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, source_snapshot,
 };
-use node_work::NodeWork;
 
 /// Controller of local volumes. A key without a namespace is a node, whose requests are all decided together. A key
 /// with a namespace is a claim.
@@ -35,7 +35,7 @@ pub struct LocalVolumeController;
 
 impl Controller for LocalVolumeController {
     const NAME: &'static str = "local-volume-controller";
-    const EVENT_SOURCE: &'static str = client_core::local_volume::DRIVER;
+    const EVENT_SOURCE: &'static str = api_typed::local_volume::DRIVER;
     const RULES: &'static [Rule] = &[
         Rule {
             group: "",

@@ -14,7 +14,7 @@ mod tests;
 mod volumes;
 
 use api::rbac::{READ, Rule};
-use client_core::storage::{
+use api_typed::storage::{
     bound_volume_name, claim_key, claim_ref, is_available, pod_claim_keys, volume_name,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};

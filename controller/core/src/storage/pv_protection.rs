@@ -2,7 +2,7 @@
 
 use api::component::storage::PV_PROTECTION;
 use api::rbac::Rule;
-use client_core::storage::volume_phase;
+use api_typed::storage::volume_phase;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
 use crate::framework::cache::{Cache, Key};

@@ -2,8 +2,8 @@
 
 use api::component::storage::PVC_PROTECTION;
 use api::rbac::Rule;
-use client_core::json::FromJson;
-use client_core::storage::{pod_claim_keys, pod_claims};
+use api_typed::json::FromJson;
+use api_typed::storage::{pod_claim_keys, pod_claims};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::json;
 

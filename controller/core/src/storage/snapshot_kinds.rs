@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use client_core::local_volume::{DRIVER, SNAPSHOT_PREFIX};
-use client_core::object::Object as _;
-use client_core::storage;
+use api_typed::local_volume::{DRIVER, SNAPSHOT_PREFIX};
+use api_typed::object::Object as _;
+use api_typed::storage;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};

@@ -5,10 +5,9 @@
 
 use api::quantity::{Quantity, QuantityFormat};
 use api::rbac::{READ, Rule};
-use client_core::local_volume::DRIVER;
-use client_core::local_volume::node_of;
-use client_core::object::Object as _;
-use client_core::storage;
+use api_typed::local_volume::{DRIVER, node_of};
+use api_typed::object::Object as _;
+use api_typed::storage;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

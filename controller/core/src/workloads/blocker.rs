@@ -66,7 +66,7 @@ impl Blocker {
         container_statuses(pod).find_map(|container| {
             let reason = container.state.as_ref()?.waiting.as_ref()?.reason.as_deref()?;
             let message = format!("Container {} of pod {pod_name} does not start: {reason}", container.name);
-            client_core::component::is_start_failure(reason).then(|| Self::warning("PodNotStarting", message))
+            api_typed::pod::is_start_failure(reason).then(|| Self::warning("PodNotStarting", message))
         })
     }
 

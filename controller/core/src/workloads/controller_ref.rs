@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client_core::component::label_selector;
+use api_typed::component::label_selector;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::component::revision::revision_hash;
-use client_core::json::FromJson;
+use api_typed::json::FromJson;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use api::component::disruption::set_disruptions_allowed;
 use api::rbac::{READ, Rule};
-use client_core::component::label_selector;
+use api_typed::component::label_selector;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use api::component::storage::unique_volume_name;
+use api_typed::object::ObjectKey;
+use api_typed::storage::pod_claim_keys;
 use client_core::error::ClientError;
-use client_core::object::ObjectKey;
-use client_core::storage::pod_claim_keys;
 use client_core::writes::PatchType;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::lifecycle::PodEvent;

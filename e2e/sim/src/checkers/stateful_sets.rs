@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use client_core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::pod;
 

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use client_core::object::{ObjectKey, RestMapping};
+use api_typed::object::ObjectKey;
+use client_core::object::RestMapping;
 use store_core::{KvChange, KvEvent};
 
 use crate::checkers::replicas::EventLog;

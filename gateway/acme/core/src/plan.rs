@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_typed::object::{Object as _, ObjectKey};
 use client_core::event_correlator::EventInfo;
-use client_core::object::{Object as _, ObjectKey};
 use client_core::reflector::Indexer;
 use client_core::writes::ApiWrite;
 use jiff::Timestamp;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use client_core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 use client_core::reflector::Indexer;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use client_core::json::{FromJson, ToJson};
-use client_core::object::{Object as _, ObjectRef, TypedObject};
+use api_typed::json::{FromJson, ToJson};
+use api_typed::object::{Object as _, TypedObject};
+use client_core::object::ObjectRef;
 use client_core::writes::Precondition;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

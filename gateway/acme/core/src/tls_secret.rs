@@ -1,6 +1,7 @@
 //! The TLS Secrets of tenants: who owns them, when their certificates are renewed, and how they are written.
 
-use client_core::object::{Object as _, ObjectRef, RestMapping};
+use api_typed::object::Object as _;
+use client_core::object::{ObjectRef, RestMapping};
 use client_core::writes::{ApiWrite, PatchType, Precondition};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;

@@ -3,7 +3,7 @@
 
 use api::component::resources::ResourceKind;
 use api::quantity::Quantity;
-use client_core::component;
+use api_typed::component;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Eviction;

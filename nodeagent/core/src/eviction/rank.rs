@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use api::component::resources::ResourceKind;
-use client_core::component;
+use api_typed::component;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::thresholds::Signal;

@@ -1,8 +1,8 @@
 //! The node's part of expanding a volume, and its progress in the status of the claim (KEP-1790).
 
 use api::component::storage::PRE_RESIZE_CAPACITY;
-use client_core::object::Object;
-use client_core::storage;
+use api_typed::object::Object;
+use api_typed::storage;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use serde_json::{Value, json};

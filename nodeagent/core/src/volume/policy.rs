@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use client_core::storage;
+use api_typed::storage;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::{CSIDriver, TokenRequest};
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use api::component::storage::unique_volume_name;
-use client_core::object::{Object, ObjectKey, is_controlled_by};
-use client_core::storage::{self, PodClaim};
+use api_typed::object::{Object, ObjectKey, is_controlled_by};
+use api_typed::storage::{self, PodClaim};
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, CSIVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim,
     Pod, SecretReference,

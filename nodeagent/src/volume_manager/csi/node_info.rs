@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::object::Object;
 use client::ClientError;
-use client::core::object::Object;
 use client::core::writes::PatchType;
 use client::params::Patch;
 use k8s_openapi::api::core::v1::Node;

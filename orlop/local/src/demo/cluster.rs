@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use api::registry::ResourceRegistry;
+use api_typed::object::Object;
+use api_typed::pod::is_ready;
 use client::params::{DeleteOptions, Patch, WriteParams};
 use client::{Client, InformerFactory, ListScope, SharedInformer};
-use client_core::component;
-use client_core::object::{Object, RestMapping};
+use client_core::object::RestMapping;
 use client_core::writes::PatchType;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use serde_json::{Value, json};
 
+use super::load::LoadGenerator;
 use crate::timeouts;
 use crate::up::LocalCluster;
-
-use super::load::LoadGenerator;
 
 /// Namespace of the demo's objects.
 pub const NAMESPACE: &str = "default";
@@ -200,11 +200,6 @@ impl DemoCluster {
         });
         format!("pods: {}", pods.collect::<Vec<_>>().join("; "))
     }
-}
-
-/// Whether a pod is Ready.
-pub fn is_ready(pod: &Pod) -> bool {
-    component::ready_condition(pod).is_ready
 }
 
 /// Returns the name of the pod's node; empty if the pod is not scheduled.

@@ -3,7 +3,7 @@
 //! Pods and policies arrive through different watches, so a node can learn of a pod before it learns of a policy that
 //! was created earlier. It therefore reads them from the API server, and waits until its caches have caught up.
 
-use client_core::object::Object;
+use api_typed::object::Object;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 /// Returns whether a cache at `cache_version` has received this version of `object`, or a later change of it.

@@ -3,7 +3,7 @@
 
 use std::net::Ipv4Addr;
 
-use client_core::json::{FromJson, ToJson};
+use api_typed::json::{FromJson, ToJson};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 

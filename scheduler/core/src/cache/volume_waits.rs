@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::component::storage::SELECTED_NODE;
+use api_typed::object::{Object, ObjectKey, TypedObject};
+use api_typed::storage::{bound_volume_name, claim_uid, reference_to, reservation_patch, selected_node};
 use client_core::clock::MonotonicTime;
-use client_core::object::{Object, ObjectKey, ObjectRef, TypedObject};
-use client_core::storage::{bound_volume_name, claim_uid, reference_to, reservation_patch, selected_node};
+use client_core::object::ObjectRef;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client_core::object::ObjectKey;
+use api_typed::object::ObjectKey;
 
 use super::PlacedPod;
 use crate::pod::PodInfo;

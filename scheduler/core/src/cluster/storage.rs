@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use api::component::node_affinity::RequiredNodeAffinity;
 use api::selector::LabelSelector;
-use client_core::component::label_selector;
-use client_core::object::{Object, ObjectKey};
-use client_core::reflector::CacheChange;
-use client_core::storage::{
+use api_typed::component::label_selector;
+use api_typed::object::{Object, ObjectKey};
+use api_typed::storage::{
     bound_volume_name, bytes, claim_class, claim_key, is_reserved_for, volume_node_affinity,
 };
+use client_core::reflector::CacheChange;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 

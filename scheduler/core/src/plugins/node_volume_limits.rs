@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client_core::object::Object;
-use client_core::storage::csi_source;
+use api_typed::object::Object;
+use api_typed::storage::csi_source;
 
 use super::{Candidate, Plugin, SchedulingCycle};
 use crate::cluster::{StorageCache, VolumeInfo};
@@ -45,21 +45,35 @@ impl Plugin for NodeVolumeLimits {
         (!by_driver.is_empty()).then_some((storage, by_driver))
     }
 
-    fn filter(state: &Self::State<'_>, _: &PodInfo, candidate: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
+    fn filter(
+        state: &Self::State<'_>,
+        _: &PodInfo,
+        candidate: &Candidate<'_>,
+        reject: &mut impl FnMut(&Reason),
+    ) {
         let Some((storage, by_driver)) = state else { return };
         let node = candidate.node;
-        let installed = storage.csi_nodes.get(&*node.info.name).map(|it| &it.spec.drivers[..]).unwrap_or_default();
+        let installed =
+            storage.csi_nodes.get(&*node.info.name).map(|it| &it.spec.drivers[..]).unwrap_or_default();
         for (driver, needed) in by_driver {
             let Some(installed) = installed.iter().find(|it| it.name == *driver) else {
-                if storage.drivers.get(*driver).is_some_and(|it| it.spec.prevent_pod_scheduling_if_missing == Some(true)) {
+                if storage
+                    .drivers
+                    .get(*driver)
+                    .is_some_and(|it| it.spec.prevent_pod_scheduling_if_missing == Some(true))
+                {
                     return reject(&NO_DRIVER.violated_for(*driver));
                 }
                 continue;
             };
-            let Some(limit) = installed.allocatable.as_ref().and_then(|it| usize::try_from(it.count?).ok()) else { continue };
+            let Some(limit) = installed.allocatable.as_ref().and_then(|it| usize::try_from(it.count?).ok())
+            else {
+                continue;
+            };
             let of_pods = node.pods.iter().flat_map(|pod| volumes_of(storage, pod));
             let all = of_pods.chain(storage.attached_to(&node.info.name).filter_map(id_of));
-            let present: BTreeSet<&str> = all.filter(|(each, _)| each == driver).map(|(_, handle)| handle).collect();
+            let present: BTreeSet<&str> =
+                all.filter(|(each, _)| each == driver).map(|(_, handle)| handle).collect();
             let added = needed.difference(&present).count();
             if added > 0 && present.len() + added > limit {
                 return reject(&TOO_MANY.violated());

@@ -131,10 +131,12 @@ fn count<'a>(cycle: &SchedulingCycle<'a>, required: bool) -> Vec<DomainCounts<'a
             Some(DomainCounts { spread, topology, counts: vec![0; size], present: vec![false; size] })
         })
         .collect();
-    let topologies: Vec<&TopologyDomains> = constraints.iter().map(|constraint| constraint.topology).collect();
+    let topologies: Vec<&TopologyDomains> =
+        constraints.iter().map(|constraint| constraint.topology).collect();
     for DomainCounts { spread, topology, counts, present } in &mut constraints {
         let pods = cycle.cluster.counts.matching(&spread.term.pods);
-        let other_topologies: Vec<_> = topologies.iter().filter(|it| !std::ptr::eq(**it, *topology)).collect();
+        let other_topologies: Vec<_> =
+            topologies.iter().filter(|it| !std::ptr::eq(**it, *topology)).collect();
         // A deleted node has no domain.
         for (index, (domain, fit)) in topology.domains().iter().zip(cycle.node_fits).enumerate() {
             let is_eligible = other_topologies.iter().all(|topology| topology.domain(index) != NO_DOMAIN)

@@ -2,11 +2,11 @@
 //! `WaitForFirstConsumer`, the node needs a matching volume, or a provisioner with enough capacity.
 //! <https://kubernetes.io/docs/concepts/storage/storage-classes/#volume-binding-mode>
 
-use client_core::local_volume::Placement;
-use client_core::object::{Object, ObjectKey, is_controlled_by};
-use client_core::storage::{
-    bound_volume_name, capacity_bytes, check_match, claim_phase, foreign_claim_message, is_available, match_rank,
-    requested_bytes, selected_node, volume_name, waits_for_first_consumer,
+use api_typed::local_volume::Placement;
+use api_typed::object::{Object, ObjectKey, is_controlled_by};
+use api_typed::storage::{
+    bound_volume_name, capacity_bytes, check_match, claim_phase, foreign_claim_message, is_available,
+    match_rank, requested_bytes, selected_node, volume_name, waits_for_first_consumer,
 };
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -24,7 +24,8 @@ const fn rule(message: &'static str) -> Rule {
 }
 
 static UNUSABLE_CLAIM: Rule = Rule { resolved_by: ClusterEvents::STORAGE, ..rule("{}") };
-static MISSING_VOLUME: Rule = rule("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
+static MISSING_VOLUME: Rule =
+    rule("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
 static NODE_AFFINITY: Rule = rule("node(s) didn't match PersistentVolume's node affinity");
 static NO_VOLUME: Rule = rule("node(s) didn't find available persistent volumes to bind");
 static NO_CAPACITY: Rule = rule("node(s) did not have enough free storage");
@@ -97,7 +98,12 @@ impl Plugin for VolumeBinding {
         PodVolumes::of(&cycle.cluster.storage, cycle.pod)
     }
 
-    fn filter(volumes: &PodVolumes<'_>, pod: &PodInfo, candidate: &Candidate<'_>, reject: &mut impl FnMut(&Reason)) {
+    fn filter(
+        volumes: &PodVolumes<'_>,
+        pod: &PodInfo,
+        candidate: &Candidate<'_>,
+        reject: &mut impl FnMut(&Reason),
+    ) {
         if !pod.claims.is_empty()
             && let Err(rule) = volumes.assign(&candidate.node.info)
         {
@@ -106,14 +112,21 @@ impl Plugin for VolumeBinding {
     }
 
     /// Prefers the nodes on which the claims take the smallest part of the storage.
-    fn add_scores(volumes: &PodVolumes<'_>, _: &SchedulingCycle<'_>, nodes: &[Candidate<'_>], totals: &mut [i64]) {
+    fn add_scores(
+        volumes: &PodVolumes<'_>,
+        _: &SchedulingCycle<'_>,
+        nodes: &[Candidate<'_>],
+        totals: &mut [i64],
+    ) {
         if volumes.unbound.is_empty() {
             return;
         }
         for (total, node) in totals.iter_mut().zip(nodes) {
             let assignments = volumes.assign(&node.node.info).unwrap_or_default();
-            let used = assignments.iter().filter_map(|it| Some(percent(requested_bytes(it.claim), it.capacity?)));
-            let (sum, count) = used.fold((0, 0), |(sum, count), used| (sum + 100 - used.clamp(0, 100), count + 1));
+            let used =
+                assignments.iter().filter_map(|it| Some(percent(requested_bytes(it.claim), it.capacity?)));
+            let (sum, count) =
+                used.fold((0, 0), |(sum, count), used| (sum + 100 - used.clamp(0, 100), count + 1));
             *total += Self::WEIGHT * sum / count.max(1);
         }
     }
@@ -129,9 +142,10 @@ pub(crate) fn usable_claim<'a>(
     match storage.claim(&used.key) {
         None if used.is_ephemeral => Err(UnusableClaim::NotCreated(name())),
         None => Err(UnusableClaim::NotFound(name())),
-        Some(claim) if claim_phase(claim) == "Lost" => {
-            Err(UnusableClaim::Lost { claim: name(), volume: volume_name(claim).unwrap_or_default().to_owned() })
-        }
+        Some(claim) if claim_phase(claim) == "Lost" => Err(UnusableClaim::Lost {
+            claim: name(),
+            volume: volume_name(claim).unwrap_or_default().to_owned(),
+        }),
         Some(claim) if claim.is_terminating() => Err(UnusableClaim::Terminating(name())),
         Some(claim) if used.is_ephemeral && !is_controlled_by(&claim.metadata, &pod.uid) => {
             Err(UnusableClaim::Foreign { pod: pod.key.clone(), claim: name() })
@@ -170,8 +184,11 @@ impl<'a> PodVolumes<'a> {
         }
         let mut assignments: Vec<Assignment> = Vec::new();
         for unbound in &self.unbound {
-            let is_taken = |volume: &VolumeInfo| assignments.iter().filter_map(|it| it.volume).any(|it| std::ptr::eq(it, volume));
-            let volume = unbound.volumes.iter().copied().find(|volume| is_reachable(volume) && !is_taken(volume));
+            let is_taken = |volume: &VolumeInfo| {
+                assignments.iter().filter_map(|it| it.volume).any(|it| std::ptr::eq(it, volume))
+            };
+            let volume =
+                unbound.volumes.iter().copied().find(|volume| is_reachable(volume) && !is_taken(volume));
             let capacity = match volume {
                 Some(volume) => Some(capacity_bytes(&volume.object)),
                 None => unbound.provision_on(node)?,
@@ -200,11 +217,18 @@ impl<'a> UnboundClaim<'a> {
         let mut volumes: Vec<&VolumeInfo> = available.filter(satisfies).collect();
         volumes.sort_by_cached_key(|volume| match_rank(&volume.object));
         let reports_capacity = |class: &&StorageClass| {
-            storage.drivers.get(&class.provisioner).is_some_and(|driver| driver.spec.storage_capacity == Some(true))
+            storage
+                .drivers
+                .get(&class.provisioner)
+                .is_some_and(|driver| driver.spec.storage_capacity == Some(true))
         };
         let size = requested_bytes(claim);
         let capacities = class.filter(reports_capacity).map(|class| {
-            storage.capacities.values().filter(|it| it.class == class.name() && it.max_volume >= size).collect()
+            storage
+                .capacities
+                .values()
+                .filter(|it| it.class == class.name() && it.max_volume >= size)
+                .collect()
         });
         Self { claim, volumes, class, placement: Placement::of(claim), capacities }
     }
@@ -230,5 +254,7 @@ impl<'a> UnboundClaim<'a> {
 fn is_in_topology(node: &NodeInfo, term: &TopologySelectorTerm) -> bool {
     let expressions = term.match_label_expressions.as_deref().unwrap_or_default();
     !expressions.is_empty()
-        && expressions.iter().all(|it| node.labels.get(&it.key).is_some_and(|value| it.values.contains(value)))
+        && expressions
+            .iter()
+            .all(|it| node.labels.get(&it.key).is_some_and(|value| it.values.contains(value)))
 }

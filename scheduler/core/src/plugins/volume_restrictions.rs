@@ -1,6 +1,6 @@
 //! VolumeRestrictions: a claim with the access mode `ReadWriteOncePod` has at most one pod in the cluster.
 
-use client_core::storage::claim_access_modes;
+use api_typed::storage::claim_access_modes;
 
 use super::{Candidate, Plugin, SchedulingCycle};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
@@ -23,7 +23,12 @@ impl Plugin for VolumeRestrictions {
 
     fn pre_filter<'a>(cycle: &SchedulingCycle<'a>) -> Self::State<'a> {
         let storage = &cycle.cluster.storage;
-        let mut used = cycle.pod.claims.iter().filter(|it| storage.is_used(&it.key)).filter_map(|it| storage.claim(&it.key));
+        let mut used = cycle
+            .pod
+            .claims
+            .iter()
+            .filter(|it| storage.is_used(&it.key))
+            .filter_map(|it| storage.claim(&it.key));
         used.any(|claim| claim_access_modes(claim).iter().any(|mode| mode == "ReadWriteOncePod"))
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
-use client_core::component;
+use api_typed::component;
 use k8s_openapi::api::core::v1::{PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
 
 use crate::selector::{AffinityTerm, Labels, NamespaceSelector, PodSelector, with_label_keys};

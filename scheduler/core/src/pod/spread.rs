@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
-use client_core::component;
-use client_core::object::controller_of;
+use api_typed::component;
+use api_typed::object::controller_of;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{PodSpec, ReplicationController, TopologySpreadConstraint};

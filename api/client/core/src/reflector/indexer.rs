@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use api_typed::object::ObjectKey;
 use imbl::OrdMap;
 
 use super::CacheObject;
-use crate::object::ObjectKey;
 
 /// Function that returns the values of an object in a secondary index.
 pub type IndexFn<T> = fn(&T) -> Vec<Arc<str>>;

@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::object::PartialObjectMetadata;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use crate::object::PartialObjectMetadata;
 
 fn object(name: &str, version: &str) -> PartialObjectMetadata {
     PartialObjectMetadata {

@@ -10,8 +10,8 @@ use std::any::Any;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use client_core::object::ObjectKey as Key;
-use client_core::storage::{claim_key, pod_claim_keys, unique_name};
+use api_typed::object::ObjectKey as Key;
+use api_typed::storage::{claim_key, pod_claim_keys, unique_name};
 use client_core::uid::Uid;
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::rbac::{READ, Rule};
-use client_core::load_balancer::{is_excluded, node_address};
+use api_typed::load_balancer::{is_excluded, node_address};
 use gateway_core::fragment::{Address, Attachment, Fragment, Host};
 use gateway_core::model::{
     Backend, Filter, Match, PathMatch, Protocol, Redirect, Route, ServerTls, VirtualHost,

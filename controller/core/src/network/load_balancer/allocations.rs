@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use client_core::load_balancer::{AddressSource, assigned_ports, ingress, ingress_address, is_gateway};
+use api_typed::load_balancer::{AddressSource, assigned_ports, ingress, ingress_address, is_gateway};
 use k8s_openapi::api::core::v1::Service;
 
 use crate::framework::cache::Key;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
-use client_core::load_balancer::{
+use api_typed::load_balancer::{
     AddressSource, has_local_policy, ingress, ingress_address, is_excluded, is_gateway, node_address,
 };
 use k8s_openapi::api::core::v1::{Node, Service};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client_core::storage::{claim_key, unique_name, volume_access_modes};
+use api_typed::storage::{claim_key, unique_name, volume_access_modes};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use serde_json::json;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::component::storage::{attachment_name, split_unique_volume_name, unique_volume_name};
-use client_core::json::FromJson;
+use api_typed::json::FromJson;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;

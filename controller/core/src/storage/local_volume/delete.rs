@@ -1,8 +1,8 @@
 //! Deletes the file of a released volume whose reclaim policy is `Delete`, and then its PersistentVolume.
 
-use client_core::local_volume::Request;
-use client_core::object::Object as _;
-use client_core::storage;
+use api_typed::local_volume::Request;
+use api_typed::object::Object as _;
+use api_typed::storage;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 

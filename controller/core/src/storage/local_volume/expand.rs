@@ -1,9 +1,9 @@
 //! Expands the file of a volume, and then leaves it to the node to grow the file system.
 //! <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#expanding-persistent-volumes-claims>
 
-use client_core::local_volume::Request;
-use client_core::object::Object as _;
-use client_core::storage;
+use api_typed::local_volume::Request;
+use api_typed::object::Object as _;
+use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
 use serde_json::{Value, json};
 

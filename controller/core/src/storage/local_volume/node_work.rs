@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::quantity::{Quantity, QuantityFormat};
-use client_core::json::FromJson;
-use client_core::local_volume::{
+use api_typed::json::FromJson;
+use api_typed::local_volume::{
     NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode, node_of,
 };
-use client_core::object::Object as _;
-use client_core::storage;
+use api_typed::object::Object as _;
+use api_typed::storage;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Map, Value, json};

@@ -1,9 +1,9 @@
 //! Creates the volume of a claim on the node that the scheduler has selected.
 
 use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
-use client_core::local_volume::{DRIVER, PLACEMENT, Placement, Request, encode, node_of, set_node};
-use client_core::object::Object as _;
-use client_core::storage;
+use api_typed::local_volume::{DRIVER, PLACEMENT, Placement, Request, encode, node_of, set_node};
+use api_typed::object::Object as _;
+use api_typed::storage;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;

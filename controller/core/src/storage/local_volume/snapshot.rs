@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client_core::local_volume::{Request, SNAPSHOT_PREFIX, SnapshotRequest, node_of};
-use client_core::object::Object as _;
-use client_core::storage;
+use api_typed::local_volume::{Request, SNAPSHOT_PREFIX, SnapshotRequest, node_of};
+use api_typed::object::Object as _;
+use api_typed::storage;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::json;

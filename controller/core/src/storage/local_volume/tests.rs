@@ -3,7 +3,7 @@ mod snapshots;
 use std::collections::BTreeMap;
 
 use api::component::storage::{SELECTED_NODE, STORAGE_PROVISIONER};
-use client_core::local_volume::{DRIVER, REQUEST_PREFIX, RESPONSE_PREFIX, Request, Response, encode};
+use api_typed::local_volume::{DRIVER, REQUEST_PREFIX, RESPONSE_PREFIX, Request, Response, encode};
 use rand::Rng;
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ use api::component::storage::{
     BETA_STORAGE_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, IS_DEFAULT_CLASS, PRE_RESIZE_CAPACITY,
     STORAGE_PROVISIONER,
 };
-use client_core::storage::{
+use api_typed::storage::{
     capacity_bytes, check_match, claim_class, claim_phase, claim_ref, claim_uid, is_available,
     is_reserved_for, match_rank, requested_bytes, reservation_patch, selected_node, volume_access_modes,
     volume_class, volume_name, volume_phase, waits_for_first_consumer,

@@ -1,7 +1,7 @@
 //! Sets the phase of a volume, and undoes reservations that their claim does not need.
 
 use api::component::storage::{BOUND_BY_CONTROLLER, PROVISIONED_BY};
-use client_core::storage::{claim_key, claim_uid, csi_source, volume_name, volume_phase};
+use api_typed::storage::{claim_key, claim_uid, csi_source, volume_name, volume_phase};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 

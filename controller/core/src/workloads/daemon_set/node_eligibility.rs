@@ -2,7 +2,7 @@
 
 use api::component::node_affinity::RequiredNodeAffinity;
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE};
-use client_core::component::{required_node_affinity, untolerated_taint};
+use api_typed::component::{required_node_affinity, untolerated_taint};
 use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
     Toleration,

@@ -5,7 +5,7 @@ use std::fmt;
 
 use api::quantity::{Quantity, QuantityFormat};
 use api::url_encoding;
-use client_core::component::label_selector;
+use api_typed::component::label_selector;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{
     self, CrossVersionObjectReference, MetricIdentifier, MetricSpec, MetricStatus, MetricTarget,

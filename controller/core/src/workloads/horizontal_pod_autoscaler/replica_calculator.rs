@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use api::component::resources::ResourceKind;
-use client_core::component::{amounts, is_sidecar, pod_resources};
+use api_typed::component::{amounts, pod_resources};
+use api_typed::pod::is_sidecar;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use client_core::load_balancer::{self, AddressSource, GATEWAY_LABEL, is_gateway};
+use api_typed::load_balancer::{self, AddressSource, GATEWAY_LABEL, is_gateway};
 use gateway_core::fragment::Address;
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::Service;

@@ -2,7 +2,6 @@
 
 use api::component::host_ports::HostPort;
 use api::component::node_affinity::{NodeSelectorRequirement, NodeSelectorTerm, RequiredNodeAffinity};
-use api::component::pod_status::{self, ReadyCondition};
 use api::component::qos::{self, COMPUTE, ComputeResources, QosClass, RequestAndLimit};
 use api::component::resources::{ContainerResources, PodResources, ResourceKind, ResourceList};
 use api::component::taints;
@@ -10,6 +9,8 @@ use api::selector::LabelSelector;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+
+use crate::pod::is_sidecar;
 
 type ApiResourceList = std::collections::BTreeMap<String, ApiQuantity>;
 
@@ -83,38 +84,6 @@ pub fn untolerated_taint<'a>(
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref()).into_iter().flatten();
     let mut relevant = taints.filter(|taint| effects.contains(&taint.effect.as_str()));
     relevant.find(|one| !tolerations.iter().any(|other| toleration(other).tolerates(&taint(one))))
-}
-
-/// Returns the condition `Ready` of a pod.
-pub fn ready_condition(pod: &core::Pod) -> ReadyCondition {
-    let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
-    ready.map_or_else(ReadyCondition::default, |ready| ReadyCondition {
-        is_ready: ready.status == "True",
-        last_transition: ready.last_transition_time.as_ref().map(|time| time.0),
-    })
-}
-
-/// Returns whether a node is ready.
-pub fn is_node_ready(node: &core::Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
-/// Returns whether a pod has finished.
-pub fn is_terminal(pod: &core::Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    phase.is_some_and(pod_status::is_terminal)
-}
-
-/// Returns whether the reason of a waiting container is a failure, and not a step of its start.
-pub fn is_start_failure(reason: &str) -> bool {
-    !matches!(reason, "ContainerCreating" | "PodInitializing")
-}
-
-/// Returns whether an init container is a sidecar.
-pub fn is_sidecar(container: &core::Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
 }
 
 /// Returns the host ports of a pod's containers and sidecars.
@@ -204,6 +173,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::pod::{is_terminal, ready_condition};
 
     /// Pod with a value in each field that a rule uses.
     fn pod() -> Value {

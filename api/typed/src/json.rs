@@ -4,13 +4,10 @@
 //! again in each crate that calls the function. The functions of these traits are not generic, so other crates only
 //! link them.
 
-use crate::compact_meta::CompactMeta;
-use crate::object::PartialObjectMetadata;
-
 /// Type that can be decoded from JSON.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be decoded from JSON",
-    note = "add Kubernetes types to the list in `api/client/core/src/json.rs`"
+    note = "add Kubernetes types to the list in `api/typed/src/json.rs`"
 )]
 pub trait FromJson: Sized {
     /// Decodes an object.
@@ -23,7 +20,7 @@ pub trait FromJson: Sized {
 /// Type that can be encoded as JSON.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be encoded as JSON",
-    note = "add Kubernetes types to the list in `api/client/core/src/json.rs`"
+    note = "add Kubernetes types to the list in `api/typed/src/json.rs`"
 )]
 pub trait ToJson {
     /// Encodes the object.
@@ -51,16 +48,6 @@ pub fn to_value(object: &impl ToJson) -> Result<serde_json::Value, serde_json::E
 
 fn text(body: &[u8]) -> Result<&str, serde_json::Error> {
     std::str::from_utf8(body).map_err(serde::de::Error::custom)
-}
-
-macro_rules! impl_from_json {
-    ($($kind:ty),* $(,)?) => {$(
-        impl FromJson for $kind {
-            fn from_json(json: &str) -> Result<Self, serde_json::Error> {
-                serde_json::from_str(json)
-            }
-        }
-    )*};
 }
 
 /// Returns the JSON of an object with all times that k8s-openapi requires. The API accepts objects without them.
@@ -101,7 +88,6 @@ macro_rules! impl_json {
     };
 }
 
-impl_from_json!(CompactMeta, PartialObjectMetadata);
 impl_json! {
     apps::v1: ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet;
     autoscaling::v2: HorizontalPodAutoscaler;

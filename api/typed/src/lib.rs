@@ -1,0 +1,13 @@
+//! What all components need to work with typed API objects: accessors, conditions, finalizers, and the types of custom
+//! resources.
+//!
+//! The types of built-in kinds are those of `k8s-openapi`. Like a core, this crate does no I/O.
+
+pub mod component;
+pub mod json;
+pub mod load_balancer;
+pub mod local_volume;
+pub mod node;
+pub mod object;
+pub mod pod;
+pub mod storage;
