@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::object::TypedObject;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 use client_core::compact_meta::CompactMeta;
 use client_core::object::RestMapping;
 use client_core::reflector::{CacheChange, CacheObject};
 use controller_core::framework::api_resources::ApiResources;
 use controller_core::framework::manager::{CacheUpdate, InformerStarter};
-use controller_core::framework::metadata::Object;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -54,7 +54,7 @@ struct CustomKind {
 }
 
 impl InformerStarter for TypedInformers<'_> {
-    fn start<K: Object>(&mut self, name: Option<&'static str>) {
+    fn start<K: TypedObject>(&mut self, name: Option<&'static str>) {
         let scope = name.map_or(ListScope::all(), |name| ListScope::fields(format!("metadata.name={name}")));
         let informer = self.informers.get::<K>(scope);
         spawn_informer(
@@ -68,7 +68,7 @@ impl InformerStarter for TypedInformers<'_> {
         );
     }
 
-    fn start_when_served<K: Object>(&mut self) {
+    fn start_when_served<K: TypedObject>(&mut self) {
         self.custom.push(CustomKind {
             resource: RestMapping::of::<K>(),
             start: |typed| typed.start::<K>(None),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::object::Object as _;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
 use client::{Client, ClientError, InformerFactory, ListScope};
@@ -49,10 +50,10 @@ impl CertificateManager {
         source: &PodCertificateProjection,
     ) -> Result<Credentials, String> {
         let requests = self.requests.synced().await?.store();
-        let (key, now) = ((pod::uid(pod).to_owned(), volume.to_owned(), index), Timestamp::now());
+        let (key, now) = ((pod.uid().to_owned(), volume.to_owned(), index), Timestamp::now());
         let needs_request = self.update(&key, |state| {
             let request =
-                state.pending_request().and_then(|name| requests.get_by_name(pod::namespace(pod), name));
+                state.pending_request().and_then(|name| requests.get_by_name(pod.namespace(), name));
             state.observe(request.map(|it| &**it), MAX_REFRESH_JITTER.mul_f64(rand::random()), now);
             if let Some((reason, message)) = state.poll_warning(now) {
                 self.recorder.record(EventInfo::new_for(pod, EventType::Warning, reason, message.to_owned()));
@@ -81,7 +82,7 @@ impl CertificateManager {
         proof: Vec<u8>,
     ) -> Result<String, ClientError> {
         let account_name = pod::spec(pod).service_account_name.as_deref().unwrap_or("default");
-        let account = self.client.get::<ServiceAccount>(Some(pod::namespace(pod)), account_name).await?;
+        let account = self.client.get::<ServiceAccount>(Some(pod.namespace()), account_name).await?;
         let node = self.client.get::<Node>(None, &self.node_name).await?;
         let owner = OwnerReference {
             controller: None,
@@ -98,8 +99,8 @@ impl CertificateManager {
             max_expiration_seconds: source.max_expiration_seconds,
             node_name: self.node_name.clone(),
             node_uid: node.metadata.uid.unwrap_or_default(),
-            pod_name: pod::name(pod).to_owned(),
-            pod_uid: pod::uid(pod).to_owned(),
+            pod_name: pod.name().to_owned(),
+            pod_uid: pod.uid().to_owned(),
             service_account_name: account_name.to_owned(),
             service_account_uid: account.metadata.uid.unwrap_or_default(),
             signer_name: source.signer_name.clone(),

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use api_typed::object::ObjectKey;
+use api_typed::object::{Object as _, ObjectKey};
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope};
 use cri::ContainerRuntime;
@@ -16,7 +16,6 @@ use nodeagent_core::eviction::NodePressure;
 use nodeagent_core::fieldpath::FieldContext;
 use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
 use nodeagent_core::node_status::NodeHealth;
-use nodeagent_core::pod;
 use nodeagent_core::stats::StatsCollector;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -109,7 +108,7 @@ impl KubeletContext {
     }
 
     pub(crate) fn pod_ips(&self, pod: &Pod) -> Vec<IpAddr> {
-        self.pod_ips.lock().get(pod::uid(pod)).cloned().unwrap_or_default()
+        self.pod_ips.lock().get(pod.uid()).cloned().unwrap_or_default()
     }
 
     pub(crate) fn fields<'a>(&'a self, pod: &'a Pod, pod_ips: &'a [IpAddr]) -> FieldContext<'a> {
@@ -135,7 +134,7 @@ impl KubeletContext {
 
     /// Returns the host file that is mounted at the container's `terminationMessagePath`.
     pub(crate) fn termination_message_path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        self.pod_dir(pod::uid(pod)).join("containers").join(container).join(attempt.to_string())
+        self.pod_dir(pod.uid()).join("containers").join(container).join(attempt.to_string())
     }
 
     /// Returns why the node stops. `None` while it runs.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
 use client::ListScope;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{self as core, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use nodeagent_core::pod;
 
 use crate::context::KubeletContext;
 
@@ -36,7 +36,7 @@ fn has_service(node: &KubeletContext, pod: &Pod) -> bool {
     let none = BTreeMap::new();
     let labels = pod.metadata.labels.as_ref().unwrap_or(&none);
     let store = node.informers.get::<Service>(ListScope::all()).store();
-    store.in_namespace(pod::namespace(pod)).any(|service| {
+    store.in_namespace(pod.namespace()).any(|service| {
         let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         selector.is_some_and(|selector| {
             !selector.is_empty() && selector.iter().all(|(key, value)| labels.get(key) == Some(value))
@@ -52,25 +52,25 @@ fn is_drained(node: &KubeletContext, pod: &Pod) -> bool {
         return false;
     }
     let mut revision = 0;
-    for slice in slices.store().in_namespace(pod::namespace(pod)) {
+    for slice in slices.store().in_namespace(pod.namespace()) {
         let has_ready_endpoint = slice.endpoints.iter().flatten().any(|endpoint| {
             let is_this_pod =
-                endpoint.target_ref.as_ref().and_then(|it| it.uid.as_deref()) == Some(pod::uid(pod));
+                endpoint.target_ref.as_ref().and_then(|it| it.uid.as_deref()) == Some(pod.uid());
             let ready = endpoint.conditions.as_ref().and_then(|it| it.ready).unwrap_or(true);
             is_this_pod && ready
         });
         if has_ready_endpoint {
             return false;
         }
-        let at = slice.metadata.resource_version.as_deref().and_then(|it| it.parse::<u64>().ok());
+        let at = slice.revision();
         revision = revision.max(at.unwrap_or(0));
     }
     let leases = leases.store();
     nodes.store().iter().filter(|it| is_node_ready(it)).all(|it| {
-        let name = it.metadata.name.as_deref().unwrap_or_default();
-        let synced = leases.get_by_name("kube-node-lease", name).and_then(|lease| {
-            lease.metadata.annotations.as_ref()?.get(SYNCED_REVISION_ANNOTATION)?.parse::<u64>().ok()
-        });
+        let name = it.name();
+        let synced = leases
+            .get_by_name("kube-node-lease", name)
+            .and_then(|lease| lease.annotation(SYNCED_REVISION_ANNOTATION)?.parse::<u64>().ok());
         // Nodes without this annotation have no proxy.
         synced.is_none_or(|synced| synced >= revision)
     })

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use api_typed::object::Object as _;
 use client::ListScope;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
@@ -22,12 +23,11 @@ use nodeagent_core::lifecycle::{
 use nodeagent_core::network_files::{self, DnsConfig};
 use nodeagent_core::{env, pod, pod_fields, qos, security_context};
 
+pub(crate) use self::status_writer::{delete_pod, patch_status};
 use crate::context::KubeletContext;
 use crate::image_manager::ImageManager;
 use crate::pod_worker::{ActionExecutor, EventQueue};
 use crate::{container_file, container_log, endpoint_drain, prober, userns_manager, volumes};
-
-pub(crate) use status_writer::{delete_pod, patch_status};
 
 /// Wait before a missing pod network is reported as an event. A new node gets its pod CIDR shortly after registration.
 const NETWORK_READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,7 +69,7 @@ impl KubeletContext {
         if let Some(refused) = pod_fields::refused_container_field(spec, has_selinux()) {
             return Err(config_error(refused));
         }
-        self.pod_ips.lock().insert(pod::uid(pod).to_owned(), sandbox.ips.clone());
+        self.pod_ips.lock().insert(pod.uid().to_owned(), sandbox.ips.clone());
         let security = security_context::effective_security_context(
             pod,
             spec,
@@ -118,7 +118,7 @@ impl KubeletContext {
         first_seen: Instant,
     ) -> Result<Vec<(String, OsString)>, CreateContainerError> {
         let api = |error: client::ClientError| CreateContainerError::Config(error.to_string());
-        let (namespace, since) = (pod::namespace(pod), Some(first_seen));
+        let (namespace, since) = (pod.namespace(), Some(first_seen));
         let (maps, secrets) = env::referenced_objects(spec);
         let mut sources = env::EnvSources::default();
         for name in maps {
@@ -172,7 +172,7 @@ impl KubeletContext {
         ips: &[IpAddr],
         mounts: &mut Vec<Mount>,
     ) -> std::io::Result<()> {
-        let dir = self.pod_dir(pod::uid(pod));
+        let dir = self.pod_dir(pod.uid());
         std::fs::create_dir_all(&dir)?;
         let settings = DnsConfig {
             cluster_dns: self.config.cluster_dns.clone(),
@@ -272,8 +272,8 @@ async fn execute(
         PodAction::MountVolumes => {
             PodEvent::VolumesMounted(error_to_string(volumes::set_up(node, pod, Some(first_seen)).await))
         }
-        PodAction::ReleaseVolumes => PodEvent::VolumesReleased(volumes::release(node, pod::uid(pod)).await),
-        PodAction::UnmountVolumes => PodEvent::Unmounted(clean_up_pod(node, pod::uid(pod)).await),
+        PodAction::ReleaseVolumes => PodEvent::VolumesReleased(volumes::release(node, pod.uid()).await),
+        PodAction::UnmountVolumes => PodEvent::Unmounted(clean_up_pod(node, pod.uid()).await),
         PodAction::PullImage { container } => {
             let on_pull = || events.send(PodEvent::Pulling { container: container.clone() });
             let images = ImageManager { node, pod, since: first_seen };
@@ -301,7 +301,7 @@ async fn execute(
         PodAction::StopContainer { id, grace } => {
             let outcome = ignore_not_found(node.runtime.stop_container(&id, grace).await);
             if let Some(pods) = pods.upgrade() {
-                pods.relist_pod(pod::uid(pod)).await;
+                pods.relist_pod(pod.uid()).await;
             }
             PodEvent::Stopped { id, outcome }
         }
@@ -412,12 +412,12 @@ async fn run_sandbox(
     if config.host_network && node.is_local_node() {
         config.hostname.clone_from(&settings.node_name);
     }
-    let pod_dir = node.pod_dir(pod::uid(pod));
+    let pod_dir = node.pod_dir(pod.uid());
     config.user_namespace = userns_manager::id_mapping(&pod_dir, pod)
         .map_err(|error| format!("cannot assign user ids to the pod: {error}"))?;
     let status = error_to_string(node.runtime.run_sandbox(config).await)?;
     let mut ips = node.pod_ips.lock();
-    ips.insert(pod::uid(pod).to_owned(), status.ips.clone());
+    ips.insert(pod.uid().to_owned(), status.ips.clone());
     Ok(status)
 }
 
@@ -446,7 +446,7 @@ async fn resize(
 async fn wait_for_network(node: &KubeletContext, pods: &Weak<dyn NodePods>, pod: &Pod) -> Result<(), String> {
     let (started_at, mut reported, mut poll_interval) = (Instant::now(), false, NETWORK_POLL_INTERVAL);
     while let Some(problem) = node.runtime.network_not_ready().await {
-        if !pods.upgrade().is_some_and(|pods| pods.is_syncing(pod::uid(pod))) {
+        if !pods.upgrade().is_some_and(|pods| pods.is_syncing(pod.uid())) {
             return Err(problem);
         }
         if !reported && started_at.elapsed() >= NETWORK_READY_TIMEOUT {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use api_typed::object::Object as _;
 use client::core::reflector::CacheChange;
 use client::core::transform::{self, Transform};
 use client::event_recorder::EventRecorder;
@@ -199,7 +200,7 @@ async fn run_pods(hollow: Arc<HollowContext>) {
         match change {
             CacheChange::Synced | CacheChange::Relisted { .. } => {}
             CacheChange::Deleted { last } => {
-                if let Some(handle) = workers.lock().get(pod::uid(&last)) {
+                if let Some(handle) = workers.lock().get(last.uid()) {
                     handle.send(PodEvent::PodRemoved);
                 }
             }
@@ -208,7 +209,7 @@ async fn run_pods(hollow: Arc<HollowContext>) {
                 else {
                     continue;
                 };
-                let uid = pod::uid(&new).to_owned();
+                let uid = new.uid().to_owned();
                 if let Some(handle) = workers.lock().get(&uid) {
                     handle.send(PodEvent::PodUpdated(new.clone()));
                     continue;
@@ -283,10 +284,10 @@ impl HollowExecutor {
     fn sandbox(&self, pod: &Pod, attempt: u32) -> SandboxStatus {
         let number = self.0.next_ip.fetch_add(1, Ordering::Relaxed) & 0x003f_ffff;
         SandboxStatus {
-            id: SandboxId(format!("{}-{attempt}", pod::uid(pod))),
-            pod_uid: pod::uid(pod).to_owned(),
-            pod_name: pod::name(pod).to_owned(),
-            pod_namespace: pod::namespace(pod).to_owned(),
+            id: SandboxId(format!("{}-{attempt}", pod.uid())),
+            pod_uid: pod.uid().to_owned(),
+            pod_name: pod.name().to_owned(),
+            pod_namespace: pod.namespace().to_owned(),
             attempt,
             ready: true,
             created_at: Timestamp::now(),
@@ -324,7 +325,7 @@ impl ActionExecutor for HollowExecutor {
             PodAction::StopSandbox(id) => PodEvent::SandboxStopped(id, Ok(())),
             PodAction::RemoveSandbox(id) => PodEvent::SandboxRemoved(id, Ok(())),
             PodAction::CreateContainer { container, attempt, .. } => {
-                let id = ContainerId(format!("{}-{container}-{attempt}", pod::uid(pod)));
+                let id = ContainerId(format!("{}-{container}-{attempt}", pod.uid()));
                 PodEvent::Created { container, outcome: Ok(id) }
             }
             PodAction::StartContainer { container, id } => {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use api_typed::object::Object as _;
 use client::core::event_correlator::{EventInfo, EventType};
 use cri::{Image, RuntimeError};
 use k8s_openapi::api::core::v1::Pod;
@@ -79,8 +80,7 @@ impl ImageManager<'_> {
             if name.is_empty() {
                 continue;
             }
-            let secret =
-                self.node.objects.secrets.get(pod::namespace(self.pod), name, Some(self.since)).await;
+            let secret = self.node.objects.secrets.get(self.pod.namespace(), name, Some(self.since)).await;
             match secret.ok().flatten().map(|secret| keyring.add(&secret)) {
                 Some(Ok(())) => {}
                 Some(Err(error)) => {

@@ -6,9 +6,9 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use api_typed::object::Object as _;
 use cri::ContainerId;
 use k8s_openapi::api::core::v1::Pod;
-use nodeagent_core::pod;
 
 use crate::config::{KubeletConfig, VAR_LOG};
 
@@ -47,8 +47,8 @@ impl PodLogs {
 
     /// Returns the log file of a container. `attempt` is the container's restart count.
     pub(crate) fn path(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        let uid = format!("_{}", pod::uid(pod));
-        let name = shortened(&format!("{}_{}", pod::namespace(pod), pod::name(pod)), &uid);
+        let uid = format!("_{}", pod.uid());
+        let name = shortened(&format!("{}_{}", pod.namespace(), pod.name()), &uid);
         let dir = Some(self.former.join(&name)).filter(|dir| dir.exists());
         dir.unwrap_or_else(|| self.root.join("pods").join(name))
             .join(container)
@@ -58,7 +58,7 @@ impl PodLogs {
     /// Creates the link `POD_NAMESPACE_CONTAINER-ID.log` to the log of a container.
     pub(crate) fn link(&self, pod: &Pod, container: &str, attempt: u32, id: &ContainerId) -> io::Result<()> {
         // Fluent Bit and Fluentd only accept ids with 64 digits.
-        let name = format!("{}_{}_{container}-{:0<64}", pod::name(pod), pod::namespace(pod), id.0);
+        let name = format!("{}_{}_{container}-{:0<64}", pod.name(), pod.namespace(), id.0);
         let link = self.root.join("containers").join(shortened(&name, SUFFIX));
         // A shortened name may be that of the previous instance.
         ignore_not_found(fs::remove_file(&link))?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api_typed::object::Object as _;
 use client::ListScope;
 use client::core::reflector::CacheChange;
 use cri::{ContainerState, ContainerStatus, RuntimeError, SandboxStatus};
@@ -62,7 +63,7 @@ impl PodManager {
         let workers = self.workers();
         let has_name = |handle: &&PodHandle| {
             let pod = handle.pod();
-            pod::namespace(&pod) == namespace && pod::name(&pod) == name
+            pod.namespace() == namespace && pod.name() == name
         };
         match workers.get(uid) {
             Some(handle) => Some(handle.clone()),
@@ -129,12 +130,12 @@ impl PodManager {
             }
             CacheChange::Relisted { .. } => {}
             CacheChange::Deleted { last } => {
-                if let Some(handle) = self.workers().get(pod::uid(&last)) {
+                if let Some(handle) = self.workers().get(last.uid()) {
                     handle.send(PodEvent::PodRemoved);
                 }
             }
             CacheChange::Applied { new, .. } => {
-                let uid = pod::uid(&new).to_owned();
+                let uid = new.uid().to_owned();
                 if let Some(handle) = self.workers().get(&uid) {
                     return handle.send(PodEvent::PodUpdated(new));
                 }
@@ -173,7 +174,7 @@ impl PodManager {
     }
 
     fn admit(&self, new: &Pod) -> Result<(), admission::AdmitRejection> {
-        let has_started = pod::status(new).start_time.is_some() || new.metadata.deletion_timestamp.is_some();
+        let has_started = pod::status(new).start_time.is_some() || new.is_terminating();
         if has_started || pod::is_terminal(new) {
             return Ok(());
         }
@@ -315,7 +316,7 @@ impl NodePods for PodManager {
     fn fits(&self, pod: &Pod) -> Result<(), ResizeError> {
         let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
         let others = others.iter().map(|it| &**it);
-        let others = others.filter(|it| !pod::is_terminal(it) && pod::uid(it) != pod::uid(pod));
+        let others = others.filter(|it| !pod::is_terminal(it) && it.uid() != pod.uid());
         admission::can_resize(pod, &node_status::allocatable(&self.node.machine), others)
     }
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use nodeagent_core::PodStateMachine;
 use nodeagent_core::lifecycle::{PodAction, PodEvent, PodWorkerState};
 use nodeagent_core::pod_worker::PodWorker;
-use nodeagent_core::{pod, saturating_time};
+use nodeagent_core::{PodStateMachine, saturating_time};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::Instrument as _;
@@ -77,7 +77,8 @@ impl PodHandle {
         on_removed: impl FnOnce() + Send + 'static,
     ) -> Self {
         let pod = state_machine.pod();
-        let span = tracing::error_span!("pod", namespace = %pod::namespace(pod), pod = %pod::name(pod), uid = %pod::uid(pod));
+        let span =
+            tracing::error_span!("pod", namespace = %pod.namespace(), pod = %pod.name(), uid = %pod.uid());
         let handle =
             Self { state_machine: Arc::new(Mutex::new(state_machine)), events: EventQueue::default() };
         let worker = handle.clone();

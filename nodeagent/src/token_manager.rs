@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api_typed::object::Object as _;
 use client::Client;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -54,7 +55,7 @@ impl TokenManager {
         audience: &str,
         seconds: i64,
     ) -> Result<Token, client::ClientError> {
-        let key = (pod::uid(pod).to_owned(), audience.to_owned(), seconds);
+        let key = (pod.uid().to_owned(), audience.to_owned(), seconds);
         let now = Timestamp::now();
         if let Some((token, renew_at)) = self.tokens.lock().get(&key)
             && *renew_at > now
@@ -62,7 +63,7 @@ impl TokenManager {
             return Ok(token.clone());
         }
         let account = pod::spec(pod).service_account_name.as_deref().unwrap_or("default");
-        let path = format!("/api/v1/namespaces/{}/serviceaccounts/{account}/token", pod::namespace(pod));
+        let path = format!("/api/v1/namespaces/{}/serviceaccounts/{account}/token", pod.namespace());
         let audiences: Vec<&str> = Some(audience).filter(|it| !it.is_empty()).into_iter().collect();
         let body = json!({
             "apiVersion": "authentication.k8s.io/v1",
@@ -70,7 +71,7 @@ impl TokenManager {
             "spec": {
                 "audiences": audiences,
                 "expirationSeconds": seconds,
-                "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": pod::name(pod), "uid": pod::uid(pod)},
+                "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": pod.uid()},
             },
         });
         let request =

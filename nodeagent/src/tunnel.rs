@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::object::Object as _;
 use cri::{ContainerState, ContainerStatus, ExecRequest, RuntimeError};
 use nodeagent_core::pod;
 use proto::tunnel::{
@@ -288,9 +289,9 @@ async fn connect_to_pod(pods: &PodManager, handle: &PodHandle, port: u16) -> Res
     let sandboxes = pods.node.runtime.list_sandboxes().await.map_err(to_http_error)?;
     let sandbox = sandboxes
         .into_iter()
-        .filter(|it| it.ready && it.pod_uid == pod::uid(&pod))
+        .filter(|it| it.ready && it.pod_uid == pod.uid())
         .max_by_key(|it| it.attempt)
-        .ok_or_else(|| HttpError(500, format!("failed to find sandbox of pod {}", pod::name(&pod))))?;
+        .ok_or_else(|| HttpError(500, format!("failed to find sandbox of pod {}", pod.name())))?;
     let netns = pods.node.runtime.network_namespace(&sandbox.id).await.map_err(to_http_error)?;
     let connect_to =
         |ip: IpAddr| netns_tcp::connect(netns.as_deref(), SocketAddr::new(ip, port), CONNECT_TIMEOUT);

@@ -23,6 +23,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use api_typed::object::Object as _;
 use cri::IdMapping;
 use futures::future::BoxFuture;
 use hostfile::{Access, Durability};
@@ -31,12 +32,11 @@ use nodeagent_core::pod;
 use nodeagent_core::volume::{has_driver, is_used};
 use nodeagent_core::volume_payload::{self, VolumePayload, VolumePayloadError};
 
+pub(crate) use self::container_mounts::{container_devices, container_mounts};
+pub(crate) use self::disk_usage::disk_usage;
 use crate::context::KubeletContext;
 use crate::userns_manager;
 use crate::volume_manager::{Credentials, MountError, PodVolume};
-
-pub(crate) use container_mounts::{container_devices, container_mounts};
-pub(crate) use disk_usage::disk_usage;
 
 /// File in a pod's directory with the `volumes` of its spec, so that they can be torn down without the pod.
 const RECORD_FILE: &str = "volumes.json";
@@ -206,7 +206,7 @@ pub(crate) async fn set_up(
     pod: &Pod,
     since: Option<Instant>,
 ) -> Result<(), SetUpError> {
-    let dir = node.pod_dir(pod::uid(pod));
+    let dir = node.pod_dir(pod.uid());
     record_volumes(&dir, pod::spec(pod).volumes.as_deref().unwrap_or_default())
         .map_err(|error| SetUpError { volume: String::new(), source: error.into() })?;
     // Continue after an error: a deleted ConfigMap must not prevent the renewal of a token.

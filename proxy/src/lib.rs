@@ -395,7 +395,7 @@ impl ChangeTracker {
     }
 
     fn record_revision(&mut self, object: &impl Object) {
-        self.latest_revision = self.latest_revision.max(object.resource_version().parse().unwrap_or(0));
+        self.latest_revision = self.latest_revision.max(object.revision().unwrap_or(0));
     }
 }
 

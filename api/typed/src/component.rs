@@ -81,8 +81,8 @@ pub fn untolerated_taint<'a>(
     tolerations: &[core::Toleration],
     effects: &[&str],
 ) -> Option<&'a core::Taint> {
-    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref()).into_iter().flatten();
-    let mut relevant = taints.filter(|taint| effects.contains(&taint.effect.as_str()));
+    let mut relevant =
+        crate::node::taints(node).iter().filter(|taint| effects.contains(&taint.effect.as_str()));
     relevant.find(|one| !tolerations.iter().any(|other| toleration(other).tolerates(&taint(one))))
 }
 

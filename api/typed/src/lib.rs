@@ -3,6 +3,8 @@
 //!
 //! The types of built-in kinds are those of `k8s-openapi`. Like a core, this crate does no I/O.
 
+mod builtin;
+
 pub mod component;
 pub mod json;
 pub mod load_balancer;
@@ -11,3 +13,4 @@ pub mod node;
 pub mod object;
 pub mod pod;
 pub mod storage;
+pub mod time;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,8 @@ pub struct ObjectKey {
     pub name: Arc<str>,
 }
 
-/// An object with metadata, typed or partial.
+/// Accessors for the metadata of an object. As in Kubernetes' `metav1.Object`, a missing string is empty.
+#[diagnostic::on_unimplemented(note = "add built-in kinds to the list in `api/typed/src/builtin.rs`")]
 pub trait Object: Send + Sync + 'static {
     /// Returns the metadata.
     fn metadata(&self) -> &ObjectMeta;
@@ -49,6 +51,16 @@ pub trait Object: Send + Sync + 'static {
         self.metadata().resource_version.as_deref().unwrap_or_default()
     }
 
+    /// Returns the resource version as a number, which orders all revisions of a resource.
+    fn revision(&self) -> Option<u64> {
+        self.resource_version().parse().ok()
+    }
+
+    /// Returns the creation time. An object without one counts as the oldest.
+    fn creation_timestamp(&self) -> Timestamp {
+        self.metadata().creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0)
+    }
+
     /// Returns the value of a label.
     fn label(&self, key: &str) -> Option<&str> {
         self.metadata().labels.as_ref()?.get(key).map(String::as_str)
@@ -64,9 +76,24 @@ pub trait Object: Send + Sync + 'static {
         self.metadata().deletion_timestamp.is_some()
     }
 
+    /// Returns the finalizers.
+    fn finalizers(&self) -> &[String] {
+        self.metadata().finalizers.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the object has a finalizer.
+    fn has_finalizer(&self, finalizer: &str) -> bool {
+        self.finalizers().iter().any(|each| each == finalizer)
+    }
+
     /// Returns the owner reference of the controller.
     fn controller(&self) -> Option<&OwnerReference> {
-        controller_of(self.metadata())
+        self.metadata().owner_references.as_ref()?.iter().find(|owner| owner.controller == Some(true))
+    }
+
+    /// Whether the owner with this UID is the controller.
+    fn is_controlled_by(&self, uid: &str) -> bool {
+        self.controller().is_some_and(|owner| owner.uid == uid)
     }
 }
 
@@ -84,15 +111,7 @@ pub struct PartialObjectMetadata {
 
 /// Type of `k8s-openapi` for objects that can be read, written and cached.
 pub trait TypedObject:
-    k8s_openapi::Resource<Scope: 'static>
-    + k8s_openapi::Metadata<Ty = ObjectMeta>
-    + serde::de::DeserializeOwned
-    + Serialize
-    + FromJson
-    + ToJson
-    + Send
-    + Sync
-    + 'static
+    k8s_openapi::Resource<Scope: 'static> + Object + serde::de::DeserializeOwned + Serialize + FromJson + ToJson
 {
 }
 
@@ -111,7 +130,7 @@ impl ObjectKey {
 
     /// Returns the key of the object with this metadata.
     pub fn of_meta(meta: &ObjectMeta) -> Self {
-        Self::new(meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default())
+        Self::new(meta.namespace(), meta.name())
     }
 
     /// Returns the namespace; `None` for cluster-scoped objects.
@@ -137,30 +156,36 @@ impl fmt::Debug for ObjectKey {
 
 // === impl Object ===
 
-impl<K> Object for K
-where
-    K: k8s_openapi::Metadata<Ty = ObjectMeta> + Send + Sync + 'static,
-{
-    fn metadata(&self) -> &ObjectMeta {
-        k8s_openapi::Metadata::metadata(self)
-    }
+/// Implements [`Object`] for a type with the field `metadata`.
+macro_rules! impl_object {
+    ($type:ty) => {
+        impl $crate::object::Object for $type {
+            fn metadata(&self) -> &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
+                &self.metadata
+            }
 
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        k8s_openapi::Metadata::metadata_mut(self)
-    }
+            fn metadata_mut(&mut self) -> &mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
+                &mut self.metadata
+            }
+        }
+    };
 }
 
-impl Object for PartialObjectMetadata {
+pub(crate) use impl_object;
+
+impl Object for ObjectMeta {
     fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
+        self
     }
 
     fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
+        self
     }
 }
 
 // === impl PartialObjectMetadata ===
+
+impl_object!(PartialObjectMetadata);
 
 impl FromJson for PartialObjectMetadata {
     fn from_json(json: &str) -> Result<Self, serde_json::Error> {
@@ -172,25 +197,12 @@ impl FromJson for PartialObjectMetadata {
 
 impl<K> TypedObject for K where
     K: k8s_openapi::Resource<Scope: 'static>
-        + k8s_openapi::Metadata<Ty = ObjectMeta>
+        + Object
         + serde::de::DeserializeOwned
         + Serialize
         + FromJson
         + ToJson
-        + Send
-        + Sync
-        + 'static
 {
-}
-
-/// Returns the owner reference of the controller.
-pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
-    meta.owner_references.as_ref()?.iter().find(|owner| owner.controller == Some(true))
-}
-
-/// Whether the owner with this UID is the controller of the object with this metadata.
-pub fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
-    controller_of(meta).is_some_and(|owner| owner.uid == uid)
 }
 
 /// Returns the owner reference for a new object that `owner` controls. It blocks the owner's foreground deletion.
@@ -198,8 +210,8 @@ pub fn controller_reference<K: TypedObject>(owner: &K) -> OwnerReference {
     OwnerReference {
         api_version: K::API_VERSION.to_owned(),
         kind: K::KIND.to_owned(),
-        name: Object::name(owner).to_owned(),
-        uid: Object::uid(owner).to_owned(),
+        name: owner.name().to_owned(),
+        uid: owner.uid().to_owned(),
         controller: Some(true),
         block_owner_deletion: Some(true),
     }
@@ -225,8 +237,8 @@ mod tests {
             owner_references: Some(vec![controller_reference(&owner)]),
             ..ObjectMeta::default()
         };
-        assert!(is_controlled_by(&meta, "u1"));
-        assert!(!is_controlled_by(&meta, "u2"));
-        assert_eq!(controller_of(&meta).map(|owner| owner.api_version.as_str()), Some("apps/v1"));
+        assert!(meta.is_controlled_by("u1"));
+        assert!(!meta.is_controlled_by("u2"));
+        assert_eq!(meta.controller().map(|owner| owner.api_version.as_str()), Some("apps/v1"));
     }
 }

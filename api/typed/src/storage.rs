@@ -19,6 +19,9 @@ use serde_json::{Value, json};
 use crate::component::{label_selector, node_selector_term};
 use crate::object::{Object, ObjectKey};
 
+/// Value of `volumeMode` for block devices.
+pub const BLOCK_MODE: &str = "Block";
+
 /// Claim that a volume of a pod refers to. It is in the namespace of the pod.
 #[derive(Clone, Debug)]
 pub struct PodClaim<'a> {
@@ -135,7 +138,27 @@ pub fn claim_access_modes(claim: &PersistentVolumeClaim) -> &[String] {
     claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default()
 }
 
+/// Returns whether a claim requests a block device, and not a file system.
+pub fn requests_block(claim: &PersistentVolumeClaim) -> bool {
+    claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some(BLOCK_MODE)
+}
+
 // === volumes ===
+
+/// Returns whether a volume is a block device, and not a file system.
+pub fn is_block(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some(BLOCK_MODE)
+}
+
+/// Returns what happens to a volume after its release: `Retain`, `Delete` or `Recycle`.
+pub fn reclaim_policy(volume: &PersistentVolume) -> &str {
+    volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
+}
+
+/// Returns whether the phase of a volume says that its claim is gone.
+pub fn is_released(volume: &PersistentVolume) -> bool {
+    matches!(volume_phase(volume), "Released" | "Failed")
+}
 
 /// Returns the StorageClass of a volume; empty if it has none.
 pub fn volume_class(volume: &PersistentVolume) -> &str {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use api_typed::local_volume::set_node;
 use api_typed::object::{Object as _, TypedObject};
-use api_typed::storage;
-use backup_core::selection::is_block;
+use api_typed::pod::node_name;
+use api_typed::storage::{self, is_block};
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, ListParams, Patch};
 use client::{Client, ClientError};
@@ -145,8 +145,7 @@ impl Cluster {
         node: &str,
         grace_period_seconds: Option<i64>,
     ) -> Result<()> {
-        let is_on_node =
-            |pod: &&Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(node);
+        let is_on_node = |pod: &&Pod| node_name(pod) == Some(node);
         for pod in self.pods_using(volume)?.iter().filter(is_on_node) {
             let options = DeleteOptions {
                 precondition: Precondition::same_uid(pod),

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::object::Object as _;
 use api_typed::storage::pod_claims;
 use apiserver_core::User;
 use client_core::object::{ObjectRef, RestMapping};
@@ -188,9 +189,9 @@ impl SimKubelet {
         match change {
             CacheChange::Synced => self.remove_orphans(),
             CacheChange::Relisted { .. } => {}
-            CacheChange::Deleted { last } => self.send_event(pod::uid(&last), PodEvent::PodRemoved),
+            CacheChange::Deleted { last } => self.send_event(last.uid(), PodEvent::PodRemoved),
             CacheChange::Applied { new, .. } => {
-                let uid = pod::uid(&new).to_owned();
+                let uid = new.uid().to_owned();
                 if self.pod_workers.borrow().contains_key(&uid) {
                     return self.send_event(&uid, PodEvent::PodUpdated(new));
                 }
@@ -316,7 +317,7 @@ impl SimKubelet {
                 if self.sim().chance(0.5) =>
             {
                 if let Some(event) = self.execute(target, action) {
-                    self.send_event(pod::uid(target), event);
+                    self.send_event(target.uid(), event);
                 }
             }
             action => {
@@ -326,7 +327,7 @@ impl SimKubelet {
                 self.sim().after(self.sim().between(MS, longest), move || {
                     let event = agent.execute(&target, action);
                     if let Some(event) = event.filter(|_| agent.process.get() == process_id) {
-                        agent.send_event(pod::uid(&target), event);
+                        agent.send_event(target.uid(), event);
                     }
                 });
             }
@@ -367,7 +368,7 @@ impl SimKubelet {
             PodAction::StartContainer { container, id } => {
                 let count = self.runtime.start(&id, now);
                 self.sim().trace(format_args!("{} starts {}", self.name, id.0));
-                self.cluster.checkers.pods.started(&self.name, pod::uid(target), &container, count);
+                self.cluster.checkers.pods.started(&self.name, target.uid(), &container, count);
                 self.cluster.checkers.stateful_sets.started(target, &self.runtime);
                 self.finish_later(target, id);
                 PodEvent::Started { container, outcome: Ok(()) }
@@ -397,7 +398,7 @@ impl SimKubelet {
         if target.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) != Some("Never") {
             return;
         }
-        let (agent, uid) = (self.clone(), pod::uid(target).to_owned());
+        let (agent, uid) = (self.clone(), target.uid().to_owned());
         self.sim().after(self.sim().between(10 * MS, 4 * SECOND), move || {
             agent.runtime.stop(&id, agent.sim().chance(0.15).into(), agent.clock.wall());
             agent.observe(&uid);
@@ -462,7 +463,7 @@ async fn patch_status(agent: Rc<SimKubelet>, target: Arc<Pod>, body: Value) {
         Err(error) if error.is_not_found() => Err(StatusPatchError::Gone),
         Err(_) => Err(StatusPatchError::Transient),
     };
-    agent.send_event(pod::uid(&target), PodEvent::StatusPatched(outcome));
+    agent.send_event(target.uid(), PodEvent::StatusPatched(outcome));
 }
 
 async fn delete_pod(agent: Rc<SimKubelet>, target: Arc<Pod>, uid: String) {
@@ -473,7 +474,7 @@ async fn delete_pod(agent: Rc<SimKubelet>, target: Arc<Pod>, uid: String) {
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
         Err(error) => Err(error.to_string()),
     };
-    agent.send_event(pod::uid(&target), PodEvent::Deleted(outcome));
+    agent.send_event(target.uid(), PodEvent::Deleted(outcome));
 }
 
 /// Registers the node, renews its lease, and updates its status.

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use api::registry::{ResourceRegistry, ResourceVerb};
+use api_typed::object::TypedObject;
 use apiserver_core::User;
 use bytes::Bytes;
 use client_core::error::ClientError;
@@ -13,7 +14,6 @@ use controller_core::framework::api_resources::ApiResources;
 use controller_core::framework::attempt::{ApiCall, ApiRequest, Attempt};
 use controller_core::framework::cache::Key;
 use controller_core::framework::manager::{CacheUpdate, ControllerIndex, ControllerManager, InformerStarter};
-use controller_core::framework::metadata::Object;
 use controller_core::framework::settings::{CidrSet, ControllerSettings};
 use futures::StreamExt as _;
 use futures::future::select;
@@ -116,7 +116,7 @@ struct TypedInformers<'a> {
 }
 
 impl InformerStarter for TypedInformers<'_> {
-    fn start<K: Object>(&mut self, name: Option<&'static str>) {
+    fn start<K: TypedObject>(&mut self, name: Option<&'static str>) {
         start_informer::<K>(
             self.manager,
             self.caches,
@@ -129,7 +129,7 @@ impl InformerStarter for TypedInformers<'_> {
     }
 
     // Simulated clusters have no CRDs.
-    fn start_when_served<K: Object>(&mut self) {}
+    fn start_when_served<K: TypedObject>(&mut self) {}
 }
 
 fn start_informers(

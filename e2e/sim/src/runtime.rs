@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
+use api_typed::object::Object as _;
 use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxId, SandboxStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::lifecycle::RuntimePodStatus;
-use nodeagent_core::pod;
 
 /// Simulated container runtime.
 pub struct Runtime {
@@ -29,16 +29,16 @@ impl Runtime {
 
     /// Creates a sandbox, or returns the existing one.
     pub fn run_sandbox(&self, target: &Pod, attempt: u32, now: Timestamp) -> SandboxStatus {
-        let id = SandboxId(format!("{}-{attempt}", pod::uid(target)));
+        let id = SandboxId(format!("{}-{attempt}", target.uid()));
         let number = self.next_ip.get();
         let mut sandboxes = self.sandboxes.borrow_mut();
         let found = sandboxes.entry(id.clone()).or_insert_with(|| {
             self.next_ip.set(number.wrapping_add(1).max(1));
             SandboxStatus {
                 id,
-                pod_uid: pod::uid(target).to_owned(),
-                pod_name: pod::name(target).to_owned(),
-                pod_namespace: pod::namespace(target).to_owned(),
+                pod_uid: target.uid().to_owned(),
+                pod_name: target.name().to_owned(),
+                pod_namespace: target.namespace().to_owned(),
                 attempt,
                 ready: true,
                 created_at: now,
@@ -76,7 +76,7 @@ impl Runtime {
         sandbox: &SandboxId,
         image: &Image,
     ) -> ContainerId {
-        let uid = pod::uid(target).to_owned();
+        let uid = target.uid().to_owned();
         let id = ContainerId(format!("{uid}-{name}-{attempt}"));
         let status = ContainerStatus {
             id: id.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api::component::resources::{ResourceKind, ResourceList};
 use api_typed::component;
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::{pod, qos};
@@ -66,7 +67,7 @@ pub fn admit<'a>(
             return Err(out_of(name, request, used, capacity));
         }
     }
-    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let name = node.name();
     if !component::required_node_affinity(pod::spec(pod)).matches(name, &node.metadata.labels) {
         return Err(AdmitRejection {
             reason: "NodeAffinity".into(),

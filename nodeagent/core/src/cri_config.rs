@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
+use api::component::qos::QosClass;
+use api_typed::object::Object as _;
 use cri::{CgroupParent, ContainerConfig, Device, Image, Mount, SandboxConfig, SecurityContext};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::{env, network_files, pod, qos};
-use api::component::qos::QosClass;
 
 /// Returns the sandbox configuration of a pod. `pids_limit` is the maximum number of its processes and threads.
 pub fn sandbox_config(
@@ -22,9 +23,9 @@ pub fn sandbox_config(
     let sysctls = spec.security_context.iter().flat_map(|it| it.sysctls.iter().flatten());
     let host_network = pod::host_network(pod);
     SandboxConfig {
-        pod_uid: pod::uid(pod).to_owned(),
-        pod_name: pod::name(pod).to_owned(),
-        pod_namespace: pod::namespace(pod).to_owned(),
+        pod_uid: pod.uid().to_owned(),
+        pod_name: pod.name().to_owned(),
+        pod_namespace: pod.namespace().to_owned(),
         attempt,
         hostname: if host_network {
             String::new()
@@ -54,9 +55,9 @@ fn cgroup_parent(class: QosClass) -> CgroupParent {
 
 fn labels(pod: &Pod) -> BTreeMap<String, String> {
     [
-        (pod::LABEL_POD_NAME, pod::name(pod)),
-        (pod::LABEL_POD_NAMESPACE, pod::namespace(pod)),
-        (pod::LABEL_POD_UID, pod::uid(pod)),
+        (pod::LABEL_POD_NAME, pod.name()),
+        (pod::LABEL_POD_NAMESPACE, pod.namespace()),
+        (pod::LABEL_POD_UID, pod.uid()),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()))
     .into()

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Service};
 
 use crate::fieldpath::{self, FieldContext};
@@ -143,7 +144,7 @@ fn value_from(
     if let Some(reference) = &source.resource_field_ref {
         return Ok(Some(fieldpath::resource_field_value(context, Some(container), reference)?.into()));
     }
-    let namespace = || pod::namespace(context.pod).to_owned();
+    let namespace = || context.pod.namespace().to_owned();
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional == Some(true);
         let name = reference.name.clone();
@@ -232,10 +233,10 @@ pub fn service_env_vars<'a>(pod: &Pod, all: impl Iterator<Item = &'a Service>) -
     let links = pod::spec(pod).enable_service_links.unwrap_or(true);
     let mut variables = BTreeMap::new();
     for service in all {
-        let name = service.metadata.name.as_deref().unwrap_or_default();
-        let namespace = service.metadata.namespace.as_deref().unwrap_or_default();
+        let name = service.name();
+        let namespace = service.namespace();
         let is_kubernetes_service = namespace == "default" && name == "kubernetes";
-        if !(is_kubernetes_service || links && namespace == pod::namespace(pod)) {
+        if !(is_kubernetes_service || links && namespace == pod.namespace()) {
             continue;
         }
         let Some(spec) = &service.spec else { continue };

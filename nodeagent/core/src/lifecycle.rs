@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api_typed::object::Object as _;
 use cri::{ContainerStatus, SandboxStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -324,7 +325,7 @@ impl PodStateMachine {
 
     fn pod_updated(&mut self, pod: Arc<Pod>) {
         if let Some((revision, _)) = self.acknowledged
-            && pod::resource_version(&pod).is_none_or(|seen| seen >= revision)
+            && pod.revision().is_none_or(|seen| seen >= revision)
         {
             self.acknowledged = None;
         }

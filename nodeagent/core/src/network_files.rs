@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::pod;
@@ -29,7 +30,7 @@ pub fn hostname(pod: &Pod, node_name: &str) -> String {
     }
     let spec = pod::spec(pod);
     let name = spec.hostname_override.as_deref().or(spec.hostname.as_deref()).filter(|name| !name.is_empty());
-    let name = name.unwrap_or_else(|| pod::name(pod));
+    let name = name.unwrap_or_else(|| pod.name());
     let short: String = name.chars().take(63).collect();
     short.trim_end_matches(['-', '.']).to_owned()
 }
@@ -39,7 +40,7 @@ pub fn fqdn(pod: &Pod, node_name: &str, cluster_domain: &str) -> Option<String> 
     let spec = pod::spec(pod);
     let subdomain =
         spec.subdomain.as_deref().filter(|it| !it.is_empty() && spec.hostname_override.is_none())?;
-    Some(format!("{}.{subdomain}.{}.svc.{cluster_domain}", hostname(pod, node_name), pod::namespace(pod)))
+    Some(format!("{}.{subdomain}.{}.svc.{cluster_domain}", hostname(pod, node_name), pod.namespace()))
 }
 
 /// Returns the host name that the kernel reports inside the pod.
@@ -125,7 +126,7 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
     } else if use_cluster_dns && !settings.cluster_dns.is_empty() {
         let domain = &settings.cluster_domain;
         let mut search =
-            vec![format!("{}.svc.{domain}", pod::namespace(pod)), format!("svc.{domain}"), domain.clone()];
+            vec![format!("{}.svc.{domain}", pod.namespace()), format!("svc.{domain}"), domain.clone()];
         search.extend(node.search);
         ResolvConf {
             nameservers: settings.cluster_dns.iter().map(ToString::to_string).collect(),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use api_typed::time::to_api_time;
 use cri::Image;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -167,8 +168,8 @@ fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec
             .find(|it| it.type_ == kind && it.status == status)
             .and_then(|it| it.last_transition_time.clone());
         NodeCondition {
-            last_heartbeat_time: Some(saturating_time::to_api_time(now)),
-            last_transition_time: since.or_else(|| Some(saturating_time::to_api_time(now))),
+            last_heartbeat_time: Some(to_api_time(now)),
+            last_transition_time: since.or_else(|| Some(to_api_time(now))),
             message: Some(message.to_owned()),
             reason: Some(reason.to_owned()),
             status: status.to_owned(),

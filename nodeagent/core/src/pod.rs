@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use api_typed::object::Object as _;
 pub use api_typed::pod::{is_sidecar, is_terminal};
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec, PodStatus};
 
@@ -42,21 +43,6 @@ pub fn status(pod: &Pod) -> &PodStatus {
     pod.status.as_ref().unwrap_or(&NO_STATUS)
 }
 
-/// Returns `metadata.uid`.
-pub fn uid(pod: &Pod) -> &str {
-    pod.metadata.uid.as_deref().unwrap_or_default()
-}
-
-/// Returns `metadata.name`.
-pub fn name(pod: &Pod) -> &str {
-    pod.metadata.name.as_deref().unwrap_or_default()
-}
-
-/// Returns `metadata.namespace`.
-pub fn namespace(pod: &Pod) -> &str {
-    pod.metadata.namespace.as_deref().unwrap_or("default")
-}
-
 /// Returns the group that owns the files of the pod's volumes.
 pub fn fs_group(pod: &Pod) -> Option<u32> {
     u32::try_from(spec(pod).security_context.as_ref()?.fs_group?).ok()
@@ -64,7 +50,7 @@ pub fn fs_group(pod: &Pod) -> Option<u32> {
 
 /// Returns `name_namespace(uid)`, as the kubelet writes pods in messages.
 pub fn full_name(pod: &Pod) -> String {
-    format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
+    format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid())
 }
 
 /// Returns the init containers, including sidecars.
@@ -196,11 +182,6 @@ pub fn termination_grace_period(pod: &Pod) -> Duration {
 /// Returns whether the pod uses the node's network namespace.
 pub fn host_network(pod: &Pod) -> bool {
     spec(pod).host_network.unwrap_or(false)
-}
-
-/// Returns `metadata.resourceVersion` as a number.
-pub fn resource_version(pod: &Pod) -> Option<u64> {
-    pod.metadata.resource_version.as_deref()?.parse().ok()
 }
 
 /// Converts the seconds of an API field. Negative values become zero.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 /// Returns `at + duration`.
 pub fn saturating_add(at: Timestamp, duration: Duration) -> Timestamp {
@@ -20,11 +19,6 @@ pub fn saturating_since(from: Timestamp, to: Timestamp) -> Duration {
 /// the clock was set back, so it counts as expired.
 pub fn is_plausible_deadline(at: Timestamp, now: Timestamp, longest: Duration) -> bool {
     at > now && at <= saturating_add(now, longest)
-}
-
-/// Converts a timestamp to API precision: whole seconds.
-pub fn to_api_time(at: Timestamp) -> Time {
-    Time(Timestamp::from_second(at.as_second()).unwrap_or(at))
 }
 
 /// Returns the earlier of two timestamps, where `None` means never.

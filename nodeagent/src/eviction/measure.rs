@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use api_typed::object::Object as _;
 use nodeagent_core::eviction::{ContainerUsage, DiskUsage, PodUsage};
 use nodeagent_core::pod;
 
@@ -47,7 +48,7 @@ pub(super) async fn disk(node: &KubeletContext, handle: &PodHandle, deadline: Op
             .or_insert_with(logs)
             .extend(node.runtime.container_dir(&status.id));
     }
-    let pod_dir = node.pod_dir(pod::uid(&pod));
+    let pod_dir = node.pod_dir(pod.uid());
     let measure = move || {
         let on_disk = pod::spec(&pod)
             .volumes

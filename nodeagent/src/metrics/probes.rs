@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Pod;
 use metrics::{Labels, Snapshot};
-use nodeagent_core::pod;
 use nodeagent_core::probe_worker::{ProbeResult, ProbeType};
 
 /// Counters by pod uid and labels.
@@ -19,11 +19,11 @@ impl ProbeMetrics {
             ProbeResult::Failure(_) => "failed",
             ProbeResult::Unknown(_) => "unknown",
         };
-        let uid = pod::uid(pod);
+        let uid = pod.uid();
         let labels = Labels::new([
             ("container", container),
-            ("namespace", pod::namespace(pod)),
-            ("pod", pod::name(pod)),
+            ("namespace", pod.namespace()),
+            ("pod", pod.name()),
             ("pod_uid", uid),
             ("probe_type", kind.as_str()),
             ("result", result),

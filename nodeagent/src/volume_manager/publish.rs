@@ -39,8 +39,7 @@ impl VolumeManager {
         let Some(reference) = storage::pod_claims(at.pod).find(|it| it.volume.name == at.name) else {
             return Ok(());
         };
-        let claim: PersistentVolumeClaim =
-            self.client.get(Some(pod::namespace(at.pod)), &reference.name).await?;
+        let claim: PersistentVolumeClaim = self.client.get(Some(at.pod.namespace()), &reference.name).await?;
         let name = spec::bound_volume(at.pod, &reference, &claim)?;
         let volume: PersistentVolume = self.client.get(None, name).await?;
         let state = ClaimState { key: claim.key(), bytes: expansion::claim_bytes(&claim), usage: None };
@@ -64,7 +63,7 @@ impl VolumeManager {
         volume: VolumeSpec,
         claim: Option<ClaimState>,
     ) -> Result<Arc<Published>, MountError> {
-        let uid = pod::uid(at.pod);
+        let uid = at.pod.uid();
         if let Some(published) = self.published(uid, at.name) {
             if published.policy.republish {
                 let driver = self.driver(&volume.driver).await?;

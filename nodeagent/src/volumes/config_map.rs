@@ -1,9 +1,9 @@
 //! `configMap` volumes: one file per key of a ConfigMap.
 
+use api_typed::object::Object as _;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMapVolumeSource, KeyToPath};
-use nodeagent_core::pod;
 use nodeagent_core::volume_payload::{self, VolumePayload};
 
 use super::{VolumeContext, VolumeError, VolumeSource, file_mode};
@@ -31,7 +31,7 @@ pub(super) async fn files(
     optional: Option<bool>,
     mode: u32,
 ) -> Result<VolumePayload, VolumeError> {
-    let object = volume.node.objects.config_maps.get(pod::namespace(volume.pod), name, volume.since).await?;
+    let object = volume.node.objects.config_maps.get(volume.pod.namespace(), name, volume.since).await?;
     let optional = optional.unwrap_or(false);
     Ok(volume_payload::config_map(name, object.as_deref(), items, optional, mode)?)
 }

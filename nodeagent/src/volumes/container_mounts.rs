@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api_typed::object::Object as _;
 use cri::{Device, ImageMount, Mount, MountPropagation};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use nodeagent_core::volume::has_driver;
@@ -23,7 +24,7 @@ pub(crate) async fn container_mounts(
     container: &Container,
     environment: &[(String, OsString)],
 ) -> Result<Vec<Mount>, String> {
-    let pod_dir = &node.pod_dir(pod::uid(pod));
+    let pod_dir = &node.pod_dir(pod.uid());
     let mut mounts = Vec::new();
     for (index, volume_mount) in container.volume_mounts.as_deref().unwrap_or_default().iter().enumerate() {
         let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == volume_mount.name);
@@ -86,7 +87,7 @@ fn published(
     name: &str,
     as_device: bool,
 ) -> Result<(PathBuf, bool), String> {
-    let published = node.volumes.published(pod::uid(pod), name);
+    let published = node.volumes.published(pod.uid(), name);
     let request = &published.ok_or_else(|| format!("volume {name:?} is not mounted"))?.request;
     match (request.volume.is_block, as_device) {
         (true, false) => Err(format!("volume {name} has volumeMode Block, but is specified in volumeMounts")),

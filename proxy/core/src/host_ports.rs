@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use api_typed::pod::is_terminal;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::services::{AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, port_number};
@@ -11,7 +12,7 @@ use crate::services::{AddressUse, Backend, BackendPool, Frontend, Protocol, Serv
 pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
     let mut rules = ServiceRules::new();
     let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return rules };
-    let finished = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    let finished = is_terminal(pod);
     let address = status.pod_ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok());
     // With `route_localnet`, a forged pod IP would expose servers on the node's loopback interface.
     let address = address.filter(|ip| !ip.is_loopback());

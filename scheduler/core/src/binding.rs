@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use api_typed::object::Object as _;
+use api_typed::pod::node_name;
 use client_core::error::ClientError;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -73,8 +75,7 @@ impl<'a> BindAttempt<'a> {
 
 /// Returns whether this is the same pod, bound to the requested node.
 fn is_bound(pod: &Pod, uid: &str, node: &str) -> bool {
-    let bound_node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-    pod.metadata.uid.as_deref() == Some(uid) && bound_node == Some(node)
+    pod.uid() == uid && node_name(pod) == Some(node)
 }
 
 #[cfg(test)]

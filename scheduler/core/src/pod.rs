@@ -10,7 +10,7 @@ use api::component::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
 use api::component::taints::Taint;
 use api_typed::component;
 use api_typed::object::{Object, ObjectKey};
-use api_typed::pod::is_terminal;
+use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::pod_claims;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 
@@ -92,7 +92,7 @@ impl PodInfo {
         let empty = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&empty);
         let labels = pod.metadata.labels.clone().unwrap_or_default();
-        let node = spec.node_name.as_deref().filter(|name| !name.is_empty()).map(Arc::from);
+        let node = node_name(pod).map(Arc::from);
         let nominated_node = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
         Self {
             key: Object::key(pod),
@@ -100,9 +100,9 @@ impl PodInfo {
             priority: spec.priority.unwrap_or(0),
             may_preempt: spec.preemption_policy.as_deref() != Some("Never"),
             nominated_node: nominated_node.filter(|name| !name.is_empty()).map(Arc::from),
-            created: pod.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second()),
+            created: pod.creation_timestamp().as_second(),
             node,
-            terminating: Object::is_terminating(pod),
+            terminating: pod.is_terminating(),
             finished: is_terminal(pod),
             gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
             scheduler: spec.scheduler_name.clone().unwrap_or_else(|| "default-scheduler".to_owned()),

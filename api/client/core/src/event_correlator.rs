@@ -160,7 +160,7 @@ impl EventInfo {
 
 /// Returns a reference to an object.
 pub fn reference<K: api_typed::object::TypedObject>(object: &K) -> ObjectReference {
-    let meta = api_typed::object::Object::metadata(object);
+    let meta = object.metadata();
     ObjectReference {
         api_version: Some(K::API_VERSION.to_owned()),
         kind: Some(K::KIND.to_owned()),

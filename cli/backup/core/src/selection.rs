@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use api_typed::local_volume::node_of;
 use api_typed::object::{Object as _, ObjectKey};
+use api_typed::pod::node_name;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
@@ -19,15 +20,9 @@ pub struct Group<'a> {
     pub volumes: Vec<&'a PersistentVolume>,
 }
 
-/// Returns whether a volume is a block device.
-pub fn is_block(volume: &PersistentVolume) -> bool {
-    volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
-}
-
 /// Returns whether a volume has lost its claim, and its data is being deleted.
 pub fn is_being_deleted(volume: &PersistentVolume) -> bool {
-    let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-    policy == Some("Delete") && matches!(storage::volume_phase(volume), "Released" | "Failed")
+    storage::reclaim_policy(volume) == "Delete" && storage::is_released(volume)
 }
 
 /// Returns the local volumes to back up. File systems that a pod uses together are in one group, so that for example a
@@ -47,9 +42,9 @@ pub fn groups<'a>(
         selected.filter_map(|volume| Some(Group { node: node_of(volume)?, volumes: vec![volume] })).collect();
     for pod in pods {
         let keys: BTreeSet<ObjectKey> = storage::pod_claim_keys(pod).collect();
-        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+        let node = node_name(pod);
         let is_used = |volume: &&PersistentVolume| {
-            !is_block(volume) && storage::claim_key(volume).is_some_and(|key| keys.contains(&key))
+            !storage::is_block(volume) && storage::claim_key(volume).is_some_and(|key| keys.contains(&key))
         };
         if keys.len() > 1 {
             let used =

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use api::component::certificate_request::{BUILT_IN_SIGNERS, CertificateRequest, NODE_CLIENT_SIGNER};
 use api::rbac::Rule;
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{after, creation_timestamp, is_terminating, to_api_time};
 use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite, delete, merge_patch_at_revision};
 use crate::framework::settings::{CertificateIssuer, ControllerSettings};
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 
 #[cfg(test)]
@@ -63,7 +65,7 @@ impl Controller for CertificateController {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let request = cache.get::<CertificateSigningRequest>(key).map(|it| &**it);
-        let Some(request) = request.filter(|it| !is_terminating(*it)) else { return plan };
+        let Some(request) = request.filter(|it| !it.is_terminating()) else { return plan };
         let has = |kind| condition(request, kind).is_some();
         if plan.is_due(deletion_time(request), cx.now) {
             plan.push_sequential(delete::<CertificateSigningRequest>(&request.metadata));
@@ -127,13 +129,13 @@ fn approve(request: &CertificateSigningRequest, cx: &Context, plan: &mut Plan) {
         }
     }
     // The requestor may still get the permission. Waiting as long as the request is old doubles the interval.
-    let age = cx.now.as_second() - creation_timestamp(request).as_second();
+    let age = cx.now.as_second() - request.creation_timestamp().as_second();
     plan.requeue_at(after(cx.now, age.clamp(1, MAX_REVIEW_INTERVAL)));
 }
 
 /// Returns the time at which a request is deleted.
 fn deletion_time(request: &CertificateSigningRequest) -> Timestamp {
-    let created = creation_timestamp(request);
+    let created = request.creation_timestamp();
     let since =
         |kind| Some(condition(request, kind)?.last_update_time.as_ref().map_or(created, |time| time.0));
     let approved = since("Approved");

@@ -5,14 +5,15 @@
 use std::collections::BTreeMap;
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::metadata::after;
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite};
+use crate::framework::time::after;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
 use crate::framework::write::{
     ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation, RestMapping,
@@ -111,7 +112,7 @@ fn reconcile(
         Some(LiveReadResult::Listed(remaining)) if remaining.is_empty() => remove_finalizer(definition),
         Some(LiveReadResult::Listed(remaining)) => {
             let mut plan = Plan::default();
-            let to_delete = remaining.iter().filter(|meta| meta.deletion_timestamp.is_none());
+            let to_delete = remaining.iter().filter(|meta| !meta.is_terminating());
             plan.push_parallel(to_delete.map(|meta| delete_object(&served_resource, meta)).collect());
             plan.requeue_at(after(now, RETRY_SECONDS));
             plan.reasons.push(format!("{} objects of {served_resource} remain", remaining.len()));
@@ -182,8 +183,9 @@ fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
 
 #[cfg(test)]
 mod tests {
+    use api_typed::time::to_api_time;
+
     use super::*;
-    use crate::framework::metadata::to_api_time;
 
     fn definition() -> TerminatingDefinition {
         TerminatingDefinition {

@@ -7,6 +7,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -14,8 +15,8 @@ use self::graph::{DependencyGraph, FOREGROUND, GraphNode, ORPHAN, OwnerRef};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::metadata::after;
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite};
+use crate::framework::time::after;
 use crate::framework::watches::{MetadataChange, Watches};
 use crate::framework::write::{ApiWrite, ObjectKey, ObjectRef, PatchType, Precondition, Propagation};
 
@@ -253,7 +254,7 @@ fn owner_state(
         }
         Some(LiveReadResult::Found(meta)) if meta.uid.as_deref() == Some(&*owner.uid) => {
             let is_foreground = meta.finalizers.iter().flatten().any(|finalizer| finalizer == FOREGROUND);
-            existing_owner(meta.deletion_timestamp.is_some(), is_foreground)
+            existing_owner(meta.is_terminating(), is_foreground)
         }
         Some(LiveReadResult::Found(_) | LiveReadResult::Absent) => OwnerState::Dangling,
         Some(_) => OwnerState::LookupFailed,

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -12,10 +14,10 @@ use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::{diff_field, to_json};
-use crate::framework::metadata::{after, is_terminating, name, to_api_time};
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, merge_patch_at_revision, target_of,
 };
+use crate::framework::time::after;
 use crate::framework::watches::{ChangeKind, MetadataChange, Watches};
 use crate::framework::write::{ApiWrite, ObjectKey, ObjectRef, Precondition, Propagation, RestMapping};
 
@@ -51,7 +53,7 @@ impl Controller for NamespaceController {
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Namespace>()
-            .when(|change| change.new.is_some_and(|namespace| is_terminating(&**namespace)));
+            .when(|change| change.new.is_some_and(|namespace| namespace.is_terminating()));
         w.all_metadata(Self::object_changed);
         w.api_resources(Self::resources_changed);
     }
@@ -70,7 +72,7 @@ impl NamespaceController {
         }
         let key = Key::cluster(change.object.namespace);
         let namespace = change.cache.get::<Namespace>(&key);
-        namespace.filter(|namespace| is_terminating(&***namespace)).map(|_| key).into_iter().collect()
+        namespace.filter(|namespace| namespace.is_terminating()).map(|_| key).into_iter().collect()
     }
 
     /// Checks all terminating namespaces again when API discovery succeeds after a failure.
@@ -78,7 +80,7 @@ impl NamespaceController {
         if previous.failure.is_none() {
             return Vec::new();
         }
-        let terminating = cache.all::<Namespace>().filter(|namespace| is_terminating(&***namespace));
+        let terminating = cache.all::<Namespace>().filter(|namespace| namespace.is_terminating());
         terminating.map(|namespace| Key::of_meta(&namespace.metadata)).collect()
     }
 }
@@ -91,10 +93,10 @@ fn reconcile(
     now: Timestamp,
 ) -> Plan {
     let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_deref()).unwrap_or_default();
-    if !is_terminating(namespace) || !finalizers.iter().any(|each| each == FINALIZER) {
+    if !namespace.is_terminating() || !finalizers.iter().any(|each| each == FINALIZER) {
         return Plan::default();
     }
-    let live_read = |resource: &RestMapping| LiveRead::List(resource.clone(), name(namespace).to_owned());
+    let live_read = |resource: &RestMapping| LiveRead::List(resource.clone(), namespace.name().to_owned());
     let missing: Vec<LiveRead> = discovery
         .namespaced()
         .map(live_read)
@@ -117,7 +119,7 @@ fn reconcile(
     let mut plan = Plan::default();
     if remaining.is_empty() && failures.is_empty() && discovery.failure.is_none() {
         plan.push_sequential(finalize(namespace, finalizers));
-        plan.reasons.push(format!("namespace {} is empty", name(namespace)));
+        plan.reasons.push(format!("namespace {} is empty", namespace.name()));
         return plan;
     }
     // Delete pods first: they may need other objects while they stop.
@@ -138,7 +140,7 @@ fn reconcile(
 }
 
 fn delete_objects<'a>(remaining: &'a RemainingObjects<'a>) -> impl Iterator<Item = PlannedWrite> + 'a {
-    remaining.objects.iter().filter(|meta| meta.deletion_timestamp.is_none()).map(|meta| {
+    remaining.objects.iter().filter(|meta| !meta.is_terminating()).map(|meta| {
         PlannedWrite::from(ApiWrite::Delete {
             target: ObjectRef { resource: remaining.resource.clone(), key: ObjectKey::of_meta(meta) },
             precondition: Precondition { uid: meta.uid.clone(), resource_version: None },
@@ -155,7 +157,7 @@ fn finalize(namespace: &Namespace, finalizers: &[String]) -> PlannedWrite {
         "apiVersion": "v1",
         "kind": "Namespace",
         "metadata": {
-            "name": name(namespace),
+            "name": namespace.name(),
             "uid": namespace.metadata.uid,
             "resourceVersion": namespace.metadata.resource_version,
         },

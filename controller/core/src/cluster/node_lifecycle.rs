@@ -9,6 +9,10 @@ mod tests;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
+use api_typed::condition::HasConditions as _;
+use api_typed::object::Object as _;
+use api_typed::pod::{is_ready, node_name};
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
@@ -18,10 +22,8 @@ use self::node_health::NodeHealthTracker;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::{creation_timestamp, name, namespace, to_api_time};
-use crate::framework::node::{condition, lifecycle_state};
+use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, patch_with_uid};
-use crate::framework::pod::{is_ready, node_name};
 use crate::framework::settings::ControllerSettings;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::PatchType;
@@ -64,7 +66,7 @@ impl Controller for NodeLifecycleController {
             .when(|change| !change.is_deleted() && change.differs(|node| lifecycle_state(node)))
             .maps::<Node>(Self::node_changed)
             .maps::<Lease>(Self::lease_changed)
-            .when(|change| namespace(&**change.object) == NODE_LEASES)
+            .when(|change| change.object.namespace() == NODE_LEASES)
             .maps::<Pod>(|_, change| unready_node_of(change).into_iter().collect())
             .when(|change| change.has_become(is_ready));
     }
@@ -91,7 +93,7 @@ impl NodeLifecycleController {
             }
             Some(_) => Vec::new(),
             None => {
-                health.forget(name(&**change.object));
+                health.forget(change.object.name());
                 Vec::new()
             }
         }
@@ -110,7 +112,7 @@ impl NodeLifecycleController {
 fn unready_node_of(change: &Change<Pod>) -> Option<Key> {
     let key = Key::cluster(node_name(change.new?)?);
     let node = change.cache.get::<Node>(&key)?;
-    condition(node, "Ready").filter(|ready| ready.status != "True").map(|_| key)
+    node.condition("Ready").filter(|ready| ready.status != "True").map(|_| key)
 }
 
 /// Reconciles a node: its conditions, its taints, and the readiness of its pods.
@@ -120,15 +122,15 @@ fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: T
     let deadline = tracker.deadline(node);
     let is_unresponsive = now >= deadline;
     if is_unresponsive {
-        plan.reasons.push(format!("node {} has sent no heartbeat within the grace period", name(node)));
+        plan.reasons.push(format!("node {} has sent no heartbeat within the grace period", node.name()));
     } else {
         plan.requeue_at(deadline);
     }
-    let reported = condition(node, "Ready").map_or("Unknown", |ready| ready.status.as_str());
-    let never_reported = condition(node, "Ready").is_none() && !is_unresponsive;
+    let reported = node.condition("Ready").map_or("Unknown", |ready| ready.status.as_str());
+    let never_reported = node.condition("Ready").is_none() && !is_unresponsive;
     let ready = if is_unresponsive { "Unknown" } else { reported };
     if tracker.update_readiness(node, ready == "True") {
-        let message = format!("Node {} status is now: NodeNotReady", name(node));
+        let message = format!("Node {} status is now: NodeNotReady", node.name());
         plan.events.push(EventInfo::normal(&InvolvedObject::of(node), "NodeNotReady", message));
     }
     // Taints first, because their patch requires the unchanged resourceVersion.
@@ -154,7 +156,7 @@ fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: T
 fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
     let changed: Vec<NodeCondition> = KUBELET_CONDITIONS
         .into_iter()
-        .filter_map(|kind| match condition(node, kind) {
+        .filter_map(|kind| match node.condition(kind) {
             Some(current) if current.status == "Unknown" => None,
             Some(current) => Some(NodeCondition {
                 status: "Unknown".into(),
@@ -168,7 +170,7 @@ fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
                 status: "Unknown".into(),
                 reason: Some("NodeStatusNeverUpdated".into()),
                 message: Some("Kubelet never posted node status.".into()),
-                last_heartbeat_time: Some(to_api_time(creation_timestamp(node))),
+                last_heartbeat_time: Some(to_api_time(node.creation_timestamp())),
                 last_transition_time: Some(to_api_time(now)),
             }),
         })

@@ -1,12 +1,13 @@
 //! PodCertificateRequest cleaner: deletes old requests. Each refresh of a pod's certificate creates one.
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{after, creation_timestamp, is_terminating};
 use crate::framework::plan::{Plan, delete};
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 
 /// Age at which a request is deleted, whether or not its signer has answered it. The same as in Kubernetes.
@@ -30,8 +31,8 @@ impl Controller for PodCertificateCleaner {
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let request = cache.get::<PodCertificateRequest>(key).map(|it| &**it);
-        let Some(request) = request.filter(|it| !is_terminating(*it)) else { return plan };
-        let deadline = after(creation_timestamp(request), MAX_AGE_SECONDS);
+        let Some(request) = request.filter(|it| !it.is_terminating()) else { return plan };
+        let deadline = after(request.creation_timestamp(), MAX_AGE_SECONDS);
         if cx.now < deadline {
             plan.requeue_at(deadline);
         } else {

@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
+use api_typed::node::{is_node_ready, taints};
+use api_typed::object::Object as _;
+use api_typed::pod::{is_terminal, node_name};
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
@@ -12,13 +16,12 @@ use serde_json::json;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::{after, creation_timestamp, is_terminating, name, to_api_time};
-use crate::framework::node::{is_node_ready, lifecycle_state, taints};
+use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_with, patch_with_uid, target_of,
 };
-use crate::framework::pod::{is_terminal, node_name};
 use crate::framework::settings::ControllerSettings;
+use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::PatchType;
 
@@ -82,7 +85,7 @@ impl PodGarbageCollector {
     /// Checks the pods of a node that was deleted or is not ready.
     fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
         if let Some(node) = change.new {
-            self.missing_nodes.lock().remove(name(&**node));
+            self.missing_nodes.lock().remove(node.name());
             if is_node_ready(node) || !change.differs(|node| lifecycle_state(node)) {
                 return Vec::new();
             }
@@ -93,13 +96,13 @@ impl PodGarbageCollector {
     fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
         let mut finished = self.finished.lock();
         if let Some(old) = change.old.filter(|old| is_terminal(old)) {
-            finished.remove(&(creation_timestamp(&**old), change.key()));
+            finished.remove(&(old.creation_timestamp(), change.key()));
         }
         let Some(new) = change.new else { return Vec::new() };
         if is_terminal(new) {
-            finished.insert((creation_timestamp(&**new), change.key()));
+            finished.insert((new.creation_timestamp(), change.key()));
         }
-        if is_terminating(&**new) && node_name(new).is_none() {
+        if new.is_terminating() && node_name(new).is_none() {
             return vec![change.key()];
         }
         let mut keys = Vec::new();
@@ -131,7 +134,7 @@ fn plan_node(
     let out_of_service = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
     if out_of_service && !is_node_ready(node) {
         let message = "PodGC: node is out of service";
-        force_delete(pods.iter().filter(|pod| is_terminating(&***pod)), message, now, &mut plan);
+        force_delete(pods.iter().filter(|pod| pod.is_terminating()), message, now, &mut plan);
     }
     plan
 }
@@ -171,7 +174,7 @@ fn plan_orphans(
 /// Deletes a terminating pod that was never scheduled.
 fn delete_unscheduled(pod: &Pod) -> Plan {
     let mut plan = Plan::default();
-    if is_terminating(pod) && node_name(pod).is_none() {
+    if pod.is_terminating() && node_name(pod).is_none() {
         // No kubelet ends this pod, and a Job may keep its finalizer until it has ended.
         if !is_terminal(pod) {
             let body = json!({"status": {"phase": "Failed"}});
@@ -188,7 +191,7 @@ fn delete_finished<'a>(oldest: impl Iterator<Item = &'a Arc<Pod>>) -> Plan {
     let mut plan = Plan::default();
     plan.push_parallel(
         oldest
-            .filter(|pod| is_terminal(pod) && !is_terminating(&***pod))
+            .filter(|pod| is_terminal(pod) && !pod.is_terminating())
             .map(|pod| delete_with::<Pod>(&pod.metadata, Some(0), None))
             .collect(),
     );

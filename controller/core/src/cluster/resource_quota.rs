@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use api::quota::{self, Quota, QuotaResource, ResourceList, counted_until};
 use api::rbac::Rule;
+use api_typed::object::{Object as _, TypedObject};
+use api_typed::pod::is_terminal;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceRequirements, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -18,9 +20,8 @@ use serde_json::{Value, json};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::metadata::{Object, after, is_terminating, namespace, revision};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision};
-use crate::framework::pod::is_terminal;
+use crate::framework::time::after;
 use crate::framework::watches::{Change, ChangeKind, MetadataChange, Watches};
 use crate::framework::write::RestMapping;
 
@@ -94,8 +95,8 @@ impl Controller for ResourceQuotaController {
 }
 
 /// Returns the quotas that limit the kind of a changed object.
-fn quotas_of<K: Object>(change: &Change<K>) -> Vec<Key> {
-    limiting_quotas(&change.cache, &RestMapping::of::<K>(), namespace(&**change.object))
+fn quotas_of<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
+    limiting_quotas(&change.cache, &RestMapping::of::<K>(), change.object.namespace())
 }
 
 /// Returns the quotas of a namespace that limit a resource.
@@ -114,7 +115,7 @@ fn limiting_quotas(cache: &Cache, resource: &RestMapping, namespace: &str) -> Ve
 /// Returns whether a change affects the quota usage of a pod.
 fn is_usage_changed(old: &Pod, new: &Pod) -> bool {
     is_terminal(old) != is_terminal(new)
-        || is_terminating(old) != is_terminating(new)
+        || old.is_terminating() != new.is_terminating()
         || old.metadata.deletion_grace_period_seconds != new.metadata.deletion_grace_period_seconds
         || old.metadata.generation != new.metadata.generation
         || container_resources(old) != container_resources(new)
@@ -134,7 +135,7 @@ fn quota_resource(resource: &RestMapping) -> QuotaResource<'_> {
 /// Reconciles a quota.
 fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
-    if is_terminating(input.quota) {
+    if input.quota.is_terminating() {
         return plan;
     }
     let document = to_json(input.quota);
@@ -148,7 +149,7 @@ fn reconcile(input: &ResourceQuotaInput<'_>, live_read_results: &LiveReadResults
     let is_reduced = |name: &String| stored.used.get(name).is_none_or(|before| used[name] < *before);
     let reduced: BTreeSet<&String> = used.keys().filter(|name| is_reduced(name)).collect();
     let to_verify = resources.iter().filter(|(_, names)| names.iter().any(|name| reduced.contains(name)));
-    let ns = namespace(input.quota);
+    let ns = input.quota.namespace();
     let live_reads: Vec<LiveRead> =
         to_verify.map(|(resource, _)| LiveRead::List((*resource).clone(), ns.to_owned())).collect();
     let missing: Vec<LiveRead> =
@@ -266,8 +267,8 @@ impl<'a> CachedUsage<'a> {
         };
         match self.objects(resource) {
             Some(objects) => live.iter().all(|meta| {
-                let cached = objects.get(meta.uid.as_deref().unwrap_or_default());
-                cached.is_some_and(|cached| cached.revision >= revision(meta).unwrap_or(0))
+                let cached = objects.get(meta.uid());
+                cached.is_some_and(|cached| cached.revision >= meta.revision().unwrap_or(0))
             }),
             None => live.len() <= (self.count)(resource),
         }
@@ -282,11 +283,11 @@ impl<'a> CachedUsage<'a> {
     }
 }
 
-fn cached_objects<K: Object>(objects: &[Arc<K>]) -> BTreeMap<String, CachedObject> {
+fn cached_objects<K: TypedObject>(objects: &[Arc<K>]) -> BTreeMap<String, CachedObject> {
     let to_entry = |object: &Arc<K>| {
         let meta: &ObjectMeta = object.metadata();
-        let cached = CachedObject { document: to_json(&**object), revision: revision(meta).unwrap_or(0) };
-        (meta.uid.clone().unwrap_or_default(), cached)
+        let cached = CachedObject { document: to_json(&**object), revision: meta.revision().unwrap_or(0) };
+        (meta.uid().to_owned(), cached)
     };
     objects.iter().map(to_entry).collect()
 }

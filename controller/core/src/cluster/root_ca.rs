@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use api::rbac::{READ, Rule};
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::metadata::is_terminating;
 use crate::framework::plan::{Plan, create, merge_patch_at_revision};
 use crate::framework::settings::ControllerSettings;
 use crate::framework::watches::Watches;
@@ -51,7 +51,7 @@ impl Controller for RootCaPublisher {
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let is_active = cache.get::<Namespace>(key).is_some_and(|namespace| !is_terminating(&**namespace));
+        let is_active = cache.get::<Namespace>(key).is_some_and(|namespace| !namespace.is_terminating());
         if !is_active || self.certificate.is_empty() {
             return plan;
         }

@@ -1,12 +1,12 @@
 //! ServiceAccount controller: creates the `default` ServiceAccount of each namespace.
 
 use api::rbac::{READ, Rule};
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::is_terminating;
 use crate::framework::plan::{Plan, create};
 use crate::framework::watches::Watches;
 
@@ -34,7 +34,7 @@ impl Controller for ServiceAccountController {
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let exists = cache.named::<ServiceAccount>(&key.name, DEFAULT_ACCOUNT).is_some();
-        if !exists && cache.get::<Namespace>(key).is_some_and(|namespace| !is_terminating(&**namespace)) {
+        if !exists && cache.get::<Namespace>(key).is_some_and(|namespace| !namespace.is_terminating()) {
             let document = json!({"metadata": {"name": DEFAULT_ACCOUNT, "namespace": &*key.name}});
             let write = create::<ServiceAccount>(Some(&key.name), document);
             plan.push_sequential(write.ignore_missing_or_existing());

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use api::component::disruption::disruption_target;
 use api::rbac::{READ, Rule};
 use api_typed::component::{self, toleration};
+use api_typed::node::taints;
+use api_typed::object::Object as _;
+use api_typed::pod::{is_terminal, node_name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::metadata::{after, is_terminating, name, namespace, uid};
-use crate::framework::node::taints;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, delete, patch_with_uid};
-use crate::framework::pod::{is_terminal, node_name};
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::PatchType;
 
@@ -60,7 +61,7 @@ impl Controller for TaintEvictionController {
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
         let mut current = FirstSeen::new();
         let plan = reconcile(node, &pods, cx.now, |pod, taint| {
-            let id = (uid(pod).to_owned(), taint.key.clone());
+            let id = (pod.uid().to_owned(), taint.key.clone());
             let since = previous.get(&id).copied().unwrap_or(cx.now);
             current.insert(id, since);
             since
@@ -106,7 +107,7 @@ fn reconcile(
         return plan;
     }
     let (mut conditions, mut deletions) = (Vec::new(), Vec::new());
-    for pod in pods.iter().filter(|pod| !is_terminating(&***pod) && !is_terminal(pod)) {
+    for pod in pods.iter().filter(|pod| !pod.is_terminating() && !is_terminal(pod)) {
         match toleration_time(pod, &taints_to_check, |taint| first_seen(pod, taint)) {
             TolerationTime::Tolerated => {}
             TolerationTime::Until(at) if at > now => plan.requeue_at(at),
@@ -117,7 +118,7 @@ fn reconcile(
                     "Taint manager: deleting due to NoExecute taint",
                     now,
                 ));
-                let message = format!("Marking for deletion Pod {}/{}", namespace(&**pod), name(&**pod));
+                let message = format!("Marking for deletion Pod {}/{}", pod.namespace(), pod.name());
                 let event = EventInfo::normal(&InvolvedObject::of(&**pod), "TaintManagerEviction", message);
                 deletions.push(delete::<Pod>(&pod.metadata).on_success(event));
             }
@@ -127,7 +128,7 @@ fn reconcile(
         plan.reasons.push(format!(
             "{} pods do not tolerate the taints of node {}",
             deletions.len(),
-            name(node)
+            node.name()
         ));
     }
     plan.push_parallel(conditions);

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use api_typed::object::ObjectKey as Key;
+use api_typed::object::{Object as _, TypedObject};
 use imbl::OrdMap;
 
 pub use self::table::{ObjectChange, Table};
 use crate::framework::api_resources::ApiResources;
-use crate::framework::metadata::{Object, namespace, uid};
 use crate::framework::write::RestMapping;
 
 /// Objects at one time, by kind. Cloning is cheap.
@@ -49,12 +49,12 @@ pub struct Cache<'a> {
 // === impl CacheSnapshot ===
 
 impl CacheSnapshot {
-    fn table<K: Object>(&self) -> Option<&Table<K>> {
+    fn table<K: TypedObject>(&self) -> Option<&Table<K>> {
         self.tables.get(&TypeId::of::<K>())?.downcast_ref()
     }
 
     /// Changes the table of a kind.
-    pub fn update<K: Object, R>(&mut self, change: impl FnOnce(&mut Table<K>) -> R) -> R {
+    pub fn update<K: TypedObject, R>(&mut self, change: impl FnOnce(&mut Table<K>) -> R) -> R {
         let id = TypeId::of::<K>();
         let table = self.tables.remove(&id).and_then(|table| table.downcast::<Table<K>>().ok());
         let mut table = table.unwrap_or_default();
@@ -101,7 +101,7 @@ impl<'a> Cache<'a> {
         Self { snapshot, readable }
     }
 
-    fn table<K: Object>(&self) -> Option<&'a Table<K>> {
+    fn table<K: TypedObject>(&self) -> Option<&'a Table<K>> {
         debug_assert!(
             self.readable.types.contains(&TypeId::of::<K>()),
             "{} reads {}, but does not watch it: add w.reads::<{}>() to its watches",
@@ -113,53 +113,59 @@ impl<'a> Cache<'a> {
     }
 
     /// Whether objects of a custom resource are missing, because it is served but has not been listed yet.
-    pub fn is_listing<K: Object>(&self) -> bool {
+    pub fn is_listing<K: TypedObject>(&self) -> bool {
         self.table::<K>().is_some_and(Table::is_listing)
     }
 
     /// Returns an object by key.
-    pub fn get<K: Object>(&self, key: &Key) -> Option<&'a Arc<K>> {
+    pub fn get<K: TypedObject>(&self, key: &Key) -> Option<&'a Arc<K>> {
         self.table()?.get(key)
     }
 
     /// Returns an object by namespace and name. The namespace is empty for cluster-scoped objects.
-    pub fn named<K: Object>(&self, namespace: &str, name: &str) -> Option<&'a Arc<K>> {
+    pub fn named<K: TypedObject>(&self, namespace: &str, name: &str) -> Option<&'a Arc<K>> {
         self.get(&Key::new(namespace, name))
     }
 
     /// Returns all objects of a kind, ordered by namespace and name.
-    pub fn all<K: Object>(&self) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub fn all<K: TypedObject>(&self) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
         self.table().into_iter().flat_map(Table::iter)
     }
 
     /// Returns the objects of a namespace, ordered by name.
-    pub fn in_namespace<K: Object>(&self, namespace: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub fn in_namespace<K: TypedObject>(
+        &self,
+        namespace: &str,
+    ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
         self.table().map(|table| table.in_namespace(namespace)).into_iter().flatten()
     }
 
     /// Returns the objects that the controller with this uid owns.
-    pub fn owned_by<K: Object>(&self, owner: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub fn owned_by<K: TypedObject>(&self, owner: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
         self.table().map(|table| table.owned_by(owner)).into_iter().flatten()
     }
 
     /// Returns the objects that an owner may claim: its own, and those in its namespace that have no controller.
-    pub fn claimable<K: Object>(&self, owner: &impl Object) -> Vec<Arc<K>> {
+    pub fn claimable<K: TypedObject>(&self, owner: &impl TypedObject) -> Vec<Arc<K>> {
         let Some(table) = self.table() else { return Vec::new() };
-        table.owned_by(uid(owner)).chain(table.orphans(namespace(owner))).cloned().collect()
+        table.owned_by(owner.uid()).chain(table.orphans(owner.namespace())).cloned().collect()
     }
 
     /// Returns the objects that belong to a node, for example its pods.
-    pub fn on_node<K: Object>(&self, node: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub fn on_node<K: TypedObject>(&self, node: &str) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
         self.table().map(|table| table.on_node(node)).into_iter().flatten()
     }
 
     /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
-    pub fn referring_to<K: Object>(&self, target: &Key) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
+    pub fn referring_to<K: TypedObject>(
+        &self,
+        target: &Key,
+    ) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
         self.table().map(|table| table.referring_to(target)).into_iter().flatten()
     }
 
     /// Returns the objects of a namespace that have a label with this value.
-    pub fn labeled<'q, K: Object>(
+    pub fn labeled<'q, K: TypedObject>(
         &self,
         namespace: &str,
         name: &'q str,

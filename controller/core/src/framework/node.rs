@@ -1,17 +1,7 @@
-//! Accessors for the state of nodes: conditions and taints.
+//! What controllers compare in the state of nodes.
 
-pub use api_typed::node::is_node_ready;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
-
-/// Returns a condition of a node.
-pub fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
-    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
-}
-
-/// Returns the taints of a node.
-pub fn taints(node: &Node) -> &[Taint] {
-    node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
-}
+use api_typed::node::taints;
+use k8s_openapi::api::core::v1::{Node, Taint};
 
 /// Condition types with their status, taints, and whether the node is unschedulable.
 type LifecycleState<'a> = (Vec<(&'a str, &'a str)>, &'a [Taint], bool);

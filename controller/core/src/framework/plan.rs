@@ -1,9 +1,8 @@
 //! Result of a reconcile: the writes to make, the time of the next reconcile, and the reasons.
 
-use api_typed::object::TypedObject;
+use api_typed::object::{Object as _, TypedObject};
 use client_core::event_correlator::EventType;
 use jiff::Timestamp;
-use k8s_openapi::Metadata;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
@@ -239,9 +238,7 @@ impl PlannedWrite {
 impl LivePrecondition {
     /// Returns whether the live metadata satisfies the precondition. `None` means that the object was not found.
     pub fn holds(&self, live: Option<&ObjectMeta>) -> bool {
-        live.is_some_and(|meta| {
-            meta.uid.as_deref() == Some(self.uid.as_str()) && meta.deletion_timestamp.is_none()
-        })
+        live.is_some_and(|meta| meta.uid.as_deref() == Some(self.uid.as_str()) && !meta.is_terminating())
     }
 }
 
@@ -263,15 +260,15 @@ impl EventInfo {
 
 impl InvolvedObject {
     /// Returns the reference to a typed object.
-    pub fn of<K: k8s_openapi::Resource + Metadata<Ty = ObjectMeta>>(object: &K) -> Self {
+    pub fn of<K: TypedObject>(object: &K) -> Self {
         let meta = object.metadata();
         InvolvedObject {
             api_version: K::API_VERSION,
             kind: K::KIND,
-            namespace: meta.namespace.clone().unwrap_or_default(),
-            name: meta.name.clone().unwrap_or_default(),
-            uid: meta.uid.clone().unwrap_or_default(),
-            resource_version: meta.resource_version.clone().unwrap_or_default(),
+            namespace: meta.namespace().to_owned(),
+            name: meta.name().to_owned(),
+            uid: meta.uid().to_owned(),
+            resource_version: meta.resource_version().to_owned(),
         }
     }
 }

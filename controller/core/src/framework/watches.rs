@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use api_typed::object::{Object as _, TypedObject};
 use client_core::compact_meta::CompactMeta;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
-use crate::framework::metadata::{Object, controller_ref, namespace, revision};
 use crate::framework::selector::Labels;
 use crate::framework::write::RestMapping;
 
@@ -76,12 +76,12 @@ pub struct ObjectSummary<'a> {
 /// fast, and it may update the state of the controller. Keys are usually those of the kind that is reconciled.
 pub trait Watches<C>: Sized {
     /// Reconciles the objects of kind `K` whenever they change.
-    fn reconciles<K: Object>(&mut self) -> Watch<'_, Self, C, K, K> {
+    fn reconciles<K: TypedObject>(&mut self) -> Watch<'_, Self, C, K, K> {
         self.maps::<K>(|_, change| vec![Key::of_meta(change.object.metadata())]).reconciling()
     }
 
     /// Reconciles the keys that `keys` returns for a change of an object of kind `K`.
-    fn maps<K: Object>(
+    fn maps<K: TypedObject>(
         &mut self,
         keys: impl Fn(&C, &Change<K>) -> Vec<Key> + Send + Sync + 'static,
     ) -> Watch<'_, Self, C, (), K> {
@@ -96,10 +96,10 @@ pub trait Watches<C>: Sized {
     fn api_resources(&mut self, keys: fn(&C, &Cache, &ApiResources) -> Vec<Key>) -> &mut Self;
 
     /// Adds a watch of a kind. Without `keys`, the kind is only read.
-    fn add_watch<K: Object>(&mut self, keys: Option<ChangeHandler<C, K>>);
+    fn add_watch<K: TypedObject>(&mut self, keys: Option<ChangeHandler<C, K>>);
 
     /// Changes the watch of `K` that was added last.
-    fn restrict_last_watch<K: Object>(&mut self, restriction: Restriction<K>);
+    fn restrict_last_watch<K: TypedObject>(&mut self, restriction: Restriction<K>);
 }
 
 /// Returns the keys to reconcile after a change.
@@ -122,12 +122,12 @@ pub struct Watch<'w, W, C, O, K> {
 
 // === impl Watch ===
 
-impl<'w, W: Watches<C>, C, O, K: Object> Watch<'w, W, C, O, K> {
+impl<'w, W: Watches<C>, C, O, K: TypedObject> Watch<'w, W, C, O, K> {
     fn reconciling(self) -> Watch<'w, W, C, K, K> {
         Watch { watches: self.watches, kinds: PhantomData }
     }
 
-    fn then<T: Object>(self, keys: Option<ChangeHandler<C, T>>) -> Watch<'w, W, C, O, T> {
+    fn then<T: TypedObject>(self, keys: Option<ChangeHandler<C, T>>) -> Watch<'w, W, C, O, T> {
         self.watches.add_watch::<T>(keys);
         Watch { watches: self.watches, kinds: PhantomData }
     }
@@ -145,7 +145,7 @@ impl<'w, W: Watches<C>, C, O, K: Object> Watch<'w, W, C, O, K> {
     }
 
     /// Reconciles the keys that `keys` returns for a change of an object of kind `T`.
-    pub fn maps<T: Object>(
+    pub fn maps<T: TypedObject>(
         self,
         keys: impl Fn(&C, &Change<T>) -> Vec<Key> + Send + Sync + 'static,
     ) -> Watch<'w, W, C, O, T> {
@@ -153,25 +153,25 @@ impl<'w, W: Watches<C>, C, O, K: Object> Watch<'w, W, C, O, K> {
     }
 
     /// Reads objects of kind `T`, whose changes alone require no reconcile.
-    pub fn reads<T: Object>(self) -> Watch<'w, W, C, O, T> {
+    pub fn reads<T: TypedObject>(self) -> Watch<'w, W, C, O, T> {
         self.then(None)
     }
 }
 
-impl<'w, W: Watches<C>, C: 'static, O: Object, K: Object> Watch<'w, W, C, O, K> {
+impl<'w, W: Watches<C>, C: 'static, O: TypedObject, K: TypedObject> Watch<'w, W, C, O, K> {
     /// Reconciles the object that controls an object of kind `T` which has changed.
-    pub fn owns<T: Object>(self) -> Watch<'w, W, C, O, T> {
+    pub fn owns<T: TypedObject>(self) -> Watch<'w, W, C, O, T> {
         self.maps(|_, change: &Change<T>| change.controllers::<O>())
     }
 
     /// Like [`Watch::owns`]. If the object has no controller, reconciles those that select it by its labels, because
     /// they will adopt it.
-    pub fn adopts<T: Object>(self, selects: fn(&O, Option<&Labels>) -> bool) -> Watch<'w, W, C, O, T> {
+    pub fn adopts<T: TypedObject>(self, selects: fn(&O, Option<&Labels>) -> bool) -> Watch<'w, W, C, O, T> {
         self.maps(move |_, change: &Change<T>| {
             let mut keys = change.controllers::<O>();
-            if let Some(orphan) = change.new.filter(|new| controller_ref(new.metadata()).is_none()) {
+            if let Some(orphan) = change.new.filter(|new| new.controller().is_none()) {
                 let labels = orphan.metadata().labels.as_ref();
-                let owners = change.cache.in_namespace::<O>(namespace(&**orphan));
+                let owners = change.cache.in_namespace::<O>(orphan.namespace());
                 let adopters = owners.filter(|owner| selects(owner, labels));
                 keys.extend(adopters.map(|owner| Key::of_meta(owner.metadata())));
             }
@@ -182,7 +182,7 @@ impl<'w, W: Watches<C>, C: 'static, O: Object, K: Object> Watch<'w, W, C, O, K> 
 
 // === impl Change ===
 
-impl<'a, K: Object> Change<'a, K> {
+impl<'a, K: TypedObject> Change<'a, K> {
     /// Returns the key of the object.
     pub fn key(&self) -> Key {
         Key::of_meta(self.object.metadata())
@@ -209,16 +209,16 @@ impl<'a, K: Object> Change<'a, K> {
     }
 
     /// Returns the keys of the old and the new controller of the object, if they are of kind `O`.
-    fn controllers<O: Object>(&self) -> Vec<Key> {
-        let old = self.old.and_then(|old| controller_ref(old.metadata()));
-        let new = self.new.and_then(|new| controller_ref(new.metadata()));
+    fn controllers<O: TypedObject>(&self) -> Vec<Key> {
+        let old = self.old.and_then(|old| old.controller());
+        let new = self.new.and_then(|new| new.controller());
         let new = new.filter(|new| old.is_none_or(|old| old.uid != new.uid));
         let is_of_kind = |owner: &&OwnerReference| {
             let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
             owner.kind == O::KIND && group == O::GROUP
         };
         let owners = old.into_iter().chain(new).filter(is_of_kind);
-        owners.map(|owner| Key::new(namespace(&**self.object), owner.name.as_str())).collect()
+        owners.map(|owner| Key::new(self.object.namespace(), owner.name.as_str())).collect()
     }
 }
 
@@ -227,11 +227,11 @@ impl<'a, K: Object> Change<'a, K> {
 impl<'a> From<&'a ObjectMeta> for ObjectSummary<'a> {
     fn from(meta: &'a ObjectMeta) -> Self {
         Self {
-            uid: meta.uid.as_deref().unwrap_or_default().into(),
-            namespace: meta.namespace.as_deref().unwrap_or_default(),
-            name: meta.name.as_deref().unwrap_or_default(),
-            revision: revision(meta).unwrap_or(0),
-            is_terminating: meta.deletion_timestamp.is_some(),
+            uid: meta.uid().into(),
+            namespace: meta.namespace(),
+            name: meta.name(),
+            revision: meta.revision().unwrap_or(0),
+            is_terminating: meta.is_terminating(),
             finalizers: meta.finalizers.as_deref().unwrap_or_default(),
             owners: meta.owner_references.as_deref().unwrap_or_default(),
         }

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
+use api_typed::object::Object as _;
+use api_typed::pod::{is_ready, node_name};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::metadata::{is_terminating, label, name, namespace};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete, merge_patch_at_revision};
-use crate::framework::pod::{is_ready, node_name};
 use crate::framework::watches::Watches;
 use crate::network::service_endpoints::{
     HEADLESS, TargetPort, address_of_family, affects_endpoints, families, hostname, is_headless,
@@ -53,7 +53,7 @@ impl Controller for EndpointController {
             return pods.map_or_else(Plan::default, |pods| reconcile(service, &pods, endpoints));
         }
         let mut plan = Plan::default();
-        let is_ours = |endpoints: &Endpoints| label(&endpoints.metadata, MANAGED_BY) == Some(Self::NAME);
+        let is_ours = |endpoints: &Endpoints| endpoints.label(MANAGED_BY) == Some(Self::NAME);
         if let Some(endpoints) = endpoints.filter(|endpoints| is_ours(endpoints)) {
             plan.push_sequential(delete::<Endpoints>(&endpoints.metadata));
         }
@@ -64,7 +64,7 @@ impl Controller for EndpointController {
 /// Reconciles the Endpoints object of a Service.
 fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoints>>) -> Plan {
     let mut plan = Plan::default();
-    if is_terminating(service) {
+    if service.is_terminating() {
         return plan;
     }
     let (subsets, truncated) = truncate(subsets(service, pods));
@@ -82,8 +82,8 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
         }
         let document = json!({
             "metadata": {
-                "name": name(service),
-                "namespace": namespace(service),
+                "name": service.name(),
+                "namespace": service.namespace(),
                 "labels": labels,
                 "annotations": annotations,
             },
@@ -91,9 +91,9 @@ fn reconcile(service: &Service, pods: &[Arc<Pod>], endpoints: Option<&Arc<Endpoi
         });
         let subject = InvolvedObject::of(service);
         let message =
-            format!("Failed to create endpoint for service {}/{}: ", namespace(service), name(service));
+            format!("Failed to create endpoint for service {}/{}: ", service.namespace(), service.name());
         let failed = EventInfo::warning(&subject, "FailedToCreateEndpoint", message);
-        plan.push_sequential(create::<Endpoints>(Some(namespace(service)), document).on_failure(failed));
+        plan.push_sequential(create::<Endpoints>(Some(service.namespace()), document).on_failure(failed));
         return plan;
     };
     let mut next = current.clone();
@@ -120,8 +120,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     let publish_not_ready = publishes_not_ready(service);
     let family = families(service).into_iter().next().unwrap_or_else(|| "IPv4".into());
     let mut by_ports: BTreeMap<Vec<TargetPort>, (AddressMap, AddressMap)> = BTreeMap::new();
-    for pod in pods.iter().filter(|pod| is_published(pod) && (publish_not_ready || !is_terminating(&***pod)))
-    {
+    for pod in pods.iter().filter(|pod| is_published(pod) && (publish_not_ready || !pod.is_terminating())) {
         let Some(ip) = address_of_family(pod, &family) else { continue };
         let mut target_ports = ports(service, pod);
         target_ports.sort();
@@ -136,7 +135,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
         };
         let (ready, unready) = by_ports.entry(target_ports).or_default();
         let group = if publish_not_ready || is_ready(pod) { ready } else { unready };
-        group.insert(format!("{ip}/{}", name(&**pod)), address);
+        group.insert(format!("{ip}/{}", pod.name()), address);
     }
     let list = |addresses: BTreeMap<String, EndpointAddress>| {
         Some(addresses.into_values().collect::<Vec<_>>()).filter(|list| !list.is_empty())

@@ -9,7 +9,11 @@ mod mirror;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::generate_name;
 use api::rbac::{READ, Rule};
+use api_typed::condition::HasConditions as _;
+use api_typed::object::{Object as _, controller_reference};
+use api_typed::pod::{is_ready, node_name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
@@ -20,11 +24,7 @@ use serde_json::{Value, json};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::metadata::{
-    controller_reference, generate_name, is_terminating, label, name, namespace,
-};
 use crate::framework::plan::{EventInfo, Plan, PlannedWrite, create, delete, merge_patch_at_revision};
-use crate::framework::pod::{condition, is_ready, node_name};
 use crate::framework::selector::{Labels, map_matches};
 use crate::framework::watches::{Change, Watches};
 use crate::network::service_endpoints::{
@@ -117,8 +117,8 @@ impl Controller for EndpointSliceController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Service>()
             .maps::<EndpointSlice>(|_, change| {
-                let service = label(&change.object.metadata, SERVICE_NAME);
-                service.map(|service| Key::new(namespace(&**change.object), service)).into_iter().collect()
+                let service = change.object.label(SERVICE_NAME);
+                service.map(|service| Key::new(change.object.namespace(), service)).into_iter().collect()
             })
             .maps::<Pod>(|_, change| services_of(change))
             .when(affects_endpoints)
@@ -130,7 +130,7 @@ impl Controller for EndpointSliceController {
             })
             .maps::<Node>(|_, change| services_on_node(change))
             .when(|change| {
-                let zone = |node: Option<&Arc<Node>>| label(&node?.metadata, ZONE).map(str::to_owned);
+                let zone = |node: Option<&Arc<Node>>| node?.label(ZONE).map(str::to_owned);
                 zone(change.old) != zone(change.new)
             })
             .maps::<Node>(|_, change| {
@@ -149,7 +149,7 @@ impl Controller for EndpointSliceController {
         };
         let zone_of = |node: &str| {
             let node = cache.named::<Node>("", node)?;
-            label(&node.metadata, ZONE).map(str::to_owned)
+            node.label(ZONE).map(str::to_owned)
         };
         let nodes = if hints::is_topology_aware(service) {
             cache.all::<Node>().cloned().collect()
@@ -164,8 +164,8 @@ impl Controller for EndpointSliceController {
 /// Returns the Services with pods on a node: their slices contain its zone.
 fn services_on_node(change: &Change<Node>) -> Vec<Key> {
     let mut keys = Vec::new();
-    for pod in change.cache.on_node::<Pod>(name(&**change.object)) {
-        for service in change.cache.in_namespace::<Service>(namespace(&**pod)) {
+    for pod in change.cache.on_node::<Pod>(change.object.name()) {
+        for service in change.cache.in_namespace::<Service>(pod.namespace()) {
             let selector = managed_selector(service);
             if selector.is_some_and(|selector| map_matches(selector, pod.metadata.labels.as_ref())) {
                 keys.push(Key::of_meta(&service.metadata));
@@ -178,7 +178,7 @@ fn services_on_node(change: &Change<Node>) -> Vec<Key> {
 /// Deletes the mirrored slices of a deleted Service. The garbage collector deletes the others with their owner.
 fn delete_mirrored<'a>(slices: impl Iterator<Item = &'a Arc<EndpointSlice>>) -> Plan {
     let mut plan = Plan::default();
-    let mirrored = slices.filter(|slice| mirror::is_mirrored(slice) && !is_terminating(&***slice));
+    let mirrored = slices.filter(|slice| mirror::is_mirrored(slice) && !slice.is_terminating());
     plan.push_parallel(mirrored.map(|slice| delete::<EndpointSlice>(&slice.metadata)).collect());
     plan
 }
@@ -186,7 +186,7 @@ fn delete_mirrored<'a>(slices: impl Iterator<Item = &'a Arc<EndpointSlice>>) -> 
 /// Reconciles the slices of a Service.
 fn reconcile(input: &EndpointSliceInput, rng: &mut dyn RngCore) -> Plan {
     let mut plan = Plan::default();
-    if is_terminating(input.service) {
+    if input.service.is_terminating() {
         return plan;
     }
     let mut events = Vec::new();
@@ -215,8 +215,8 @@ fn plan_writes(
 ) {
     let (mut creations, mut changes, mut deletions) = (Vec::new(), Vec::<PlannedWrite>::new(), Vec::new());
     let mut groups: BTreeMap<(String, Vec<TargetPort>), Vec<PlannedSlice>> = BTreeMap::new();
-    for slice in input.slices.iter().filter(|slice| !is_terminating(&***slice)) {
-        match label(&slice.metadata, MANAGED_BY) {
+    for slice in input.slices.iter().filter(|slice| !slice.is_terminating()) {
+        match slice.label(MANAGED_BY) {
             Some(manager) if desired_slices.labels.get(MANAGED_BY).is_some_and(|value| value == manager) => {
                 let group = (slice.address_type.clone(), slice_ports(slice));
                 groups.entry(group).or_default().push(PlannedSlice::of(slice));
@@ -234,7 +234,7 @@ fn plan_writes(
             let trigger = chunk.iter().filter_map(|desired| desired.changed_at).min();
             let endpoints: Vec<&Endpoint> = chunk.iter().map(|desired| &desired.endpoint).collect();
             creations.push(create::<EndpointSlice>(
-                Some(namespace(input.service)),
+                Some(input.service.namespace()),
                 document(input.service, group, desired_slices, &endpoints, trigger, rng),
             ));
         }
@@ -251,7 +251,7 @@ fn plan_writes(
         }
         if keep_placeholder && remaining == 0 {
             let document = document(input.service, group, desired_slices, &[], None, rng);
-            creations.push(create::<EndpointSlice>(Some(namespace(input.service)), document));
+            creations.push(create::<EndpointSlice>(Some(input.service.namespace()), document));
         }
     }
     deletions
@@ -278,7 +278,8 @@ fn desired(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredEndpoints {
             any = true;
             let desired_endpoint = DesiredEndpoint {
                 endpoint: endpoint(input, pod, address, publish_not_ready),
-                changed_at: condition(pod, "Ready")
+                changed_at: pod
+                    .condition("Ready")
                     .and_then(|ready| Some(ready.last_transition_time.as_ref()?.0)),
             };
             desired
@@ -294,7 +295,7 @@ fn desired(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredEndpoints {
 }
 
 fn endpoint(input: &EndpointSliceInput, pod: &Pod, address: &str, publish_not_ready: bool) -> Endpoint {
-    let (serving, terminating) = (is_ready(pod), is_terminating(pod));
+    let (serving, terminating) = (is_ready(pod), pod.is_terminating());
     let ready = publish_not_ready || (serving && !terminating);
     let zone = node_name(pod).and_then(|node| (input.zone_of)(node));
     Endpoint {
@@ -381,7 +382,7 @@ fn labels(service: &Service) -> Labels {
     if is_headless(service) {
         labels.insert(HEADLESS.into(), String::new());
     }
-    labels.insert(SERVICE_NAME.into(), name(service).into());
+    labels.insert(SERVICE_NAME.into(), service.name().into());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
     labels
 }
@@ -394,7 +395,7 @@ fn document(
     trigger: Option<Timestamp>,
     rng: &mut dyn RngCore,
 ) -> Value {
-    let prefix = format!("{}-", name(service));
+    let prefix = format!("{}-", service.name());
     let mut annotations = desired_slices.annotations.clone().unwrap_or_default();
     if let Some(trigger) = trigger {
         annotations.insert(TRIGGER_TIME.into(), trigger.to_string());
@@ -412,7 +413,7 @@ fn document(
         "metadata": {
             "name": generate_name(&prefix, rng),
             "generateName": prefix,
-            "namespace": namespace(service),
+            "namespace": service.namespace(),
             "labels": desired_slices.labels,
             "annotations": annotations,
             "ownerReferences": [to_json(&desired_slices.owner)],

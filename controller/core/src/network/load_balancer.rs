@@ -14,6 +14,9 @@ use api_typed::load_balancer::{
     AddressSource, READY_CONDITION, has_local_policy, ingress, is_excluded, is_gateway, is_load_balancer,
     node_address, ready_condition,
 };
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -26,10 +29,9 @@ use self::assignment::{Assignment, Request};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::{after, label, namespace, to_api_time};
-use crate::framework::node::is_node_ready;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::settings::{ControllerSettings, LoadBalancerOptions};
+use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
 use crate::network::endpoint_slice::SERVICE_NAME;
 
@@ -70,9 +72,9 @@ impl Controller for LoadBalancerController {
             .reads::<Ingress>()
             .reads::<IngressClass>()
             .maps::<EndpointSlice>(|_, change| {
-                let name = label(&change.object.metadata, SERVICE_NAME);
+                let name = change.object.label(SERVICE_NAME);
                 let service =
-                    name.and_then(|name| change.cache.named::<Service>(namespace(&**change.object), name));
+                    name.and_then(|name| change.cache.named::<Service>(change.object.namespace(), name));
                 let service =
                     service.filter(|service| is_load_balancer(service) && has_local_policy(service));
                 service.map(|service| Key::of_meta(&service.metadata)).into_iter().collect()

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::metadata::{is_terminating, name};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, merge_patch_at_revision};
 use crate::framework::settings::ControllerSettings;
 use crate::framework::settings::cidr_set::CidrSet;
@@ -68,7 +68,7 @@ impl NodeIpamController {
         if let Some(allocator) = &mut *self.allocator.lock() {
             match change.new {
                 Some(node) => allocator.observe(node),
-                None => allocator.forget(name(&**change.object)),
+                None => allocator.forget(change.object.name()),
             }
         }
         Vec::new()
@@ -87,10 +87,10 @@ impl CidrAllocator {
     fn observe(&mut self, node: &Node) {
         let Some(cidr) = pod_cidr(node) else { return };
         let indexes = self.cidr_set.indexes_of(cidr);
-        if self.by_node.get(name(node)) != indexes.as_ref() {
-            self.forget(name(node));
+        if self.by_node.get(node.name()) != indexes.as_ref() {
+            self.forget(node.name());
             if let Some(indexes) = indexes {
-                self.insert(name(node), indexes);
+                self.insert(node.name(), indexes);
             }
         }
     }
@@ -134,7 +134,7 @@ impl CidrAllocator {
         self.used
             .iter()
             .take_while(|(start, _, _)| *start < own.end)
-            .find(|(_, end, other)| *end > own.start && other != name(node))
+            .find(|(_, end, other)| *end > own.start && other != node.name())
             .map(|(_, _, other)| format!("node {other} uses it too"))
     }
 }
@@ -152,7 +152,7 @@ fn pod_cidr(node: &Node) -> Option<&str> {
 /// an event says so.
 fn reconcile(node: &Node, allocator: &mut CidrAllocator) -> Plan {
     let mut plan = Plan::default();
-    if is_terminating(node) {
+    if node.is_terminating() {
         return plan;
     }
     let subject = InvolvedObject::of(node);
@@ -166,17 +166,17 @@ fn reconcile(node: &Node, allocator: &mut CidrAllocator) -> Plan {
         }
         return plan;
     }
-    match allocator.reserve(name(node)) {
+    match allocator.reserve(node.name()) {
         Some(subnet) => {
             let body = json!({"spec": {"podCIDR": subnet, "podCIDRs": [subnet]}});
-            let message = format!("Node {} status is now: CIDRAssignmentFailed", name(node));
+            let message = format!("Node {} status is now: CIDRAssignmentFailed", node.name());
             let failed = EventInfo::normal(&subject, "CIDRAssignmentFailed", message);
             plan.push_sequential(
                 merge_patch_at_revision::<Node>(&node.metadata, None, body).on_failure(failed),
             );
         }
         None => {
-            let message = format!("Node {} status is now: CIDRNotAvailable", name(node));
+            let message = format!("Node {} status is now: CIDRNotAvailable", node.name());
             plan.events.push(EventInfo::normal(&subject, "CIDRNotAvailable", message));
             plan.reasons.push("the cluster CIDR has no free subnet left".into());
         }

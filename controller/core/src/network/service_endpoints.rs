@@ -6,12 +6,12 @@ mod tests;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api_typed::object::Object as _;
+use api_typed::pod::{addresses, is_terminal};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::metadata::{name, namespace};
-use crate::framework::pod::{addresses, is_terminal};
 use crate::framework::selector::{Labels, map_matches};
 use crate::framework::watches::Change;
 
@@ -46,7 +46,7 @@ pub fn managed_selector(service: &Service) -> Option<&Labels> {
 pub fn selected_pods(cache: &Cache, service: &Service) -> Option<Vec<Arc<Pod>>> {
     let selector = managed_selector(service)?;
     let (first, value) = selector.first_key_value()?;
-    let pods = cache.labeled::<Pod>(namespace(service), first, value);
+    let pods = cache.labeled::<Pod>(service.namespace(), first, value);
     Some(pods.filter(|pod| map_matches(selector, pod.metadata.labels.as_ref())).cloned().collect())
 }
 
@@ -54,7 +54,7 @@ pub fn selected_pods(cache: &Cache, service: &Service) -> Option<Vec<Arc<Pod>>> 
 pub fn services_of(change: &Change<Pod>) -> Vec<Key> {
     let old = change.old.and_then(|pod| pod.metadata.labels.as_ref());
     let new = change.new.and_then(|pod| pod.metadata.labels.as_ref());
-    let services = change.cache.in_namespace::<Service>(namespace(&**change.object));
+    let services = change.cache.in_namespace::<Service>(change.object.namespace());
     let selecting = services.filter(|service| {
         managed_selector(service)
             .is_some_and(|selector| map_matches(selector, old) || map_matches(selector, new))
@@ -164,6 +164,6 @@ pub fn hostname(pod: &Pod, service: &Service) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let hostname = spec.hostname.as_deref().filter(|hostname| !hostname.is_empty())?;
     let is_in_service =
-        spec.subdomain.as_deref() == Some(name(service)) && namespace(pod) == namespace(service);
+        spec.subdomain.as_deref() == Some(service.name()) && pod.namespace() == service.namespace();
     is_in_service.then(|| hostname.to_owned())
 }

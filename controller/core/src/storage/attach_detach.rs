@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 
 use api::component::storage::attachment_name;
 use api::rbac::{READ, Rule};
+use api_typed::object::Object;
+use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{
     bound_volume_name, claim_key, csi_source, is_bound_to, pod_claim_keys, pod_claims, unique_name,
 };
@@ -23,9 +25,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::metadata::{is_controlled_by, name, namespace, uid};
 use crate::framework::plan::Plan;
-use crate::framework::pod::{is_terminal, node_name};
 use crate::framework::watches::{Change, Watches};
 
 /// Namespace of the keys of nodes. The key of a volume has none, and its name is the unique name of the volume.
@@ -68,9 +68,9 @@ impl Controller for AttachDetachController {
         w.maps::<Pod>(|_, change| {
             change.old.into_iter().chain(change.new).flat_map(|pod| keys_of_pod(&change.cache, pod)).collect()
         })
-        .when(|change| change.differs(|pod| (uid(pod), node_name(pod), is_terminal(pod))))
+        .when(|change| change.differs(|pod| (pod.uid(), node_name(pod), is_terminal(pod))))
         .maps::<PersistentVolumeClaim>(|_, change| keys_of_claim(&change.cache, &change.key()))
-        .when(|change| change.differs(|claim| (uid(claim), bound_volume_name(claim))))
+        .when(|change| change.differs(|claim| (claim.uid(), bound_volume_name(claim))))
         .maps::<PersistentVolume>(|_, change| {
             let claims = change.old.into_iter().chain(change.new).filter_map(|volume| claim_key(volume));
             claims.flat_map(|claim| keys_of_claim(&change.cache, &claim)).collect()
@@ -78,10 +78,10 @@ impl Controller for AttachDetachController {
         .maps::<CSIDriver>(|_, change| {
             change.cache.all::<Pod>().flat_map(|pod| keys_of_pod(&change.cache, pod)).collect()
         })
-        .when(|change| change.differs(uid))
+        .when(|change| change.differs(Object::uid))
         .maps::<VolumeAttachment>(|_, change| keys_of_attachment(change))
         .maps::<Node>(|_, change| {
-            let node = name(&**change.object);
+            let node = change.object.name();
             let pods = change.cache.on_node::<Pod>(node).filter(|_| change.is_created());
             pods.flat_map(|pod| keys_of_pod(&change.cache, pod)).chain([Key::new(NODE_KEYS, node)]).collect()
         })
@@ -136,11 +136,10 @@ fn requires_attach(cache: &Cache, driver: &str) -> bool {
 fn needs_of<'a>(cache: Cache<'a>, pod: &'a Pod) -> impl Iterator<Item = Need<'a>> {
     pod_claims(pod).filter_map(move |used| {
         let node = node_name(pod).filter(|_| !is_terminal(pod))?;
-        let claim = cache.named::<PersistentVolumeClaim>(namespace(pod), &used.name)?;
+        let claim = cache.named::<PersistentVolumeClaim>(pod.namespace(), &used.name)?;
         let volume = cache.named::<PersistentVolume>("", bound_volume_name(claim)?)?;
         let source = csi_source(volume)?;
-        let may_use =
-            is_bound_to(volume, claim) && (!used.is_ephemeral || is_controlled_by(&claim.metadata, uid(pod)));
+        let may_use = is_bound_to(volume, claim) && (!used.is_ephemeral || claim.is_controlled_by(pod.uid()));
         let need = Need { pod, node, volume, driver: &source.driver, handle: &source.volume_handle };
         (may_use && requires_attach(&cache, need.driver)).then_some(need)
     })

@@ -2,13 +2,13 @@
 //! <https://kubernetes.io/docs/concepts/storage/ephemeral-volumes/#generic-ephemeral-volumes>
 
 use api::rbac::{READ, Rule};
+use api_typed::object::{Object, controller_reference};
 use api_typed::storage::{foreign_claim_message, pod_claims};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{controller_reference, is_controlled_by, is_terminating, uid};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create};
 use crate::framework::watches::Watches;
 
@@ -30,7 +30,9 @@ impl Controller for EphemeralVolumeController {
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Pod>()
-            .when(|change| change.differs(uid) && pod_claims(change.object).any(|claim| claim.is_ephemeral))
+            .when(|change| {
+                change.differs(Object::uid) && pod_claims(change.object).any(|claim| claim.is_ephemeral)
+            })
             .maps::<PersistentVolumeClaim>(|_, change| {
                 change
                     .cache
@@ -38,12 +40,12 @@ impl Controller for EphemeralVolumeController {
                     .map(|pod| Key::of_meta(&pod.metadata))
                     .collect()
             })
-            .when(|change| change.differs(uid));
+            .when(|change| change.differs(Object::uid));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(pod) = cache.get::<Pod>(key).map(|pod| &**pod).filter(|pod| !is_terminating(*pod)) else {
+        let Some(pod) = cache.get::<Pod>(key).map(|pod| &**pod).filter(|pod| !pod.is_terminating()) else {
             return plan;
         };
         let mut creations = Vec::new();
@@ -57,7 +59,7 @@ impl Controller for EphemeralVolumeController {
                 EventInfo::warning(&InvolvedObject::of(pod), "FailedBinding", message)
             };
             match cache.named::<PersistentVolumeClaim>(&key.namespace, &claim.name) {
-                Some(existing) if is_controlled_by(&existing.metadata, uid(pod)) => {}
+                Some(existing) if existing.is_controlled_by(pod.uid()) => {}
                 Some(_) => plan.events.push(failure(&foreign_claim_message(key, &claim.name))),
                 None => {
                     let metadata = template.metadata.clone().unwrap_or_default();

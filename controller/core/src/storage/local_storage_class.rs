@@ -5,13 +5,13 @@
 use api::component::storage::IS_DEFAULT_CLASS;
 use api::rbac::{READ, Rule};
 use api_typed::local_volume::DRIVER;
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{annotation, name};
 use crate::framework::plan::{Plan, create};
 use crate::framework::watches::Watches;
 
@@ -34,7 +34,7 @@ impl Controller for LocalStorageClassController {
     fn watches(w: &mut impl Watches<Self>) {
         // Every cluster has this namespace, so the controller runs at each start.
         w.maps::<Namespace>(|_, _| vec![Key::cluster(DRIVER)])
-            .when(|change| change.is_created() && name(&**change.object) == "kube-system")
+            .when(|change| change.is_created() && change.object.name() == "kube-system")
             .maps::<CSIDriver>(|_, _| vec![Key::cluster(DRIVER)])
             .reads::<StorageClass>();
     }
@@ -45,9 +45,9 @@ impl Controller for LocalStorageClassController {
             return plan;
         }
         if cache.get::<StorageClass>(&Key::cluster(CLASS)).is_none() {
-            let has_default = cache.all::<StorageClass>().any(|class| {
-                IS_DEFAULT_CLASS.iter().any(|key| annotation(&class.metadata, key) == Some("true"))
-            });
+            let has_default = cache
+                .all::<StorageClass>()
+                .any(|class| IS_DEFAULT_CLASS.iter().any(|key| class.annotation(key) == Some("true")));
             let class = json!({
                 "metadata": {"name": CLASS, "annotations": {IS_DEFAULT_CLASS[0]: (!has_default).to_string()}},
                 "provisioner": DRIVER,

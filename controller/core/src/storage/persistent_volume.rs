@@ -14,6 +14,7 @@ mod tests;
 mod volumes;
 
 use api::rbac::{READ, Rule};
+use api_typed::object::Object;
 use api_typed::storage::{
     bound_volume_name, claim_key, claim_ref, is_available, pod_claim_keys, volume_name,
 };
@@ -22,7 +23,6 @@ use k8s_openapi::api::storage::v1::StorageClass;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{name, uid};
 use crate::framework::plan::Plan;
 use crate::framework::watches::{Change, Watches};
 
@@ -57,7 +57,7 @@ impl Controller for PersistentVolumeBinder {
             claims_where(&change.cache, |claim| bound_volume_name(claim).is_none())
         })
         .maps::<Pod>(|_, change| pod_claim_keys(change.object).collect())
-        .when(|change| change.differs(uid));
+        .when(|change| change.differs(Object::uid));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
@@ -78,7 +78,7 @@ fn keys_of_volume(change: &Change<PersistentVolume>) -> Vec<Key> {
     let is_free = change.new.is_some_and(|volume| is_available(volume));
     if is_free || change.differs(claim_ref) {
         keys.extend(claims_where(&change.cache, |claim| {
-            volume_name(claim).map_or(is_free, |it| it == name(&**change.object))
+            volume_name(claim).map_or(is_free, |it| it == change.object.name())
         }));
     }
     keys

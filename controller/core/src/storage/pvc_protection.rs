@@ -3,17 +3,16 @@
 use api::component::storage::PVC_PROTECTION;
 use api::rbac::Rule;
 use api_typed::json::FromJson;
+use api_typed::object::Object as _;
+use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{pod_claim_keys, pod_claims};
+use api_typed::time::to_api_time;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{
-    has_finalizer, is_controlled_by, is_terminating, name, namespace, to_api_time, uid,
-};
 use crate::framework::plan::{LiveRead, LiveReadResult, Plan, patch_with_uid, target_of};
-use crate::framework::pod::{is_terminal, node_name};
 use crate::framework::watches::Watches;
 use crate::framework::write::{PatchType, RestMapping};
 use crate::storage::in_use_protection::protect;
@@ -34,14 +33,14 @@ impl Controller for PvcProtection {
             .maps::<Pod>(|_, change| {
                 change.old.into_iter().chain(change.new).flat_map(|pod| pod_claim_keys(pod)).collect()
             })
-            .when(|change| change.differs(|pod| (uid(pod), is_terminal(pod), is_shut_down(pod))));
+            .when(|change| change.differs(|pod| (pod.uid(), is_terminal(pod), is_shut_down(pod))));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let Some(claim) = cache.get::<PersistentVolumeClaim>(key).map(|claim| &**claim) else {
             return Plan::default();
         };
-        if !is_terminating(claim) && has_finalizer(claim, PVC_PROTECTION) {
+        if !claim.is_terminating() && claim.has_finalizer(PVC_PROTECTION) {
             return set_unused_condition(cache, claim, cx);
         }
         protect(claim, PVC_PROTECTION, || is_needed(cache, claim, cx))
@@ -56,7 +55,7 @@ fn is_needed(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Resu
         return Ok(true);
     }
     // The cache may lack a pod that was just created or scheduled. A list has only metadata, so these pods are read.
-    let list = LiveRead::List(RestMapping::of::<Pod>(), namespace(claim).to_owned());
+    let list = LiveRead::List(RestMapping::of::<Pod>(), claim.namespace().to_owned());
     let Some(LiveReadResult::Listed(pods)) = cx.live_reads.get(&list) else { return Err(vec![list]) };
     let mut missing = Vec::new();
     for meta in pods {
@@ -109,13 +108,13 @@ fn set_unused_condition(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Conte
 /// A pod that is shut down does not use its ephemeral claims: in a foreground deletion, it waits until they are gone.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     pod_claims(pod).any(|used| {
-        used.name == name(claim)
-            && (!used.is_ephemeral || (!is_shut_down(pod) && is_controlled_by(&claim.metadata, uid(pod))))
+        used.name == claim.name()
+            && (!used.is_ephemeral || (!is_shut_down(pod) && claim.is_controlled_by(pod.uid())))
     })
 }
 
 fn is_shut_down(pod: &Pod) -> bool {
-    is_terminating(pod) && pod.metadata.deletion_grace_period_seconds == Some(0)
+    pod.is_terminating() && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
 #[cfg(test)]

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use api_typed::local_volume::{DRIVER, SNAPSHOT_PREFIX};
-use api_typed::object::Object as _;
+use api_typed::object::{Object as _, TypedObject};
 use api_typed::storage;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
@@ -16,7 +17,6 @@ use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::custom_resource::impl_custom_resource;
-use crate::framework::metadata::{Object, has_finalizer, to_api_time};
 use crate::framework::plan::{PlannedWrite, merge_patch_at_revision};
 
 /// API group.
@@ -154,12 +154,12 @@ pub fn status_error(message: &str, now: Timestamp) -> Value {
 }
 
 /// Returns the write that adds or removes a finalizer. `None` if nothing would change.
-pub fn set_finalizer<K: Object>(object: &K, finalizer: &str, is_present: bool) -> Option<PlannedWrite> {
-    let meta = k8s_openapi::Metadata::metadata(object);
+pub fn set_finalizer<K: TypedObject>(object: &K, finalizer: &str, is_present: bool) -> Option<PlannedWrite> {
+    let meta = object.metadata();
     let others = meta.finalizers.iter().flatten().map(String::as_str).filter(|it| *it != finalizer);
     let finalizers: Vec<&str> = others.chain(is_present.then_some(finalizer)).collect();
     let body = json!({"metadata": {"finalizers": finalizers}});
-    (has_finalizer(object, finalizer) != is_present).then(|| merge_patch_at_revision::<K>(meta, None, body))
+    (object.has_finalizer(finalizer) != is_present).then(|| merge_patch_at_revision::<K>(meta, None, body))
 }
 
 // === impl VolumeSnapshot ===

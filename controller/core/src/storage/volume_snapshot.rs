@@ -8,6 +8,7 @@ use api::rbac::{READ, Rule};
 use api_typed::local_volume::{DRIVER, node_of};
 use api_typed::object::Object as _;
 use api_typed::storage;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -16,10 +17,10 @@ use serde_json::{Value, json};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::diff;
-use crate::framework::metadata::{after, has_finalizer, to_api_time};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, merge_patch_at_revision,
 };
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::RestMapping;
 use crate::storage::snapshot_kinds::{
@@ -118,7 +119,7 @@ fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Opti
             Some(claim) if snapshot.status["boundVolumeSnapshotContentName"].is_null() => {
                 create_content(cache, snapshot, claim)
             }
-            _ if has_finalizer(snapshot, FINALIZER) => {
+            _ if snapshot.has_finalizer(FINALIZER) => {
                 Err(format!("VolumeSnapshotContent {} was deleted", key.name))
             }
             _ => Ok(None),

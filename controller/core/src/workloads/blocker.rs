@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::condition::HasConditions as _;
+use api_typed::object::Object as _;
+use api_typed::pod::{container_statuses, is_ready, is_terminal, node_name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::framework::cache::Key;
 use crate::framework::controller::ControllerState;
-use crate::framework::metadata::{after, creation_timestamp, name};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
-use crate::framework::pod::{condition, container_statuses, is_ready, is_terminal, node_name};
+use crate::framework::time::after;
 
 /// Time in which a pod is expected to become ready, or to be gone after its grace period.
 const EXPECTED_SECONDS: i64 = 30;
@@ -44,7 +46,7 @@ impl Blocker {
 
     /// Returns why a pod does not start, or does not terminate. Requeues the plan if it is too early to tell.
     pub fn of_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
-        let pod_name = name(pod);
+        let pod_name = pod.name();
         if let Some(deletion) = &pod.metadata.deletion_timestamp {
             let cause = match pod.metadata.finalizers.iter().flatten().next().filter(|_| is_terminal(pod)) {
                 Some(finalizer) => format!("it has the finalizer {finalizer}"),
@@ -56,7 +58,7 @@ impl Blocker {
         if is_terminal(pod) {
             return None;
         }
-        if let Some(scheduled) = condition(pod, "PodScheduled").filter(|each| each.status == "False") {
+        if let Some(scheduled) = pod.condition("PodScheduled").filter(|each| each.status == "False") {
             let cause = scheduled.message.as_deref().unwrap_or("no node fits");
             return Some(Self::warning(
                 "PodUnschedulable",
@@ -73,12 +75,12 @@ impl Blocker {
     /// Like [`Blocker::of_pod`], for a pod that also has to become ready.
     pub fn of_unready_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
         Self::of_pod(pod, now, plan).or_else(|| {
-            let ready = condition(pod, "Ready");
+            let ready = pod.condition("Ready");
             let since = ready.and_then(|ready| ready.last_transition_time.as_ref());
-            let since = since.map_or_else(|| creation_timestamp(pod), |time| time.0);
+            let since = since.map_or_else(|| pod.creation_timestamp(), |time| time.0);
             let cause = ready.and_then(|ready| ready.message.as_deref()).unwrap_or("see its events");
-            (crate::framework::pod::is_active(pod) && !is_ready(pod) && is_overdue(since, now, plan))
-                .then(|| Self::warning("PodNotReady", format!("Pod {} is not ready: {cause}", name(pod))))
+            (api_typed::pod::is_active(pod) && !is_ready(pod) && is_overdue(since, now, plan))
+                .then(|| Self::warning("PodNotReady", format!("Pod {} is not ready: {cause}", pod.name())))
         })
     }
 }

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use api_typed::component::label_selector;
+use api_typed::object::{Object as _, TypedObject, controller_reference};
+use api_typed::pod;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::json;
 
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::{Object, controller_ref, controller_reference, is_terminating, uid};
 use crate::framework::plan::{LivePrecondition, PlannedWrite, patch_with_uid, target_of};
-use crate::framework::pod;
+use crate::framework::pod::affects_endpoints;
 use crate::framework::watches::Change;
 use crate::framework::write::PatchType;
 
@@ -34,7 +35,7 @@ pub struct ClaimOptions<'a, K> {
 ///
 /// An owner that is being deleted neither adopts nor releases objects. Before an adoption, a live read checks that the
 /// owner exists: after a deletion with `--cascade=orphan`, a stale cache must not adopt the orphans again.
-pub fn claim<O: Object, K: Object>(
+pub fn claim<O: TypedObject, K: TypedObject>(
     owner: &O,
     selector: &LabelSelector,
     candidates: impl IntoIterator<Item = Arc<K>>,
@@ -43,7 +44,7 @@ pub fn claim<O: Object, K: Object>(
 }
 
 /// Like [`claim`], with further rules.
-pub fn claim_with<O: Object, K: Object>(
+pub fn claim_with<O: TypedObject, K: TypedObject>(
     owner: &O,
     selector: &LabelSelector,
     candidates: impl IntoIterator<Item = Arc<K>>,
@@ -54,12 +55,12 @@ pub fn claim_with<O: Object, K: Object>(
     for object in candidates {
         let meta = object.metadata();
         let is_selected = selector.matches(&meta.labels) && (options.is_member)(&object);
-        match controller_ref(meta) {
-            Some(controller) if controller.uid != uid(owner) => {}
+        match meta.controller() {
+            Some(controller) if controller.uid != owner.uid() => {}
             Some(_) if is_selected => claimed.owned.push(object),
-            Some(_) if is_terminating(owner) => {}
+            Some(_) if owner.is_terminating() => {}
             Some(_) => claimed.patches.push(release::<O, K>(owner, &object)),
-            None if is_terminating(owner) || !is_selected || is_terminating(&*object) => {}
+            None if owner.is_terminating() || !is_selected || object.is_terminating() => {}
             None => {
                 claimed.patches.push(adopt(owner, &object, options.finalizer));
                 claimed.owned.push(object);
@@ -72,23 +73,27 @@ pub fn claim_with<O: Object, K: Object>(
 /// Returns whether a change of a pod can affect the controller that owns it.
 pub fn affects_owner(change: &Change<Pod>) -> bool {
     let (Some(old), Some(new)) = (change.old, change.new) else { return true };
-    pod::affects_endpoints(old, new)
+    affects_endpoints(old, new)
         || pod::phase(old) != pod::phase(new)
         || pod::ready_since(old) != pod::ready_since(new)
         || old.metadata.owner_references != new.metadata.owner_references
         || old.metadata.annotations != new.metadata.annotations
 }
 
-fn adopt<O: Object, K: Object>(owner: &O, object: &Arc<K>, finalizer: Option<&str>) -> PlannedWrite {
+fn adopt<O: TypedObject, K: TypedObject>(
+    owner: &O,
+    object: &Arc<K>,
+    finalizer: Option<&str>,
+) -> PlannedWrite {
     let mut body = json!({"metadata": {"ownerReferences": [to_json(&controller_reference(owner))]}});
     if let Some(finalizer) = finalizer {
         body["metadata"]["finalizers"] = json!([finalizer]);
     }
-    let guard = LivePrecondition { target: target_of::<O>(owner.metadata()), uid: uid(owner).to_owned() };
+    let guard = LivePrecondition { target: target_of::<O>(owner.metadata()), uid: owner.uid().to_owned() };
     patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).guarded(guard)
 }
 
-fn release<O: Object, K: Object>(owner: &O, object: &Arc<K>) -> PlannedWrite {
-    let body = json!({"metadata": {"ownerReferences": [{"$patch": "delete", "uid": uid(owner)}]}});
+fn release<O: TypedObject, K: TypedObject>(owner: &O, object: &Arc<K>) -> PlannedWrite {
+    let body = json!({"metadata": {"ownerReferences": [{"$patch": "delete", "uid": owner.uid()}]}});
     patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).ignore_missing_or_existing()
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use api::component::revision::revision_hash;
 use api_typed::json::FromJson;
+use api_typed::object::{Object as _, TypedObject, controller_reference};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};
 
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::{Object, controller_reference, label, name, namespace};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete, patch_with_uid};
 use crate::framework::write::PatchType;
 
@@ -33,7 +33,7 @@ pub struct RevisionId {
     pub hash: String,
 }
 
-impl<O: Object> History<'_, O> {
+impl<O: TypedObject> History<'_, O> {
     /// Finds or creates the revision of a template, and makes it the newest. Returns `None` if another revision has
     /// taken its name: the caller then increments the collision count.
     pub fn sync(
@@ -64,11 +64,11 @@ impl<O: Object> History<'_, O> {
                     body,
                 ));
             }
-            let hash = label(&found.metadata, self.hash_label).map_or(hash, str::to_owned);
-            return Some(RevisionId { name: name(&**found).to_owned(), hash });
+            let hash = found.label(self.hash_label).map_or(hash, str::to_owned);
+            return Some(RevisionId { name: found.name().to_owned(), hash });
         }
         let owner = self.owner;
-        let name = format!("{}-{hash}", name(owner));
+        let name = format!("{}-{hash}", owner.name());
         if is_taken(&name) {
             return None;
         }
@@ -77,7 +77,7 @@ impl<O: Object> History<'_, O> {
         let document = json!({
             "metadata": {
                 "name": name,
-                "namespace": namespace(owner),
+                "namespace": owner.namespace(),
                 "labels": labels,
                 "annotations": owner.metadata().annotations,
                 "ownerReferences": [controller_reference(owner)],
@@ -91,7 +91,7 @@ impl<O: Object> History<'_, O> {
             format!("Error creating revision {name}: "),
         );
         plan.push_sequential(
-            create::<ControllerRevision>(Some(namespace(owner)), document).on_failure(failure),
+            create::<ControllerRevision>(Some(owner.namespace()), document).on_failure(failure),
         );
         Some(RevisionId { name, hash })
     }

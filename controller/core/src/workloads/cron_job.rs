@@ -8,6 +8,7 @@ mod tests;
 
 use api::cron::{Schedule, time_zone};
 use api::rbac::{READ, Rule};
+use api_typed::object::{Object as _, controller_reference};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
@@ -18,12 +19,10 @@ use serde_json::json;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::metadata::{
-    after, annotation, controller_reference, creation_timestamp, is_terminating, name, namespace, uid,
-};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete_with, merge_patch_at_revision,
 };
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::Propagation;
 use crate::workloads::blocker::{Blocker, ReportedBlockers};
@@ -51,7 +50,7 @@ impl Controller for CronJobController {
 
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<CronJob>().owns::<Job>().when(|change| {
-            change.differs(|job| (uid(job), &job.metadata.owner_references, finished_condition(job)))
+            change.differs(|job| (job.uid(), &job.metadata.owner_references, finished_condition(job)))
         });
     }
 
@@ -62,8 +61,8 @@ impl Controller for CronJobController {
             return plan;
         };
         let subject = InvolvedObject::of(cron_job);
-        let jobs = cache.owned_by::<Job>(uid(cron_job)).map(|job| &**job);
-        let jobs: Vec<&Job> = jobs.filter(|job| namespace(*job) == namespace(cron_job)).collect();
+        let jobs = cache.owned_by::<Job>(cron_job.uid()).map(|job| &**job);
+        let jobs: Vec<&Job> = jobs.filter(|job| job.namespace() == cron_job.namespace()).collect();
         let stored = cron_job.status.clone().unwrap_or_default();
         let mut status = observe(cron_job, &stored, &jobs, &mut plan);
         let run = due_run(cache, cron_job, &status, cx.now, &mut plan);
@@ -129,12 +128,12 @@ fn observe(cron_job: &CronJob, stored: &CronJobStatus, jobs: &[&Job], plan: &mut
 
 /// Returns the time for which the controller has created a Job; `None` if a user has created it.
 fn scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
-    let time = annotation(&job.metadata, SCHEDULED_TIMESTAMP)?.parse().ok()?;
-    (name(job) == job_name(cron_job, time)).then_some(time)
+    let time = job.annotation(SCHEDULED_TIMESTAMP)?.parse().ok()?;
+    (job.name() == job_name(cron_job, time)).then_some(time)
 }
 
 fn job_name(cron_job: &CronJob, time: Timestamp) -> String {
-    format!("{}-{}", name(cron_job), time.as_second() / 60)
+    format!("{}-{}", cron_job.name(), time.as_second() / 60)
 }
 
 /// Returns the write that creates the Job of the latest due time, and requeues the plan for the next time.
@@ -146,7 +145,7 @@ fn due_run(
     plan: &mut Plan,
 ) -> Result<Option<PlannedWrite>, Blocker> {
     let spec = &cron_job.spec;
-    if spec.suspend == Some(true) || is_terminating(cron_job) {
+    if spec.suspend == Some(true) || cron_job.is_terminating() {
         return Ok(None);
     }
     let (text, zone) = (&spec.schedule, spec.time_zone.as_deref().unwrap_or("UTC"));
@@ -155,7 +154,8 @@ fn due_run(
     let schedule = Schedule::parse(text).map_err(|error| {
         Blocker::warning("UnparseableSchedule", format!("unparseable schedule: {text:?} : {error}"))
     })?;
-    let last = status.last_schedule_time.as_ref().map_or_else(|| creation_timestamp(cron_job), |time| time.0);
+    let last =
+        status.last_schedule_time.as_ref().map_or_else(|| cron_job.creation_timestamp(), |time| time.0);
     let due = schedule.latest(last, now, &zone);
     let never =
         || Blocker::warning("InvalidSchedule", format!("invalid schedule: {text} : no date matches it"));
@@ -171,8 +171,8 @@ fn due_run(
             format!("Missed scheduled time to start a job: {time}"),
         ));
     }
-    if let Some(existing) = cache.named::<Job>(namespace(cron_job), &job_name(cron_job, due)) {
-        let message = format!("Not starting job because job {} exists already", name(&**existing));
+    if let Some(existing) = cache.named::<Job>(cron_job.namespace(), &job_name(cron_job, due)) {
+        let message = format!("Not starting job because job {} exists already", existing.name());
         return Err(Blocker::normal("JobAlreadyExists", message));
     }
     if spec.concurrency_policy.as_deref() == Some("Forbid")
@@ -203,7 +203,7 @@ fn create_job(cron_job: &CronJob, time: Timestamp, zone: &TimeZone) -> PlannedWr
     let mut document = json!({
         "metadata": {
             "name": job_name,
-            "namespace": namespace(cron_job),
+            "namespace": cron_job.namespace(),
             "annotations": annotations,
             "ownerReferences": [controller_reference(cron_job)],
         },
@@ -213,18 +213,18 @@ fn create_job(cron_job: &CronJob, time: Timestamp, zone: &TimeZone) -> PlannedWr
         document["metadata"]["labels"] = json!(labels);
     }
     let subject = InvolvedObject::of(cron_job);
-    create::<Job>(Some(namespace(cron_job)), document)
+    create::<Job>(Some(cron_job.namespace()), document)
         .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("Created job {job_name}")))
         .on_failure(EventInfo::warning(&subject, "FailedCreate", "Error creating job: "))
 }
 
 fn delete_job(job: &Job, subject: &InvolvedObject) -> PlannedWrite {
     delete_with::<Job>(&job.metadata, None, Some(Propagation::Background))
-        .on_success(EventInfo::normal(subject, "SuccessfulDelete", format!("Deleted job {}", name(job))))
+        .on_success(EventInfo::normal(subject, "SuccessfulDelete", format!("Deleted job {}", job.name())))
         .on_failure(EventInfo::warning(
             subject,
             "FailedDelete",
-            format!("Error deleting job {}: ", name(job)),
+            format!("Error deleting job {}: ", job.name()),
         ))
 }
 
@@ -238,7 +238,7 @@ fn beyond_history_limits<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Vec<&'a Jo
         let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { continue };
         let mut finished = jobs.to_vec();
         finished.retain(|job| {
-            !is_terminating(*job) && finished_condition(job).is_some_and(|end| end.type_ == kind)
+            !job.is_terminating() && finished_condition(job).is_some_and(|end| end.type_ == kind)
         });
         finished.sort_by_key(|job| {
             job.status

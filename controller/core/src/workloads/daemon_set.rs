@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
+use api_typed::node::taints;
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -21,8 +23,6 @@ use rand::RngCore;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::metadata::{is_terminating, name, uid};
-use crate::framework::node::taints;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure};
 use crate::framework::pod::next_available;
 use crate::framework::selector;
@@ -94,7 +94,7 @@ impl Controller for DaemonSetController {
             })
             .when(affects_eligibility)
             .maps::<DaemonSet>(|this, change| {
-                this.backoffs.lock().forget(uid(&**change.object));
+                this.backoffs.lock().forget(change.object.uid());
                 Vec::new()
             })
             .when(|change| change.is_deleted());
@@ -134,10 +134,10 @@ pub fn reconcile(
     if selector::selects_all(&set.spec.selector) {
         let message = "This daemon set is selecting all pods. A non-empty selector is required.";
         plan.events.push(EventInfo::warning(&InvolvedObject::of(set), "SelectingAll", message));
-        plan.reasons.push(format!("{}: {message}", name(set)));
+        plan.reasons.push(format!("{}: {message}", set.name()));
         return plan;
     }
-    if is_terminating(set) {
+    if set.is_terminating() {
         return plan;
     }
     let pods = claim(set, &set.spec.selector, input.pods.iter().cloned());
@@ -188,10 +188,10 @@ impl PodBackoffs {
             Some(backoff) if backoff.pod == pod => {}
             Some(backoff) => {
                 // Reset the backoff after twice the maximum delay without failures.
-                let expired = now > crate::framework::metadata::after(backoff.until, 2 * MAX_SECONDS);
+                let expired = now > crate::framework::time::after(backoff.until, 2 * MAX_SECONDS);
                 backoff.seconds =
                     if expired { INITIAL_SECONDS } else { (backoff.seconds * 2).min(MAX_SECONDS) };
-                backoff.until = crate::framework::metadata::after(now, backoff.seconds);
+                backoff.until = crate::framework::time::after(now, backoff.seconds);
                 pod.clone_into(&mut backoff.pod);
             }
             None => {

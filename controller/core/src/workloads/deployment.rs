@@ -15,24 +15,23 @@ mod tests;
 use std::sync::Arc;
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
+use api_typed::pod::is_terminal;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
+use self::replica_sets::PlannedReplicaSets;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::metadata::{controller_ref, is_terminating, name, namespace, uid};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, merge_patch_at_revision};
-use crate::framework::pod::is_terminal;
 use crate::framework::selector;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::PatchType;
 use crate::workloads::controller_ref::claim;
-
-use self::replica_sets::PlannedReplicaSets;
 
 /// Deployment controller.
 pub struct DeploymentController;
@@ -83,7 +82,7 @@ impl Controller for DeploymentController {
         let Some(deployment) = cache.get::<Deployment>(key) else { return Plan::default() };
         let by_name = |set: &str| cache.named::<ReplicaSet>(&key.namespace, set).cloned();
         let has_running_pods =
-            |set: &ReplicaSet| cache.owned_by::<Pod>(uid(set)).any(|pod| !is_terminal(pod));
+            |set: &ReplicaSet| cache.owned_by::<Pod>(set.uid()).any(|pod| !is_terminal(pod));
         let input = DeploymentInput {
             deployment,
             replica_sets: cache.claimable(&**deployment),
@@ -97,10 +96,10 @@ impl Controller for DeploymentController {
 
 /// Returns the Deployment with the strategy `Recreate` that waits for a pod to finish.
 fn recreating_deployment(change: &Change<Pod>) -> Option<Key> {
-    let set = controller_ref(&change.object.metadata).filter(|owner| owner.kind == ReplicaSet::KIND)?;
-    let set = change.cache.named::<ReplicaSet>(namespace(&**change.object), &set.name)?;
-    let owner = controller_ref(&set.metadata).filter(|owner| owner.kind == Deployment::KIND)?;
-    let key = Key::new(namespace(&**set), owner.name.as_str());
+    let set = change.object.controller().filter(|owner| owner.kind == ReplicaSet::KIND)?;
+    let set = change.cache.named::<ReplicaSet>(change.object.namespace(), &set.name)?;
+    let owner = set.controller().filter(|owner| owner.kind == Deployment::KIND)?;
+    let key = Key::new(set.namespace(), owner.name.as_str());
     let strategy = change.cache.get::<Deployment>(&key)?.spec.strategy.as_ref()?;
     (strategy.type_.as_deref() == Some("Recreate")).then_some(key)
 }
@@ -117,7 +116,7 @@ pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
     plan.push_parallel(claimed.patches);
     let mut sets = PlannedReplicaSets::new(deployment, claimed.owned);
     let mut next = status::StatusBuilder::new(deployment);
-    if is_terminating(deployment) {
+    if deployment.is_terminating() {
         next.count(&sets, now);
         status::write(deployment, next, &mut plan);
         return plan;
@@ -181,7 +180,7 @@ fn reject_empty_selector(deployment: &Deployment) -> Plan {
     let message = "This deployment is selecting all pods. A non-empty selector is required.";
     let note = EventInfo::warning(&InvolvedObject::of(deployment), "SelectingAll", message);
     plan.events.push(note);
-    plan.reasons.push(format!("{}: {message}", name(deployment)));
+    plan.reasons.push(format!("{}: {message}", deployment.name()));
     let mut next = deployment.status.clone().unwrap_or_default();
     if next.observed_generation < deployment.metadata.generation {
         next.observed_generation = deployment.metadata.generation;

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use api::component::disruption::set_disruptions_allowed;
 use api::rbac::{READ, Rule};
 use api_typed::component::label_selector;
+use api_typed::object::{Object as _, TypedObject};
+use api_typed::pod::is_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
@@ -16,11 +18,11 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::{diff_field, to_json};
-use crate::framework::metadata::{Object, after, controller_ref, is_terminating, name, namespace, uid};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, LiveReadResults, Plan, merge_patch_at_revision,
 };
-use crate::framework::pod::{count, is_ready};
+use crate::framework::pod::count;
+use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::ObjectRef;
 use crate::workloads::controller_ref::affects_owner;
@@ -73,10 +75,10 @@ impl Controller for DisruptionController {
         let mut event =
             pods.is_empty().then(|| EventInfo::normal(&subject, "NoPods", "No matching pods found"));
         let counts = expected_and_desired(&spec, count(pods.iter()), || {
-            if let Some(pod) = pods.iter().find(|pod| controller_ref(&pod.metadata).is_none()) {
+            if let Some(pod) = pods.iter().find(|pod| pod.controller().is_none()) {
                 let message = format!(
                     "Pod {} has no controller, so the number of expected pods is unknown; set spec.minAvailable to an integer",
-                    name(*pod)
+                    pod.name()
                 );
                 event = Some(EventInfo::warning(&subject, "UnmanagedPods", message));
             }
@@ -95,7 +97,7 @@ impl Controller for DisruptionController {
                 let evicted = pending_evictions(status.disrupted_pods.take(), &pods, cx.now);
                 plan.requeue_at = evicted.values().map(|time| after(time.0, DELETION_TIMEOUT)).min();
                 let is_healthy =
-                    |pod: &Pod| is_ready(pod) && !is_terminating(pod) && !evicted.contains_key(name(pod));
+                    |pod: &Pod| is_ready(pod) && !pod.is_terminating() && !evicted.contains_key(pod.name());
                 let healthy = count(pods.iter().filter(|pod| is_healthy(pod)));
                 status.current_healthy = Some(healthy);
                 status.desired_healthy = Some(*desired);
@@ -122,7 +124,7 @@ impl Controller for DisruptionController {
 
 /// Returns the budgets that select a pod before or after its change.
 fn budgets_of_pod(change: &Change<Pod>) -> Vec<Key> {
-    let budgets = change.cache.in_namespace::<PodDisruptionBudget>(namespace(&**change.object));
+    let budgets = change.cache.in_namespace::<PodDisruptionBudget>(change.object.namespace());
     let selecting = budgets.filter(|budget| {
         let selector = label_selector(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
         change.old.into_iter().chain([change.object]).any(|pod| selector.matches(&pod.metadata.labels))
@@ -131,11 +133,11 @@ fn budgets_of_pod(change: &Change<Pod>) -> Vec<Key> {
 }
 
 /// Returns the budgets in the namespace of a workload whose specification has changed.
-fn budgets_of_workload<K: Object>(change: &Change<K>) -> Vec<Key> {
+fn budgets_of_workload<K: TypedObject>(change: &Change<K>) -> Vec<Key> {
     if !change.differs(|workload| workload.metadata().generation) {
         return Vec::new();
     }
-    let budgets = change.cache.in_namespace::<PodDisruptionBudget>(namespace(&**change.object));
+    let budgets = change.cache.in_namespace::<PodDisruptionBudget>(change.object.namespace());
     budgets.map(|budget| Key::of_meta(&budget.metadata)).collect()
 }
 
@@ -161,7 +163,7 @@ fn pending_evictions(
 ) -> BTreeMap<String, Time> {
     let mut evicted = evicted.unwrap_or_default();
     let pending =
-        pods.iter().filter(|pod| !is_terminating(**pod)).filter_map(|pod| evicted.remove_entry(name(*pod)));
+        pods.iter().filter(|pod| !pod.is_terminating()).filter_map(|pod| evicted.remove_entry(pod.name()));
     pending.filter(|(_, time)| after(time.0, DELETION_TIMEOUT) > now).collect()
 }
 
@@ -169,17 +171,17 @@ fn pending_evictions(
 fn total_scale(cache: &Cache, pods: &[&Pod], results: &LiveReadResults) -> Result<i32, UnknownScale> {
     let (mut scales, mut reads) = (BTreeMap::new(), Vec::new());
     for &pod in pods {
-        let Some(owner) = controller_ref(&pod.metadata) else { continue };
-        if let Some((workload, replicas)) = cached_scale(cache, namespace(pod), owner) {
+        let Some(owner) = pod.controller() else { continue };
+        if let Some((workload, replicas)) = cached_scale(cache, pod.namespace(), owner) {
             scales.insert(workload, replicas.unwrap_or(1));
             continue;
         }
         let failed = |why: &str| {
-            UnknownScale::Failed(format!("{} {} of pod {} {why}", owner.kind, owner.name, name(pod)))
+            UnknownScale::Failed(format!("{} {} of pod {} {why}", owner.kind, owner.name, pod.name()))
         };
         let resource = cache.resources().of_kind(&owner.api_version, &owner.kind);
         let resource = resource.ok_or_else(|| failed("has an unknown kind"))?.clone();
-        let read = LiveRead::GetScale(ObjectRef { resource, key: Key::new(namespace(pod), &*owner.name) });
+        let read = LiveRead::GetScale(ObjectRef { resource, key: Key::new(pod.namespace(), &*owner.name) });
         match results.get(&read) {
             None if reads.contains(&read) => {}
             None => reads.push(read),
@@ -203,26 +205,23 @@ fn cached_scale<'a>(
     namespace: &str,
     owner: &OwnerReference,
 ) -> Option<(&'a str, Option<i32>)> {
-    fn find<'a, K: Object>(cache: &Cache<'a>, namespace: &str, owner: &OwnerReference) -> Option<&'a K> {
+    fn find<'a, K: TypedObject>(cache: &Cache<'a>, namespace: &str, owner: &OwnerReference) -> Option<&'a K> {
         cache
             .named::<K>(namespace, &owner.name)
             .map(|found| &**found)
-            .filter(|found| uid(*found) == owner.uid)
+            .filter(|found| found.uid() == owner.uid)
     }
     if let Some(set) = find::<ReplicaSet>(cache, namespace, owner) {
-        return Some(
-            match controller_ref(&set.metadata).and_then(|owner| find::<Deployment>(cache, namespace, owner))
-            {
-                Some(deployment) => (uid(deployment), deployment.spec.replicas),
-                None => (uid(set), set.spec.replicas),
-            },
-        );
+        return Some(match set.controller().and_then(|owner| find::<Deployment>(cache, namespace, owner)) {
+            Some(deployment) => (deployment.uid(), deployment.spec.replicas),
+            None => (set.uid(), set.spec.replicas),
+        });
     }
     if let Some(set) = find::<StatefulSet>(cache, namespace, owner) {
-        return Some((uid(set), set.spec.replicas));
+        return Some((set.uid(), set.spec.replicas));
     }
     let controller = find::<ReplicationController>(cache, namespace, owner)?;
-    Some((uid(controller), controller.spec.as_ref()?.replicas))
+    Some((controller.uid(), controller.spec.as_ref()?.replicas))
 }
 
 #[cfg(test)]

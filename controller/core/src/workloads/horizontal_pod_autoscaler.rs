@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 
 use api::rbac::{READ, Rule};
 use api::selector::LabelSelector;
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec, MetricStatus};
 use k8s_openapi::api::core::v1::Pod;
@@ -25,8 +27,8 @@ use self::replica_calculator::ReplicaCalculator;
 use self::status::{ABLE_TO_SCALE, SCALED_TO_ZERO, SCALING_ACTIVE, StatusUpdate};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::metadata::{after, name, to_api_time, uid};
 use crate::framework::plan::{EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite};
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, ObjectRef, PatchType, Precondition};
 
@@ -183,7 +185,7 @@ impl<'a> Evaluation<'a> {
     fn with_history<T>(&mut self, change: impl FnOnce(&mut History, &mut StatusUpdate) -> T) -> T {
         let mut histories = self.controller.histories.lock();
         let history = histories.entry(self.key.clone()).or_default();
-        history.reset_unless_of(uid(self.autoscaler));
+        history.reset_unless_of(self.autoscaler.uid());
         change(history, &mut self.status)
     }
 
@@ -234,7 +236,7 @@ impl<'a> Evaluation<'a> {
         let autoscalers = self.cache.in_namespace::<HorizontalPodAutoscaler>(&self.key.namespace);
         let selecting =
             autoscalers.filter(|each| selectors.get(&Key::of_meta(&each.metadata)).is_some_and(selects_pods));
-        let names: Vec<&str> = selecting.map(|each| name(&**each)).take(2).collect();
+        let names: Vec<&str> = selecting.map(|each| each.name()).take(2).collect();
         if names.len() > 1 {
             let message =
                 format!("pods by selector {text} are controlled by more than one HPA: {}", names.join(", "));

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
+use api_typed::object::Object as _;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Pod;
@@ -30,7 +31,6 @@ use self::pods::PodChanges;
 use self::progress::Progress;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::metadata::{controller_ref, has_finalizer, is_terminating, name, namespace, uid};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision, patch_with_uid};
 use crate::framework::selector::matches;
 use crate::framework::watches::{Change, Watches};
@@ -79,9 +79,11 @@ impl Controller for JobController {
             .maps::<Pod>(|_, change| orphan_keys(&change.cache, change.new.into_iter()))
             .maps::<Job>(|_, change| {
                 let job = change.old.unwrap_or(change.object);
-                orphan_keys(&change.cache, change.cache.owned_by(uid(&**job)))
+                orphan_keys(&change.cache, change.cache.owned_by(job.uid()))
             })
-            .when(|change: &Change<Job>| change.differs(|job| (uid(job), finished_condition(job).is_some())));
+            .when(|change: &Change<Job>| {
+                change.differs(|job| (job.uid(), finished_condition(job).is_some()))
+            });
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
@@ -125,7 +127,7 @@ impl JobController {
                 let delete = progress.active.iter().filter(is_counted).cloned().collect();
                 PodChanges { delete, ..PodChanges::default() }
             }
-            None if is_terminating(progress.job) => PodChanges::default(),
+            None if progress.job.is_terminating() => PodChanges::default(),
             None => {
                 status.set_suspended();
                 let changes = pods::plan_changes(progress, &self.backoff(key, progress, cx), cx, &mut plan);
@@ -155,7 +157,7 @@ impl JobController {
 
     /// Returns the backoff of a Job, including its pods that have just finished.
     fn backoff(&self, key: &Key, progress: &Progress, cx: &Context) -> Backoff {
-        let job_uid = uid(progress.job);
+        let job_uid = progress.job.uid();
         let known = self.backoffs.lock().remove(key).filter(|(owner, _)| owner == job_uid);
         let mut backoff = known.map(|(_, backoff)| backoff).unwrap_or_default();
         backoff.observe(progress, cx.now);
@@ -182,14 +184,14 @@ fn is_managed(job: &Job) -> bool {
 }
 
 fn is_tracked(pod: &Pod) -> bool {
-    has_finalizer(pod, TRACKING_FINALIZER)
+    pod.has_finalizer(TRACKING_FINALIZER)
 }
 
 /// Returns whether a pod has the finalizer although no Job will count it.
 fn is_orphan(cache: &Cache, pod: &Pod) -> bool {
     is_tracked(pod)
-        && controller_ref(&pod.metadata).is_none_or(|owner| {
-            let job = cache.named::<Job>(namespace(pod), &owner.name).filter(|job| uid(&***job) == owner.uid);
+        && pod.controller().is_none_or(|owner| {
+            let job = cache.named::<Job>(pod.namespace(), &owner.name).filter(|job| job.uid() == owner.uid);
             (owner.api_version == Job::API_VERSION && owner.kind == Job::KIND)
                 && job.is_none_or(|job| is_managed(job) && finished_condition(job).is_some())
         })
@@ -197,7 +199,7 @@ fn is_orphan(cache: &Cache, pod: &Pod) -> bool {
 
 fn orphan_keys<'a>(cache: &Cache, pods: impl Iterator<Item = &'a Arc<Pod>>) -> Vec<Key> {
     let orphans = pods.filter(|pod| is_orphan(cache, pod));
-    orphans.map(|pod| Key::new(namespace(&**pod), format!("{POD_KEY_PREFIX}{}", name(&**pod)))).collect()
+    orphans.map(|pod| Key::new(pod.namespace(), format!("{POD_KEY_PREFIX}{}", pod.name()))).collect()
 }
 
 fn untrack(pod: &Pod) -> PlannedWrite {

@@ -8,7 +8,10 @@ mod tests;
 use std::sync::Arc;
 
 use api::component::disruption::SURGE_UNTIL;
+use api::generate_name;
 use api::rbac::{READ, Rule};
+use api_typed::object::{Object as _, TypedObject, controller_reference};
+use api_typed::pod::{is_active, is_terminal};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -18,14 +21,10 @@ use serde_json::Value;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::{
-    Object, annotation, controller_ref, controller_reference, generate_name, is_controlled_by,
-    is_terminating, name, namespace, uid,
-};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, Plan, PlannedWrite, ReconcileFailure, create, delete,
 };
-use crate::framework::pod::{is_active, is_terminal, next_available};
+use crate::framework::pod::next_available;
 use crate::framework::selector::matches;
 use crate::framework::watches::Watches;
 use crate::workloads::controller_ref::{affects_owner, claim};
@@ -98,15 +97,15 @@ impl Controller for ReplicaSetController {
 
 /// Returns the pods of all ReplicaSets with the same owner.
 fn related_pods(cache: &Cache, set: &ReplicaSet) -> Vec<Arc<Pod>> {
-    let Some(owner) = controller_ref(&set.metadata) else {
-        return cache.owned_by(uid(set)).cloned().collect();
+    let Some(owner) = set.controller() else {
+        return cache.owned_by(set.uid()).cloned().collect();
     };
     let siblings = cache.owned_by::<ReplicaSet>(&owner.uid);
-    siblings.flat_map(|sibling| cache.owned_by(uid(&**sibling))).cloned().collect()
+    siblings.flat_map(|sibling| cache.owned_by(sibling.uid())).cloned().collect()
 }
 
 /// Reconciles a ReplicaSet, or an object that behaves like one.
-pub fn reconcile<O: Object>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mut dyn RngCore) -> Plan {
+pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mut dyn RngCore) -> Plan {
     let (owner, set) = (input.owner, input.replica_set);
     let mut plan = Plan::default();
     let spec = &set.spec;
@@ -120,7 +119,7 @@ pub fn reconcile<O: Object>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mu
     surges.iter().for_each(|end| plan.requeue_at(*end));
     let desired = replicas + surges.len().min(replicas);
     let subject = InvolvedObject::of(owner);
-    if !is_terminating(set) {
+    if !set.is_terminating() {
         if active.len() < desired {
             let missing = (desired - active.len()).min(BURST_REPLICAS);
             plan.reasons.push(format!("{} of {desired} pods exist; creating {missing}", active.len()));
@@ -134,13 +133,13 @@ pub fn reconcile<O: Object>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mu
             plan.push_parallel(to_delete.iter().map(|pod| delete_pod(pod, &subject)).collect());
         }
     }
-    let is_scaling = active.len() != desired && !is_terminating(set);
+    let is_scaling = active.len() != desired && !set.is_terminating();
     let failure = input.failure.filter(|_| is_scaling);
     if let Some(failure) = failure {
         plan.reasons.push(format!("{}: {}", failure.reason, failure.message));
     }
-    let terminating = input.pods.iter().filter(|pod| is_terminating(&***pod) && !is_terminal(pod));
-    let terminating = terminating.filter(|pod| is_controlled_by(&pod.metadata, uid(set)));
+    let terminating = input.pods.iter().filter(|pod| pod.is_terminating() && !is_terminal(pod));
+    let terminating = terminating.filter(|pod| pod.is_controlled_by(set.uid()));
     // Creating or deleting pods triggers another reconcile, which updates the status. Only a failure is written
     // immediately.
     let defer_status = is_scaling && failure.is_none() && active.len().abs_diff(desired) <= BURST_REPLICAS;
@@ -161,19 +160,19 @@ pub fn reconcile<O: Object>(input: &ReplicaSetInput<O>, now: Timestamp, rng: &mu
 /// Returns the end time of each additional pod that a drain has requested. As in a rolling update, `maxSurge` limits
 /// their number.
 fn drain_surges(set: &ReplicaSet, active: &[Arc<Pod>], now: Timestamp) -> Vec<Timestamp> {
-    let ends = active.iter().filter_map(|pod| api::time::parse(annotation(&pod.metadata, SURGE_UNTIL)?).ok());
+    let ends = active.iter().filter_map(|pod| api::time::parse(pod.annotation(SURGE_UNTIL)?).ok());
     ends.filter(|end| *end > now).take(max_surge(&set.metadata).unwrap_or(0)).collect()
 }
 
-fn create_pod<O: Object>(
+fn create_pod<O: TypedObject>(
     owner: &O,
     template: Option<&PodTemplateSpec>,
     subject: &InvolvedObject,
     rng: &mut dyn RngCore,
 ) -> PlannedWrite {
-    let pod_name = generate_name(&format!("{}-", name(owner)), rng);
+    let pod_name = generate_name(&format!("{}-", owner.name()), rng);
     let document = pod_from_template(owner, template, &pod_name);
-    create::<Pod>(Some(namespace(owner)), document)
+    create::<Pod>(Some(owner.namespace()), document)
         .on_success(EventInfo::normal(subject, "SuccessfulCreate", format!("Created pod: {pod_name}")))
         .on_failure(EventInfo::warning(subject, "FailedCreate", "Error creating: "))
 }
@@ -181,12 +180,12 @@ fn create_pod<O: Object>(
 /// Returns the write that deletes a pod, with events about its owner.
 pub(crate) fn delete_pod(pod: &Pod, subject: &InvolvedObject) -> PlannedWrite {
     delete::<Pod>(&pod.metadata)
-        .on_success(EventInfo::normal(subject, "SuccessfulDelete", format!("Deleted pod: {}", name(pod))))
+        .on_success(EventInfo::normal(subject, "SuccessfulDelete", format!("Deleted pod: {}", pod.name())))
         .on_failure(EventInfo::warning(subject, "FailedDelete", "Error deleting: "))
 }
 
 /// Returns the JSON of a pod created from `template` and controlled by `owner`.
-pub(crate) fn pod_from_template<O: Object>(
+pub(crate) fn pod_from_template<O: TypedObject>(
     owner: &O,
     template: Option<&PodTemplateSpec>,
     pod_name: &str,
@@ -194,8 +193,8 @@ pub(crate) fn pod_from_template<O: Object>(
     let template_meta = template.and_then(|template| template.metadata.as_ref());
     let mut meta = serde_json::Map::new();
     meta.insert("name".into(), pod_name.into());
-    meta.insert("namespace".into(), namespace(owner).into());
-    meta.insert("generateName".into(), format!("{}-", name(owner)).into());
+    meta.insert("namespace".into(), owner.namespace().into());
+    meta.insert("generateName".into(), format!("{}-", owner.name()).into());
     meta.insert("ownerReferences".into(), Value::Array(vec![to_json(&controller_reference(owner))]));
     if let Some(template_meta) = template_meta {
         if let Some(labels) = &template_meta.labels {

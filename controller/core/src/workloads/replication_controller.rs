@@ -3,6 +3,7 @@
 //! As in Kubernetes, the object is converted to a ReplicaSet, and reconciled like one.
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -10,7 +11,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::uid;
 use crate::framework::plan::Plan;
 use crate::framework::selector::map_matches;
 use crate::framework::watches::Watches;
@@ -49,7 +49,7 @@ impl Controller for ReplicationManager {
             replica_set: &as_replica_set(controller),
             counts_terminating: false,
             pods: cache.claimable(&**controller),
-            related: cache.owned_by(uid(&**controller)).cloned().collect(),
+            related: cache.owned_by(controller.uid()).cloned().collect(),
             failure: cx.failure,
         };
         replica_set::reconcile(&input, cx.now, cx.rng)

@@ -3,15 +3,17 @@
 
 use api::component::disruption::DISRUPTION_TARGET;
 use api::rbac::{READ, Rule};
+use api_typed::condition::HasConditions as _;
+use api_typed::pod::is_active;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{after, to_api_time};
 use crate::framework::plan::{Plan, patch_with_uid};
-use crate::framework::pod::{condition, is_active};
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::PatchType;
 
@@ -64,7 +66,7 @@ impl Controller for StaleDisruptionController {
 
 /// Returns when the condition of a pod becomes stale. The kubelet stops pods without deleting them.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
-    let target = condition(pod, DISRUPTION_TARGET)?;
+    let target = pod.condition(DISRUPTION_TARGET)?;
     let awaits_deletion =
         target.status == "True" && target.reason.as_deref() != Some("TerminationByKubelet") && is_active(pod);
     let since = target.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);

@@ -15,15 +15,16 @@ use std::ops::Range;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
 use api::rbac::{READ, Rule};
+use api_typed::object::Object as _;
+use api_typed::pod::{is_active, is_available};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{is_terminating, label, name, namespace};
 use crate::framework::plan::{InvolvedObject, Plan};
-use crate::framework::pod::{is_active, is_available, next_available};
+use crate::framework::pod::next_available;
 use crate::framework::watches::{Change, Watches};
 use crate::workloads::blocker::{Blocker, ReportedBlockers};
 use crate::workloads::controller_ref::{ClaimOptions, claim, claim_with};
@@ -78,7 +79,7 @@ impl Controller for StatefulSetController {
             .maps::<Pod>(|_, change| {
                 // By name and not by owner: a pod of another owner can occupy the name.
                 let pod = &**change.object;
-                let key = split_ordinal(name(pod)).map(|(set, _)| Key::new(namespace(pod), set));
+                let key = split_ordinal(pod.name()).map(|(set, _)| Key::new(pod.namespace(), set));
                 key.into_iter().filter(|key| change.cache.get::<StatefulSet>(key).is_some()).collect()
             })
             .maps::<PersistentVolumeClaim>(|_, change| sets_of_claim(change));
@@ -91,7 +92,7 @@ impl Controller for StatefulSetController {
             return plan;
         };
         let ordinal = |pod: &Pod| {
-            split_ordinal(name(pod)).filter(|(parent, _)| *parent == name(set)).map(|(_, ordinal)| ordinal)
+            split_ordinal(pod.name()).filter(|(parent, _)| *parent == set.name()).map(|(_, ordinal)| ordinal)
         };
         let options = ClaimOptions { is_member: &|pod| ordinal(pod).is_some(), finalizer: None };
         let pods = claim_with(set, &set.spec.selector, cache.claimable::<Pod>(set), &options);
@@ -100,7 +101,7 @@ impl Controller for StatefulSetController {
         let (pods, revisions) = (pods.owned, revisions.owned);
 
         let stored = set.status.clone().unwrap_or_default();
-        let update_revision = if is_terminating(set) {
+        let update_revision = if set.is_terminating() {
             stored.update_revision
         } else {
             let collision_count = stored.collision_count.or(Some(0));
@@ -122,7 +123,7 @@ impl Controller for StatefulSetController {
             return Plan { has_next_stage: true, ..plan };
         };
         let current =
-            stored.current_revision.filter(|current| revisions.iter().any(|each| name(&**each) == current));
+            stored.current_revision.filter(|current| revisions.iter().any(|each| each.name() == current));
         let state = SetState {
             cache: *cache,
             set,
@@ -131,7 +132,7 @@ impl Controller for StatefulSetController {
             update_revision: &update_revision,
             now: cx.now,
         };
-        let blocker = if is_terminating(set) { None } else { rollout::plan(&state, &mut plan) };
+        let blocker = if set.is_terminating() { None } else { rollout::plan(&state, &mut plan) };
         let failure = cx
             .failure
             .filter(|_| !plan.is_empty())
@@ -142,7 +143,7 @@ impl Controller for StatefulSetController {
             .chain([state.current_revision, state.update_revision])
             .collect();
         truncate(
-            revisions.iter().filter(|each| !used.contains(name(&***each))),
+            revisions.iter().filter(|each| !used.contains(each.name())),
             set.spec.revision_history_limit,
             &mut plan,
         );
@@ -185,12 +186,12 @@ impl SetState<'_> {
     }
 
     fn pod_name(&self, ordinal: i64) -> String {
-        format!("{}-{ordinal}", name(self.set))
+        format!("{}-{ordinal}", self.set.name())
     }
 }
 
 fn revision_of(pod: &Pod) -> &str {
-    label(&pod.metadata, CONTROLLER_REVISION_HASH).unwrap_or_default()
+    pod.label(CONTROLLER_REVISION_HASH).unwrap_or_default()
 }
 
 /// Splits a name such as `web-2`.
@@ -203,7 +204,7 @@ fn split_ordinal(name: &str) -> Option<(&str, i64)> {
 /// Returns the StatefulSets that a claim can belong to. Its name is `TEMPLATE-SET-ORDINAL`.
 fn sets_of_claim(change: &Change<PersistentVolumeClaim>) -> Vec<Key> {
     let claim = &**change.object;
-    let Some((prefix, _)) = split_ordinal(name(claim)) else { return Vec::new() };
-    let keys = prefix.match_indices('-').map(|(at, _)| Key::new(namespace(claim), &prefix[at + 1..]));
+    let Some((prefix, _)) = split_ordinal(claim.name()) else { return Vec::new() };
+    let keys = prefix.match_indices('-').map(|(at, _)| Key::new(claim.namespace(), &prefix[at + 1..]));
     keys.filter(|key| change.cache.get::<StatefulSet>(key).is_some()).collect()
 }

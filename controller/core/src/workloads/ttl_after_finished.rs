@@ -1,13 +1,14 @@
 //! TTL-after-finished controller: deletes a Job and its pods `ttlSecondsAfterFinished` after it has finished (KEP-592).
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{after, is_terminating};
 use crate::framework::plan::{Plan, delete_with};
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, Propagation};
 use crate::workloads::job::finished_condition;
@@ -26,7 +27,7 @@ impl Controller for TtlAfterFinishedController {
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        let Some(job) = cache.get::<Job>(key).filter(|job| !is_terminating(&***job)) else { return plan };
+        let Some(job) = cache.get::<Job>(key).filter(|job| !job.is_terminating()) else { return plan };
         if expiry(job).is_some_and(|expiry| plan.is_due(expiry, cx.now)) {
             let mut deletion = delete_with::<Job>(&job.metadata, None, Some(Propagation::Foreground));
             // The TTL may have been extended since the cached revision.

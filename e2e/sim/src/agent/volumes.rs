@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use api::component::storage::unique_volume_name;
-use api_typed::object::ObjectKey;
+use api_typed::object::{Object as _, ObjectKey};
 use api_typed::storage::pod_claim_keys;
 use client_core::error::ClientError;
 use client_core::writes::PatchType;
@@ -28,7 +28,7 @@ pub(super) struct PodVolume {
 
 /// Mounts the volume of a pod with a claim.
 pub(super) async fn mount(agent: Rc<SimKubelet>, target: Arc<Pod>) {
-    let (uid, deadline) = (pod::uid(&target), agent.sim().now() + 10 * SECOND);
+    let (uid, deadline) = (target.uid(), agent.sim().now() + 10 * SECOND);
     for claim in pod_claim_keys(&target) {
         if let Some(name) = volume_of(&agent, &claim).await {
             agent.volumes.borrow_mut().entry(uid.to_owned()).or_insert(PodVolume { name, is_mounted: false });

@@ -4,9 +4,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use api_typed::object::ObjectKey;
+use api_typed::object::{Object as _, ObjectKey};
 use k8s_openapi::api::core::v1::Pod;
-use nodeagent_core::pod;
 
 use crate::event_loop::Sim;
 use crate::runtime::Runtime;
@@ -29,7 +28,7 @@ impl StatefulSets {
     /// Checks a container start.
     pub fn started(&self, target: &Pod, runtime: &Rc<Runtime>) {
         let runs = |runtime: &Runtime, uid: &str| runtime.running().iter().any(|(running, _)| running == uid);
-        let (key, uid) = (ObjectKey::of_meta(&target.metadata), pod::uid(target));
+        let (key, uid) = (ObjectKey::of_meta(&target.metadata), target.uid());
         let is_stateful = target
             .metadata
             .labels

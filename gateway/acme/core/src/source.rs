@@ -76,7 +76,7 @@ impl Source {
         Self {
             target: ObjectRef::to(object),
             version: Precondition::same_version(object),
-            generation: k8s_openapi::Metadata::metadata(object).generation,
+            generation: object.metadata().generation,
             has_issuer: annotation(ISSUER_ANNOTATION).is_some() && !object.is_terminating(),
             challenge: annotation(CHALLENGE_ANNOTATION),
             hostnames: BTreeSet::new(),

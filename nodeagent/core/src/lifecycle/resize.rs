@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::time::to_api_time;
 use cri::ContainerId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodCondition, ResourceRequirements};
@@ -133,7 +134,7 @@ impl PodStateMachine {
             let since = previous.and_then(|previous| previous.last_transition_time);
             let details = error.map(ResizeError::reason_and_message);
             conditions.push(PodCondition {
-                last_transition_time: since.or_else(|| Some(saturating_time::to_api_time(now))),
+                last_transition_time: since.or_else(|| Some(to_api_time(now))),
                 message: details.map(|(_, message)| message.to_owned()),
                 observed_generation: self.pod.metadata.generation,
                 reason: details.map(|(reason, _)| reason.to_owned()),

@@ -1,6 +1,7 @@
 //! The action `RestartAllContainers` of a restart rule (KEP-5532): kills all containers, and starts them again from the
 //! first init container on. Sandbox, IP address and volumes stay.
 
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 
@@ -83,7 +84,7 @@ impl PodStateMachine {
         let old = list.extract_if(.., |it| it.type_ == CONDITION).next();
         let since = old.filter(|it| it.status == status).and_then(|it| it.last_transition_time);
         list.push(PodCondition {
-            last_transition_time: since.or_else(|| Some(saturating_time::to_api_time(now))),
+            last_transition_time: since.or_else(|| Some(to_api_time(now))),
             message: message.map(str::to_owned),
             reason: reason.map(str::to_owned),
             status: status.to_owned(),

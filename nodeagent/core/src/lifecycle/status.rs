@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
 use cri::ContainerState;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -37,7 +39,7 @@ impl PodStateMachine {
             Some((_, acknowledged)) => &**acknowledged,
             None => pod::status(&self.pod),
         };
-        let Some(body) = status_patch(pod::uid(&self.pod), reported, &status) else {
+        let Some(body) = status_patch(self.pod.uid(), reported, &status) else {
             self.reported = true;
             return;
         };
@@ -58,7 +60,7 @@ impl PodStateMachine {
             Ok(revision) => {
                 self.patch.complete(true, now);
                 self.patch.reset();
-                let seen = pod::resource_version(&self.pod).is_some_and(|seen| seen >= revision);
+                let seen = self.pod.revision().is_some_and(|seen| seen >= revision);
                 self.acknowledged = self.sent.take().filter(|_| !seen).map(|status| (revision, status));
             }
             Err(StatusPatchError::Gone) => self.removed_from_api = true,
@@ -80,7 +82,7 @@ impl PodStateMachine {
             qos_class: Some(
                 old.qos_class.clone().unwrap_or_else(|| qos::qos_class(&self.pod).as_str().into()),
             ),
-            start_time: Some(saturating_time::to_api_time(self.started_at)),
+            start_time: Some(to_api_time(self.started_at)),
             ..PodStatus::default()
         };
         if let Some(failure) = &self.failure {
@@ -202,7 +204,7 @@ impl PodStateMachine {
                 last_probe_time: None,
                 last_transition_time: since
                     .and_then(|it| it.last_transition_time.clone())
-                    .or_else(|| Some(saturating_time::to_api_time(now))),
+                    .or_else(|| Some(to_api_time(now))),
                 message,
                 observed_generation: generation,
                 reason,
@@ -244,7 +246,7 @@ impl PodStateMachine {
         }
         if !list.iter().any(|it| it.type_ == "PodScheduled") {
             list.push(PodCondition {
-                last_transition_time: Some(saturating_time::to_api_time(now)),
+                last_transition_time: Some(to_api_time(now)),
                 observed_generation: generation,
                 status: "True".into(),
                 type_: "PodScheduled".into(),
@@ -320,8 +322,7 @@ impl PodStateMachine {
         let Some(current) = &managed.current else { return (self.waiting_reason(managed), previous()) };
         match &current.status.state {
             ContainerState::Running { started_at } => {
-                let running =
-                    ContainerStateRunning { started_at: Some(saturating_time::to_api_time(*started_at)) };
+                let running = ContainerStateRunning { started_at: Some(to_api_time(*started_at)) };
                 (ApiState { running: Some(running), ..ApiState::default() }, previous())
             }
             ContainerState::Created | ContainerState::Unknown => (self.waiting_reason(managed), previous()),
@@ -369,7 +370,7 @@ impl PodStateMachine {
     /// Returns why a container that was never created has no log. The text starts like that of the kubelet
     /// (`validateContainerLogStatus`), and continues with the cause.
     pub fn missing_log_reason(&self, container: &str) -> String {
-        let subject = format!("container {container:?} in pod {:?}", pod::name(&self.pod));
+        let subject = format!("container {container:?} in pod {:?}", self.pod.name());
         if let Some(failure) = &self.failure {
             return format!("{subject} is not available: {}", failure.message);
         }
@@ -419,7 +420,7 @@ fn terminated_state(instance: &Instance) -> ApiState {
         terminated: Some(ContainerStateTerminated {
             container_id: container_id(instance),
             exit_code: *exit_code,
-            finished_at: Some(saturating_time::to_api_time(*finished_at)),
+            finished_at: Some(to_api_time(*finished_at)),
             message: (!message.is_empty()).then(|| message.clone()),
             reason: Some(reason.into_owned()),
             signal: None,

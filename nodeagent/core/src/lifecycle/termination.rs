@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
 use cri::{ContainerId, ContainerState};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
@@ -64,7 +66,7 @@ impl PodStateMachine {
 
     /// Returns whether the pod is being deleted, or was removed from the API.
     pub(super) fn is_deleted(&self) -> bool {
-        self.removed_from_api || self.pod.metadata.deletion_timestamp.is_some()
+        self.removed_from_api || self.pod.is_terminating()
     }
 
     /// Stops the pod because its node stops.
@@ -116,7 +118,7 @@ impl PodStateMachine {
     pub(super) fn disruption_target(&self, now: Timestamp) -> Option<PodCondition> {
         let failure = self.failure.as_ref().filter(|failure| failure.kind == FailureKind::Disruption)?;
         Some(PodCondition {
-            last_transition_time: Some(saturating_time::to_api_time(now)),
+            last_transition_time: Some(to_api_time(now)),
             message: Some(failure.message.clone()),
             observed_generation: self.pod.metadata.generation,
             reason: Some("TerminationByKubelet".to_owned()),
@@ -350,7 +352,7 @@ impl PodStateMachine {
             return;
         }
         if !self.removed_from_api && self.reported && self.delete.try_begin(&mut self.wake, now) {
-            self.actions.push_back(PodAction::DeletePod { uid: pod::uid(&self.pod).to_owned() });
+            self.actions.push_back(PodAction::DeletePod { uid: self.pod.uid().to_owned() });
         }
         if self.has_released_resources() && (self.removed_from_api || self.delete.is_done()) {
             self.state = PodWorkerState::Removed;

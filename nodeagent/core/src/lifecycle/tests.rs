@@ -8,6 +8,7 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use api_typed::time::to_api_time;
 use cri::{ContainerId, ContainerState, Image, SandboxId};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -149,7 +150,7 @@ impl TestNode {
 
     fn delete(&mut self, grace: i64) {
         let mut pod = (**self.machine.pod()).clone();
-        pod.metadata.deletion_timestamp = Some(saturating_time::to_api_time(at(self.second)));
+        pod.metadata.deletion_timestamp = Some(to_api_time(at(self.second)));
         pod.metadata.deletion_grace_period_seconds = Some(grace);
         self.handle(PodEvent::PodUpdated(Arc::new(pod)));
     }

@@ -3,6 +3,7 @@
 use api::component::storage::PRE_RESIZE_CAPACITY;
 use api_typed::object::Object;
 use api_typed::storage;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use serde_json::{Value, json};
@@ -81,7 +82,7 @@ pub fn status_patch(claim: &PersistentVolumeClaim, progress: Progress<'_>, now: 
         all.push(PersistentVolumeClaimCondition {
             type_: NODE_ERROR.to_owned(),
             status: "True".to_owned(),
-            last_transition_time: since.or_else(|| Some(saturating_time::to_api_time(now))),
+            last_transition_time: since.or_else(|| Some(to_api_time(now))),
             message: Some(format!("failed to expand pvc with {message}")),
             ..PersistentVolumeClaimCondition::default()
         });

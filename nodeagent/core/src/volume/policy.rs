@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::object::Object as _;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::storage::v1::{CSIDriver, TokenRequest};
@@ -108,9 +109,9 @@ impl DriverPolicy {
     /// Returns the attributes that describe the pod to the driver.
     pub fn pod_attributes(&self, pod: &Pod, volume: &VolumeSpec) -> BTreeMap<String, String> {
         let attributes = [
-            ("pod.name", pod::name(pod)),
-            ("pod.namespace", pod::namespace(pod)),
-            ("pod.uid", pod::uid(pod)),
+            ("pod.name", pod.name()),
+            ("pod.namespace", pod.namespace()),
+            ("pod.uid", pod.uid()),
             ("serviceAccount.name", pod::spec(pod).service_account_name.as_deref().unwrap_or_default()),
             ("ephemeral", if volume.is_inline { "true" } else { "false" }),
         ];

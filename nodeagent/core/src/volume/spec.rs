@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use api::component::storage::unique_volume_name;
-use api_typed::object::{Object, ObjectKey, is_controlled_by};
+use api_typed::object::{Object, ObjectKey};
 use api_typed::storage::{self, PodClaim};
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, CSIVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim,
@@ -90,7 +90,7 @@ pub fn bound_volume<'a>(
     reference: &PodClaim<'_>,
     claim: &'a PersistentVolumeClaim,
 ) -> Result<&'a str, ClaimError> {
-    if reference.is_ephemeral && !is_controlled_by(&claim.metadata, pod.uid()) {
+    if reference.is_ephemeral && !claim.is_controlled_by(pod.uid()) {
         return Err(ClaimError::NotOwned(pod.key(), claim.name().to_owned()));
     }
     let name = storage::volume_name(claim).filter(|_| storage::claim_phase(claim) == "Bound");
@@ -135,7 +135,7 @@ impl VolumeSpec {
         };
         Ok(Self {
             name,
-            is_block: spec.volume_mode.as_deref() == Some("Block"),
+            is_block: storage::is_block(volume),
             mount_options: spec.mount_options.clone().unwrap_or_default(),
             access_modes: storage::volume_access_modes(volume).to_vec(),
             ..source

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use api::component::revision::{DEPLOYMENT_REVISION, POD_TEMPLATE_HASH};
+use api_typed::object::Object as _;
+use api_typed::pod::is_ready;
 use client::params::DeleteOptions;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use serde_json::json;
 
-use super::cluster::{DemoCluster, NAMESPACE, is_ready, node_of, restarts};
+use super::cluster::{DemoCluster, NAMESPACE, node_of, restarts};
 use super::report::DemoReport;
-
 use crate::timeouts;
 
 const WEB: &str = include_str!("../../../../deploy/examples/web.yaml");
@@ -124,9 +125,7 @@ async fn broken_release(demo: &DemoCluster) -> Result<String> {
 
 /// Restores the pod template of the previous revision, like `rollout undo`.
 async fn undo_rollout(demo: &DemoCluster) -> Result<()> {
-    let revision = |set: &ReplicaSet| -> Option<u64> {
-        set.metadata.annotations.as_ref()?.get(DEPLOYMENT_REVISION)?.parse().ok()
-    };
+    let revision = |set: &ReplicaSet| -> Option<u64> { set.annotation(DEPLOYMENT_REVISION)?.parse().ok() };
     let store = demo.replica_sets.store();
     let mut sets: Vec<_> = store.iter().filter_map(|set| Some((revision(set)?, set.clone()))).collect();
     sets.sort_by_key(|(revision, _)| std::cmp::Reverse(*revision));
@@ -143,7 +142,7 @@ async fn killed_container(demo: &DemoCluster) -> Result<String> {
     let pods = demo.pods_of("web");
     let (name, pod) = pods.first_key_value().context("no pod found")?;
     let before = restarts(pod);
-    let uid = pod.metadata.uid.clone().unwrap_or_default();
+    let uid = pod.uid().to_owned();
     let killed = kill_main_process(&uid)?;
     let count = demo
         .wait_for("the container restart", || {

@@ -3,7 +3,7 @@
 //! <https://kubernetes.io/docs/concepts/storage/storage-classes/#volume-binding-mode>
 
 use api_typed::local_volume::Placement;
-use api_typed::object::{Object, ObjectKey, is_controlled_by};
+use api_typed::object::{Object, ObjectKey};
 use api_typed::storage::{
     bound_volume_name, capacity_bytes, check_match, claim_phase, foreign_claim_message, is_available,
     match_rank, requested_bytes, selected_node, volume_name, waits_for_first_consumer,
@@ -147,7 +147,7 @@ pub(crate) fn usable_claim<'a>(
             volume: volume_name(claim).unwrap_or_default().to_owned(),
         }),
         Some(claim) if claim.is_terminating() => Err(UnusableClaim::Terminating(name())),
-        Some(claim) if used.is_ephemeral && !is_controlled_by(&claim.metadata, &pod.uid) => {
+        Some(claim) if used.is_ephemeral && !claim.is_controlled_by(&pod.uid) => {
             Err(UnusableClaim::Foreign { pod: pod.key.clone(), claim: name() })
         }
         Some(claim) => Ok(claim),

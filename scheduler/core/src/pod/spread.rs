@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use api::selector::LabelSelector;
 use api_typed::component;
-use api_typed::object::controller_of;
+use api_typed::object::Object as _;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{PodSpec, ReplicationController, TopologySpreadConstraint};
@@ -39,7 +39,7 @@ pub struct SpreadConstraint {
 impl SpreadConstraint {
     /// Compiles the constraints of a pod. Without any, the default one applies.
     pub fn read_all(spec: &PodSpec, meta: &ObjectMeta, labels: &Labels) -> Vec<Self> {
-        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let namespace = meta.namespace();
         match spec.topology_spread_constraints.as_deref() {
             None | Some([]) => Self::default_for_replicas(meta, namespace, labels).into_iter().collect(),
             Some(constraints) => constraints.iter().map(|one| Self::read(one, namespace, labels)).collect(),
@@ -49,7 +49,7 @@ impl SpreadConstraint {
     /// Returns the default constraint: replicas of a workload are spread over nodes as a preference. `None` if the
     /// pod belongs to no such workload.
     fn default_for_replicas(meta: &ObjectMeta, namespace: &str, labels: &Labels) -> Option<Self> {
-        let owner = controller_of(meta)?;
+        let owner = meta.controller()?;
         if ![ReplicaSet::KIND, StatefulSet::KIND, ReplicationController::KIND].contains(&&*owner.kind) {
             return None;
         }

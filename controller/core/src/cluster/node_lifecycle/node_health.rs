@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::condition::HasConditions as _;
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::framework::metadata::{after, creation_timestamp, label, name};
-use crate::framework::node::{condition, is_node_ready};
 use crate::framework::settings::NodeLifecycleOptions;
+use crate::framework::time::after;
 
 #[derive(Default)]
 struct NodeHeartbeat {
@@ -59,7 +61,7 @@ impl NodeHealthTracker {
     /// node's clock can be wrong.
     pub fn observe_lease(&mut self, lease: &Lease, now: Timestamp) {
         let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref()).map(|time| time.0);
-        let health = self.nodes.entry(name(lease).to_owned()).or_default();
+        let health = self.nodes.entry(lease.name().to_owned()).or_default();
         if renewed.is_some() && health.renewed != renewed {
             health.renewed = renewed;
             health.last_heartbeat = Some(now);
@@ -85,11 +87,11 @@ impl NodeHealthTracker {
 
     fn update_node(&mut self, node: &Node, now: Timestamp) {
         let heartbeat =
-            condition(node, "Ready").and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
+            node.condition("Ready").and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
         let zone = zone_of(node);
         let ready = is_node_ready(node);
-        let known = self.nodes.contains_key(name(node));
-        let health = self.nodes.entry(name(node).to_owned()).or_default();
+        let known = self.nodes.contains_key(node.name());
+        let health = self.nodes.entry(node.name().to_owned()).or_default();
         let counted = known && !health.zone.is_empty();
         if heartbeat.is_some() && health.status_heartbeat != heartbeat {
             health.status_heartbeat = heartbeat;
@@ -122,9 +124,9 @@ impl NodeHealthTracker {
 
     /// Returns when the node becomes unresponsive without another heartbeat.
     pub fn deadline(&self, node: &Node) -> Timestamp {
-        let heartbeat = self.nodes.get(name(node)).and_then(|health| health.last_heartbeat);
+        let heartbeat = self.nodes.get(node.name()).and_then(|health| health.last_heartbeat);
         let startup_deadline = || {
-            creation_timestamp(node)
+            node.creation_timestamp()
                 .saturating_add(self.options.node_startup_grace_period)
                 .unwrap_or(Timestamp::MAX)
         };
@@ -135,7 +137,7 @@ impl NodeHealthTracker {
 
     /// Records whether the node is ready. Returns whether it has just become unready.
     pub fn update_readiness(&mut self, node: &Node, ready: bool) -> bool {
-        let health = self.nodes.entry(name(node).to_owned()).or_default();
+        let health = self.nodes.entry(node.name().to_owned()).or_default();
         let became_unready = health.was_ready && !ready;
         health.was_ready = ready;
         became_unready
@@ -157,9 +159,9 @@ impl NodeHealthTracker {
             return EvictionPermit::Refused;
         }
         match zone.next_eviction {
-            Some(at) if now < at && zone.permitted_node != name(node) => EvictionPermit::NotBefore(at),
+            Some(at) if now < at && zone.permitted_node != node.name() => EvictionPermit::NotBefore(at),
             _ => {
-                name(node).clone_into(&mut zone.permitted_node);
+                node.name().clone_into(&mut zone.permitted_node);
                 let interval = if mostly_unready { slow } else { normal };
                 zone.next_eviction = Some(now.saturating_add(interval).unwrap_or(Timestamp::MAX));
                 EvictionPermit::Granted
@@ -188,6 +190,6 @@ impl NodeHealthTracker {
 
 /// Returns region and zone of a node; never empty.
 fn zone_of(node: &Node) -> String {
-    let part = |key: &str| label(&node.metadata, key).unwrap_or_default();
+    let part = |key: &str| node.label(key).unwrap_or_default();
     format!("{}:{}", part("topology.kubernetes.io/region"), part("topology.kubernetes.io/zone"))
 }

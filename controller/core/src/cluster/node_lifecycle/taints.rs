@@ -1,13 +1,14 @@
 //! Taints of a node, derived from its conditions.
 
+use api_typed::condition::HasConditions as _;
+use api_typed::node::taints;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use serde_json::json;
 
 use super::node_health::{EvictionPermit, NodeHealthTracker};
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::to_api_time;
-use crate::framework::node::{condition, taints};
 use crate::framework::plan::{Plan, merge_patch_at_revision};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -43,7 +44,7 @@ pub fn desired_taints(
     let mut no_schedule: Vec<&'static str> = not_ready_taint.into_iter().collect();
     for (kind, key) in PRESSURES {
         let is_current = !is_unresponsive || kind == "NetworkUnavailable";
-        if is_current && condition(node, kind).is_some_and(|condition| condition.status == "True") {
+        if is_current && node.condition(kind).is_some_and(|condition| condition.status == "True") {
             no_schedule.push(key);
         }
     }

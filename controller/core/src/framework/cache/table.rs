@@ -10,15 +10,14 @@ use std::any::Any;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use api_typed::object::ObjectKey as Key;
+use api_typed::object::{ObjectKey as Key, TypedObject};
+use api_typed::pod::node_name;
 use api_typed::storage::{claim_key, pod_claim_keys, unique_name};
 use client_core::uid::Uid;
 use imbl::{OrdMap, OrdSet};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 
-use crate::framework::metadata::{Object, controller_ref, label, revision, uid};
-use crate::framework::pod::node_name;
 use crate::framework::selector::Labels;
 
 /// Object before and after an operation, or `None` if nothing changed.
@@ -79,7 +78,7 @@ impl<K> Clone for Table<K> {
     }
 }
 
-impl<K: Object> Table<K> {
+impl<K: TypedObject> Table<K> {
     /// Returns an object by key.
     pub fn get(&self, key: &Key) -> Option<&Arc<K>> {
         self.objects.get(key)
@@ -136,7 +135,7 @@ impl<K: Object> Table<K> {
         let keys = self.by_label.range((hash, first)..);
         keys.take_while(move |(each, key)| *each == hash && key.namespace == namespace)
             .filter_map(|(_, key)| self.objects.get(key))
-            .filter(move |object| label(object.metadata(), name) == Some(value))
+            .filter(move |object| object.label(name) == Some(value))
     }
 
     /// Returns the objects that refer to a key: pods to their claims, volumes to their claim and to their unique name.
@@ -164,10 +163,10 @@ impl<K: Object> Table<K> {
 
     /// Applies an object from the watch or a list.
     pub fn applied(&mut self, object: Arc<K>) -> ObjectChange<K> {
-        let event_revision = revision(object.metadata()).unwrap_or(0);
+        let event_revision = object.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
         let key = Key::of_meta(object.metadata());
-        let cached = self.objects.get(&key).and_then(|cached| revision(cached.metadata())).unwrap_or(0);
+        let cached = self.objects.get(&key).and_then(|cached| cached.revision()).unwrap_or(0);
         if let Some(&written) = self.deleted_writes.get(&key) {
             if event_revision >= written {
                 self.deleted_writes.remove(&key);
@@ -195,12 +194,12 @@ impl<K: Object> Table<K> {
 
     /// Applies a deletion from the watch. A newer object with the same name stays.
     pub fn deleted(&mut self, object: &K) -> ObjectChange<K> {
-        let event_revision = revision(object.metadata()).unwrap_or(0);
+        let event_revision = object.revision().unwrap_or(0);
         self.latest_revision = self.latest_revision.max(event_revision);
         let key = Key::of_meta(object.metadata());
         let cached = self.objects.get(&key)?;
-        let newer = revision(cached.metadata()).is_some_and(|cached| cached > event_revision);
-        if newer && uid(&**cached) != uid(object) {
+        let newer = cached.revision().is_some_and(|cached| cached > event_revision);
+        if newer && cached.uid() != object.uid() {
             return None;
         }
         self.remove(&key)
@@ -208,9 +207,9 @@ impl<K: Object> Table<K> {
 
     /// Applies the response to our own write.
     pub fn written(&mut self, object: Arc<K>) -> ObjectChange<K> {
-        let response_revision = revision(object.metadata())?;
+        let response_revision = object.revision()?;
         let key = Key::of_meta(object.metadata());
-        let cached = self.objects.get(&key).and_then(|cached| revision(cached.metadata())).unwrap_or(0);
+        let cached = self.objects.get(&key).and_then(|cached| cached.revision()).unwrap_or(0);
         if response_revision <= self.latest_revision || response_revision <= cached {
             return None;
         }
@@ -221,10 +220,10 @@ impl<K: Object> Table<K> {
     /// Applies our own deletion, if its response says that the object is gone.
     pub fn deletion_confirmed(&mut self, key: &Key, deleted_uid: &str) -> ObjectChange<K> {
         let cached = self.objects.get(key)?;
-        if uid(&**cached) != deleted_uid {
+        if cached.uid() != deleted_uid {
             return None;
         }
-        if let Some(written) = revision(cached.metadata()).filter(|written| *written > self.latest_revision) {
+        if let Some(written) = cached.revision().filter(|written| *written > self.latest_revision) {
             self.deleted_writes.insert(key.clone(), written);
         }
         self.remove(key)
@@ -238,7 +237,7 @@ impl<K: Object> Table<K> {
             .into_iter()
             .filter(|(_, written)| *written > revision)
             .collect();
-        let written = |key: &Key| self.objects.get(key).and_then(|object| self::revision(object.metadata()));
+        let written = |key: &Key| self.objects.get(key).and_then(|object| object.revision());
         let is_older = |key: &&Key| written(key).is_none_or(|written| written <= revision);
         let deleted: Vec<Key> = self.pending_writes.iter().filter(is_older).cloned().collect();
         deleted.iter().map(|key| self.remove(key)).collect()
@@ -296,11 +295,11 @@ fn replace<I: Ord + Clone>(index: &mut OrdSet<(I, Key)>, old: Option<I>, new: Op
 }
 
 /// Returns the uid of the object's controller.
-fn owner<K: Object>(object: &K) -> Option<&str> {
-    controller_ref(object.metadata()).map(|owner| owner.uid.as_str())
+fn owner<K: TypedObject>(object: &K) -> Option<&str> {
+    object.controller().map(|owner| owner.uid.as_str())
 }
 
-fn labels<K: Object>(object: &K) -> Option<&Labels> {
+fn labels<K: TypedObject>(object: &K) -> Option<&Labels> {
     object.metadata().labels.as_ref()
 }
 
@@ -309,7 +308,7 @@ fn uid_of(owner: Option<&str>) -> Option<Uid> {
 }
 
 /// Returns the node that a pod or VolumeAttachment belongs to.
-fn node<K: Object>(object: &K) -> Option<&str> {
+fn node<K: TypedObject>(object: &K) -> Option<&str> {
     let object = object as &dyn Any;
     match object.downcast_ref::<Pod>() {
         Some(pod) => node_name(pod),
@@ -318,7 +317,7 @@ fn node<K: Object>(object: &K) -> Option<&str> {
 }
 
 /// Returns the keys by which [`Table::referring_to`] finds an object.
-fn references<K: Object>(object: &K) -> Vec<Key> {
+fn references<K: TypedObject>(object: &K) -> Vec<Key> {
     let object = object as &dyn Any;
     if let Some(volume) = object.downcast_ref::<PersistentVolume>() {
         return claim_key(volume).into_iter().chain(unique_name(volume).map(Key::cluster)).collect();

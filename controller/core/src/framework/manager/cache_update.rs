@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api_typed::object::TypedObject;
 use client_core::compact_meta::CompactMeta;
 use client_core::reflector::CacheChange;
 use client_core::transform::without_managed_fields;
@@ -10,7 +11,6 @@ use jiff::Timestamp;
 use super::{ControllerIndex, ControllerManager};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, CacheSnapshot, Key, ObjectChange, Table};
-use crate::framework::metadata::{Object, is_terminating, name, uid};
 use crate::framework::watches::{Change, ChangeKind, MetadataChange, ObjectSummary};
 use crate::framework::write::{RestMapping, WriteTarget};
 
@@ -38,7 +38,7 @@ impl<'m> CacheUpdate<'m> {
     }
 
     /// Applies a change that an informer reports.
-    pub fn apply<K: Object>(&mut self, change: CacheChange<K>) {
+    pub fn apply<K: TypedObject>(&mut self, change: CacheChange<K>) {
         match change {
             CacheChange::Applied { new, .. } => self.update_table(|table| table.applied(new)),
             CacheChange::Deleted { last } => self.update_table::<K>(|table| table.deleted(&last)),
@@ -53,7 +53,7 @@ impl<'m> CacheUpdate<'m> {
     }
 
     /// Forgets all objects of a custom resource. If it `is_served`, the cache is incomplete until its informer is synced.
-    pub fn reset<K: Object>(&mut self, is_served: bool) {
+    pub fn reset<K: TypedObject>(&mut self, is_served: bool) {
         Arc::make_mut(self.snapshot).update(|table: &mut Table<K>| table.reset(is_served));
     }
 
@@ -80,16 +80,16 @@ impl<'m> CacheUpdate<'m> {
         }
     }
 
-    pub(super) fn apply_object_response<K: Object>(&mut self, write: &WriteTarget, document: &str) {
+    pub(super) fn apply_object_response<K: TypedObject>(&mut self, write: &WriteTarget, document: &str) {
         // The response to a deletion can be a Status, which has no uid.
         let Ok(object) = K::from_json(document) else { return };
         let Some(uid) = object.metadata().uid.clone() else { return };
         let only_name = self.manager.watches.of::<K>().and_then(super::watched_kinds::WatchedKind::only_name);
-        if only_name.is_some_and(|only| name(&object) != only) {
+        if only_name.is_some_and(|only| object.name() != only) {
             return;
         }
         self.update_table(|table| {
-            if write.is_deletion && !is_terminating(&object) {
+            if write.is_deletion && !object.is_terminating() {
                 table.deletion_confirmed(&Key::of_meta(object.metadata()), &uid)
             } else {
                 table.written(Arc::new(object))
@@ -120,12 +120,12 @@ impl<'m> CacheUpdate<'m> {
         Arc::make_mut(self.snapshot).set_resources_failure(reason);
     }
 
-    fn update_table<K: Object>(&mut self, change: impl FnOnce(&mut Table<K>) -> ObjectChange<K>) {
+    fn update_table<K: TypedObject>(&mut self, change: impl FnOnce(&mut Table<K>) -> ObjectChange<K>) {
         let change = Arc::make_mut(self.snapshot).update(change);
         self.object_changed(change);
     }
 
-    fn object_changed<K: Object>(&mut self, change: ObjectChange<K>) {
+    fn object_changed<K: TypedObject>(&mut self, change: ObjectChange<K>) {
         let Some((old, new)) = change else { return };
         let (old, new) = (old.as_ref(), new.as_ref());
         let Some(object) = new.or(old) else { return };
@@ -133,7 +133,7 @@ impl<'m> CacheUpdate<'m> {
         // For a kind of which not all objects are watched, a metadata informer reports the changes.
         if super::watched_kinds::WatchedKind::only_name(watches).is_none() {
             let resource = RestMapping::of::<K>();
-            let is_same = old.zip(new).is_some_and(|(old, new)| uid(&**old) == uid(&**new));
+            let is_same = old.zip(new).is_some_and(|(old, new)| old.uid() == new.uid());
             if let Some(new) = new {
                 let kind = if is_same { ChangeKind::Updated } else { ChangeKind::Created };
                 self.metadata_changed(&resource, &new.metadata().into(), kind);

@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use api::registry::ResourceRegistry;
+use api_typed::object::{Object as _, TypedObject};
 #[cfg(test)]
 use client_core::reflector::CacheChange;
 
@@ -13,7 +14,6 @@ use super::{CacheUpdate, ControllerIndex};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Controller, ControllerList, Registry};
-use crate::framework::metadata::{Object, name};
 use crate::framework::settings::ControllerSettings;
 use crate::framework::watches::{Change, ChangeHandler, MetadataChange, Restriction, Watches};
 use crate::framework::write::{RestMapping, WriteTarget};
@@ -22,11 +22,11 @@ use crate::framework::write::{RestMapping, WriteTarget};
 pub trait InformerStarter {
     /// Watches a kind: all its objects, or those with one name in all namespaces. Each change must be passed to
     /// [`CacheUpdate::apply`].
-    fn start<K: Object>(&mut self, name: Option<&'static str>);
+    fn start<K: TypedObject>(&mut self, name: Option<&'static str>);
 
     /// Watches all objects of a custom resource whenever it is served. Before an informer starts and after it has
     /// stopped, [`CacheUpdate::reset`] must be called.
-    fn start_when_served<K: Object>(&mut self);
+    fn start_when_served<K: TypedObject>(&mut self);
 }
 
 /// Watches of all controllers.
@@ -90,7 +90,7 @@ impl WatchedKinds {
     }
 
     /// Returns the watches of a kind.
-    pub(super) fn of<K: Object>(&self) -> Option<&KindWatches<K>> {
+    pub(super) fn of<K: TypedObject>(&self) -> Option<&KindWatches<K>> {
         let kind: &dyn Any = &**self.kinds.get(&TypeId::of::<K>())?;
         kind.downcast_ref()
     }
@@ -128,7 +128,7 @@ impl WatchedKinds {
 
 // === impl KindWatches ===
 
-impl<K: Object> WatchedKind for KindWatches<K> {
+impl<K: TypedObject> WatchedKind for KindWatches<K> {
     fn resource(&self) -> RestMapping {
         RestMapping::of::<K>()
     }
@@ -160,10 +160,10 @@ impl<K: Object> WatchedKind for KindWatches<K> {
 
 // === impl KindWatch ===
 
-impl<K: Object> KindWatch<K> {
+impl<K: TypedObject> KindWatch<K> {
     /// Returns the keys to reconcile after a change.
     pub(super) fn keys(&self, change: &Change<K>) -> Vec<Key> {
-        let concerns = self.name.is_none_or(|only| name(&**change.object) == only)
+        let concerns = self.name.is_none_or(|only| change.object.name() == only)
             && self.when.is_none_or(|when| when(change));
         self.keys.as_ref().filter(|_| concerns).map(|keys| keys(change)).unwrap_or_default()
     }
@@ -185,7 +185,7 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
         self
     }
 
-    fn add_watch<K: Object>(&mut self, keys: Option<ChangeHandler<C, K>>) {
+    fn add_watch<K: TypedObject>(&mut self, keys: Option<ChangeHandler<C, K>>) {
         self.types.insert(TypeId::of::<K>());
         let controller = Arc::clone(self.controller);
         let keys = keys.map(|keys| -> KeysOfChange<K> { Box::new(move |change| keys(&controller, change)) });
@@ -195,7 +195,7 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
         }
     }
 
-    fn restrict_last_watch<K: Object>(&mut self, restriction: Restriction<K>) {
+    fn restrict_last_watch<K: TypedObject>(&mut self, restriction: Restriction<K>) {
         let Some(last) = self.watches_of::<K>().and_then(|watches| watches.0.last_mut()) else { return };
         match restriction {
             Restriction::When(condition) => last.when = Some(condition),
@@ -205,7 +205,7 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
 }
 
 impl<C> ControllerWatches<'_, C> {
-    fn watches_of<K: Object>(&mut self) -> Option<&mut KindWatches<K>> {
+    fn watches_of<K: TypedObject>(&mut self) -> Option<&mut KindWatches<K>> {
         let new = || -> Box<dyn WatchedKind> { Box::new(KindWatches::<K>(Vec::new())) };
         let kind: &mut dyn Any = &mut **self.kinds.kinds.entry(TypeId::of::<K>()).or_insert_with(new);
         kind.downcast_mut()
@@ -241,7 +241,7 @@ impl<S: InformerStarter, C> Watches<C> for InformersOf<'_, '_, S, C> {
         self
     }
 
-    fn add_watch<K: Object>(&mut self, _: Option<ChangeHandler<C, K>>) {
+    fn add_watch<K: TypedObject>(&mut self, _: Option<ChangeHandler<C, K>>) {
         let StartedInformers { kinds, starter, types } = &mut *self.started;
         if !types.insert(TypeId::of::<K>()) {
             return;
@@ -252,5 +252,5 @@ impl<S: InformerStarter, C> Watches<C> for InformersOf<'_, '_, S, C> {
         }
     }
 
-    fn restrict_last_watch<K: Object>(&mut self, _: Restriction<K>) {}
+    fn restrict_last_watch<K: TypedObject>(&mut self, _: Restriction<K>) {}
 }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::quantity::Quantity;
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice, ForNode, ForZone};
 
 use super::{DesiredEndpoints, MANAGED_BY, MANAGER, ZONE};
-use crate::framework::metadata::{annotation, is_terminating, label, name};
-use crate::framework::node::is_node_ready;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
 use crate::network::service_endpoints::families;
 
@@ -54,18 +54,18 @@ enum Safeguard {
 /// Returns whether the Service enables Topology Aware Routing.
 pub fn is_topology_aware(service: &Service) -> bool {
     let meta = &service.metadata;
-    let mode = annotation(meta, TOPOLOGY_AWARE_HINTS).or_else(|| annotation(meta, TOPOLOGY_MODE));
+    let mode = meta.annotation(TOPOLOGY_AWARE_HINTS).or_else(|| meta.annotation(TOPOLOGY_MODE));
     matches!(mode, Some("Auto" | "auto"))
 }
 
 /// Returns what a node contributes to the share of its zone. `None` if it is not ready or belongs to the control plane.
 pub fn node_capacity(node: &Node) -> Option<NodeCapacity<'_>> {
-    if !is_node_ready(node) || CONTROL_PLANE.iter().any(|role| label(&node.metadata, role).is_some()) {
+    if !is_node_ready(node) || CONTROL_PLANE.iter().any(|role| node.label(role).is_some()) {
         return None;
     }
     let cpu = node.status.as_ref().and_then(|status| status.allocatable.as_ref()?.get("cpu"));
     Some(NodeCapacity {
-        zone: label(&node.metadata, ZONE).filter(|zone| !zone.is_empty()),
+        zone: node.label(ZONE).filter(|zone| !zone.is_empty()),
         cpu: cpu.map(|cpu| cpu.0.as_str()),
     })
 }
@@ -122,8 +122,8 @@ fn ready_endpoints<'a>(desired: &'a mut DesiredEndpoints, family: &str) -> Vec<&
 fn has_hints(slices: &[Arc<EndpointSlice>], family: &str) -> bool {
     slices.iter().any(|slice| {
         slice.address_type == family
-            && label(&slice.metadata, MANAGED_BY) == Some(MANAGER)
-            && !is_terminating(&**slice)
+            && slice.label(MANAGED_BY) == Some(MANAGER)
+            && !slice.is_terminating()
             && slice.endpoints.iter().flatten().any(|endpoint| endpoint.hints.is_some())
     })
 }
@@ -153,7 +153,7 @@ fn zone_shares(nodes: &[Arc<Node>]) -> Result<ByZone<'_>, Safeguard> {
         let Some(capacity) = node_capacity(node) else { continue };
         let cpu = capacity.cpu.and_then(|cpu| cpu.parse::<Quantity>().ok()).map(|cpu| cpu.milli_value());
         let (Some(zone), Some(cpu @ 1..)) = (capacity.zone, cpu) else {
-            return Err(Safeguard::IncompleteNode(name(&**node).to_owned()));
+            return Err(Safeguard::IncompleteNode(node.name().to_owned()));
         };
         *millicores.entry(zone).or_default() += cpu as f64;
     }

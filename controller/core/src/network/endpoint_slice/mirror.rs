@@ -1,11 +1,11 @@
 //! EndpointSlice mirroring: copies the Endpoints of a Service without a selector to EndpointSlices, because proxies and
 //! DNS only read those.
 
+use api_typed::object::{Object as _, controller_reference};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 
 use super::{DesiredEndpoint, DesiredEndpoints, DesiredSlices, MANAGED_BY, SERVICE_NAME, identity};
-use crate::framework::metadata::{annotation, controller_reference, is_terminating, label, name};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
 use crate::network::service_endpoints::{TRIGGER_TIME, TargetPort, family_of};
 
@@ -33,7 +33,7 @@ pub fn desired_slices(service: &Service, endpoints: Option<&Endpoints>, plan: &m
         plan.events.push(EventInfo::warning(&subject, "TooManyAddressesToMirror", message));
     }
     let mut labels = endpoints.metadata.labels.clone().unwrap_or_default();
-    labels.insert(SERVICE_NAME.into(), name(endpoints).into());
+    labels.insert(SERVICE_NAME.into(), endpoints.name().into());
     labels.insert(MANAGED_BY.into(), MANAGER.into());
     let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
     annotations.retain(|key, _| key != TRIGGER_TIME && key != LAST_APPLIED);
@@ -47,15 +47,15 @@ pub fn desired_slices(service: &Service, endpoints: Option<&Endpoints>, plan: &m
 
 /// Returns whether this controller created the slice.
 pub fn is_mirrored(slice: &EndpointSlice) -> bool {
-    label(&slice.metadata, MANAGED_BY) == Some(MANAGER)
+    slice.label(MANAGED_BY) == Some(MANAGER)
 }
 
 fn should_mirror(service: &Service, endpoints: &Endpoints) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     selector.is_none_or(|selector| selector.is_empty())
-        && !is_terminating(endpoints)
-        && label(&endpoints.metadata, SKIP_MIRROR) != Some("true")
-        && annotation(&endpoints.metadata, LEADER).is_none()
+        && !endpoints.is_terminating()
+        && endpoints.label(SKIP_MIRROR) != Some("true")
+        && endpoints.annotation(LEADER).is_none()
 }
 
 fn desired(endpoints: &Endpoints) -> DesiredEndpoints {

@@ -1,9 +1,8 @@
 //! Annotations for settings that Ingress and Gateway API have no field for.
 
 use api::quantity::Quantity;
+use api_typed::object::Object as _;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-
-use crate::framework::metadata::annotation;
 
 /// Annotation of an Ingress, HTTPRoute or GRPCRoute: maximum size of request bodies, such as `10Mi`.
 const MAX_BODY_SIZE: &str = "orlop.dev/max-body-size";
@@ -16,11 +15,11 @@ pub fn max_body_bytes(meta: &ObjectMeta) -> Result<Option<u64>, String> {
         let bytes = text.parse::<Quantity>().ok().and_then(|size| u64::try_from(size.value()).ok());
         bytes.ok_or_else(|| format!("annotation {MAX_BODY_SIZE} is not a size; use a value such as 10Mi"))
     };
-    annotation(meta, MAX_BODY_SIZE).map(parse).transpose()
+    meta.annotation(MAX_BODY_SIZE).map(parse).transpose()
 }
 
 /// Returns whether requests are redirected to HTTPS, or the message for an invalid value.
 pub fn ssl_redirect(meta: &ObjectMeta) -> Result<bool, String> {
-    let text = annotation(meta, SSL_REDIRECT).unwrap_or("false");
+    let text = meta.annotation(SSL_REDIRECT).unwrap_or("false");
     text.parse().map_err(|_| format!("annotation {SSL_REDIRECT} must be \"true\" or \"false\""))
 }

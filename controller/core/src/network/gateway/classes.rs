@@ -1,6 +1,7 @@
 //! Creates the IngressClass and the GatewayClass `orlop`.
 
 use api::rbac::Rule;
+use api_typed::object::Object as _;
 use k8s_openapi::Resource;
 use k8s_openapi::api::networking::v1::IngressClass;
 use serde_json::json;
@@ -9,7 +10,6 @@ use super::CONTROLLER_NAME;
 use super::kinds::{GROUP, GatewayClass};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{annotation, name};
 use crate::framework::plan::{Plan, PlannedWrite, create, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 use crate::framework::write::RestMapping;
@@ -52,7 +52,7 @@ impl Controller for ClassController {
 }
 
 fn ingress_class(cache: &Cache) -> Option<PlannedWrite> {
-    let is_default = cache.all::<IngressClass>().all(|class| name(&**class) == CLASS).to_string();
+    let is_default = cache.all::<IngressClass>().all(|class| class.name() == CLASS).to_string();
     let Some(class) = cache.named::<IngressClass>("", CLASS) else {
         let metadata =
             json!({"name": CLASS, "annotations": {IS_DEFAULT: is_default, AUTOMATIC_DEFAULT: "true"}});
@@ -60,8 +60,8 @@ fn ingress_class(cache: &Cache) -> Option<PlannedWrite> {
         return Some(create::<IngressClass>(None, class).ignore_missing_or_existing());
     };
     let meta = &class.metadata;
-    let is_outdated = annotation(meta, AUTOMATIC_DEFAULT) == Some("true")
-        && annotation(meta, IS_DEFAULT) != Some(&is_default);
+    let is_outdated = meta.annotation(AUTOMATIC_DEFAULT) == Some("true")
+        && meta.annotation(IS_DEFAULT) != Some(&is_default);
     let body = json!({"metadata": {"annotations": {IS_DEFAULT: is_default}}});
     is_outdated.then(|| merge_patch_at_revision::<IngressClass>(meta, None, body))
 }

@@ -14,6 +14,7 @@ mod rule;
 mod status;
 
 use api::rbac::{READ, Rule};
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 
@@ -29,8 +30,8 @@ use super::kinds::{
 use super::publisher::{Publication, Publisher, only_key, source};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{after, is_terminating};
 use crate::framework::plan::Plan;
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 
 /// Controller of Gateway API.
@@ -99,7 +100,7 @@ fn is_listing(cache: &Cache) -> bool {
 /// Returns the class of a Gateway that Orlop serves; `None` for other Gateways.
 pub fn served_class<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Option<&'a GatewayClass> {
     let class = cache.named::<GatewayClass>("", &gateway.spec.gateway_class_name)?;
-    (class.spec.controller_name == CONTROLLER_NAME && !is_terminating(gateway)).then_some(&**class)
+    (class.spec.controller_name == CONTROLLER_NAME && !gateway.is_terminating()).then_some(&**class)
 }
 
 fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publication<'_>) {

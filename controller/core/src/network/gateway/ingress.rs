@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::rbac::{READ, Rule};
 use api_typed::load_balancer::{is_excluded, node_address};
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
 use gateway_core::fragment::{Address, Attachment, Fragment, Host};
 use gateway_core::model::{
     Backend, Filter, Match, PathMatch, Protocol, Redirect, Route, ServerTls, VirtualHost,
@@ -22,8 +24,6 @@ use super::tls_cache::TlsReader;
 use super::{CONTROLLER_NAME, annotations};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::metadata::{annotation, is_terminating, name, namespace, uid};
-use crate::framework::node::is_node_ready;
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 
@@ -94,12 +94,12 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
     let mut sizes = BTreeMap::<&str, Size>::new();
     for ingress in by_age::<Ingress>(cache) {
         let Some(spec) = ingress.spec.as_ref().filter(|_| is_served(cache, ingress)) else {
-            if publication.was_published(uid(ingress)) {
+            if publication.was_published(ingress.uid()) {
                 publication.write(status(ingress, &[]));
             }
             continue;
         };
-        let fits = sizes.entry(namespace(ingress)).or_default().try_add(spec);
+        let fits = sizes.entry(ingress.namespace()).or_default().try_add(spec);
         let (fragment, problems) = if fits {
             let mut translation = Translation::new(ingress, spec, tls);
             translation.add_routes(cache);
@@ -124,16 +124,16 @@ pub fn is_served(cache: &Cache, ingress: &Ingress) -> bool {
     };
     let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
     // Admission sets the field of an Ingress that is created without a class; a later annotation overrides that.
-    let has_our_class = match annotation(&ingress.metadata, CLASS_ANNOTATION).or(field) {
+    let has_our_class = match ingress.annotation(CLASS_ANNOTATION).or(field) {
         Some(class) => cache.named::<IngressClass>("", class).is_some_and(|class| is_ours(class)),
         None => {
             let classes = cache.all::<IngressClass>();
             let mut defaults =
-                classes.filter(|class| annotation(&class.metadata, IS_DEFAULT) == Some("true")).peekable();
+                classes.filter(|class| class.annotation(IS_DEFAULT) == Some("true")).peekable();
             defaults.peek().is_some() && defaults.all(|class| is_ours(class))
         }
     };
-    has_our_class && !is_terminating(ingress)
+    has_our_class && !ingress.is_terminating()
 }
 
 /// Returns the address of a node that clients should use.
@@ -201,7 +201,7 @@ impl<'a> Translation<'a> {
             let Some(secret) = entry.secret_name.as_deref().filter(|secret| !secret.is_empty()) else {
                 continue;
             };
-            let key = Key::new(namespace(ingress), secret);
+            let key = Key::new(ingress.namespace(), secret);
             // Without a certificate the host still exists, so that ACME can answer its challenge there.
             let mut settings = ServerTls::default();
             match tls.certificate(&key) {
@@ -248,7 +248,7 @@ impl<'a> Translation<'a> {
         let redirects =
             annotations::ssl_redirect(meta).map_err(|problem| self.report(problem)).unwrap_or(false);
         let template = Route {
-            name: format!("Ingress/{}/{}", namespace(self.ingress), name(self.ingress)),
+            name: format!("Ingress/{}/{}", self.ingress.namespace(), self.ingress.name()),
             single_label_wildcard: true,
             max_body_bytes: max_body_bytes.unwrap_or_default(),
             ..Route::default()
@@ -310,7 +310,7 @@ impl<'a> Translation<'a> {
                     Some(name) => PortRef::Name(name),
                     None => PortRef::Number(port.number.unwrap_or_default()),
                 };
-                service_port::find(cache, &Key::new(namespace(self.ingress), service.as_str()), port)
+                service_port::find(cache, &Key::new(self.ingress.namespace(), service.as_str()), port)
             });
         let port = found.map_err(|problem| self.report(problem)).ok();
         let service = port.map(|port| service_port::add(&mut self.fragment, port));

@@ -6,6 +6,7 @@ mod route;
 
 use std::collections::BTreeMap;
 
+use api_typed::object::TypedObject;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use serde::de::IgnoredAny;
@@ -14,13 +15,12 @@ use serde_json::Value;
 
 pub use self::route::*;
 use crate::framework::custom_resource::impl_custom_resource;
-use crate::framework::metadata::Object;
 
 /// API group of Gateway API.
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
 /// Kind of Gateway API.
-pub trait GatewayKind: Object {
+pub trait GatewayKind: TypedObject {
     /// Type of the specification.
     type Spec;
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::object::{Object as _, TypedObject};
 use gateway_core::fragment::{Attachment, Fragment, NAMESPACE, SECRET_KEY, SECRET_TYPE, Source};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -12,7 +13,6 @@ use sha2::{Digest, Sha256};
 use super::tls_cache::{TlsCache, TlsReader};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
-use crate::framework::metadata::{Object, annotation, creation_timestamp, name, namespace, uid};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create, delete,
     merge_patch_at_revision,
@@ -60,21 +60,21 @@ pub fn only_key() -> Vec<Key> {
 }
 
 /// Returns the source of the fragment of an object, which is also its rank among objects that conflict.
-pub fn source<K: Object>(object: &K) -> Source {
+pub fn source<K: TypedObject>(object: &K) -> Source {
     Source {
-        created: creation_timestamp(object).as_second(),
-        namespace: namespace(object).to_owned(),
-        name: name(object).to_owned(),
+        created: object.creation_timestamp().as_second(),
+        namespace: object.namespace().to_owned(),
+        name: object.name().to_owned(),
         kind: K::KIND.to_owned(),
         api_version: K::API_VERSION.to_owned(),
-        uid: uid(object).to_owned(),
+        uid: object.uid().to_owned(),
     }
 }
 
 /// Returns all objects of a kind, the oldest first. In this order, a new object cannot push another one over a limit.
-pub fn by_age<'a, K: Object>(cache: &Cache<'a>) -> Vec<&'a K> {
+pub fn by_age<'a, K: TypedObject>(cache: &Cache<'a>) -> Vec<&'a K> {
     let mut objects: Vec<&K> = cache.all::<K>().map(AsRef::as_ref).collect();
-    objects.sort_by_key(|object| creation_timestamp(*object));
+    objects.sort_by_key(|object| object.creation_timestamp());
     objects
 }
 
@@ -117,7 +117,7 @@ impl Publisher {
         };
         let named = secrets.iter().filter_map(|meta| Some((meta.name.as_deref()?, meta)));
         let previous =
-            named.filter(|(name, meta)| name.starts_with(self.prefix) && annotation(meta, HASH).is_some());
+            named.filter(|(name, meta)| name.starts_with(self.prefix) && meta.annotation(HASH).is_some());
         let mut publication = Publication {
             prefix: self.prefix,
             previous: previous.collect(),
@@ -203,7 +203,7 @@ impl Publication<'_> {
         let hash = hex::encode(Sha256::new().chain_update(&json).chain_update(&problems).finalize());
         let name = format!("{}{}", self.prefix, object.uid);
         let previous = self.previous.remove(&*name);
-        if previous.is_some_and(|meta| annotation(meta, HASH) == Some(&hash)) {
+        if previous.is_some_and(|meta| meta.annotation(HASH) == Some(&hash)) {
             return;
         }
         let source = format!("{}/{}/{}", object.kind, object.namespace, object.name);

@@ -7,14 +7,14 @@ use std::ops::RangeInclusive;
 use api_typed::load_balancer::{
     AddressSource, has_local_policy, ingress, ingress_address, is_excluded, is_gateway, node_address,
 };
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 
 use super::allocations::{Allocations, Claim, Port};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::metadata::name;
-use crate::framework::node::is_node_ready;
 use crate::framework::settings::address_pool::AddressRange;
 use crate::network::endpoint_slice::SERVICE_NAME;
 use crate::network::gateway::ingress::{PORTS as INGRESS_PORTS, is_served};
@@ -91,7 +91,7 @@ impl Request<'_> {
             return Err("loadBalancerIP needs an address pool; remove the field, or use a pool".to_owned());
         }
         let nodes = self.cache.all::<Node>().filter(|node| is_node_ready(node) && !is_excluded(node));
-        let mut nodes: Vec<_> = nodes.filter_map(|node| Some((name(&**node), node_address(node)?))).collect();
+        let mut nodes: Vec<_> = nodes.filter_map(|node| Some((node.name(), node_address(node)?))).collect();
         if has_local_policy(self.service) {
             let with_endpoints = self.nodes_with_endpoints();
             if nodes.iter().any(|(name, _)| with_endpoints.contains(name)) {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_typed::object::Object as _;
 use api_typed::storage::{claim_key, unique_name, volume_access_modes};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
@@ -11,10 +12,10 @@ use serde_json::json;
 use super::{Need, needs_of};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
-use crate::framework::metadata::{after, creation_timestamp, name, namespace};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create,
 };
+use crate::framework::time::after;
 use crate::framework::write::RestMapping;
 
 /// Interval at which a volume that is attached elsewhere is checked again. Usually a watch reports the detach earlier.
@@ -25,7 +26,7 @@ pub(super) fn reconcile(cache: &Cache, key: &Key, cx: &Context) -> Plan {
     let pods = claims.flat_map(|claim| cache.referring_to::<Pod>(&claim));
     let mut needs: Vec<Need> = pods.flat_map(|pod| needs_of(*cache, pod)).collect();
     needs.retain(|need| unique_name(need.volume).as_deref() == Some(&*key.name));
-    needs.sort_by_key(|need| creation_timestamp(need.pod));
+    needs.sort_by_key(|need| need.pod.creation_timestamp());
 
     let mut plan = Plan::default();
     let mut creations = BTreeMap::new();
@@ -65,7 +66,7 @@ fn allows_several_nodes(volume: &PersistentVolume) -> bool {
 fn attached_nodes<'a>(cache: &Cache<'a>, need: &Need, existing: &BTreeSet<&str>) -> BTreeSet<&'a str> {
     let mut nodes: BTreeSet<&str> = cache.all::<VolumeAttachment>().map(|it| &*it.spec.node_name).collect();
     if existing.iter().any(|name| cache.named::<VolumeAttachment>("", name).is_none()) {
-        nodes.extend(cache.all::<Node>().map(|node| name(&**node)));
+        nodes.extend(cache.all::<Node>().map(|node| node.name()));
     }
     nodes.retain(|node| existing.contains(&*need.attachment_on(node)));
     nodes
@@ -74,7 +75,7 @@ fn attached_nodes<'a>(cache: &Cache<'a>, need: &Need, existing: &BTreeSet<&str>)
 fn create_attachment(need: &Need) -> PlannedWrite {
     let object = json!({
         "metadata": {"name": need.attachment_on(need.node)},
-        "spec": {"attacher": need.driver, "nodeName": need.node, "source": {"persistentVolumeName": name(need.volume)}},
+        "spec": {"attacher": need.driver, "nodeName": need.node, "source": {"persistentVolumeName": need.volume.name()}},
     });
     create::<VolumeAttachment>(None, object).on_failure(failure(need, "AttachVolume.Attach failed", ""))
 }
@@ -83,8 +84,8 @@ fn create_attachment(need: &Need) -> PlannedWrite {
 fn describe_users(waiting: &Need, needs: &[Need], nodes: &BTreeSet<&str>) -> String {
     let users = needs.iter().filter(|need| need.node != waiting.node && nodes.contains(need.node));
     let (own, foreign): (Vec<&Pod>, Vec<&Pod>) =
-        users.map(|need| need.pod).partition(|pod| namespace(*pod) == namespace(waiting.pod));
-    match (own.into_iter().map(name).collect::<Vec<_>>().join(", "), foreign.len()) {
+        users.map(|need| need.pod).partition(|pod| pod.namespace() == waiting.pod.namespace());
+    match (own.into_iter().map(|it| it.name()).collect::<Vec<_>>().join(", "), foreign.len()) {
         (names, _) if !names.is_empty() => format!("Volume is already used by pod(s) {names}"),
         (_, 0) => "Volume is already exclusively attached to one node, waiting on detach before it can be attached to another node".to_owned(),
         (_, count) => format!("Volume is already used by {count} pod(s) in different namespaces"),
@@ -92,6 +93,6 @@ fn describe_users(waiting: &Need, needs: &[Need], nodes: &BTreeSet<&str>) -> Str
 }
 
 fn failure(need: &Need, what: &str, why: &str) -> EventInfo {
-    let message = format!("{what} for volume {:?}: {why}", name(need.volume));
+    let message = format!("{what} for volume {:?}: {why}", need.volume.name());
     EventInfo::warning(&InvolvedObject::of(need.pod), "FailedAttachVolume", message)
 }

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::component::storage::{attachment_name, split_unique_volume_name, unique_volume_name};
 use api_typed::json::FromJson;
+use api_typed::node::{is_node_ready, taints};
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
@@ -16,11 +18,10 @@ use serde_json::json;
 use super::{Need, needs_of, requires_attach};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
-use crate::framework::metadata::{after, is_terminating, name, uid};
-use crate::framework::node::{is_node_ready, taints};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, delete, merge_patch_at_revision,
 };
+use crate::framework::time::after;
 use crate::framework::write::ObjectRef;
 
 /// Time for which a node that is not ready, or was deleted, may still have mounted a volume that no pod needs.
@@ -56,27 +57,27 @@ pub(super) fn reconcile(cache: &Cache, node_name: &str, pending: &mut PendingDet
     let needs: Vec<Need> = cache.on_node::<Pod>(node_name).flat_map(|pod| needs_of(*cache, pod)).collect();
     let needed: BTreeSet<String> = needs.iter().map(|need| need.attachment_on(node_name)).collect();
     let state = |it: &VolumeAttachment| {
-        pending.get(uid(it)).copied().unwrap_or(PendingDetach { since: cx.now, is_requested: false })
+        pending.get(it.uid()).copied().unwrap_or(PendingDetach { since: cx.now, is_requested: false })
     };
     // Attachments with other names were not created by this controller.
     let attachments = cache.on_node::<VolumeAttachment>(node_name).map(|it| &**it);
     let (usable, unneeded): (Vec<&VolumeAttachment>, Vec<_>) = attachments
-        .filter(|it| name(*it).starts_with("csi-") && !is_terminating(*it))
-        .partition(|it| needed.contains(name(*it)) && !state(it).is_requested);
-    *pending = unneeded.iter().map(|it| (uid(*it).to_owned(), state(it))).collect();
+        .filter(|it| it.name().starts_with("csi-") && !it.is_terminating())
+        .partition(|it| needed.contains(it.name()) && !state(it).is_requested);
+    *pending = unneeded.iter().map(|it| (it.uid().to_owned(), state(it))).collect();
 
     let is_overdue = |it: &&&VolumeAttachment| {
         pending
-            .get(uid(**it))
+            .get(it.uid())
             .is_some_and(|it| plan.is_due(after(it.since, MAX_WAIT_FOR_UNMOUNT_SECONDS), cx.now))
     };
-    let overdue: BTreeSet<&str> = unneeded.iter().filter(is_overdue).map(|it| name(*it)).collect();
+    let overdue: BTreeSet<&str> = unneeded.iter().filter(is_overdue).map(|it| it.name()).collect();
     let requested: BTreeSet<String> =
         pending.iter().filter(|(_, it)| it.is_requested).map(|(uid, _)| uid.clone()).collect();
     let can_detach = |attachment: &VolumeAttachment, node: Option<&Node>| {
-        let is_overdue = overdue.contains(name(attachment));
+        let is_overdue = overdue.contains(attachment.name());
         let Some(volumes) = node.map(NodeVolumes::of) else { return is_overdue };
-        requested.contains(uid(attachment))
+        requested.contains(attachment.uid())
             || !volumes.in_use.iter().any(|volume| is_attachment_of(attachment, volume))
             || volumes.is_out_of_service
             || (is_overdue && !volumes.is_ready)
@@ -107,7 +108,7 @@ pub(super) fn reconcile(cache: &Cache, node_name: &str, pending: &mut PendingDet
         plan.requeue_at(after(cx.now, 1));
     }
     for attachment in &safe {
-        pending.entry(uid(*attachment).to_owned()).and_modify(|it| it.is_requested = true);
+        pending.entry(attachment.uid().to_owned()).and_modify(|it| it.is_requested = true);
     }
     plan.push_parallel(safe.into_iter().map(|it| delete::<VolumeAttachment>(&it.metadata)).collect());
     plan
@@ -126,11 +127,11 @@ fn report_attached(
     let mut attached: BTreeSet<String> =
         listed.iter().filter(is_mounted).map(|it| (*it).to_owned()).collect();
     let ready = usable.iter().filter(|it| it.status.as_ref().is_some_and(|status| status.attached));
-    let ready: BTreeSet<&str> = ready.map(|it| name(*it)).collect();
+    let ready: BTreeSet<&str> = ready.map(|it| it.name()).collect();
     for need in needs.iter().filter(|need| ready.contains(&*need.attachment_on(need.node))) {
         let volume = unique_volume_name(need.driver, need.handle);
         if !listed.contains(&*volume) {
-            let message = format!("AttachVolume.Attach succeeded for volume {:?}", name(need.volume));
+            let message = format!("AttachVolume.Attach succeeded for volume {:?}", need.volume.name());
             plan.events.push(EventInfo::normal(
                 &InvolvedObject::of(need.pod),
                 "SuccessfulAttachVolume",
@@ -149,7 +150,7 @@ fn report_attached(
 /// Compares by name, because the PersistentVolume of the attachment may be deleted.
 fn is_attachment_of(attachment: &VolumeAttachment, unique_name: &str) -> bool {
     split_unique_volume_name(unique_name).is_some_and(|(driver, handle)| {
-        attachment_name(handle, driver, &attachment.spec.node_name) == name(attachment)
+        attachment_name(handle, driver, &attachment.spec.node_name) == attachment.name()
     })
 }
 

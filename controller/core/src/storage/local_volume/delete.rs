@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 
 use super::node_work::{FINALIZER, NodeWork};
-use crate::framework::metadata::has_finalizer;
 use crate::framework::plan::{EventInfo, InvolvedObject, delete, merge_patch_at_revision};
 
 /// Plans the next step for a volume that no cached claim is bound to.
@@ -22,8 +21,7 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
     if !is_released {
         return;
     }
-    let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
-    if policy != Some("Delete") || (work.node.is_none() && volume.is_terminating()) {
+    if storage::reclaim_policy(volume) != "Delete" || (work.node.is_none() && volume.is_terminating()) {
         return remove_finalizer(volume, work);
     }
     let why = match work.request(volume.name(), Request::Delete) {
@@ -41,7 +39,7 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
 
 /// Lets the deletion of a PersistentVolume finish, if it has begun.
 fn remove_finalizer(volume: &PersistentVolume, work: &mut NodeWork) {
-    if volume.is_terminating() && has_finalizer(volume, FINALIZER) {
+    if volume.is_terminating() && volume.has_finalizer(FINALIZER) {
         let others: Vec<&String> =
             volume.metadata.finalizers.iter().flatten().filter(|it| *it != FINALIZER).collect();
         let body = json!({"metadata": {"finalizers": others}});

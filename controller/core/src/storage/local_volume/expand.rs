@@ -4,11 +4,11 @@
 use api_typed::local_volume::Request;
 use api_typed::object::Object as _;
 use api_typed::storage;
+use api_typed::time::to_api_time;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
 use serde_json::{Value, json};
 
 use super::node_work::{NodeWork, size_for, storage_list};
-use crate::framework::metadata::to_api_time;
 use crate::framework::plan::{EventInfo, InvolvedObject, merge_patch_at_revision};
 
 /// State of an expansion in the status of a claim.

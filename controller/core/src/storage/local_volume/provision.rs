@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::node_work::{FINALIZER, NodeWork, size_for, storage_list};
 use crate::framework::cache::{Cache, Key};
-use crate::framework::metadata::after;
 use crate::framework::plan::{EventInfo, InvolvedObject, create, merge_patch_at_revision};
+use crate::framework::time::after;
 use crate::storage::snapshot_kinds::{VolumeSnapshot, source_snapshot};
 
 /// Time after the last failure at which all nodes are tried again.
@@ -70,7 +70,10 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
         }
         DataSource::File { name, .. } => Some(name.to_owned()),
     };
-    match work.request(&name, Request::Create { bytes: size_for(claim), block: is_block(claim), source }) {
+    match work.request(
+        &name,
+        Request::Create { bytes: size_for(claim), block: storage::requests_block(claim), source },
+    ) {
         None => {}
         Some(Err(why)) => {
             reschedule(claim, work, None, format!("cannot create the volume on node {}: {why}", work.name))
@@ -150,7 +153,12 @@ fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<D
     });
     let (source, volume, node) =
         bound.ok_or_else(|| format!("data source {name:?} is not bound to a local volume"))?;
-    check_source(claim, name, is_block(source), storage::capacity_bytes(volume).unsigned_abs())?;
+    check_source(
+        claim,
+        name,
+        storage::requests_block(source),
+        storage::capacity_bytes(volume).unsigned_abs(),
+    )?;
     Ok(DataSource::File { node, name: volume.name() })
 }
 
@@ -171,13 +179,17 @@ fn snapshot_source<'a>(
         };
     };
     // A pre-provisioned content may have neither a volume mode nor a size. The node checks both when it copies.
-    let block = content.spec.source_volume_mode.as_ref().map_or(is_block(claim), |mode| mode == "Block");
+    let block = content
+        .spec
+        .source_volume_mode
+        .as_ref()
+        .map_or(storage::requests_block(claim), |mode| mode == storage::BLOCK_MODE);
     check_source(claim, name, block, content.status.restore_size.unwrap_or(0))?;
     Ok(DataSource::File { node: handle.node, name: handle.file })
 }
 
 fn check_source(claim: &PersistentVolumeClaim, name: &str, block: bool, bytes: u64) -> Result<(), String> {
-    if block != is_block(claim) {
+    if block != storage::requests_block(claim) {
         return Err(format!("data source {name:?} has another volumeMode"));
     }
     if bytes > size_for(claim) {
@@ -186,14 +198,10 @@ fn check_source(claim: &PersistentVolumeClaim, name: &str, block: bool, bytes: u
     Ok(())
 }
 
-fn is_block(claim: &PersistentVolumeClaim) -> bool {
-    claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block")
-}
-
 /// Returns the PersistentVolume. Nothing in it comes from the response of the node.
 fn volume_document(name: &str, claim: &PersistentVolumeClaim, class: &StorageClass, node: &Node) -> Value {
     let mut source = json!({"driver": DRIVER, "volumeHandle": name});
-    if !is_block(claim) {
+    if !storage::requests_block(claim) {
         source["fsType"] = json!("ext4");
     }
     let mut volume = json!({
@@ -203,10 +211,10 @@ fn volume_document(name: &str, claim: &PersistentVolumeClaim, class: &StorageCla
             "capacity": storage_list(size_for(claim)),
             "claimRef": storage::reference_to(claim),
             "csi": source,
-            "mountOptions": class.mount_options.as_ref().filter(|_| !is_block(claim)),
+            "mountOptions": class.mount_options.as_ref().filter(|_| !storage::requests_block(claim)),
             "persistentVolumeReclaimPolicy": class.reclaim_policy.as_deref().unwrap_or("Delete"),
             "storageClassName": class.name(),
-            "volumeMode": if is_block(claim) { "Block" } else { "Filesystem" },
+            "volumeMode": if storage::requests_block(claim) { "Block" } else { "Filesystem" },
         },
     });
     set_node(&mut volume["spec"], node);

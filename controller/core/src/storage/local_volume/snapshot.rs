@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::local_volume::{Request, SNAPSHOT_PREFIX, SnapshotRequest, node_of};
 use api_typed::object::Object as _;
-use api_typed::storage;
+use api_typed::pod::{is_terminal, node_name};
+use api_typed::storage::{self, is_block};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::json;
 
 use super::node_work::NodeWork;
 use crate::framework::cache::Cache;
-use crate::framework::metadata::{after, creation_timestamp, has_finalizer};
 use crate::framework::plan::{EventInfo, InvolvedObject};
-use crate::framework::pod::{is_terminal, node_name};
+use crate::framework::time::after;
 use crate::storage::snapshot_kinds::{
     CONTENT_FINALIZER, DEFAULT_FREEZE_TIMEOUT_SECONDS, VolumeSnapshotClass, VolumeSnapshotContent,
     is_listing, set_finalizer,
@@ -41,8 +41,7 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
     }
     let mut groups: BTreeMap<&str, Vec<(&VolumeSnapshotContent, &PersistentVolume)>> = BTreeMap::new();
     for content in cache.all::<VolumeSnapshotContent>() {
-        if node_of_content(cache, content) != Some(work.name) || !has_finalizer(&**content, CONTENT_FINALIZER)
-        {
+        if node_of_content(cache, content) != Some(work.name) || !content.has_finalizer(CONTENT_FINALIZER) {
             continue;
         }
         let Some(volume) =
@@ -61,7 +60,7 @@ pub(super) fn reconcile(cache: &Cache, work: &mut NodeWork) -> BTreeSet<String> 
     }
     // The requests of a group reach the node in one write.
     for (group, members) in groups {
-        let newest = members.iter().map(|(content, _)| creation_timestamp(*content)).max();
+        let newest = members.iter().map(|(content, _)| content.creation_timestamp()).max();
         let due = after(newest.unwrap_or(Timestamp::MIN), GROUP_DELAY_SECONDS);
         if due > work.now {
             work.requeue_at(due);
@@ -95,7 +94,7 @@ fn new_request(
     let timeout = class.and_then(|name| cache.named::<VolumeSnapshotClass>("", name)?.freeze_timeout().ok());
     SnapshotRequest {
         source: volume.name().to_owned(),
-        block: volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block"),
+        block: is_block(volume),
         content: content.name().to_owned(),
         group: group.to_owned(),
         freeze_timeout_seconds: timeout.unwrap_or(DEFAULT_FREEZE_TIMEOUT_SECONDS),

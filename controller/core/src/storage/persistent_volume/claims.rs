@@ -8,6 +8,8 @@ use api::component::storage::{
     BETA_STORAGE_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, IS_DEFAULT_CLASS, PRE_RESIZE_CAPACITY,
     STORAGE_PROVISIONER,
 };
+use api_typed::object::Object as _;
+use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{
     capacity_bytes, check_match, claim_class, claim_phase, claim_ref, claim_uid, is_available,
     is_reserved_for, match_rank, requested_bytes, reservation_patch, selected_node, volume_access_modes,
@@ -19,9 +21,8 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
 use crate::framework::cache::{Cache, Key};
-use crate::framework::metadata::{after, annotation, creation_timestamp, is_terminating, name, uid};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
-use crate::framework::pod::{is_terminal, node_name};
+use crate::framework::time::after;
 
 /// Interval at which the event about a waiting claim is repeated, because events expire.
 const EVENT_INTERVAL_SECONDS: i64 = 600;
@@ -35,7 +36,7 @@ struct ClaimSync<'a> {
 
 pub(super) fn reconcile(cache: &Cache, claim: &PersistentVolumeClaim, now: Timestamp) -> Plan {
     let mut sync = ClaimSync { cache, claim, plan: Plan::default() };
-    match (annotation(&claim.metadata, BIND_COMPLETED), volume_name(claim)) {
+    match (claim.annotation(BIND_COMPLETED), volume_name(claim)) {
         (Some(_), Some(volume)) => sync.keep_bound(volume),
         (Some(_), None) => {
             sync.set_lost(
@@ -43,7 +44,7 @@ pub(super) fn reconcile(cache: &Cache, claim: &PersistentVolumeClaim, now: Times
                 "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!",
             );
         }
-        (None, _) if is_terminating(claim) => {}
+        (None, _) if claim.is_terminating() => {}
         (None, Some(volume)) => sync.bind_requested(volume),
         (None, None) => sync.find_volume(),
     }
@@ -68,7 +69,7 @@ impl ClaimSync<'_> {
                 Err(mismatch) => {
                     self.warn(
                         "VolumeMismatch",
-                        format!("Cannot bind to reserved volume {:?}: {mismatch}", name(&**volume)),
+                        format!("Cannot bind to reserved volume {:?}: {mismatch}", volume.name()),
                     );
                 }
             }
@@ -134,7 +135,7 @@ impl ClaimSync<'_> {
     /// Plans the next writes of a binding.
     fn bind(&mut self, volume: &PersistentVolume) {
         let claim = self.claim;
-        if claim_uid(volume) != Some(uid(claim)) {
+        if claim_uid(volume) != Some(claim.uid()) {
             let patch = reservation_patch(volume, claim);
             self.plan.push_sequential(merge_patch_at_revision::<PersistentVolume>(
                 &volume.metadata,
@@ -142,13 +143,13 @@ impl ClaimSync<'_> {
                 patch,
             ));
         }
-        if annotation(&claim.metadata, BIND_COMPLETED).is_none() {
+        if claim.annotation(BIND_COMPLETED).is_none() {
             let mut annotations = json!({BIND_COMPLETED: "yes"});
             if volume_name(claim).is_none() {
                 annotations[BOUND_BY_CONTROLLER] = "yes".into();
             }
             let body =
-                json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": name(volume)}});
+                json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.name()}});
             self.plan.push_sequential(self.patch(None, body));
         }
         if self.plan.is_empty() && volume_phase(volume) == "Bound" {
@@ -161,7 +162,7 @@ impl ClaimSync<'_> {
         let (Some(spec), modes) = (&volume.spec, volume_access_modes(volume)) else { return };
         let mut status = json!({"phase": "Bound", "accessModes": modes});
         if claim_phase(self.claim) != "Bound" {
-            status["capacity"] = match annotation(&volume.metadata, PRE_RESIZE_CAPACITY) {
+            status["capacity"] = match volume.annotation(PRE_RESIZE_CAPACITY) {
                 Some(size) if size.parse::<api::quantity::Quantity>().is_ok() => json!({"storage": size}),
                 _ => json!(spec.capacity),
             };
@@ -192,7 +193,7 @@ impl ClaimSync<'_> {
         if provisioner.starts_with("kubernetes.io/") {
             let message = format!("no volume plugin matched name: {provisioner}{}", self.mismatches());
             self.warn("ProvisioningFailed", message);
-        } else if annotation(&self.claim.metadata, STORAGE_PROVISIONER) == Some(provisioner) {
+        } else if self.claim.annotation(STORAGE_PROVISIONER) == Some(provisioner) {
             let message = format!(
                 "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by \
                  the system administrator. If volume creation is delayed, please verify that the provisioner is \
@@ -211,14 +212,14 @@ impl ClaimSync<'_> {
         let pods = self.cache.referring_to::<Pod>(&Key::of_meta(&self.claim.metadata));
         let (placed, pending): (Vec<&Pod>, Vec<&Pod>) =
             pods.map(|pod| &**pod).filter(|pod| !is_terminal(pod)).partition(|pod| node_name(pod).is_some());
-        let names: Vec<&str> = pending.into_iter().map(name).collect();
+        let names: Vec<&str> = pending.into_iter().map(|it| it.name()).collect();
         let (reason, message) = match (&names[..], placed.first()) {
             ([], None) => {
                 ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".to_owned())
             }
             ([], Some(pod)) => {
                 let why = "has spec.nodeName, so no scheduler selects a node for this claim; use a nodeSelector instead";
-                return self.warn("WaitForFirstConsumer", format!("pod {} {why}", name(*pod)));
+                return self.warn("WaitForFirstConsumer", format!("pod {} {why}", pod.name()));
             }
             ([pod], _) => ("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
             (pods, _) => {
@@ -261,16 +262,15 @@ fn best_available<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Optio
     let volumes = cache.all::<PersistentVolume>().map(|volume| &**volume);
     volumes.filter(|volume| is_available(volume) && check_match(volume, claim).is_ok()).min_by_key(|volume| {
         let mut hasher = DefaultHasher::new();
-        (uid(claim), name(*volume)).hash(&mut hasher);
+        (claim.uid(), volume.name()).hash(&mut hasher);
         (match_rank(volume), hasher.finish())
     })
 }
 
 /// Returns the name of the newest default StorageClass.
 fn default_class<'a>(cache: &Cache<'a>) -> Option<&'a str> {
-    let is_default = |class: &&StorageClass| {
-        IS_DEFAULT_CLASS.iter().any(|key| annotation(&class.metadata, key) == Some("true"))
-    };
+    let is_default =
+        |class: &&StorageClass| IS_DEFAULT_CLASS.iter().any(|key| class.annotation(key) == Some("true"));
     let defaults = cache.all::<StorageClass>().map(|class| &**class).filter(is_default);
-    defaults.min_by_key(|class| Reverse(creation_timestamp(*class))).map(name)
+    defaults.min_by_key(|class| Reverse(class.creation_timestamp())).map(|it| it.name())
 }

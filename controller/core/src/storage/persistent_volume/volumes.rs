@@ -1,13 +1,15 @@
 //! Sets the phase of a volume, and undoes reservations that their claim does not need.
 
 use api::component::storage::{BOUND_BY_CONTROLLER, PROVISIONED_BY};
-use api_typed::storage::{claim_key, claim_uid, csi_source, volume_name, volume_phase};
+use api_typed::object::Object as _;
+use api_typed::storage::{
+    claim_key, claim_uid, csi_source, is_released, reclaim_policy, volume_name, volume_phase,
+};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
 use crate::framework::cache::Cache;
 use crate::framework::controller::Context;
-use crate::framework::metadata::{annotation, name, uid};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision,
 };
@@ -17,7 +19,7 @@ pub(super) fn reconcile(cache: &Cache, volume: &PersistentVolume, cx: &Context) 
     let write = match claim_key(volume).zip(claim_uid(volume)) {
         None => set_phase(volume, "Available", None),
         Some((key, reserved_for)) => match cache.get::<PersistentVolumeClaim>(&key) {
-            Some(claim) if uid(&**claim) == reserved_for => follow_claim(volume, claim),
+            Some(claim) if claim.uid() == reserved_for => follow_claim(volume, claim),
             _ if is_released(volume) => release(volume),
             // The data of a released volume may be deleted, and the cache may lack a new claim.
             _ => {
@@ -37,13 +39,13 @@ pub(super) fn reconcile(cache: &Cache, volume: &PersistentVolume, cx: &Context) 
 
 /// Handles a volume that is reserved for an existing claim.
 fn follow_claim(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<PlannedWrite> {
-    if volume_name(claim)? == name(volume) {
+    if volume_name(claim)? == volume.name() {
         return set_phase(volume, "Bound", None);
     }
-    if annotation(&volume.metadata, PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" {
+    if volume.annotation(PROVISIONED_BY).is_some() && reclaim_policy(volume) == "Delete" {
         return release(volume);
     }
-    let body = match annotation(&volume.metadata, BOUND_BY_CONTROLLER) {
+    let body = match volume.annotation(BOUND_BY_CONTROLLER) {
         Some(_) => {
             json!({"metadata": {"annotations": {BOUND_BY_CONTROLLER: null}}, "spec": {"claimRef": null}})
         }
@@ -58,7 +60,7 @@ fn release(volume: &PersistentVolume) -> Option<PlannedWrite> {
     if !is_released(volume) {
         return set_phase(volume, "Released", None);
     }
-    let has_deleter = match annotation(&volume.metadata, PROVISIONED_BY) {
+    let has_deleter = match volume.annotation(PROVISIONED_BY) {
         Some(provisioner) => !provisioner.starts_with("kubernetes.io/"),
         None => csi_source(volume).is_some(),
     };
@@ -82,12 +84,4 @@ fn set_phase(volume: &PersistentVolume, phase: &str, message: Option<&str>) -> O
     let body = json!({"status": {"phase": phase, "message": message}});
     (volume_phase(volume) != phase)
         .then(|| merge_patch_at_revision::<PersistentVolume>(&volume.metadata, Some("status"), body))
-}
-
-fn is_released(volume: &PersistentVolume) -> bool {
-    matches!(volume_phase(volume), "Released" | "Failed")
-}
-
-fn reclaim_policy(volume: &PersistentVolume) -> &str {
-    volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
 }

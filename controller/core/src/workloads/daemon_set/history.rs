@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
+use api_typed::object::Object as _;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::framework::metadata::{label, name};
 use crate::framework::plan::Plan;
 use crate::workloads::controller_revision::{History, truncate};
 
@@ -16,7 +16,7 @@ use crate::workloads::controller_revision::{History, truncate};
 pub fn sync(set: &DaemonSet, revisions: &[Arc<ControllerRevision>], plan: &mut Plan) -> Option<String> {
     let collision_count = set.status.as_ref().and_then(|status| status.collision_count);
     let history = History { owner: set, revisions, hash_label: CONTROLLER_REVISION_HASH, collision_count };
-    let is_taken = |wanted: &str| revisions.iter().any(|revision| name(&**revision) == wanted);
+    let is_taken = |wanted: &str| revisions.iter().any(|revision| revision.name() == wanted);
     history.sync(&set.spec.template, is_taken, plan).map(|revision| revision.hash)
 }
 
@@ -29,10 +29,10 @@ pub fn delete_old_revisions(
     plan: &mut Plan,
 ) {
     let mut used_hashes: BTreeSet<&str> =
-        pods.iter().filter_map(|pod| label(&pod.metadata, CONTROLLER_REVISION_HASH)).collect();
+        pods.iter().filter_map(|pod| pod.label(CONTROLLER_REVISION_HASH)).collect();
     used_hashes.insert(current);
     let is_used = |revision: &ControllerRevision| {
-        label(&revision.metadata, CONTROLLER_REVISION_HASH).is_some_and(|hash| used_hashes.contains(hash))
+        revision.label(CONTROLLER_REVISION_HASH).is_some_and(|hash| used_hashes.contains(hash))
     };
     truncate(revisions.iter().filter(|revision| !is_used(revision)), set.spec.revision_history_limit, plan);
 }

@@ -3,13 +3,12 @@
 use api::component::node_affinity::RequiredNodeAffinity;
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE};
 use api_typed::component::{required_node_affinity, untolerated_taint};
+use api_typed::object::Object as _;
+use api_typed::pod::node_name;
 use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
     Toleration,
 };
-
-use crate::framework::metadata::name;
-use crate::framework::pod::node_name;
 
 /// Eligibility of a node for a DaemonSet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +41,8 @@ impl NodeRequirements {
 
     /// Returns the eligibility of a node.
     pub fn eligibility(&self, node: &Node) -> NodeEligibility {
-        let has_other_node_name = !self.node_name.is_empty() && self.node_name != name(node);
-        if has_other_node_name || !self.affinity.matches(name(node), &node.metadata.labels) {
+        let has_other_node_name = !self.node_name.is_empty() && self.node_name != node.name();
+        if has_other_node_name || !self.affinity.matches(node.name(), &node.metadata.labels) {
             return NodeEligibility { should_run: false, should_continue_running: false };
         }
         let tolerates = |effects: &[&str]| untolerated_taint(node, &self.tolerations, effects).is_none();

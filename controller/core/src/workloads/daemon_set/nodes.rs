@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
+use api::generate_name;
+use api_typed::object::Object as _;
+use api_typed::pod::{is_available, is_ready, node_name, phase};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
@@ -15,11 +18,7 @@ use super::node_eligibility::{
 use super::{DaemonSetInput, PodBackoffs, update};
 use crate::framework::controller::ControllerState;
 use crate::framework::merge_patch::to_json;
-use crate::framework::metadata::{
-    annotation, creation_timestamp, generate_name, is_terminating, label, name, namespace, uid,
-};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create, delete};
-use crate::framework::pod::{is_available, is_ready, node_name, phase};
 use crate::workloads::replica_set::pod_from_template;
 
 /// Maximum number of pods to create or delete in one plan.
@@ -51,7 +50,7 @@ pub fn by_node(pods: &[Arc<Pod>]) -> ByNode {
     }
     for pods in by_node.values_mut() {
         pods.sort_by(|a, b| {
-            creation_timestamp(&**a).cmp(&creation_timestamp(&**b)).then_with(|| name(&**a).cmp(name(&**b)))
+            a.creation_timestamp().cmp(&b.creation_timestamp()).then_with(|| a.name().cmp(b.name()))
         });
     }
     by_node
@@ -76,20 +75,20 @@ pub fn plan_pod_changes(
     changes: &mut PodChanges,
 ) {
     for (node, eligible) in node_eligibilities(input) {
-        let node = name(&**node);
+        let node = node.name();
         match by_node.get(node).map(Vec::as_slice) {
             None | Some([]) if eligible.should_run => changes.create.push(node.to_owned()),
             Some(pods) if eligible.should_continue_running => {
                 check_node_pods(input, node, pods, hash, backoffs, now, changes)
             }
-            Some(pods) => changes.delete.extend(pods.iter().filter(|pod| !is_terminating(&***pod)).cloned()),
+            Some(pods) => changes.delete.extend(pods.iter().filter(|pod| !pod.is_terminating()).cloned()),
             None => {}
         }
     }
     // Pods with an affinity for a deleted node can never be scheduled.
-    let names: std::collections::BTreeSet<&str> = input.nodes.iter().map(|node| name(&**node)).collect();
+    let names: std::collections::BTreeSet<&str> = input.nodes.iter().map(|node| node.name()).collect();
     for (_, pods) in by_node.iter().filter(|(node, _)| !names.contains(node.as_str())) {
-        let is_unschedulable = |pod: &&Arc<Pod>| node_name(pod).is_none() && !is_terminating(&***pod);
+        let is_unschedulable = |pod: &&Arc<Pod>| node_name(pod).is_none() && !pod.is_terminating();
         changes.delete.extend(pods.iter().filter(is_unschedulable).cloned());
     }
 }
@@ -106,10 +105,10 @@ fn check_node_pods(
     let set = input.daemon_set;
     let subject = InvolvedObject::of(set);
     let mut running: Vec<&Arc<Pod>> = Vec::new();
-    for pod in pods.iter().filter(|pod| !is_terminating(&***pod)) {
-        let pod_description = format!("{}/{} on node {node}", namespace(&**pod), name(&**pod));
+    for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+        let pod_description = format!("{}/{} on node {node}", pod.namespace(), pod.name());
         match phase(pod) {
-            "Failed" => match backoffs.lock().may_replace(uid(set), node, uid(&**pod), now) {
+            "Failed" => match backoffs.lock().may_replace(set.uid(), node, pod.uid(), now) {
                 Ok(()) => {
                     let message = format!("Found failed daemon pod {pod_description}, will try to kill it");
                     changes.events.push(EventInfo::warning(&subject, "FailedDaemonPod", message));
@@ -128,7 +127,7 @@ fn check_node_pods(
         }
     }
     // Scheduled pods before unscheduled ones, then older before younger.
-    running.sort_by_key(|pod| (node_name(pod).is_none(), creation_timestamp(&***pod)));
+    running.sort_by_key(|pod| (node_name(pod).is_none(), pod.creation_timestamp()));
     if !update::surges(input) {
         changes.delete.extend(running.into_iter().skip(1).cloned());
         return;
@@ -136,7 +135,7 @@ fn check_node_pods(
     if running.len() < 2 {
         return;
     }
-    let is_new = |pod: &&Arc<Pod>| label(&pod.metadata, CONTROLLER_REVISION_HASH) == Some(hash);
+    let is_new = |pod: &&Arc<Pod>| pod.label(CONTROLLER_REVISION_HASH) == Some(hash);
     let newest = running.iter().copied().find(is_new);
     let oldest = running.iter().copied().find(|pod| !is_new(pod));
     let is_kept = |pod: &Arc<Pod>| [newest, oldest].into_iter().flatten().any(|each| Arc::ptr_eq(each, pod));
@@ -169,20 +168,20 @@ impl PodChanges {
         let mut template = set.spec.template.clone();
         let meta = template.metadata.get_or_insert_default();
         meta.labels.get_or_insert_default().insert(CONTROLLER_REVISION_HASH.into(), hash.into());
-        if let Some(generation) = annotation(&set.metadata, "deprecated.daemonset.template.generation") {
+        if let Some(generation) = set.annotation("deprecated.daemonset.template.generation") {
             meta.labels.get_or_insert_default().insert("pod-template-generation".into(), generation.into());
         }
         let mut spec = template.spec.take().unwrap_or_default();
         spec.tolerations = Some(tolerations(&spec));
         let creations = self.create.iter().take(BURST_REPLICAS).map(|node| {
-            let pod_name = generate_name(&format!("{}-", name(set)), rng);
+            let pod_name = generate_name(&format!("{}-", set.name()), rng);
             let mut pod_spec = spec.clone();
             set_node_affinity(&mut pod_spec, node);
             let mut document = pod_from_template(set, Some(&template), &pod_name);
             if let Some(field) = document.get_mut("spec") {
                 *field = to_json(&pod_spec);
             }
-            create::<Pod>(Some(namespace(set)), document)
+            create::<Pod>(Some(set.namespace()), document)
                 .on_success(EventInfo::normal(
                     &subject,
                     "SuccessfulCreate",
@@ -196,7 +195,7 @@ impl PodChanges {
                 .on_success(EventInfo::normal(
                     &subject,
                     "SuccessfulDelete",
-                    format!("Deleted pod: {}", name(&**pod)),
+                    format!("Deleted pod: {}", pod.name()),
                 ))
                 .on_failure(EventInfo::warning(&subject, "FailedDelete", "Error deleting: "))
         });

@@ -1,15 +1,15 @@
 //! Status of a DaemonSet.
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
+use api_typed::object::Object as _;
+use api_typed::pod::{is_available, is_ready};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetStatus};
 
 use super::DaemonSetInput;
 use super::nodes::{ByNode, node_eligibilities};
 use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::metadata::{label, name};
 use crate::framework::plan::{Plan, merge_patch_at_revision};
-use crate::framework::pod::{is_available, is_ready};
 
 /// Adds a write for the status if it has changed.
 pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestamp, plan: &mut Plan) {
@@ -18,7 +18,7 @@ pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestam
     let (mut desired, mut current, mut misscheduled, mut ready, mut available, mut updated) =
         (0, 0, 0, 0, 0, 0);
     for (node, eligible) in node_eligibilities(input) {
-        let pods = by_node.get(name(&**node)).map(Vec::as_slice).unwrap_or_default();
+        let pods = by_node.get(node.name()).map(Vec::as_slice).unwrap_or_default();
         if !eligible.should_run {
             misscheduled += i32::from(!pods.is_empty());
             continue;
@@ -31,7 +31,7 @@ pub fn write(input: &DaemonSetInput, by_node: &ByNode, hash: &str, now: Timestam
             ready += 1;
             available += i32::from(is_available(oldest, min_ready, now));
         }
-        updated += i32::from(label(&oldest.metadata, CONTROLLER_REVISION_HASH) == Some(hash));
+        updated += i32::from(oldest.label(CONTROLLER_REVISION_HASH) == Some(hash));
     }
     let mut next: DaemonSetStatus = set.status.clone().unwrap_or_default();
     next.observed_generation = set.metadata.generation.filter(|generation| *generation != 0);

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
+use api_typed::object::Object as _;
+use api_typed::pod::{is_available, is_ready};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::DaemonSetInput;
 use super::nodes::{ByNode, PodChanges, node_eligibilities};
-use crate::framework::metadata::{is_terminating, label, name};
-use crate::framework::pod::{is_available, is_ready};
 use crate::workloads::int_or_percent::{Round, scaled_value};
 
 fn limit(input: &DaemonSetInput, surge: bool, total: i32) -> i32 {
@@ -45,9 +45,9 @@ struct NodePods<'a> {
 fn find_pods<'a>(pods: &'a [Arc<Pod>], to_delete: &[Arc<Pod>], hash: &str) -> NodePods<'a> {
     let mut node_pods = NodePods { new: None, old: None, has_surplus: false };
     for pod in pods.iter().filter(|pod| !to_delete.iter().any(|each| Arc::ptr_eq(each, pod))) {
-        let is_new = label(&pod.metadata, CONTROLLER_REVISION_HASH) == Some(hash);
+        let is_new = pod.label(CONTROLLER_REVISION_HASH) == Some(hash);
         let slot = if is_new { &mut node_pods.new } else { &mut node_pods.old };
-        if is_terminating(&**pod) {
+        if pod.is_terminating() {
             continue;
         }
         node_pods.has_surplus |= slot.is_some();
@@ -66,7 +66,7 @@ pub fn rolling_update(
 ) {
     let desired: Vec<&str> = node_eligibilities(input)
         .filter(|(_, eligible)| eligible.should_run)
-        .map(|(node, _)| name(&**node))
+        .map(|(node, _)| node.name())
         .collect();
     let total = i32::try_from(desired.len()).unwrap_or(i32::MAX);
     let (surge, unavailable) = (limit(input, true, total), limit(input, false, total));

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::object::Object as _;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-
-use crate::framework::metadata::annotation;
 
 /// Revision number of the rollout.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -27,7 +26,7 @@ const NOT_COPIED: [&str; 6] = [
 
 /// Returns the revision as text.
 pub fn revision_text(meta: &ObjectMeta) -> Option<&str> {
-    annotation(meta, REVISION)
+    meta.annotation(REVISION)
 }
 
 /// Returns the revision as a number, or 0 if there is none.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::component::revision::{POD_TEMPLATE_HASH, revision_hash};
+use api_typed::object::{Object as _, controller_reference};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -12,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::annotations;
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::metadata::{controller_reference, creation_timestamp, is_terminating, name, namespace};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, patch_with_uid};
 use crate::framework::write::PatchType;
 use crate::workloads::int_or_percent::{Round, scaled_value};
@@ -48,7 +48,7 @@ impl PlannedReplicaSet {
     fn of(object: Arc<ReplicaSet>) -> PlannedReplicaSet {
         let spec = &object.spec;
         PlannedReplicaSet {
-            name: name(&*object).to_owned(),
+            name: object.name().to_owned(),
             replicas: spec.replicas.unwrap_or(1),
             min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
             annotations: object.metadata.annotations.clone().unwrap_or_default(),
@@ -99,7 +99,7 @@ impl<'a> PlannedReplicaSets<'a> {
     /// Creates the planning state from the existing ReplicaSets.
     pub fn new(deployment: &'a Deployment, mut owned: Vec<Arc<ReplicaSet>>) -> Self {
         owned.sort_by(|a, b| {
-            creation_timestamp(&**a).cmp(&creation_timestamp(&**b)).then_with(|| name(&**a).cmp(name(&**b)))
+            a.creation_timestamp().cmp(&b.creation_timestamp()).then_with(|| a.name().cmp(b.name()))
         });
         let new = owned.iter().position(|set| same_template(set, &deployment.spec.template));
         let all = owned.into_iter().map(PlannedReplicaSet::of).collect();
@@ -235,7 +235,7 @@ impl<'a> PlannedReplicaSets<'a> {
         let spec = &self.deployment.spec;
         let collisions = self.deployment.status.as_ref().and_then(|status| status.collision_count);
         let hash = revision_hash(&to_json(&spec.template), collisions);
-        let set_name = format!("{}-{hash}", name(self.deployment));
+        let set_name = format!("{}-{hash}", self.deployment.name());
         if by_name(&set_name).is_some() {
             self.collided = true;
             return;
@@ -247,13 +247,12 @@ impl<'a> PlannedReplicaSets<'a> {
         let replicas = self.new_replica_set_size();
         let new_set_document = self.new_set_document(&set_name, &hash, replicas, &annotations);
         let subject = InvolvedObject::of(self.deployment);
-        let mut action = create::<ReplicaSet>(Some(namespace(self.deployment)), new_set_document).on_failure(
-            EventInfo::warning(
+        let mut action = create::<ReplicaSet>(Some(self.deployment.namespace()), new_set_document)
+            .on_failure(EventInfo::warning(
                 &subject,
                 "ReplicaSetCreateError",
                 format!("Failed to create new replica set \"{set_name}\": "),
-            ),
-        );
+            ));
         if replicas > 0 {
             let message = format!("Scaled up replica set {set_name} from 0 to {replicas}");
             action = action.on_success(EventInfo::normal(&subject, "ScalingReplicaSet", message));
@@ -286,7 +285,7 @@ impl<'a> PlannedReplicaSets<'a> {
         json!({
             "metadata": {
                 "name": set_name,
-                "namespace": namespace(self.deployment),
+                "namespace": self.deployment.namespace(),
                 "labels": labels.clone(),
                 "annotations": annotations,
                 "ownerReferences": [to_json(&controller_reference(self.deployment))],
@@ -360,7 +359,7 @@ impl<'a> PlannedReplicaSets<'a> {
         }
         let mut old: Vec<&PlannedReplicaSet> =
             self.old_indices().into_iter().map(|index| &self.all[index]).collect();
-        old.retain(|set| set.object.as_ref().is_some_and(|object| !is_terminating(&**object)));
+        old.retain(|set| set.object.as_ref().is_some_and(|object| !object.is_terminating()));
         let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         old.sort_by_key(|set| set.revision());
         let mut deletions = Vec::new();

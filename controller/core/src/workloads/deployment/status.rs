@@ -1,12 +1,14 @@
 //! Status and conditions of a Deployment.
 
+use api_typed::object::Object as _;
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSetCondition};
 
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
 use crate::framework::merge_patch::diff_field;
-use crate::framework::metadata::{after, name, to_api_time};
 use crate::framework::plan::{Plan, ReconcileFailure, merge_patch_at_revision};
+use crate::framework::time::after;
 
 const PROGRESSING: &str = "Progressing";
 const AVAILABLE: &str = "Available";
@@ -174,7 +176,7 @@ impl<'a> StatusBuilder<'a> {
         }
         let subject = match sets.new_set() {
             Some(set) => format!("ReplicaSet \"{}\"", set.name),
-            None => format!("Deployment \"{}\"", name(self.deployment)),
+            None => format!("Deployment \"{}\"", self.deployment.name()),
         };
         if self.is_complete(sets) {
             let message = format!("{subject} has successfully progressed.");

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
 
 use super::status::{ABLE_TO_SCALE, SCALING_LIMITED, StatusUpdate};
-use crate::framework::metadata::after;
+use crate::framework::time::after;
 
 /// Relative deviation from the target that causes no scaling.
 const DEFAULT_TOLERANCE: f64 = 0.1;

@@ -7,12 +7,13 @@ use std::ops::RangeInclusive;
 
 use api::component::resources::ResourceKind;
 use api_typed::component::{amounts, pod_resources};
-use api_typed::pod::is_sidecar;
+use api_typed::condition::HasConditions as _;
+use api_typed::object::Object as _;
+use api_typed::pod::{self, is_sidecar};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::framework::metadata::{after, is_terminating, name};
-use crate::framework::pod;
+use crate::framework::time::after;
 
 /// Seconds after the start of a pod in which CPU usage counts only if the pod was ready during the whole measurement.
 const CPU_INITIALIZATION_SECONDS: i64 = 300;
@@ -113,7 +114,7 @@ impl PodTarget<'_> {
     /// Returns the request that the usage of a pod is compared with.
     fn request(self, pod: &Pod) -> Result<i64, String> {
         let PodTarget::Utilization { resource, container, .. } = self else { return Ok(0) };
-        let (requests, pod_name) = (pod_resources(pod, ResourceKind::Requests), name(pod));
+        let (requests, pod_name) = (pod_resources(pod, ResourceKind::Requests), pod.name());
         if container.is_none() && !requests.pod_level.is_empty() {
             let request = requests.desired().get(resource).map(|amount| amount.milli_value());
             return request
@@ -153,8 +154,8 @@ impl ReplicaCalculator<'_> {
             return Err(NO_PODS.into());
         }
         let [mut measured, mut unready, mut missing] = [Totals::default(); 3];
-        for &pod in self.pods.iter().filter(|pod| !is_terminating(**pod) && pod::phase(pod) != "Failed") {
-            let (totals, usage) = match samples.get(name(pod)) {
+        for &pod in self.pods.iter().filter(|pod| !pod.is_terminating() && pod::phase(pod) != "Failed") {
+            let (totals, usage) = match samples.get(pod.name()) {
                 _ if pod::phase(pod) == "Pending" => (&mut unready, 0),
                 None => (&mut missing, 0),
                 Some(sample) if sample.cpu_since.is_some_and(|since| self.was_starting(pod, since)) => {
@@ -183,7 +184,7 @@ impl ReplicaCalculator<'_> {
     /// Whether the CPU usage that was measured from `since` on includes the start of the pod.
     fn was_starting(&self, pod: &Pod, since: Timestamp) -> bool {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-        let (Some(started), Some(ready)) = (started, pod::condition(pod, "Ready")) else { return true };
+        let (Some(started), Some(ready)) = (started, pod.condition("Ready")) else { return true };
         let changed = ready.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0);
         match self.now < after(started.0, CPU_INITIALIZATION_SECONDS) {
             true => ready.status == "False" || since < changed,

@@ -1,5 +1,6 @@
 //! Status and conditions of a HorizontalPodAutoscaler.
 
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus,
@@ -7,7 +8,6 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::framework::merge_patch::diff_field;
-use crate::framework::metadata::to_api_time;
 use crate::framework::plan::{Plan, patch_with_uid};
 use crate::framework::write::PatchType;
 

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use api_typed::condition::HasConditions as _;
+use api_typed::object::Object as _;
+use api_typed::pod::{container_statuses, phase};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::progress::Progress;
-use crate::framework::metadata::{after, annotation, creation_timestamp, is_terminating, name};
-use crate::framework::pod::{condition, container_statuses, count, phase};
+use crate::framework::pod::count;
+use crate::framework::time::after;
 
 /// Annotation with the number of earlier failures of a pod's index.
 pub const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
@@ -43,12 +46,11 @@ impl Backoff {
         let mut failures: BTreeMap<String, Timestamp> =
             self.failures.drain(..).rev().take(DELAYS.len()).collect();
         // Surplus pods, which the controller has deleted, have neither failed nor succeeded.
-        for pod in progress.pods.iter().filter(|pod| progress.needs_counting(pod) || !is_terminating(&***pod))
-        {
+        for pod in progress.pods.iter().filter(|pod| progress.needs_counting(pod) || !pod.is_terminating()) {
             if phase(pod) == "Succeeded" {
                 self.last_success = self.last_success.max(Some(finish_time(pod)));
             } else if progress.has_failed(pod) {
-                let name = name(&**pod);
+                let name = pod.name();
                 failures
                     .insert(name.to_owned(), known.get(name).copied().unwrap_or_else(|| finish_time(pod)));
             }
@@ -71,9 +73,7 @@ impl Backoff {
 impl IndexFailures {
     /// Returns the failures of a pod's index before this pod.
     pub fn before(pod: &Pod) -> Self {
-        let number = |key| {
-            annotation(&pod.metadata, key).and_then(|text| text.parse::<i32>().ok()).unwrap_or(0).max(0)
-        };
+        let number = |key| pod.annotation(key).and_then(|text| text.parse::<i32>().ok()).unwrap_or(0).max(0);
         Self { counted: number(FAILURE_COUNT), ignored: number(IGNORED_FAILURE_COUNT) }
     }
 
@@ -97,10 +97,10 @@ pub fn finish_time(pod: &Pod) -> Timestamp {
     let ends: Option<Vec<Timestamp>> = container_statuses(pod)
         .map(|container| Some(container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref()?.0))
         .collect();
-    let unready = condition(pod, "Ready").filter(|ready| ready.status == "False");
+    let unready = pod.condition("Ready").filter(|ready| ready.status == "False");
     let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
     ends.and_then(|ends| ends.into_iter().max())
         .or_else(|| Some(unready?.last_transition_time.as_ref()?.0))
         .or_else(|| Some(after(pod.metadata.deletion_timestamp.as_ref()?.0, grace.saturating_neg())))
-        .unwrap_or_else(|| creation_timestamp(pod))
+        .unwrap_or_else(|| pod.creation_timestamp())
 }

@@ -1,13 +1,13 @@
 //! Decides whether a Job has succeeded or failed.
 
+use api_typed::pod::{container_statuses, phase};
 use jiff::Timestamp;
 
 use super::indexes::Indexes;
 use super::progress::{FailureAction, Progress};
 use super::true_condition;
-use crate::framework::metadata::after;
 use crate::framework::plan::Plan;
-use crate::framework::pod::{container_statuses, phase};
+use crate::framework::time::after;
 
 /// Condition of a Job that will be `Complete` when its pods have stopped.
 pub const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::generate_name;
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod, PodTemplateSpec};
 
@@ -10,7 +12,6 @@ use super::backoff::{Backoff, FAILURE_COUNT, IGNORED_FAILURE_COUNT, IndexFailure
 use super::progress::{COMPLETION_INDEX, FailureAction, Progress};
 use super::{MAX_PODS_PER_PLAN, TRACKING_FINALIZER};
 use crate::framework::controller::Context;
-use crate::framework::metadata::{generate_name, name, namespace};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, create};
 use crate::workloads::blocker::Blocker;
 use crate::workloads::replica_set::pod_from_template;
@@ -50,7 +51,7 @@ pub fn plan_changes(progress: &Progress, backoff: &Backoff, cx: &mut Context, pl
     for index in indexes {
         let end = match index.filter(|_| progress.spec.backoff_limit_per_index.is_some()) {
             Some(index) => {
-                progress.awaiting_replacement.get(&index).map(|pod| (name(*pod), index_backoff_end(pod)))
+                progress.awaiting_replacement.get(&index).map(|pod| (pod.name(), index_backoff_end(pod)))
             }
             None => backoff.end(),
         };
@@ -107,17 +108,17 @@ fn create_pod(progress: &Progress, index: Option<i32>, cx: &mut Context) -> Plan
     let finalizers = template.metadata.get_or_insert_default().finalizers.get_or_insert_default();
     finalizers.retain(|finalizer| finalizer != TRACKING_FINALIZER);
     finalizers.push(TRACKING_FINALIZER.into());
-    let mut prefix = format!("{}-", name(job));
+    let mut prefix = format!("{}-", job.name());
     if let Some(index) = index {
         set_index(progress, index, &mut template);
         let suffix = format!("-{index}-");
-        prefix = name(job).chars().take(MAX_NAME_PREFIX - suffix.len()).chain(suffix.chars()).collect();
+        prefix = job.name().chars().take(MAX_NAME_PREFIX - suffix.len()).chain(suffix.chars()).collect();
     }
     let pod_name = generate_name(&prefix, cx.rng);
     let mut document = pod_from_template(job, Some(&template), &pod_name);
     document["metadata"]["generateName"] = prefix.into();
     let subject = InvolvedObject::of(job);
-    create::<Pod>(Some(namespace(job)), document)
+    create::<Pod>(Some(job.namespace()), document)
         .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("Created pod: {pod_name}")))
         .on_failure(EventInfo::warning(&subject, "FailedCreate", "Error creating: "))
 }
@@ -142,7 +143,7 @@ fn set_index(progress: &Progress, index: i32, template: &mut PodTemplateSpec) {
         }
     }
     let spec = template.spec.get_or_insert_default();
-    spec.hostname = Some(format!("{}-{index}", name(progress.job)));
+    spec.hostname = Some(format!("{}-{index}", progress.job.name()));
     for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
         let variables = container.env.get_or_insert_default();
         if variables.iter().all(|variable| variable.name != INDEX_VARIABLE) {

@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api_typed::condition::HasConditions as _;
+use api_typed::object::Object as _;
+use api_typed::pod::{container_statuses, is_active, is_terminal, phase};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, PodFailurePolicyRule};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::backoff::{IndexFailures, finish_time};
 use super::indexes::Indexes;
 use super::is_tracked;
-use crate::framework::metadata::{annotation, is_terminating, name, namespace, uid};
-use crate::framework::pod::{condition, container_statuses, count, is_active, is_terminal, phase};
+use crate::framework::pod::count;
 
 /// Annotation and label with the index of a pod.
 pub const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
@@ -139,20 +141,20 @@ impl<'a> Progress<'a> {
 
     /// Returns the completion index of a pod, if it has a valid one.
     pub fn index(&self, pod: &Pod) -> Option<i32> {
-        let index = annotation(&pod.metadata, COMPLETION_INDEX)?.parse().ok()?;
+        let index = pod.annotation(COMPLETION_INDEX)?.parse().ok()?;
         (0..self.spec.completions?).contains(&index).then_some(index)
     }
 
     /// Returns whether the result of a pod still has to enter the status.
     pub fn needs_counting(&self, pod: &Pod) -> bool {
         is_tracked(pod)
-            && !self.uncounted.contains(uid(pod))
+            && !self.uncounted.contains(pod.uid())
             && (!self.is_indexed() || self.index(pod).is_some())
     }
 
     /// Returns whether a pod counts as failed.
     pub fn has_failed(&self, pod: &Pod) -> bool {
-        phase(pod) == "Failed" || (is_terminating(pod) && !is_terminal(pod) && !self.waits_for_termination())
+        phase(pod) == "Failed" || (pod.is_terminating() && !is_terminal(pod) && !self.waits_for_termination())
     }
 
     /// Returns the action of the first rule of the pod failure policy that matches a failed pod.
@@ -175,7 +177,7 @@ impl<'a> Progress<'a> {
 
 /// Returns a description of what matches the rule.
 fn match_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
-    let (namespace, name) = (namespace(pod), name(pod));
+    let (namespace, name) = (pod.namespace(), pod.name());
     if let Some(codes) = &rule.on_exit_codes {
         return container_statuses(pod).find_map(|container| {
             let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
@@ -189,7 +191,7 @@ fn match_rule(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
         });
     }
     let pattern = rule.on_pod_conditions.iter().flatten().find(|pattern| {
-        condition(pod, &pattern.type_)
+        pod.condition(&pattern.type_)
             .is_some_and(|found| found.status == pattern.status.as_deref().unwrap_or("True"))
     })?;
     Some(format!("Pod {namespace}/{name} has condition {}", pattern.type_))

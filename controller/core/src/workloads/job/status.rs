@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api_typed::object::Object as _;
+use api_typed::pod::{is_ready, is_terminal, phase};
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
@@ -12,9 +15,8 @@ use super::outcome::{FAILURE_TARGET, Outcome, SUCCESS_CRITERIA_MET};
 use super::progress::{FailureAction, Progress};
 use super::{MAX_PODS_PER_PLAN, is_tracked, true_condition};
 use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::metadata::{is_terminating, to_api_time, uid};
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
-use crate::framework::pod::{count, is_ready, is_terminal, phase};
+use crate::framework::pod::count;
 
 const SUSPENDED: &str = "Suspended";
 /// Reasons of failed Jobs, which are also those of their events.
@@ -57,7 +59,7 @@ impl<'a> StatusUpdate<'a> {
     pub fn count_pods(&mut self, outcome: Option<&Outcome>) -> Vec<Arc<Pod>> {
         let (progress, next) = (self.progress, &mut self.next);
         let mut tracked: Vec<&Arc<Pod>> = progress.pods.iter().filter(|pod| is_tracked(pod)).collect();
-        let tracked_uids: BTreeSet<&str> = tracked.iter().map(|pod| uid(&***pod)).collect();
+        let tracked_uids: BTreeSet<&str> = tracked.iter().map(|pod| pod.uid()).collect();
         let uncounted = next.uncounted_terminated_pods.get_or_insert_default();
         for (uids, counter) in
             [(&mut uncounted.succeeded, &mut next.succeeded), (&mut uncounted.failed, &mut next.failed)]
@@ -68,11 +70,11 @@ impl<'a> StatusUpdate<'a> {
             *uids = Some(waiting).filter(|uids| !uids.is_empty());
         }
 
-        let is_ending = outcome.is_some() || is_terminating(progress.job);
+        let is_ending = outcome.is_some() || progress.job.is_terminating();
         let is_failing = outcome.is_some_and(|outcome| !outcome.is_success);
-        let awaiting: BTreeSet<&str> = progress.awaiting_replacement.values().map(|pod| uid(*pod)).collect();
+        let awaiting: BTreeSet<&str> = progress.awaiting_replacement.values().map(|pod| pod.uid()).collect();
         tracked.retain(|pod| {
-            is_ending || ((is_terminal(pod) || progress.has_failed(pod)) && !awaiting.contains(uid(&***pod)))
+            is_ending || ((is_terminal(pod) || progress.has_failed(pod)) && !awaiting.contains(pod.uid()))
         });
         // Pods that are in the status already come first, so that its lists stay bounded.
         tracked.sort_by_key(|pod| progress.needs_counting(pod));
@@ -85,7 +87,7 @@ impl<'a> StatusUpdate<'a> {
                 _ if is_failing || progress.has_failed(pod) => &mut uncounted.failed,
                 _ => continue,
             };
-            uids.get_or_insert_default().push(uid(&***pod).to_owned());
+            uids.get_or_insert_default().push(pod.uid().to_owned());
         }
         if progress.is_indexed() {
             next.succeeded = non_zero(progress.succeeded);

@@ -4,11 +4,12 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api_typed::object::Object as _;
+use api_typed::pod::{is_active, is_ready, node_name, phase, ready_since};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::framework::metadata::{annotation, creation_timestamp, uid};
-use crate::framework::pod::{is_active, is_ready, max_restarts, node_name, phase, ready_since};
+use crate::framework::pod::max_restarts;
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
@@ -60,14 +61,12 @@ impl DeletionRank {
                 _ => 1,
             },
             ready,
-            deletion_cost: annotation(&pod.metadata, DELETION_COST)
-                .and_then(|cost| cost.parse().ok())
-                .unwrap_or(0),
+            deletion_cost: pod.annotation(DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0),
             colocated: Reverse(node_name(pod).and_then(|node| pods_by_node.get(node)).copied().unwrap_or(0)),
             ready_age: Age(if ready { ready_since(pod).map(|since| log_age(since, now)) } else { None }),
             restarts: Reverse(max_restarts(pod)),
-            age: Age(Some(log_age(creation_timestamp(pod), now))),
-            uid: uid(pod).to_owned(),
+            age: Age(Some(log_age(pod.creation_timestamp(), now))),
+            uid: pod.uid().to_owned(),
         }
     }
 }

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use api_typed::object::TypedObject;
+use api_typed::pod::{is_available, is_ready};
+use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::framework::merge_patch::diff_field;
-use crate::framework::metadata::{Object, to_api_time};
 use crate::framework::plan::{PlannedWrite, ReconcileFailure, merge_patch_at_revision};
-use crate::framework::pod::{is_available, is_ready};
 use crate::framework::selector::Labels;
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
@@ -48,7 +49,7 @@ pub fn next(
 }
 
 /// Returns the write for a changed status.
-pub fn write<O: Object>(
+pub fn write<O: TypedObject>(
     owner: &O,
     old: Option<&ReplicaSetStatus>,
     next: &ReplicaSetStatus,

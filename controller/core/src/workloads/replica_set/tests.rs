@@ -1,5 +1,6 @@
 //! Tests the selection of pods to delete, failure conditions, and adoption.
 
+use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -11,7 +12,6 @@ use super::ReplicaSetController;
 use super::{ReplicaSetInput, reconcile};
 use crate::fake_cluster::FakeCluster;
 use crate::framework::controller::Controller;
-use crate::framework::metadata::name;
 use crate::framework::plan::ReconcileFailure;
 
 /// Checks which pods are deleted when a ReplicaSet is scaled down to `keep`. Pods are `name[:property]…`.
@@ -51,7 +51,7 @@ fn check(pods: &[&str], keep: usize, expected: &[&str]) {
     let pods: Vec<_> = pods.iter().map(parse).collect();
     let mut deleted: Vec<String> = super::rank::pods_to_delete(&pods, &pods, pods.len() - keep, now)
         .iter()
-        .map(|pod| name(&**pod).to_owned())
+        .map(|pod| pod.name().to_owned())
         .collect();
     deleted.sort();
     assert_eq!(deleted, expected);

@@ -2,13 +2,13 @@
 //!
 //! The retention policy (KEP-1847) only sets the owner of a claim. The garbage collector deletes it with its owner.
 
+use api_typed::object::{Object as _, controller_reference};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::json;
 
 use super::SetState;
-use crate::framework::metadata::{controller_reference, is_terminating, name, namespace, uid};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, LivePrecondition, Plan, PlannedWrite, create, merge_patch_at_revision,
     target_of,
@@ -24,9 +24,9 @@ pub(super) struct Claim<'a> {
 
 /// Returns the claims of the pod with this ordinal.
 pub(super) fn of_ordinal<'a>(state: &SetState<'a>, ordinal: i64) -> Vec<Claim<'a>> {
-    let claim = |template| {
-        let name = format!("{}-{}", name(template), state.pod_name(ordinal));
-        let stored = state.cache.named::<PersistentVolumeClaim>(namespace(state.set), &name);
+    let claim = |template: &'a PersistentVolumeClaim| {
+        let name = format!("{}-{}", template.name(), state.pod_name(ordinal));
+        let stored = state.cache.named::<PersistentVolumeClaim>(state.set.namespace(), &name);
         Claim { template, name, stored: stored.map(|stored| &**stored) }
     };
     state.set.spec.volume_claim_templates.iter().flatten().map(claim).collect()
@@ -45,11 +45,11 @@ pub(super) fn blocker(state: &SetState, ordinal: i64) -> Option<Blocker> {
     let pod = state.pod_name(ordinal);
     let claim = of_ordinal(state, ordinal).into_iter().filter_map(|claim| claim.stored).find(|claim| {
         let mut owners = claim.metadata.owner_references.iter().flatten();
-        is_terminating(*claim) || owners.any(|owner| owner.kind == Pod::KIND && owner.name == pod)
+        claim.is_terminating() || owners.any(|owner| owner.kind == Pod::KIND && owner.name == pod)
     })?;
     Some(Blocker::normal(
         "ClaimTerminating",
-        format!("Pod {pod} is created when its previous claim {} is deleted", name(claim)),
+        format!("Pod {pod} is created when its previous claim {} is deleted", claim.name()),
     ))
 }
 
@@ -59,7 +59,7 @@ pub(super) fn create_missing(state: &SetState, ordinal: i64) -> Vec<PlannedWrite
     let write = |claim: Claim| {
         let (subject, pod) = (
             InvolvedObject::of(set),
-            format!("Pod {} in StatefulSet {}", state.pod_name(ordinal), name(set)),
+            format!("Pod {} in StatefulSet {}", state.pod_name(ordinal), set.name()),
         );
         let success = format!("Create Claim {} {pod} success", claim.name);
         let failure = format!("Create Claim {} for {pod} failed error: ", claim.name);
@@ -73,7 +73,7 @@ pub(super) fn create_missing(state: &SetState, ordinal: i64) -> Vec<PlannedWrite
             .get_or_insert_default()
             .extend(set.spec.selector.match_labels.clone().unwrap_or_default());
         create::<PersistentVolumeClaim>(
-            Some(namespace(set)),
+            Some(set.namespace()),
             json!({"metadata": metadata, "spec": claim.template.spec}),
         )
         .ignore_missing_or_existing()
@@ -123,7 +123,7 @@ fn set_owner(
     {
         let message = format!(
             "The retention policy is ignored for claim {}: {} {} controls it",
-            name(claim),
+            claim.name(),
             other.kind,
             other.name
         );
@@ -134,12 +134,14 @@ fn set_owner(
     }
     owners.extend(desired);
     // After a deletion with `--cascade=orphan`, a stale cache must not set the owner again: the data would be lost.
-    let guard =
-        LivePrecondition { target: target_of::<super::StatefulSet>(&set.metadata), uid: uid(set).to_owned() };
+    let guard = LivePrecondition {
+        target: target_of::<super::StatefulSet>(&set.metadata),
+        uid: set.uid().to_owned(),
+    };
     let failure = EventInfo::warning(
         &subject,
         "FailedUpdate",
-        format!("Error setting the owner of claim {}: ", name(claim)),
+        format!("Error setting the owner of claim {}: ", claim.name()),
     );
     let body = json!({"metadata": {"ownerReferences": owners}});
     Some(

@@ -1,14 +1,14 @@
 //! Writes of the pods of a StatefulSet.
 
 use api::component::revision::CONTROLLER_REVISION_HASH;
+use api_typed::object::Object as _;
+use api_typed::pod::is_active;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, Volume};
 use serde_json::json;
 
 use super::{SetState, claims};
-use crate::framework::metadata::{label, name, namespace};
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, create, delete, patch_with_uid};
-use crate::framework::pod::is_active;
 use crate::framework::write::PatchType;
 use crate::workloads::blocker::Blocker;
 use crate::workloads::controller_revision::template_of;
@@ -22,7 +22,7 @@ pub(super) fn create_pod(state: &SetState, ordinal: i64) -> Result<PlannedWrite,
     let (set, pod_name) = (state.set, state.pod_name(ordinal));
     let (revision, mut template) = if state.is_below_partition(ordinal) {
         let revision = state.current_revision;
-        let stored = state.cache.named::<ControllerRevision>(namespace(set), revision);
+        let stored = state.cache.named::<ControllerRevision>(set.namespace(), revision);
         let invalid = || {
             Blocker::warning(
                 "InvalidRevision",
@@ -43,14 +43,14 @@ pub(super) fn create_pod(state: &SetState, ordinal: i64) -> Result<PlannedWrite,
     spec.subdomain = set.spec.service_name.clone().filter(|service| !service.is_empty());
     for claim in claims::of_ordinal(state, ordinal).into_iter().rev() {
         let volumes = spec.volumes.get_or_insert_default();
-        let name = name(claim.template).to_owned();
+        let name = claim.template.name().to_owned();
         volumes.retain(|volume| volume.name != name);
         let source = PersistentVolumeClaimVolumeSource { claim_name: claim.name, read_only: None };
         volumes.insert(0, Volume { name, persistent_volume_claim: Some(source), ..Volume::default() });
     }
     let (subject, action) =
-        (InvolvedObject::of(set), format!("Create Pod {pod_name} in StatefulSet {}", name(set)));
-    Ok(create::<Pod>(Some(namespace(set)), pod_from_template(set, Some(&template), &pod_name))
+        (InvolvedObject::of(set), format!("Create Pod {pod_name} in StatefulSet {}", set.name()));
+    Ok(create::<Pod>(Some(set.namespace()), pod_from_template(set, Some(&template), &pod_name))
         .on_success(EventInfo::normal(&subject, "SuccessfulCreate", format!("{action} successful")))
         .on_failure(EventInfo::warning(&subject, "FailedCreate", format!("{action} failed error: "))))
 }
@@ -58,7 +58,7 @@ pub(super) fn create_pod(state: &SetState, ordinal: i64) -> Result<PlannedWrite,
 /// Returns the write that deletes a pod gracefully.
 pub(super) fn delete_pod(state: &SetState, pod: &Pod) -> PlannedWrite {
     let subject = InvolvedObject::of(state.set);
-    let action = format!("Delete Pod {} in StatefulSet {}", name(pod), subject.name);
+    let action = format!("Delete Pod {} in StatefulSet {}", pod.name(), subject.name);
     delete::<Pod>(&pod.metadata)
         .on_success(EventInfo::normal(&subject, "SuccessfulDelete", format!("{action} successful")))
         .on_failure(EventInfo::warning(&subject, "FailedDelete", format!("{action} failed error: ")))
@@ -66,8 +66,8 @@ pub(super) fn delete_pod(state: &SetState, pod: &Pod) -> PlannedWrite {
 
 /// Returns the write that sets the labels with a pod's identity, if they are missing.
 pub(super) fn restore_labels(ordinal: i64, pod: &Pod) -> Option<PlannedWrite> {
-    (is_active(pod) && label(&pod.metadata, POD_NAME_LABEL) != Some(name(pod))).then(|| {
-        let body = json!({"metadata": {"labels": {POD_NAME_LABEL: name(pod), POD_INDEX_LABEL: ordinal.to_string()}}});
+    (is_active(pod) && pod.label(POD_NAME_LABEL) != Some(pod.name())).then(|| {
+        let body = json!({"metadata": {"labels": {POD_NAME_LABEL: pod.name(), POD_INDEX_LABEL: ordinal.to_string()}}});
         patch_with_uid::<Pod>(&pod.metadata, None, PatchType::Merge, body)
     })
 }

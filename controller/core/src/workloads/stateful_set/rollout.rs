@@ -1,11 +1,14 @@
 //! Order in which the pods of a StatefulSet are created, deleted and updated.
 
+use api_typed::condition::HasConditions as _;
+use api_typed::object::Object as _;
+use api_typed::pod::{container_statuses, is_active, is_ready, is_terminal, phase};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{SetState, claims, pods, revision_of};
-use crate::framework::metadata::{after, creation_timestamp, is_terminating, namespace};
 use crate::framework::plan::{Plan, PlannedWrite};
-use crate::framework::pod::{condition, container_statuses, count, is_active, is_ready, is_terminal, phase};
+use crate::framework::pod::count;
+use crate::framework::time::after;
 use crate::workloads::blocker::Blocker;
 use crate::workloads::int_or_percent::{Round, scaled_value};
 
@@ -67,7 +70,7 @@ impl<'a> Rollout<'a> {
         let surplus = self.surplus();
         let Some((last, lower)) = surplus.split_last() else { return self.update() };
         match lower.iter().find(|pod| !state.is_available(pod)) {
-            _ if is_terminating(*last) => self.wait_for(last),
+            _ if last.is_terminating() => self.wait_for(last),
             Some(unavailable) if !state.is_available(last) => self.wait_for(unavailable),
             _ => self.delete.push(last),
         }
@@ -87,7 +90,7 @@ impl<'a> Rollout<'a> {
             }
         }
         for pod in self.surplus() {
-            if is_terminating(pod) { self.wait_for(pod) } else { self.delete.push(pod) }
+            if pod.is_terminating() { self.wait_for(pod) } else { self.delete.push(pod) }
         }
         self.update();
     }
@@ -128,7 +131,7 @@ impl<'a> Rollout<'a> {
     fn create_replica(&mut self, ordinal: i64) {
         let state = self.state;
         let pod_name = state.pod_name(ordinal);
-        let conflict = state.cache.named::<Pod>(namespace(state.set), &pod_name).map(|_| {
+        let conflict = state.cache.named::<Pod>(state.set.namespace(), &pod_name).map(|_| {
             Blocker::warning(
                 "PodNameInUse",
                 format!("Pod {pod_name} exists, but does not belong to this StatefulSet"),
@@ -148,10 +151,10 @@ impl<'a> Rollout<'a> {
 
     /// Handles an unavailable pod: deletes it if it has ended, and creates the claims that it may be waiting for.
     fn repair(&mut self, ordinal: i64, pod: &'a Pod) {
-        let (created, now) = (creation_timestamp(pod), self.state.now);
+        let (created, now) = (pod.creation_timestamp(), self.state.now);
         // The minimum age limits the rate of writes if a node rejects every new pod. It is unknown if clocks differ.
         if is_terminal(pod)
-            && !is_terminating(pod)
+            && !pod.is_terminating()
             && (created > now || self.plan.is_due(after(created, 1), now))
         {
             self.delete.push(pod);
@@ -174,7 +177,7 @@ impl<'a> Rollout<'a> {
 /// Any other pod has worked with its revision and may recover, so the update waits for it, as in Kubernetes.
 fn is_broken(state: &SetState, pod: &Pod) -> bool {
     let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let unready_since = condition(pod, "Ready").and_then(|ready| ready.last_transition_time.as_ref());
+    let unready_since = pod.condition("Ready").and_then(|ready| ready.last_transition_time.as_ref());
     // The kubelet sets both times in its first status; they are rounded to seconds.
     let has_been_ready = start.zip(unready_since).is_some_and(|(start, since)| since.0 > after(start.0, 1));
     let mut waiting = container_statuses(pod)

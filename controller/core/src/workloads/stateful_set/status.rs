@@ -1,12 +1,14 @@
 //! Status of a StatefulSet.
 
+use api_typed::object::Object as _;
+use api_typed::pod::{is_available, is_ready, phase};
+use api_typed::time::to_api_time;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetCondition, StatefulSetStatus};
 
 use super::{SetState, revision_of};
 use crate::framework::merge_patch::{diff_field, non_zero};
-use crate::framework::metadata::{is_terminating, to_api_time};
 use crate::framework::plan::{Plan, merge_patch_at_revision};
-use crate::framework::pod::{count, is_available, is_ready, phase};
+use crate::framework::pod::count;
 use crate::workloads::blocker::Blocker;
 
 /// Condition that says what the StatefulSet waits for. Kubernetes does not have it.
@@ -17,7 +19,7 @@ pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan
     let pods = || state.pods.values().copied();
     let ready = || pods().filter(|pod| phase(pod) == "Running" && is_ready(pod));
     let at_revision =
-        |revision: &str| count(pods().filter(|pod| !is_terminating(*pod) && revision_of(pod) == revision));
+        |revision: &str| count(pods().filter(|pod| !pod.is_terminating() && revision_of(pod) == revision));
     let updated = at_revision(state.update_revision);
     let is_complete = [count(pods()), count(ready()), updated] == [state.replicas(); 3];
     let current = if is_complete { state.update_revision } else { state.current_revision };

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use api_typed::load_balancer::{self, AddressSource, GATEWAY_LABEL, is_gateway};
+use api_typed::object::{Object as _, controller_reference};
 use gateway_core::fragment::Address;
 use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::Service;
@@ -16,9 +17,6 @@ use super::served_class;
 use super::status::Problem;
 use crate::framework::cache::Cache;
 use crate::framework::merge_patch::{diff, to_json};
-use crate::framework::metadata::{
-    controller_ref, controller_reference, is_terminating, name, namespace, uid,
-};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, PlannedWrite, create, delete, merge_patch_at_revision,
 };
@@ -73,7 +71,7 @@ pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Proble
 pub fn sync_service(cache: &Cache, gateway: &Gateway, ports: &BTreeSet<u16>) -> Option<PlannedWrite> {
     let infrastructure = &gateway.spec.infrastructure;
     let mut labels = infrastructure.labels.clone();
-    let short_name = prefix(name(gateway), 63);
+    let short_name = prefix(gateway.name(), 63);
     labels.extend([GATEWAY_LABEL, NAME_LABEL].map(|label| (label.to_owned(), short_name.to_owned())));
     let port = |port: &u16| json!({"name": format!("tcp-{port}"), "protocol": "TCP", "port": port, "targetPort": port});
     let current = service(cache, gateway);
@@ -95,10 +93,10 @@ pub fn sync_service(cache: &Cache, gateway: &Gateway, ports: &BTreeSet<u16>) -> 
         Some(current) => merge_patch_at_revision::<Service>(&current.metadata, None, diff(&old, &new)?),
         None => {
             let metadata = &mut new["metadata"];
-            metadata["namespace"] = json!(namespace(gateway));
+            metadata["namespace"] = json!(gateway.namespace());
             metadata["name"] = json!(service_name(gateway));
             metadata["ownerReferences"] = json!([controller_reference(gateway)]);
-            create::<Service>(Some(namespace(gateway)), new)
+            create::<Service>(Some(gateway.namespace()), new)
         }
     };
     let message = "cannot write the Service that requests an address: ";
@@ -110,9 +108,9 @@ pub fn sync_service(cache: &Cache, gateway: &Gateway, ports: &BTreeSet<u16>) -> 
 pub fn delete_unused_services(cache: &Cache) -> Vec<PlannedWrite> {
     let others = cache
         .all::<Gateway>()
-        .filter(|gateway| !is_terminating(&***gateway) && served_class(cache, gateway).is_none());
+        .filter(|gateway| !gateway.is_terminating() && served_class(cache, gateway).is_none());
     let services = others.filter_map(|gateway| service(cache, gateway));
-    let unused = services.filter(|service| is_gateway(service) && !is_terminating(*service));
+    let unused = services.filter(|service| is_gateway(service) && !service.is_terminating());
     unused.map(|service| delete::<Service>(&service.metadata)).collect()
 }
 
@@ -122,14 +120,14 @@ fn requested(gateway: &Gateway) -> impl Iterator<Item = &str> {
 }
 
 fn service<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Option<&'a Service> {
-    let service = cache.named::<Service>(namespace(gateway), &service_name(gateway))?;
-    let owner = controller_ref(&service.metadata)?;
-    (owner.kind == Gateway::KIND && owner.uid == uid(gateway)).then_some(&**service)
+    let service = cache.named::<Service>(gateway.namespace(), &service_name(gateway))?;
+    let owner = service.controller()?;
+    (owner.kind == Gateway::KIND && owner.uid == gateway.uid()).then_some(&**service)
 }
 
 /// Returns the name of the Service. A part of the uid keeps it apart from the Services of users.
 fn service_name(gateway: &Gateway) -> String {
-    format!("gateway-{}-{}", prefix(name(gateway), 46).replace('.', "-"), prefix(uid(gateway), 8))
+    format!("gateway-{}-{}", prefix(gateway.name(), 46).replace('.', "-"), prefix(gateway.uid(), 8))
 }
 
 /// Returns at most `length` bytes of a name, without a separator at the end.

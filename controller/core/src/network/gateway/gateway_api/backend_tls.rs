@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use api_typed::object::Object as _;
 use gateway_core::fragment::ServicePort;
 use gateway_core::model::BackendTls;
 use jiff::Timestamp;
@@ -11,7 +12,6 @@ use serde_json::json;
 use super::resolver::Resolver;
 use super::status::{ACCEPTED, Condition, Problem, RESOLVED_REFS, StatusUpdate, Subject};
 use crate::framework::cache::Key;
-use crate::framework::metadata::{name, namespace};
 use crate::framework::plan::{InvolvedObject, PlannedWrite};
 use crate::network::gateway::kinds::{BackendTlsPolicy, GROUP, Gateway};
 use crate::network::gateway::publisher::source;
@@ -39,7 +39,7 @@ impl<'a> Policies<'a> {
         let mut by_target: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for policy in policies {
             for target in policy.spec.target_refs.iter().filter(|target| target.is("", "Service")) {
-                let service = Key::new(namespace(policy), target.name.as_str());
+                let service = Key::new(policy.namespace(), target.name.as_str());
                 by_target.entry((service, target.section_name.as_deref())).or_default().push(policy);
             }
         }

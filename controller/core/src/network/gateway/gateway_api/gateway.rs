@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_typed::object::Object as _;
 use gateway_core::fragment::{Address, Fragment, Host};
 use gateway_core::model::{Certificate, VirtualHost};
 use jiff::Timestamp;
@@ -15,7 +16,6 @@ use super::status::{
     ACCEPTED, Condition, INSECURE_VALIDATION, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, Subject,
 };
 use crate::framework::cache::Cache;
-use crate::framework::metadata::{is_terminating, name, namespace};
 use crate::network::gateway::kinds::{GROUP, Gateway, GatewayClass, ListenerSet, ListenerSpec};
 use crate::network::gateway::publisher::{Publication, source};
 
@@ -48,8 +48,8 @@ fn listener_sets<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Vec<&'a ListenerSe
     let is_child = |set: &&ListenerSet| {
         let parent = &set.spec.parent_ref;
         parent.is(GROUP, "Gateway")
-            && (parent.namespace_or(namespace(*set)), &*parent.name) == (namespace(gateway), name(gateway))
-            && !is_terminating(*set)
+            && (parent.namespace_or(set.namespace()), &*parent.name) == (gateway.namespace(), gateway.name())
+            && !set.is_terminating()
     };
     let mut sets: Vec<&ListenerSet> = cache.all::<ListenerSet>().map(|set| &**set).filter(is_child).collect();
     sets.sort_by_cached_key(|set| source(*set));
@@ -128,7 +128,7 @@ impl<'a> GatewayState<'a> {
     fn add_listener_set(&mut self, resolver: Resolver<'a>, set: &'a ListenerSet) {
         let (gateway, subject) = (self.gateway, Subject::of(set));
         let allowed = &gateway.spec.allowed_listeners.namespaces;
-        let rejection = if !resolver.allows(allowed, "None", namespace(gateway), namespace(set)) {
+        let rejection = if !resolver.allows(allowed, "None", gateway.namespace(), set.namespace()) {
             Some(Problem::new(
                 "NotAllowed",
                 "spec.allowedListeners of the Gateway does not allow this namespace",

@@ -1,12 +1,12 @@
 //! Conditions in the status of Gateway API's objects. Entries of other controllers stay as they are.
 
+use api_typed::time::to_api_time;
 use gateway_core::fragment::Source;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 
 use crate::framework::merge_patch::diff;
-use crate::framework::metadata::to_api_time;
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
 use crate::network::gateway::CONTROLLER_NAME;
 use crate::network::gateway::kinds::GatewayKind;
