@@ -5,6 +5,7 @@
 //! `api_typed::component` from the types of `k8s-openapi`.
 
 pub mod certificate_request;
+pub mod condition;
 pub mod disruption;
 pub mod host_ports;
 pub mod json;

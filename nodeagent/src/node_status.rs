@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::condition::HasConditions as _;
 use api_typed::json::{self, FromJson as _};
 use api_typed::object::Object;
 use client::core::reflector::CacheChange;
@@ -154,8 +155,7 @@ async fn wait_for_status_mismatch(
 }
 
 fn ready_status(node: &core::Node) -> Option<&str> {
-    let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|condition| condition.type_ == "Ready").map(|condition| condition.status.as_str())
+    node.condition("Ready").map(|condition| condition.status.as_str())
 }
 
 /// Creates the Node or updates the existing one. Retries until the API server accepts it.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use api::component::disruption::disruption_target;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::{Object, ObjectKey};
 use client::core::clock::MonotonicTime;
 use client::core::event_correlator::{EventInfo, EventType};
@@ -12,9 +13,8 @@ use client::core::writes::{PatchType, Precondition};
 use client::event_recorder::EventRecorder;
 use client::params::{DeleteOptions, Patch};
 use client::{ChangeStream, Client, SharedInformer, clock};
-use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod, PodCondition};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use scheduler_core::binding::{BindAttempt, BindOutcome};
@@ -490,25 +490,24 @@ fn reference(key: &ObjectKey, uid: &str) -> k8s_openapi::api::core::v1::ObjectRe
 
 /// Returns the patch that sets the PodScheduled condition and the nominated node, or `None` if they are already set.
 pub(crate) fn condition(pod: &Pod, message: &str, nominated: Option<&str>) -> Option<Patch> {
-    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
-    let known = conditions.into_iter().flatten().find(|condition| condition.type_ == "PodScheduled");
+    let known = pod.condition("PodScheduled");
     let current = known.filter(|known| known.status == "False");
-    let is_unchanged = |known: &k8s_openapi::api::core::v1::PodCondition| {
+    let is_unchanged = |known: &PodCondition| {
         known.reason.as_deref() == Some("Unschedulable") && known.message.as_deref() == Some(message)
     };
     let reported = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
     if current.is_some_and(is_unchanged) && reported == nominated {
         return None;
     }
-    let since = current.and_then(|known| known.last_transition_time.clone());
-    let condition = json!({
-        "type": "PodScheduled",
-        "status": "False",
-        "reason": "Unschedulable",
-        "message": message,
-        "lastProbeTime": null,
-        "lastTransitionTime": since.unwrap_or_else(|| Time(clock::now().wall)),
-    });
+    let condition = PodCondition {
+        type_: "PodScheduled".into(),
+        status: "False".into(),
+        reason: Some("Unschedulable".into()),
+        message: Some(message.into()),
+        ..PodCondition::default()
+    };
+    let mut condition = json!(condition.replacing(known, clock::now().wall));
+    condition["lastProbeTime"] = serde_json::Value::Null;
     let body = json!({
         "metadata": {"uid": pod.uid(), "resourceVersion": pod.metadata.resource_version},
         "status": {"conditions": [condition], "nominatedNodeName": nominated},

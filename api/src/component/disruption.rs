@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::condition;
 use crate::time;
 
 /// Type of the pod condition that tells why a pod is about to be deleted.
@@ -19,14 +20,14 @@ pub const SURGE_UNTIL: &str = "orlop.dev/surge-until";
 
 /// Returns the pod condition [`DISRUPTION_TARGET`].
 pub fn disruption_target(reason: &str, message: &str, now: Timestamp) -> Value {
-    json!({
+    let target = json!({
         "type": DISRUPTION_TARGET,
         "status": "True",
         "reason": reason,
         "message": message,
         "lastProbeTime": null,
-        "lastTransitionTime": time::format(now),
-    })
+    });
+    condition::changed_at(target, &time::format(now))
 }
 
 /// Sets `disruptionsAllowed` and its condition in the status of a budget. An error says why the number cannot be
@@ -42,31 +43,10 @@ pub fn set_disruptions_allowed(status: &mut Value, allowed: Result<i64, &str>, n
         "status": value,
         "reason": reason,
         "message": message,
-        "lastTransitionTime": time::format(now),
     });
     if let Some(generation) = status.get("observedGeneration") {
         condition["observedGeneration"] = generation.clone();
     }
-    set_condition(status, condition);
+    condition::set_in_status(status, condition, &time::format(now));
     status["disruptionsAllowed"] = allowed.unwrap_or(0).max(0).into();
-}
-
-/// Adds a condition to a status, or replaces the one of its type. The transition time only changes with the value.
-pub fn set_condition(status: &mut Value, mut condition: Value) {
-    if !status.is_object() {
-        *status = json!({});
-    }
-    let Value::Array(conditions) = &mut status["conditions"] else {
-        status["conditions"] = json!([condition]);
-        return;
-    };
-    match conditions.iter_mut().find(|existing| existing["type"] == condition["type"]) {
-        Some(existing) => {
-            if existing["status"] == condition["status"] {
-                condition["lastTransitionTime"] = existing["lastTransitionTime"].clone();
-            }
-            *existing = condition;
-        }
-        None => conditions.push(condition),
-    }
 }

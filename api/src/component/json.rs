@@ -14,7 +14,7 @@ pub fn controller_of(object: &Value) -> Option<&Value> {
 
 /// Returns a condition of an object.
 pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    items(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == kind)
+    super::condition::find(items(&object["status"]["conditions"]), kind)
 }
 
 /// Returns whether a pod or node is ready.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use crate::api_approval::Approval;
+use crate::component::condition;
 use crate::json::fields::{list, text};
 
 /// Names that a CRD uses within its API group.
@@ -104,27 +105,9 @@ fn set_or_remove(names: &mut Value, field: &str, value: Value) {
     }
 }
 
-/// Sets a condition. `lastTransitionTime` changes only with the status.
+/// Sets a condition with this status, reason and message.
 fn set_condition(definition: &mut Value, kind: &str, state: (&str, &str, &str), time: &str) {
     let (status, reason, message) = state;
-    if !definition["status"].is_object() {
-        definition["status"] = Value::Object(Map::new());
-    }
-    let mut conditions = list(&definition["status"]["conditions"]).to_vec();
-    let new = |time: Value| {
-        json!({"type": kind, "status": status, "reason": reason, "message": message,
-        "lastTransitionTime": time})
-    };
-    match conditions.iter_mut().find(|condition| condition["type"] == kind) {
-        Some(existing) => {
-            let since = if existing["status"] == status {
-                existing["lastTransitionTime"].take()
-            } else {
-                time.into()
-            };
-            *existing = new(since);
-        }
-        None => conditions.push(new(time.into())),
-    }
-    definition["status"]["conditions"] = conditions.into();
+    let new = json!({"type": kind, "status": status, "reason": reason, "message": message});
+    condition::set_in_status(&mut definition["status"], new, time);
 }

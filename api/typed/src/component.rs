@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
+use crate::condition::HasConditions as _;
 use crate::pod::is_sidecar;
 
 type ApiResourceList = std::collections::BTreeMap<String, ApiQuantity>;
@@ -112,16 +113,14 @@ fn compute(resources: Option<&core::ResourceRequirements>) -> ComputeResources {
 /// Returns the requests or limits of a pod.
 pub fn pod_resources(pod: &core::Pod, kind: ResourceKind) -> PodResources<'_> {
     let status = pod.status.as_ref();
-    let conditions = status.and_then(|status| status.conditions.as_ref()).into_iter().flatten();
+    let resize = pod.condition("PodResizePending");
     let mut resources = PodResources {
         kind,
         containers: Vec::new(),
         init_containers: Vec::new(),
         pod_level: ResourceList::new(),
         overhead: ResourceList::new(),
-        is_resize_infeasible: conditions.into_iter().any(|condition| {
-            condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible")
-        }),
+        is_resize_infeasible: resize.is_some_and(|it| it.reason.as_deref() == Some("Infeasible")),
     };
     if let Some(spec) = &pod.spec {
         let convert = |container| container_resources(container, status, kind);

@@ -6,6 +6,7 @@
 mod builtin;
 
 pub mod component;
+pub mod condition;
 pub mod json;
 pub mod load_balancer;
 pub mod local_volume;

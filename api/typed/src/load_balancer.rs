@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
+use crate::condition::HasConditions as _;
 use crate::object::Object;
 
 /// Type of the condition that marks `status.loadBalancer` as written by Orlop.
@@ -61,7 +62,7 @@ pub fn has_local_policy(service: &Service) -> bool {
 
 /// Returns the condition [`READY_CONDITION`].
 pub fn ready_condition(service: &Service) -> Option<&Condition> {
-    service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == READY_CONDITION)
+    service.condition(READY_CONDITION)
 }
 
 /// Returns `status.loadBalancer.ingress`.

@@ -4,15 +4,14 @@ use api::component::pod_status::{self, ReadyCondition};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 
+use crate::condition::{Condition as _, HasConditions as _};
 use crate::object::Object as _;
 
 /// Returns the condition `Ready` of a pod.
 pub fn ready_condition(pod: &Pod) -> ReadyCondition {
-    let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");
-    ready.map_or_else(ReadyCondition::default, |ready| ReadyCondition {
-        is_ready: ready.status == "True",
-        last_transition: ready.last_transition_time.as_ref().map(|time| time.0),
+    pod.condition("Ready").map_or_else(ReadyCondition::default, |ready| ReadyCondition {
+        is_ready: ready.is_true(),
+        last_transition: ready.transition_time(),
     })
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use api_typed::condition::{self, Condition as _};
 use api_typed::time::to_api_time;
 use cri::Image;
 use jiff::Timestamp;
@@ -15,7 +16,6 @@ use serde_json::Value;
 
 use crate::devices::DeviceCount;
 use crate::eviction::NodePressure;
-use crate::saturating_time;
 
 /// Handlers of RuntimeClasses that a node has, besides the default. The container runtime behaves like runc.
 pub const RUNTIME_HANDLERS: &[&str] = &["runc"];
@@ -163,18 +163,15 @@ fn image_list(images: &[Image]) -> Vec<ContainerImage> {
 fn conditions(health: &NodeHealth, old: &[NodeCondition], now: Timestamp) -> Vec<NodeCondition> {
     let condition = |kind: &str, is_true: bool, reason: &str, message: &str| {
         let status = if is_true { "True" } else { "False" };
-        let since = old
-            .iter()
-            .find(|it| it.type_ == kind && it.status == status)
-            .and_then(|it| it.last_transition_time.clone());
-        NodeCondition {
+        let new = NodeCondition {
             last_heartbeat_time: Some(to_api_time(now)),
-            last_transition_time: since.or_else(|| Some(to_api_time(now))),
             message: Some(message.to_owned()),
             reason: Some(reason.to_owned()),
             status: status.to_owned(),
             type_: kind.to_owned(),
-        }
+            ..NodeCondition::default()
+        };
+        new.replacing(condition::find(old, kind), now)
     };
     let pressure = |kind: NodePressure, if_true: (&str, &str), if_false: (&str, &str)| {
         let is_true = health.pressure.contains(&kind);

@@ -1,5 +1,6 @@
 //! APIService: server that serves a version of an API group.
 
+use crate::component::condition;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -102,7 +103,10 @@ fn validate(object: &Value, errors: &mut ErrorList) {
 fn api_service_status(map: &JsonObject, time: &str) -> Value {
     match map.get("spec").and_then(|spec| spec.get("service")) {
         Some(Value::Object(_)) => json!({}),
-        _ => json!({"conditions": [{"type": "Available", "status": "True", "reason": "Local",
-            "message": "Local APIServices are always available", "lastTransitionTime": time}]}),
+        _ => {
+            let available = json!({"type": "Available", "status": "True", "reason": "Local",
+                "message": "Local APIServices are always available"});
+            json!({"conditions": [condition::changed_at(available, time)]})
+        }
     }
 }

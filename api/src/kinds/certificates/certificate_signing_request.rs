@@ -1,8 +1,9 @@
 //! CertificateSigningRequest: request for an X.509 certificate.
 
-use crate::checks::signer::check_signer;
 use base64::Engine as _;
 
+use crate::checks::signer::check_signer;
+use crate::component::condition;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -210,14 +211,13 @@ fn approval_update(new: &mut Value, old: &Value, time: &str) {
     let Value::Object(request) = &*new else { return };
     let before = old.as_object().map(conditions).unwrap_or_default();
     let mut conditions = conditions(request);
-    for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
-        set_default_if_zero(condition, "lastUpdateTime", time);
-        let same = |old_condition: &&Value| {
-            old_condition["type"] == condition["type"] && old_condition["status"] == condition["status"]
-        };
-        let since = before.iter().find(same).map(|old_condition| old_condition["lastTransitionTime"].clone());
-        let since = since.filter(Value::is_string).unwrap_or_else(|| time.into());
-        set_default_if_zero(condition, "lastTransitionTime", since);
+    for each in &mut conditions {
+        let Value::Object(fields) = each else { continue };
+        set_default_if_zero(fields, "lastUpdateTime", time);
+        if condition::transition_time(each).is_none() {
+            let previous = each["type"].as_str().and_then(|kind| condition::find(&before, kind));
+            *each = condition::replacing(each.take(), previous, time);
+        }
     }
     let mut updated = old.clone();
     if let Value::Object(map) = &mut updated {

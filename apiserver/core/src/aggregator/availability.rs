@@ -1,5 +1,6 @@
 //! Condition `Available` of APIServices, with the reasons of kube-aggregator (`pkg/controllers/status`).
 
+use api::component::condition;
 use api::registry::ResourceRegistry;
 use http::{HeaderMap, HeaderValue, header};
 use jiff::Timestamp;
@@ -126,17 +127,8 @@ fn read(snapshot: &Snapshot, name: &str) -> (Value, Compare) {
 fn set_condition(old: &Value, [status, reason, message]: [&str; 3], now: Timestamp) -> Option<Op> {
     let resource = ResourceRegistry::builtin().by_type(old["apiVersion"].as_str()?, old["kind"].as_str()?)?;
     let mut conditions = object::items(&old["status"]["conditions"]).to_vec();
-    let mut condition = json!({"type": "Available", "status": status, "reason": reason, "message": message,
-        "lastTransitionTime": api::time::format(now)});
-    match conditions.iter_mut().find(|each| each["type"] == "Available") {
-        Some(previous) => {
-            if previous["status"] == status {
-                condition["lastTransitionTime"] = previous["lastTransitionTime"].take();
-            }
-            *previous = condition;
-        }
-        None => conditions.push(condition),
-    }
+    let available = json!({"type": "Available", "status": status, "reason": reason, "message": message});
+    condition::set(&mut conditions, available, &api::time::format(now));
     if conditions == object::items(&old["status"]["conditions"]) {
         return None;
     }

@@ -3,6 +3,7 @@
 //!
 //! Source: <https://kubernetes.io/docs/concepts/cluster-administration/flow-control/#defaults>.
 
+use api::component::condition;
 use serde_json::{Value, json};
 
 /// Annotation: with the value `true`, the `spec` of the object is reset to the default.
@@ -180,9 +181,9 @@ impl FlowSchemaSpec {
             "This FlowSchema references the PriorityLevelConfiguration object named {:?} and it exists",
             self.level
         );
-        json!({"metadata": metadata(self.name), "spec": spec, "status": {"conditions": [
-            {"type": "Dangling", "status": "False", "reason": "Found", "message": found,
-                "lastTransitionTime": time}]}})
+        let dangling = json!({"type": "Dangling", "status": "False", "reason": "Found", "message": found});
+        let status = json!({"conditions": [condition::changed_at(dangling, time)]});
+        json!({"metadata": metadata(self.name), "spec": spec, "status": status})
     }
 }
 

@@ -1,5 +1,6 @@
 //! `binding` subresource: assigns a pod to a node, once.
 
+use api::component::condition;
 use api::kinds;
 use api::schema;
 use api::status::{GroupResource, Status};
@@ -122,8 +123,8 @@ fn with_node(pod: &Bytes, binding: &Value, node: &str, now: &str) -> Option<Stor
     }
     let mut status: Map<String, Value> = read(&["status"]).and_then(object::into_map).unwrap_or_default();
     status.remove("nominatedNodeName");
-    let condition =
-        json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
+    let scheduled = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null});
+    let condition = condition::changed_at(scheduled, now);
     let conditions = status.entry("conditions").or_insert_with(|| json!([]));
     if let Value::Array(conditions) = conditions {
         conditions.retain(|condition| condition["type"] != "PodScheduled");

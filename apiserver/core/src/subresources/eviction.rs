@@ -3,6 +3,7 @@
 //!
 //! One transaction charges the budget and deletes the pod, so concurrent evictions cannot exceed a budget.
 
+use api::component::condition;
 use api::component::disruption::{self, DISRUPTION_ALLOWED, SURGE_UNTIL, SYNC_FAILED};
 use api::component::json::{condition, controller_of, is_ready, is_terminal};
 use api::schema;
@@ -63,7 +64,7 @@ pub(crate) fn plan(call: &RequestContext<'_>) -> PlanResult {
     delete::check_preconditions(call, &options, &pod)?;
     let mut evicted = pod.clone();
     let target = disruption::disruption_target("EvictionByEvictionAPI", "Eviction API: evicting", call.now);
-    disruption::set_condition(&mut evicted["status"], target);
+    condition::set_in_status(&mut evicted["status"], target, &api::time::format(call.now));
     let deletion = delete::delete_stored(call, &options, entry, evicted)?;
 
     let budget = budget_of(call, &pod)?.filter(|budget| budget.protects(&pod));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::component::certificate_request::{BUILT_IN_SIGNERS, CertificateRequest, NODE_CLIENT_SIGNER};
 use api::rbac::Rule;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
@@ -66,7 +67,7 @@ impl Controller for CertificateController {
         let mut plan = Plan::default();
         let request = cache.get::<CertificateSigningRequest>(key).map(|it| &**it);
         let Some(request) = request.filter(|it| !it.is_terminating()) else { return plan };
-        let has = |kind| condition(request, kind).is_some();
+        let has = |kind| request.condition(kind).is_some();
         if plan.is_due(deletion_time(request), cx.now) {
             plan.push_sequential(delete::<CertificateSigningRequest>(&request.metadata));
         } else if certificate(request).is_none() && !has("Denied") && !has("Failed") {
@@ -137,7 +138,7 @@ fn approve(request: &CertificateSigningRequest, cx: &Context, plan: &mut Plan) {
 fn deletion_time(request: &CertificateSigningRequest) -> Timestamp {
     let created = request.creation_timestamp();
     let since =
-        |kind| Some(condition(request, kind)?.last_update_time.as_ref().map_or(created, |time| time.0));
+        |kind| Some(request.condition(kind)?.last_update_time.as_ref().map_or(created, |time| time.0));
     let approved = since("Approved");
     let issued = approved.filter(|_| certificate(request).is_some());
     let Some(finished) = [issued, since("Denied"), since("Failed")].into_iter().flatten().min() else {
@@ -163,17 +164,6 @@ fn certificate(request: &CertificateSigningRequest) -> Option<&[u8]> {
     Some(&*request.status.as_ref()?.certificate.as_ref()?.0).filter(|pem| !pem.is_empty())
 }
 
-fn conditions(request: &CertificateSigningRequest) -> &[CertificateSigningRequestCondition] {
-    request.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
-}
-
-fn condition<'a>(
-    request: &'a CertificateSigningRequest,
-    kind: &str,
-) -> Option<&'a CertificateSigningRequestCondition> {
-    conditions(request).iter().find(|condition| condition.type_ == kind)
-}
-
 /// Returns the patch of the status that adds a condition.
 fn with_condition(
     request: &CertificateSigningRequest,
@@ -182,10 +172,15 @@ fn with_condition(
     message: &str,
     now: Timestamp,
 ) -> Value {
-    let now = to_api_time(now);
-    let added = json!({"type": kind, "status": "True", "reason": reason, "message": message,
-        "lastUpdateTime": now, "lastTransitionTime": now});
-    json!({"conditions": conditions(request).iter().map(|it| json!(it)).chain([added]).collect::<Value>()})
+    let added = CertificateSigningRequestCondition {
+        type_: kind.to_owned(),
+        status: "True".to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        last_update_time: Some(to_api_time(now)),
+        ..CertificateSigningRequestCondition::default()
+    };
+    json!({"conditions": ([request.conditions(), &[added.changed_at(now)]].concat())})
 }
 
 fn patch_status(

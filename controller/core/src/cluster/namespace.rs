@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::rbac::Rule;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
-use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -220,8 +220,7 @@ fn conditions(
         let message = format!("Some content in the namespace has finalizers remaining: {list}");
         (true, "SomeFinalizersRemain", message)
     };
-    let current =
-        namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let current = namespace.conditions();
     let computed = [
         ("NamespaceDeletionDiscoveryFailure", discovery_failure),
         ("NamespaceDeletionGroupVersionParsingFailure", parsing_failure),
@@ -233,16 +232,14 @@ fn conditions(
         current.iter().filter(|each| computed.iter().all(|(kind, _)| *kind != each.type_)).cloned().collect();
     for (kind, (is_true, reason, message)) in computed {
         let status = if is_true { "True" } else { "False" };
-        let previous = current.iter().find(|each| each.type_ == kind && each.status == status);
-        next.push(NamespaceCondition {
+        let condition = NamespaceCondition {
             type_: kind.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message),
-            last_transition_time: previous
-                .and_then(|previous| previous.last_transition_time.clone())
-                .or_else(|| Some(to_api_time(now))),
-        });
+            ..NamespaceCondition::default()
+        };
+        next.push(condition.replacing(namespace.condition(kind), now));
     }
     next
 }
@@ -253,6 +250,8 @@ fn qualified_name(resource: &RestMapping) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api_typed::time::to_api_time;
+
     use super::*;
 
     fn terminating() -> Namespace {

@@ -9,13 +9,13 @@ mod tests;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
-use api_typed::condition::HasConditions as _;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, node_name};
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
+use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, PodCondition};
 use serde_json::json;
 
 use self::node_health::NodeHealthTracker;
@@ -162,7 +162,6 @@ fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
                 status: "Unknown".into(),
                 reason: Some("NodeStatusUnknown".into()),
                 message: Some("Kubelet stopped posting node status.".into()),
-                last_transition_time: Some(to_api_time(now)),
                 ..current.clone()
             }),
             None => Some(NodeCondition {
@@ -171,9 +170,10 @@ fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
                 reason: Some("NodeStatusNeverUpdated".into()),
                 message: Some("Kubelet never posted node status.".into()),
                 last_heartbeat_time: Some(to_api_time(node.creation_timestamp())),
-                last_transition_time: Some(to_api_time(now)),
+                ..NodeCondition::default()
             }),
         })
+        .map(|unknown| unknown.changed_at(now))
         .collect();
     if changed.is_empty() {
         return None;
@@ -183,9 +183,8 @@ fn set_conditions_unknown(node: &Node, now: Timestamp) -> Option<PlannedWrite> {
 }
 
 fn set_pod_not_ready(pod: &Pod, now: Timestamp) -> PlannedWrite {
-    let change =
-        json!({"type": "Ready", "status": "False", "lastTransitionTime": to_json(&to_api_time(now))});
-    let body = json!({"status": {"conditions": [change]}});
+    let not_ready = PodCondition { type_: "Ready".into(), status: "False".into(), ..PodCondition::default() };
+    let body = json!({"status": {"conditions": [not_ready.replacing(pod.condition("Ready"), now)]}});
     let event = EventInfo::warning(&InvolvedObject::of(pod), "NodeNotReady", "Node is not ready");
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
         .on_success(event)

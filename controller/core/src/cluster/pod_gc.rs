@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::component::disruption::DISRUPTION_TARGET;
 use api::rbac::{READ, Rule};
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::node::{is_node_ready, taints};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name};
-use api_typed::time::to_api_time;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
-use crate::framework::merge_patch::to_json;
 use crate::framework::node::lifecycle_state;
 use crate::framework::plan::{
     LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, delete_with, patch_with_uid, target_of,
@@ -112,7 +112,7 @@ impl PodGarbageCollector {
         let Some(node) = node_name(new).map(Key::cluster) else { return keys };
         let is_affected = match change.cache.get::<Node>(&node) {
             None => change.has_become(|pod| node_name(pod).is_some()),
-            Some(node) => change.has_become(is_terminating) && !is_node_ready(node),
+            Some(node) => change.has_become(Pod::is_terminating) && !is_node_ready(node),
         };
         keys.extend(Some(node).filter(|_| is_affected));
         keys
@@ -212,13 +212,14 @@ fn force_delete<'a>(
 }
 
 fn mark_failed(pod: &Pod, message: &str, now: Timestamp) -> PlannedWrite {
-    let condition = json!({
-        "type": "DisruptionTarget",
-        "status": "True",
-        "reason": "DeletionByPodGC",
-        "message": message,
-        "lastTransitionTime": to_json(&to_api_time(now)),
-    });
+    let condition = PodCondition {
+        type_: DISRUPTION_TARGET.into(),
+        status: "True".into(),
+        reason: Some("DeletionByPodGC".into()),
+        message: Some(message.into()),
+        ..PodCondition::default()
+    };
+    let condition = condition.replacing(pod.condition(DISRUPTION_TARGET), now);
     let body = json!({"status": {"phase": "Failed", "conditions": [condition]}});
     patch_with_uid::<Pod>(&pod.metadata, Some("status"), PatchType::Strategic, body)
         .ignore_missing_or_existing()

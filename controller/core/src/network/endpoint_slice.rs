@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use api::generate_name;
 use api::rbac::{READ, Rule};
-use api_typed::condition::HasConditions as _;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::{Object as _, controller_reference};
 use api_typed::pod::{is_ready, node_name};
 use jiff::Timestamp;
@@ -278,9 +278,7 @@ fn desired(input: &EndpointSliceInput, pods: &[Arc<Pod>]) -> DesiredEndpoints {
             any = true;
             let desired_endpoint = DesiredEndpoint {
                 endpoint: endpoint(input, pod, address, publish_not_ready),
-                changed_at: pod
-                    .condition("Ready")
-                    .and_then(|ready| Some(ready.last_transition_time.as_ref()?.0)),
+                changed_at: pod.condition("Ready").and_then(|ready| ready.transition_time()),
             };
             desired
                 .entry((family.clone(), target_ports))

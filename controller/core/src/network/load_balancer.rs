@@ -10,13 +10,13 @@ mod tests;
 use std::collections::BTreeSet;
 
 use api::rbac::{READ, Rule};
+use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::load_balancer::{
     AddressSource, READY_CONDITION, has_local_policy, ingress, is_excluded, is_gateway, is_load_balancer,
     node_address, ready_condition,
 };
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
-use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -183,16 +183,7 @@ fn condition(service: &Service, assignment: &Assignment, now: Timestamp) -> Cond
         (false, true) => ("False", "Pending", format!("No address: {}", problems.join(". Also, "))),
         (false, false) => ("False", "PortsUnavailable", format!("Incomplete: {}", problems.join(". Also, "))),
     };
-    let unchanged = ready_condition(service).filter(|current| current.status == status);
-    Condition {
-        type_: READY_CONDITION.to_owned(),
-        status: status.to_owned(),
-        reason: reason.to_owned(),
-        message,
-        last_transition_time: unchanged
-            .map_or(to_api_time(now), |current| current.last_transition_time.clone()),
-        observed_generation: None,
-    }
+    condition::standard(READY_CONDITION, status, reason, message).replacing(ready_condition(service), now)
 }
 
 /// Returns the write that replaces the addresses and the condition of this controller.
@@ -201,8 +192,7 @@ fn set_status(
     ingress: &[LoadBalancerIngress],
     condition: Option<Condition>,
 ) -> PlannedWrite {
-    let others = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let others = others.filter(|other| other.type_ != READY_CONDITION);
+    let others = service.conditions().iter().filter(|other| other.type_ != READY_CONDITION);
     let conditions: Vec<&Condition> = others.chain(&condition).collect();
     let conditions = (!conditions.is_empty()).then(|| to_json(&conditions));
     let ingress = (!ingress.is_empty()).then(|| to_json(&ingress));

@@ -2,12 +2,12 @@
 
 use api::component::storage::PVC_PROTECTION;
 use api::rbac::Rule;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::json::FromJson;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{pod_claim_keys, pod_claims};
-use api_typed::time::to_api_time;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
@@ -82,19 +82,25 @@ fn is_needed(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Resu
 /// Maintains the condition `Unused` of a bound claim, which tells since when no pod has needed it.
 fn set_unused_condition(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Plan {
     let mut plan = Plan::default();
-    let Some(stored) = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound")) else {
+    if api_typed::storage::claim_phase(claim) != "Bound" {
         return plan;
+    }
+    let key = claim.key();
+    let mut pods = cache.referring_to::<Pod>(&key);
+    let (status, reason, message) = if pods.any(|pod| !is_terminal(pod) && uses(pod, claim)) {
+        ("False", "PodUsingPVC", "A pod is currently referencing this PVC")
+    } else {
+        ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC")
     };
-    let (status, reason, message) = match cache
-        .referring_to::<Pod>(&Key::of_meta(&claim.metadata))
-        .any(|pod| !is_terminal(pod) && uses(pod, claim))
-    {
-        true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
-        false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
-    };
-    if !stored.conditions.iter().flatten().any(|each| each.type_ == "Unused" && each.status == status) {
-        let body = json!({"status": {"conditions": [{"type": "Unused", "status": status, "reason": reason,
-            "message": message, "lastTransitionTime": to_api_time(cx.now)}]}});
+    if claim.condition("Unused").is_none_or(|stored| stored.status != status) {
+        let unused = PersistentVolumeClaimCondition {
+            type_: "Unused".into(),
+            status: status.into(),
+            reason: Some(reason.into()),
+            message: Some(message.into()),
+            ..PersistentVolumeClaimCondition::default()
+        };
+        let body = json!({"status": {"conditions": [unused.changed_at(cx.now)]}});
         plan.push_finally(patch_with_uid::<PersistentVolumeClaim>(
             &claim.metadata,
             Some("status"),

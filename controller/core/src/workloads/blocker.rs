@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_typed::condition::HasConditions as _;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, is_ready, is_terminal, node_name};
 use jiff::Timestamp;
@@ -76,8 +76,7 @@ impl Blocker {
     pub fn of_unready_pod(pod: &Pod, now: Timestamp, plan: &mut Plan) -> Option<Self> {
         Self::of_pod(pod, now, plan).or_else(|| {
             let ready = pod.condition("Ready");
-            let since = ready.and_then(|ready| ready.last_transition_time.as_ref());
-            let since = since.map_or_else(|| pod.creation_timestamp(), |time| time.0);
+            let since = ready.and_then(|ready| ready.transition_time()).unwrap_or(pod.creation_timestamp());
             let cause = ready.and_then(|ready| ready.message.as_deref()).unwrap_or("see its events");
             (api_typed::pod::is_active(pod) && !is_ready(pod) && is_overdue(since, now, plan))
                 .then(|| Self::warning("PodNotReady", format!("Pod {} is not ready: {cause}", pod.name())))

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
+use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
@@ -168,12 +169,7 @@ impl JobController {
 
 /// Returns the condition `Complete` or `Failed` of a finished Job.
 pub(crate) fn finished_condition(job: &Job) -> Option<&JobCondition> {
-    true_condition(job, "Complete").or_else(|| true_condition(job, "Failed"))
-}
-
-fn true_condition<'a>(job: &'a Job, kind: &str) -> Option<&'a JobCondition> {
-    let conditions = job.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|condition| condition.type_ == kind && condition.status == "True")
+    job.true_condition("Complete").or_else(|| job.true_condition("Failed"))
 }
 
 fn is_managed(job: &Job) -> bool {

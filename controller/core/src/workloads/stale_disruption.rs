@@ -1,11 +1,11 @@
 //! Resets the condition `DisruptionTarget` of pods that were not deleted after all, for example because the scheduler
 //! stopped during a preemption. Otherwise, a Job would take a later failure for a disruption (KEP-3329).
 
+use api::component::condition;
 use api::component::disruption::DISRUPTION_TARGET;
 use api::rbac::{READ, Rule};
-use api_typed::condition::HasConditions as _;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::pod::is_active;
-use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
@@ -41,13 +41,10 @@ impl Controller for StaleDisruptionController {
             None => {}
             Some(time) if time > cx.now => plan.requeue_at(time),
             Some(_) => {
-                let condition = json!({
-                    "type": DISRUPTION_TARGET,
-                    "status": "False",
-                    "reason": null,
-                    "message": null,
-                    "lastTransitionTime": to_api_time(cx.now),
-                });
+                // JSON, because only null removes a field.
+                let reset =
+                    json!({"type": DISRUPTION_TARGET, "status": "False", "reason": null, "message": null});
+                let condition = condition::changed_at(reset, &api::time::format(cx.now));
                 let body = json!({
                     "metadata": {"resourceVersion": pod.metadata.resource_version},
                     "status": {"conditions": [condition]},
@@ -69,7 +66,7 @@ fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let target = pod.condition(DISRUPTION_TARGET)?;
     let awaits_deletion =
         target.status == "True" && target.reason.as_deref() != Some("TerminationByKubelet") && is_active(pod);
-    let since = target.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+    let since = target.transition_time().unwrap_or(Timestamp::UNIX_EPOCH);
     awaits_deletion.then(|| after(since, TIMEOUT))
 }
 

@@ -1,6 +1,7 @@
 //! TTL-after-finished controller: deletes a Job and its pods `ttlSecondsAfterFinished` after it has finished (KEP-592).
 
 use api::rbac::Rule;
+use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
@@ -42,7 +43,7 @@ impl Controller for TtlAfterFinishedController {
 
 fn expiry(job: &Job) -> Option<Timestamp> {
     let seconds = job.spec.as_ref()?.ttl_seconds_after_finished?;
-    Some(after(finished_condition(job)?.last_transition_time.as_ref()?.0, seconds.into()))
+    Some(after(finished_condition(job)?.transition_time()?, seconds.into()))
 }
 
 #[cfg(test)]

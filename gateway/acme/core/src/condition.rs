@@ -1,5 +1,6 @@
 //! The condition of a source, which says whether its certificates are ready.
 
+use api::component::condition;
 use client_core::event_correlator::{EventInfo, EventType};
 use client_core::writes::{ApiWrite, PatchType};
 use jiff::Timestamp;
@@ -31,7 +32,7 @@ pub(crate) struct Condition {
 /// Returns the write that sets or removes the condition of a source. `None` if nothing changes.
 pub(crate) fn write(source: &Source, condition: Option<&Condition>, now: Timestamp) -> Option<ApiWrite> {
     let existing = match &source.conditions {
-        Conditions::Status(all) => all.iter().find(|each| each["type"] == CONDITION),
+        Conditions::Status(all) => condition::find(all, CONDITION),
         Conditions::Annotation(condition) => condition.as_ref(),
     };
     let wanted = condition.map(|condition| condition.to_json(source, existing, now));
@@ -56,16 +57,14 @@ pub(crate) fn write(source: &Source, condition: Option<&Condition>, now: Timesta
 impl Condition {
     fn to_json(&self, source: &Source, existing: Option<&Value>, now: Timestamp) -> Value {
         let status = if self.reason <= Reason::RenewalFailed { "True" } else { "False" };
-        let since =
-            existing.filter(|it| it["status"] == status).and_then(|it| it["lastTransitionTime"].as_str());
-        json!({
+        let new = json!({
             "type": CONDITION,
             "status": status,
             "reason": format!("{:?}", self.reason),
             "message": self.message,
-            "lastTransitionTime": since.map_or_else(|| format!("{now:.0}"), str::to_owned),
             "observedGeneration": source.generation.unwrap_or_default(),
-        })
+        });
+        condition::replacing(new, existing, &api::time::format(now))
     }
 
     /// Returns the event that reports this condition.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use api_typed::time::to_api_time;
+use api_typed::condition;
 use cri::ContainerId;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodCondition, ResourceRequirements};
@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::container::ContainerType;
 use super::retry::RetryState;
 use super::{PodAction, PodStateMachine, ResizeError};
-use crate::{pod, saturating_time};
+use crate::pod;
 
 type Amounts = BTreeMap<String, Quantity>;
 
@@ -127,21 +127,20 @@ impl PodStateMachine {
         for (kind, is_true, error) in
             [(PENDING, pending.is_some(), pending), (IN_PROGRESS, in_progress && !self.is_terminal(), failed)]
         {
-            let previous = conditions.iter().position(|it| it.type_ == kind).map(|at| conditions.remove(at));
             if !is_true {
+                condition::remove(conditions, kind);
                 continue;
             }
-            let since = previous.and_then(|previous| previous.last_transition_time);
             let details = error.map(ResizeError::reason_and_message);
-            conditions.push(PodCondition {
-                last_transition_time: since.or_else(|| Some(to_api_time(now))),
+            let resize = PodCondition {
                 message: details.map(|(_, message)| message.to_owned()),
                 observed_generation: self.pod.metadata.generation,
                 reason: details.map(|(reason, _)| reason.to_owned()),
                 status: "True".into(),
                 type_: kind.into(),
                 ..PodCondition::default()
-            });
+            };
+            condition::set_last(conditions, resize, now);
         }
     }
 }

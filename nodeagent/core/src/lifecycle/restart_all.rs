@@ -1,14 +1,14 @@
 //! The action `RestartAllContainers` of a restart rule (KEP-5532): kills all containers, and starts them again from the
 //! first init container on. Sandbox, IP address and volumes stay.
 
-use api_typed::time::to_api_time;
+use api_typed::condition::{self, HasConditions as _};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 
 use super::PodStateMachine;
 use super::container::ContainerType;
 use super::status::container_id;
-use crate::{pod, saturating_time};
+use crate::pod;
 
 const ACTION: &str = "RestartAllContainers";
 const CONDITION: &str = "AllContainersRestarting";
@@ -48,8 +48,7 @@ impl PodStateMachine {
     /// Continues a restart that a previous agent has begun, according to the pod's status.
     pub(super) fn restore_restart_all(&mut self) {
         let status = pod::status(&self.pod);
-        self.restarting_all =
-            status.conditions.iter().flatten().any(|it| it.type_ == CONDITION && it.status == "True");
+        self.restarting_all = self.pod.true_condition(CONDITION).is_some();
         for reported in status.init_container_statuses.iter().chain(&status.container_statuses).flatten() {
             let reason = reported.state.as_ref().and_then(|it| it.waiting.as_ref()?.reason.as_deref());
             for managed in self.containers.iter_mut().filter(|it| *it.name == *reported.name) {
@@ -81,15 +80,13 @@ impl PodStateMachine {
             ),
             _ => ("False", None, None),
         };
-        let old = list.extract_if(.., |it| it.type_ == CONDITION).next();
-        let since = old.filter(|it| it.status == status).and_then(|it| it.last_transition_time);
-        list.push(PodCondition {
-            last_transition_time: since.or_else(|| Some(to_api_time(now))),
+        let restarting = PodCondition {
             message: message.map(str::to_owned),
             reason: reason.map(str::to_owned),
             status: status.to_owned(),
             type_: CONDITION.to_owned(),
             ..PodCondition::default()
-        });
+        };
+        condition::set_last(list, restarting, now);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::time::to_api_time;
 use cri::ContainerState;
@@ -198,23 +199,15 @@ impl PodStateMachine {
             let value = if ok { "True" } else { "False" };
             let reason = reason.filter(|_| !ok || succeeded).map(str::to_owned);
             let message = message.filter(|_| !ok);
-            let position = list.iter().position(|it| it.type_ == kind);
-            let since = position.map(|at| &list[at]).filter(|it| it.status == value);
-            let condition = PodCondition {
-                last_probe_time: None,
-                last_transition_time: since
-                    .and_then(|it| it.last_transition_time.clone())
-                    .or_else(|| Some(to_api_time(now))),
+            let new = PodCondition {
                 message,
                 observed_generation: generation,
                 reason,
                 status: value.into(),
                 type_: kind.into(),
+                ..PodCondition::default()
             };
-            match position {
-                Some(at) => list[at] = condition,
-                None => list.push(condition),
-            }
+            condition::set(list, new, now);
         };
         set("PodReadyToStartContainers", sandbox, None, None);
         let uninitialized = self.names_of(|managed| managed.is_init() && !self.is_init_done(managed));
@@ -232,7 +225,7 @@ impl PodStateMachine {
             _ => "ContainersNotReady",
         };
         let detail = (!finished).then(|| format!("containers with unready status: [{unready}]"));
-        let (readiness_gates, gates_message) = self.readiness_gates(&self.pod.status);
+        let (readiness_gates, gates_message) = self.readiness_gates();
         let ready = containers_ready && readiness_gates;
         if containers_ready && !readiness_gates {
             set("Ready", false, Some("ReadinessGatesNotReady"), gates_message);
@@ -241,17 +234,17 @@ impl PodStateMachine {
         }
         set("ContainersReady", containers_ready, Some(reason), detail);
         self.resize_conditions(list, now);
-        if !list.iter().any(|it| it.type_ == "DisruptionTarget") {
+        if condition::find(list, "DisruptionTarget").is_none() {
             list.extend(self.disruption_target(now));
         }
-        if !list.iter().any(|it| it.type_ == "PodScheduled") {
-            list.push(PodCondition {
-                last_transition_time: Some(to_api_time(now)),
+        if condition::find(list, "PodScheduled").is_none() {
+            let scheduled = PodCondition {
                 observed_generation: generation,
                 status: "True".into(),
                 type_: "PodScheduled".into(),
                 ..PodCondition::default()
-            });
+            };
+            list.push(scheduled.changed_at(now));
         }
     }
 
@@ -268,12 +261,11 @@ impl PodStateMachine {
         }
     }
 
-    fn readiness_gates(&self, status: &Option<PodStatus>) -> (bool, Option<String>) {
-        let conditions = status.as_ref().and_then(|it| it.conditions.as_deref()).unwrap_or_default();
+    fn readiness_gates(&self) -> (bool, Option<String>) {
         let mut missing = Vec::new();
         for gate in pod::spec(&self.pod).readiness_gates.iter().flatten() {
-            match conditions.iter().find(|it| it.type_ == gate.condition_type) {
-                Some(it) if it.status == "True" => {}
+            match self.pod.condition(&gate.condition_type) {
+                Some(it) if it.is_true() => {}
                 Some(it) => missing.push(format!(
                     "the status of pod readiness gate \"{}\" is not \"True\", but {}",
                     gate.condition_type, it.status
@@ -424,7 +416,7 @@ fn terminated_state(instance: &Instance) -> ApiState {
             message: (!message.is_empty()).then(|| message.clone()),
             reason: Some(reason.into_owned()),
             signal: None,
-            started_at: started_at.map(saturating_time::to_api_time),
+            started_at: started_at.map(to_api_time),
         }),
         ..ApiState::default()
     }

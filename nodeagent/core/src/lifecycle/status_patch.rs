@@ -1,5 +1,6 @@
 //! Computes the minimal strategic merge patch between two pod statuses.
 
+use api_typed::condition;
 use k8s_openapi::api::core::v1::{PodCondition, PodStatus};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -83,11 +84,11 @@ fn diff_merged_list<T: Serialize + PartialEq>(
 
 fn changed_conditions(old: Option<&[PodCondition]>, new: Option<&[PodCondition]>) -> Vec<Value> {
     let (old, new) = (old.unwrap_or_default(), new.unwrap_or_default());
-    let removed = old.iter().filter(|it| new.iter().all(|other| other.type_ != it.type_));
+    let removed = old.iter().filter(|it| condition::find(new, &it.type_).is_none());
     let removed = removed.map(|it| json!({ "type": it.type_, "$patch": "delete" }));
     new.iter()
         .filter_map(|condition| {
-            let previous = old.iter().find(|it| it.type_ == condition.type_);
+            let previous = condition::find(old, &condition.type_);
             if previous == Some(condition) {
                 return None;
             }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
-use api_typed::time::to_api_time;
 use cri::{ContainerId, ContainerState};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
@@ -117,15 +117,15 @@ impl PodStateMachine {
     /// Returns the condition `DisruptionTarget` of a pod that a host shutdown or node pressure has ended.
     pub(super) fn disruption_target(&self, now: Timestamp) -> Option<PodCondition> {
         let failure = self.failure.as_ref().filter(|failure| failure.kind == FailureKind::Disruption)?;
-        Some(PodCondition {
-            last_transition_time: Some(to_api_time(now)),
+        let target = PodCondition {
             message: Some(failure.message.clone()),
             observed_generation: self.pod.metadata.generation,
             reason: Some("TerminationByKubelet".to_owned()),
             status: "True".to_owned(),
             type_: "DisruptionTarget".to_owned(),
             ..PodCondition::default()
-        })
+        };
+        Some(target.changed_at(now))
     }
 
     fn check_deadline(&mut self, now: Timestamp) {

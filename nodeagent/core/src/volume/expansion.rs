@@ -1,14 +1,12 @@
 //! The node's part of expanding a volume, and its progress in the status of the claim (KEP-1790).
 
 use api::component::storage::PRE_RESIZE_CAPACITY;
+use api_typed::condition::{self, HasConditions as _};
 use api_typed::object::Object;
 use api_typed::storage;
-use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use serde_json::{Value, json};
-
-use crate::saturating_time;
 
 /// Annotation of a claim whose driver needs no call on the node.
 const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
@@ -46,10 +44,6 @@ pub fn claim_bytes(claim: &PersistentVolumeClaim) -> i64 {
     storage::storage_bytes(claim.status.as_ref().and_then(|status| status.capacity.as_ref()))
 }
 
-fn conditions(claim: &PersistentVolumeClaim) -> &[PersistentVolumeClaimCondition] {
-    claim.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
-}
-
 fn resize_status(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.status.as_ref()?.allocated_resource_statuses.as_ref()?.get("storage").map(String::as_str)
 }
@@ -61,7 +55,7 @@ pub fn due(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node_bytes:
     }
     if claim_bytes(claim) < storage::capacity_bytes(volume) {
         // Older resizers only set the condition, and a claim that was created again only has the annotation.
-        let is_pending = conditions(claim).iter().any(|condition| condition.type_ == FILE_SYSTEM_PENDING)
+        let is_pending = claim.condition(FILE_SYSTEM_PENDING).is_some()
             || volume.annotation(PRE_RESIZE_CAPACITY).is_some();
         return is_pending.then_some(Expansion::Pending);
     }
@@ -73,19 +67,17 @@ pub fn due(claim: &PersistentVolumeClaim, volume: &PersistentVolume, node_bytes:
 /// Returns the merge patch for the status of a claim. It fails if the claim has changed.
 pub fn status_patch(claim: &PersistentVolumeClaim, progress: Progress<'_>, now: Timestamp) -> Value {
     let without = |types: &[&str]| -> Vec<_> {
-        conditions(claim).iter().filter(|it| !types.contains(&it.type_.as_str())).cloned().collect()
+        claim.conditions().iter().filter(|it| !types.contains(&it.type_.as_str())).cloned().collect()
     };
     let with_error = |message: &str| {
-        let since = conditions(claim).iter().find(|it| it.type_ == NODE_ERROR);
-        let since = since.and_then(|condition| condition.last_transition_time.clone());
-        let mut all = without(&[NODE_ERROR]);
-        all.push(PersistentVolumeClaimCondition {
+        let error = PersistentVolumeClaimCondition {
             type_: NODE_ERROR.to_owned(),
             status: "True".to_owned(),
-            last_transition_time: since.or_else(|| Some(to_api_time(now))),
             message: Some(format!("failed to expand pvc with {message}")),
             ..PersistentVolumeClaimCondition::default()
-        });
+        };
+        let mut all = claim.conditions().to_vec();
+        condition::set_last(&mut all, error, now);
         all
     };
     let status = match progress {

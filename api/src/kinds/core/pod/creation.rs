@@ -2,6 +2,7 @@
 
 use crate::checks::resources::{HUGE_PAGES, is_pod_level};
 use crate::checks::{CONTAINER_LISTS, pod_annotations};
+use crate::component::condition;
 use crate::component::json::{pod_resources, qos_class};
 use crate::component::resources::ResourceKind;
 use crate::disabled_fields;
@@ -16,9 +17,9 @@ pub fn prepare(pod: &mut JsonObject, context: &CreateContext<'_>) {
     default_pod_level_resources(spec);
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(&pod["spec"]).as_str()});
     if is_set(&pod["spec"]["schedulingGates"]) {
-        status["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
-            "message": "Scheduling is blocked due to non-empty scheduling gates",
-            "lastProbeTime": null, "lastTransitionTime": context.time}]);
+        let gated = json!({"type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
+            "message": "Scheduling is blocked due to non-empty scheduling gates", "lastProbeTime": null});
+        condition::set_in_status(&mut status, gated, context.time);
     }
     pod.insert("metadata".to_owned(), metadata);
     pod.insert("status".to_owned(), status);

@@ -1,12 +1,14 @@
 //! Expands the file of a volume, and then leaves it to the node to grow the file system.
 //! <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#expanding-persistent-volumes-claims>
 
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::local_volume::Request;
 use api_typed::object::Object as _;
 use api_typed::storage;
-use api_typed::time::to_api_time;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus};
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimStatus,
+};
+use serde_json::json;
 
 use super::node_work::{NodeWork, size_for, storage_list};
 use crate::framework::plan::{EventInfo, InvolvedObject, merge_patch_at_revision};
@@ -76,24 +78,23 @@ fn report(
     progress: &Progress,
     work: &mut NodeWork,
 ) {
-    let stored = status.conditions.iter().flatten();
+    let stored = claim.condition(progress.condition);
     if resize_status(status) == Some(progress.status)
         && storage::storage_bytes(status.allocated_resources.as_ref()).unsigned_abs() == bytes
-        && stored
-            .clone()
-            .any(|it| it.type_ == progress.condition && it.message.as_deref() == Some(progress.message))
+        && stored.is_some_and(|it| it.message.as_deref() == Some(progress.message))
     {
         return;
     }
     let replaced = [RESIZING.condition, FAILED.condition, PENDING.condition];
-    let mut conditions: Vec<Value> =
-        stored.filter(|it| !replaced.contains(&&*it.type_)).map(|it| json!(it)).collect();
-    conditions.push(json!({
-        "type": progress.condition,
-        "status": "True",
-        "message": progress.message,
-        "lastTransitionTime": to_api_time(work.now),
-    }));
+    let mut conditions = claim.conditions().to_vec();
+    conditions.retain(|it| !replaced.contains(&it.type_()));
+    let condition = PersistentVolumeClaimCondition {
+        type_: progress.condition.to_owned(),
+        status: "True".to_owned(),
+        message: Some(progress.message.to_owned()),
+        ..PersistentVolumeClaimCondition::default()
+    };
+    conditions.push(condition.replacing(stored, work.now));
     let body = json!({"status": {
         "allocatedResources": storage_list(bytes),
         "allocatedResourceStatuses": {"storage": progress.status},

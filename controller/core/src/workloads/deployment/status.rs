@@ -1,5 +1,6 @@
 //! Status and conditions of a Deployment.
 
+use api_typed::condition::{self, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
@@ -38,12 +39,12 @@ impl<'a> StatusBuilder<'a> {
     }
 
     fn condition(&self, kind: &str) -> Option<&DeploymentCondition> {
-        self.status.conditions.as_ref()?.iter().find(|condition| condition.type_.as_deref() == Some(kind))
+        condition::find(self.status.conditions.as_ref()?, kind)
     }
 
     fn remove(&mut self, kind: &str) {
         if let Some(conditions) = &mut self.status.conditions {
-            conditions.retain(|condition| condition.type_.as_deref() != Some(kind));
+            condition::remove(conditions, kind);
         }
         self.status.conditions = self.status.conditions.take().filter(|conditions| !conditions.is_empty());
     }
@@ -56,19 +57,20 @@ impl<'a> StatusBuilder<'a> {
         }) {
             return;
         }
-        let since = current
-            .filter(|current| current.status.as_deref() == Some(status))
-            .and_then(|current| current.last_transition_time.clone())
-            .unwrap_or_else(|| to_api_time(now));
-        self.remove(kind);
-        self.status.conditions.get_or_insert_default().push(DeploymentCondition {
+        self.replace(kind, status, reason, message, now);
+    }
+
+    /// Sets a condition with its message and its update time, also if status and reason are unchanged.
+    fn replace(&mut self, kind: &str, status: &str, reason: &str, message: String, now: Timestamp) {
+        let new = DeploymentCondition {
             type_: Some(kind.into()),
             status: Some(status.into()),
             reason: Some(reason.into()),
             message: Some(message),
             last_update_time: Some(to_api_time(now)),
-            last_transition_time: Some(since),
-        });
+            ..DeploymentCondition::default()
+        };
+        condition::set_last(self.status.conditions.get_or_insert_default(), new, now);
     }
 
     /// Updates the condition `Progressing` when the Deployment is paused or resumed. The progress deadline does not
@@ -182,16 +184,7 @@ impl<'a> StatusBuilder<'a> {
             let message = format!("{subject} has successfully progressed.");
             self.set(PROGRESSING, "True", NEW_SET_AVAILABLE, message, now);
         } else if self.has_progressed() {
-            let since = current.filter(|current| current.status.as_deref() == Some("True"));
-            self.remove(PROGRESSING);
-            self.set(PROGRESSING, "True", "ReplicaSetUpdated", format!("{subject} is progressing."), now);
-            if let (Some(since), Some(conditions)) = (since, &mut self.status.conditions) {
-                for condition in
-                    conditions.iter_mut().filter(|each| each.type_.as_deref() == Some(PROGRESSING))
-                {
-                    condition.last_transition_time = since.last_transition_time.clone();
-                }
-            }
+            self.replace(PROGRESSING, "True", "ReplicaSetUpdated", format!("{subject} is progressing."), now);
         } else if current.as_ref().is_some_and(|current| timed_out(current, seconds, now)) {
             let message = format!("{subject} has timed out progressing.");
             self.set(PROGRESSING, "False", TIMED_OUT, message, now);
@@ -251,10 +244,7 @@ fn timed_out(current: &DeploymentCondition, seconds: i64, now: Timestamp) -> boo
 
 /// Returns the `ReplicaFailure` condition of a ReplicaSet; that of the new one has priority.
 fn replica_failure<'s>(sets: &'s PlannedReplicaSets) -> Option<&'s ReplicaSetCondition> {
-    let find = |set: &'s PlannedReplicaSet| {
-        let conditions = set.object.as_ref()?.status.as_ref()?.conditions.as_ref()?;
-        conditions.iter().find(|condition| condition.type_.as_deref() == Some(REPLICA_FAILURE))
-    };
+    let find = |set: &'s PlannedReplicaSet| set.object.as_ref()?.condition(REPLICA_FAILURE);
     sets.new_set().and_then(find).or_else(|| sets.iter().find_map(find))
 }
 

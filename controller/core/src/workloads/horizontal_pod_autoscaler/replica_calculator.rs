@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use api::component::resources::ResourceKind;
 use api_typed::component::{amounts, pod_resources};
-use api_typed::condition::HasConditions as _;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{self, is_sidecar};
 use jiff::Timestamp;
@@ -185,7 +185,7 @@ impl ReplicaCalculator<'_> {
     fn was_starting(&self, pod: &Pod, since: Timestamp) -> bool {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let (Some(started), Some(ready)) = (started, pod.condition("Ready")) else { return true };
-        let changed = ready.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0);
+        let changed = ready.transition_time().unwrap_or(Timestamp::MIN);
         match self.now < after(started.0, CPU_INITIALIZATION_SECONDS) {
             true => ready.status == "False" || since < changed,
             false => ready.status == "False" && changed < after(started.0, INITIAL_READINESS_SECONDS),

@@ -1,6 +1,6 @@
 //! Status and conditions of a HorizontalPodAutoscaler.
 
-use api_typed::time::to_api_time;
+use api_typed::condition::{self, Condition as _};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus,
@@ -42,28 +42,25 @@ impl<'a> StatusUpdate<'a> {
 
     /// Whether a condition is true.
     pub fn is_true(&self, kind: &str) -> bool {
-        self.next.conditions.iter().flatten().any(|each| each.type_ == kind && each.status == "True")
+        condition::find(self.next.conditions.as_deref().unwrap_or_default(), kind)
+            .is_some_and(|it| it.is_true())
     }
 
     /// Sets a condition.
     pub fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
         let status = if is_true { "True" } else { "False" };
-        let unchanged =
-            self.written.conditions.iter().flatten().find(|each| each.type_ == kind && each.status == status);
-        let since = unchanged.and_then(|each| each.last_transition_time.clone());
+
         let condition = HorizontalPodAutoscalerCondition {
             type_: kind.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message.to_owned()),
-            last_transition_time: Some(since.unwrap_or_else(|| to_api_time(self.now))),
-            observed_generation: None,
+            ..HorizontalPodAutoscalerCondition::default()
         };
+        // A reconcile can set a condition several times. Only a status that is written counts as a transition.
+        let written = condition::find(self.written.conditions.as_deref().unwrap_or_default(), kind);
         let conditions = self.next.conditions.get_or_insert_default();
-        match conditions.iter_mut().find(|each| each.type_ == kind) {
-            Some(previous) => *previous = condition,
-            None => conditions.push(condition),
-        }
+        condition::insert(conditions, condition.replacing(written, self.now));
     }
 
     /// Adds a write of the changes so far, which runs only if the previous steps of the plan succeed.

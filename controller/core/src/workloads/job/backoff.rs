@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_typed::condition::HasConditions as _;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, phase};
 use jiff::Timestamp;
@@ -100,7 +100,7 @@ pub fn finish_time(pod: &Pod) -> Timestamp {
     let unready = pod.condition("Ready").filter(|ready| ready.status == "False");
     let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
     ends.and_then(|ends| ends.into_iter().max())
-        .or_else(|| Some(unready?.last_transition_time.as_ref()?.0))
+        .or_else(|| unready?.transition_time())
         .or_else(|| Some(after(pod.metadata.deletion_timestamp.as_ref()?.0, grace.saturating_neg())))
         .unwrap_or_else(|| pod.creation_timestamp())
 }

@@ -1,11 +1,11 @@
 //! Decides whether a Job has succeeded or failed.
 
+use api_typed::condition::HasConditions as _;
 use api_typed::pod::{container_statuses, phase};
 use jiff::Timestamp;
 
 use super::indexes::Indexes;
 use super::progress::{FailureAction, Progress};
-use super::true_condition;
 use crate::framework::plan::Plan;
 use crate::framework::time::after;
 
@@ -33,7 +33,7 @@ pub fn decide(
 ) -> Option<Outcome> {
     let job = progress.job;
     if let Some(stored) =
-        true_condition(job, SUCCESS_CRITERIA_MET).or_else(|| true_condition(job, FAILURE_TARGET))
+        job.true_condition(SUCCESS_CRITERIA_MET).or_else(|| job.true_condition(FAILURE_TARGET))
     {
         return Some(Outcome {
             is_success: stored.type_ == SUCCESS_CRITERIA_MET,

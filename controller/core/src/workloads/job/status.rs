@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_ready, is_terminal, phase};
 use api_typed::time::to_api_time;
@@ -13,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::outcome::{FAILURE_TARGET, Outcome, SUCCESS_CRITERIA_MET};
 use super::progress::{FailureAction, Progress};
-use super::{MAX_PODS_PER_PLAN, is_tracked, true_condition};
+use super::{MAX_PODS_PER_PLAN, is_tracked};
 use crate::framework::merge_patch::{diff_field, non_zero};
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
 use crate::framework::pod::count;
@@ -103,7 +104,7 @@ impl<'a> StatusUpdate<'a> {
         let Outcome { is_success, reason, message } = outcome;
         let (interim, terminal) =
             if *is_success { (SUCCESS_CRITERIA_MET, "Complete") } else { (FAILURE_TARGET, "Failed") };
-        if true_condition(self.progress.job, interim).is_none() {
+        if self.progress.job.true_condition(interim).is_none() {
             self.set_condition(interim, "True", reason, message);
         }
         if self.progress.pods.iter().any(|pod| is_tracked(pod) || !is_terminal(pod)) {
@@ -126,7 +127,7 @@ impl<'a> StatusUpdate<'a> {
     pub fn set_suspended(&mut self) {
         let job = self.progress.job;
         let (status, reason, event, message, start) =
-            match (true_condition(job, SUSPENDED), self.progress.is_suspended()) {
+            match (job.true_condition(SUSPENDED), self.progress.is_suspended()) {
                 (None, true) => ("True", "JobSuspended", "Suspended", "Job suspended", None),
                 (Some(_), false) => ("False", "JobResumed", "Resumed", "Job resumed", Some(self.now.clone())),
                 _ => return,
@@ -138,15 +139,17 @@ impl<'a> StatusUpdate<'a> {
 
     fn set_condition(&mut self, kind: &str, status: &str, reason: &str, message: &str) {
         let conditions = self.next.conditions.get_or_insert_default();
-        conditions.retain(|condition| condition.type_ != kind);
-        conditions.push(JobCondition {
+        condition::remove(conditions, kind);
+        let new = JobCondition {
             type_: kind.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message.into()),
             last_probe_time: Some(self.now.clone()),
-            last_transition_time: Some(self.now.clone()),
-        });
+            ..JobCondition::default()
+        };
+        // Kubernetes' Job controller renews the transition time whenever it writes a condition.
+        conditions.push(new.changed_at(self.now.0));
     }
 
     /// Returns the write, if the status has changed.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use api_typed::condition;
 use api_typed::object::TypedObject;
 use api_typed::pod::{is_available, is_ready};
-use api_typed::time::to_api_time;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
@@ -60,17 +60,20 @@ pub fn write<O: TypedObject>(
 
 fn condition(status: &mut ReplicaSetStatus, failure: Option<&ReconcileFailure>, now: Timestamp) {
     let mut conditions = status.conditions.take().unwrap_or_default();
-    let known = conditions.iter().any(|condition| condition.type_.as_deref() == Some(REPLICA_FAILURE));
     match failure {
-        Some(failure) if !known => conditions.push(ReplicaSetCondition {
-            type_: Some(REPLICA_FAILURE.into()),
-            status: Some("True".into()),
-            reason: Some(failure.reason.into()),
-            message: Some(failure.message.clone()),
-            last_transition_time: Some(to_api_time(now)),
-        }),
-        Some(_) => {}
-        None => conditions.retain(|condition| condition.type_.as_deref() != Some(REPLICA_FAILURE)),
+        // As in Kubernetes, the condition keeps the reason and the message of the first failure.
+        Some(_) if condition::find(&conditions, REPLICA_FAILURE).is_some() => {}
+        Some(failure) => {
+            let failed = ReplicaSetCondition {
+                type_: Some(REPLICA_FAILURE.into()),
+                status: Some("True".into()),
+                reason: Some(failure.reason.into()),
+                message: Some(failure.message.clone()),
+                ..ReplicaSetCondition::default()
+            };
+            condition::set(&mut conditions, failed, now);
+        }
+        None => drop(condition::remove(&mut conditions, REPLICA_FAILURE)),
     }
     status.conditions = Some(conditions).filter(|conditions| !conditions.is_empty());
 }

@@ -1,6 +1,6 @@
 //! Order in which the pods of a StatefulSet are created, deleted and updated.
 
-use api_typed::condition::HasConditions as _;
+use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{container_statuses, is_active, is_ready, is_terminal, phase};
 use k8s_openapi::api::core::v1::Pod;
@@ -177,9 +177,9 @@ impl<'a> Rollout<'a> {
 /// Any other pod has worked with its revision and may recover, so the update waits for it, as in Kubernetes.
 fn is_broken(state: &SetState, pod: &Pod) -> bool {
     let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let unready_since = pod.condition("Ready").and_then(|ready| ready.last_transition_time.as_ref());
+    let unready_since = pod.condition("Ready").and_then(|ready| ready.transition_time());
     // The kubelet sets both times in its first status; they are rounded to seconds.
-    let has_been_ready = start.zip(unready_since).is_some_and(|(start, since)| since.0 > after(start.0, 1));
+    let has_been_ready = start.zip(unready_since).is_some_and(|(start, since)| since > after(start.0, 1));
     let mut waiting = container_statuses(pod)
         .filter_map(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
     !is_ready(pod)

@@ -1,8 +1,8 @@
 //! Status of a StatefulSet.
 
+use api_typed::condition::{self, Condition as _};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_available, is_ready, phase};
-use api_typed::time::to_api_time;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetCondition, StatefulSetStatus};
 
 use super::{SetState, revision_of};
@@ -27,19 +27,16 @@ pub(super) fn write(state: &SetState, blocker: Option<&Blocker>, plan: &mut Plan
     plan.has_next_stage |= current != state.current_revision;
 
     let stored = state.set.status.clone().unwrap_or_default();
-    let (previous, mut conditions): (Vec<_>, Vec<_>) = stored
-        .conditions
-        .into_iter()
-        .flatten()
-        .partition(|condition| condition.type_.as_deref() == Some(BLOCKED));
-    let since = previous.into_iter().find_map(|condition| condition.last_transition_time);
-    conditions.extend(blocker.map(|blocker| StatefulSetCondition {
+    let mut conditions = stored.conditions.unwrap_or_default();
+    let previous = condition::remove(&mut conditions, BLOCKED);
+    let blocked = blocker.map(|blocker| StatefulSetCondition {
         type_: Some(BLOCKED.into()),
         status: Some("True".into()),
         reason: Some(blocker.reason.into()),
         message: Some(blocker.message.clone()),
-        last_transition_time: since.or(Some(to_api_time(state.now))),
-    }));
+        ..StatefulSetCondition::default()
+    });
+    conditions.extend(blocked.map(|blocked| blocked.replacing(previous.as_ref(), state.now)));
     let next = StatefulSetStatus {
         observed_generation: state.set.metadata.generation,
         replicas: count(pods()),

@@ -1,5 +1,6 @@
 //! Conditions in the status of Gateway API's objects. Entries of other controllers stay as they are.
 
+use api::component::condition;
 use api_typed::time::to_api_time;
 use gateway_core::fragment::Source;
 use jiff::Timestamp;
@@ -179,22 +180,16 @@ impl<'a> StatusUpdate<'a> {
         for condition in conditions {
             let Condition { kind, reason, message, .. } = condition;
             let status = if condition.is_true { "True" } else { "False" };
-            let position = merged.iter().position(|old| old["type"] == *kind);
-            let old =
-                position.and_then(|position| merged.get(position)).filter(|old| old["status"] == status);
+            let old = condition::find(&merged, kind).filter(|old| old["status"] == status);
             if condition.is_warning() && old.is_none_or(|old| old["message"] != *message) {
                 self.warning.get_or_insert_with(|| EventInfo::warning(&self.subject.object, reason, message));
             }
-            let since =
-                old.map_or_else(|| json!(to_api_time(self.now)), |old| old["lastTransitionTime"].clone());
+
             let new = json!({
                 "type": kind, "status": status, "reason": reason, "message": message,
-                "observedGeneration": self.subject.meta.generation.unwrap_or_default(), "lastTransitionTime": since,
+                "observedGeneration": self.subject.meta.generation.unwrap_or_default(),
             });
-            match position.and_then(|position| merged.get_mut(position)) {
-                Some(old) => *old = new,
-                None => merged.push(new),
-            }
+            condition::set(&mut merged, new, &api::time::format(self.now));
         }
         merged.into()
     }
