@@ -6,6 +6,7 @@
 
 mod cargo;
 mod codegen;
+mod conditions_and_finalizers;
 mod dependency_rules;
 mod dist;
 mod docs;

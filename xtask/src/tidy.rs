@@ -3,8 +3,8 @@
 
 use anyhow::Result;
 
-use crate::kind_names;
 use crate::sources::{self, Source};
+use crate::{conditions_and_finalizers, kind_names};
 
 /// Maximum number of lines per file.
 const MAX_LINES: usize = 700;
@@ -46,6 +46,7 @@ pub fn check() -> Result<Vec<String>> {
     let sources = sources::all(&["rs"])?;
     let mut found: Vec<String> = sources.iter().flat_map(violations).collect();
     found.extend(kind_names::check(&sources));
+    found.extend(conditions_and_finalizers::check(&sources));
     Ok(found)
 }
 

@@ -7,6 +7,7 @@ mod builtin;
 
 pub mod component;
 pub mod condition;
+pub mod finalizer;
 pub mod json;
 pub mod load_balancer;
 pub mod local_volume;

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 
 use api::rbac::Rule;
+use api_typed::finalizer;
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
@@ -163,7 +164,6 @@ fn delete_object(resource: &RestMapping, meta: &ObjectMeta) -> PlannedWrite {
 }
 
 fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
-    let rest: Vec<&String> = definition.finalizers.iter().filter(|each| *each != FINALIZER).collect();
     let mut plan = Plan::default();
     plan.push_sequential(
         PlannedWrite::from(ApiWrite::Patch {
@@ -174,7 +174,7 @@ fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
                 resource_version: Some(definition.revision.to_string()),
             },
             kind: PatchType::Merge,
-            body: json!({"metadata": {"finalizers": rest}}),
+            body: finalizer::merge_patch(&definition.finalizers, FINALIZER, false),
         })
         .ignore_missing_or_existing(),
     );
@@ -184,6 +184,7 @@ fn remove_finalizer(definition: &TerminatingDefinition) -> Plan {
 #[cfg(test)]
 mod tests {
     use api_typed::time::to_api_time;
+    use serde_json::json;
 
     use super::*;
 

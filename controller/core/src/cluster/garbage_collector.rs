@@ -7,6 +7,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use api::rbac::Rule;
+use api_typed::finalizer;
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 use serde_json::json;
@@ -253,7 +254,7 @@ fn owner_state(
             OwnerState::Unknown
         }
         Some(LiveReadResult::Found(meta)) if meta.uid.as_deref() == Some(&*owner.uid) => {
-            let is_foreground = meta.finalizers.iter().flatten().any(|finalizer| finalizer == FOREGROUND);
+            let is_foreground = meta.has_finalizer(FOREGROUND);
             existing_owner(meta.is_terminating(), is_foreground)
         }
         Some(LiveReadResult::Found(_) | LiveReadResult::Absent) => OwnerState::Dangling,
@@ -296,7 +297,5 @@ fn unblock_owner_deletion(node: &GraphNode, uid: &str) -> PlannedWrite {
 }
 
 fn remove_finalizer(node: &GraphNode, uid: &str, finalizer: &str) -> PlannedWrite {
-    let remaining: Vec<&str> =
-        node.finalizers.iter().map(|each| &**each).filter(|each| *each != finalizer).collect();
-    patch(node, uid, PatchType::Merge, json!({"metadata": {"finalizers": remaining}}))
+    patch(node, uid, PatchType::Merge, finalizer::merge_patch(&node.finalizers, finalizer, false))
 }

@@ -1,5 +1,6 @@
 //! Result of a reconcile: the writes to make, the time of the next reconcile, and the reasons.
 
+use api_typed::finalizer;
 use api_typed::object::{Object as _, TypedObject};
 use client_core::event_correlator::EventType;
 use jiff::Timestamp;
@@ -299,6 +300,14 @@ pub fn merge_patch_at_revision<K: TypedObject>(
     let precondition =
         Precondition { uid: meta.uid.clone(), resource_version: meta.resource_version.clone() };
     patch::<K>(meta, subresource, precondition, PatchType::Merge, body)
+}
+
+/// Returns the write that adds or removes a finalizer at the cached revision. `None` if nothing would change.
+pub fn set_finalizer<K: TypedObject>(object: &K, name: &str, is_present: bool) -> Option<PlannedWrite> {
+    (object.has_finalizer(name) != is_present).then(|| {
+        let body = finalizer::merge_patch(object.finalizers(), name, is_present);
+        merge_patch_at_revision::<K>(object.metadata(), None, body)
+    })
 }
 
 /// Returns a patch that only requires the uid of `meta`.

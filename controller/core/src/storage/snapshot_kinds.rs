@@ -153,15 +153,6 @@ pub fn status_error(message: &str, now: Timestamp) -> Value {
     json!({"message": message, "time": to_api_time(now)})
 }
 
-/// Returns the write that adds or removes a finalizer. `None` if nothing would change.
-pub fn set_finalizer<K: TypedObject>(object: &K, finalizer: &str, is_present: bool) -> Option<PlannedWrite> {
-    let meta = object.metadata();
-    let others = meta.finalizers.iter().flatten().map(String::as_str).filter(|it| *it != finalizer);
-    let finalizers: Vec<&str> = others.chain(is_present.then_some(finalizer)).collect();
-    let body = json!({"metadata": {"finalizers": finalizers}});
-    (object.has_finalizer(finalizer) != is_present).then(|| merge_patch_at_revision::<K>(meta, None, body))
-}
-
 // === impl VolumeSnapshot ===
 
 impl VolumeSnapshot {

@@ -18,14 +18,14 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::diff;
 use crate::framework::plan::{
-    EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, merge_patch_at_revision,
+    EventInfo, InvolvedObject, Plan, PlannedWrite, create, delete, merge_patch_at_revision, set_finalizer,
 };
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::RestMapping;
 use crate::storage::snapshot_kinds::{
     CONTENT_FINALIZER, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, is_listing,
-    set_finalizer, source_snapshot, status_error,
+    source_snapshot, status_error,
 };
 
 /// Finalizer that keeps a snapshot while claims are restored from it, and until its content is deleted.

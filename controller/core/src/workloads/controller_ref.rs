@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use api_typed::component::label_selector;
 use api_typed::object::{Object as _, TypedObject, controller_reference};
-use api_typed::pod;
+use api_typed::{finalizer, pod};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::json;
 
-use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{LivePrecondition, PlannedWrite, patch_with_uid, target_of};
 use crate::framework::pod::affects_endpoints;
 use crate::framework::watches::Change;
@@ -85,10 +84,8 @@ fn adopt<O: TypedObject, K: TypedObject>(
     object: &Arc<K>,
     finalizer: Option<&str>,
 ) -> PlannedWrite {
-    let mut body = json!({"metadata": {"ownerReferences": [to_json(&controller_reference(owner))]}});
-    if let Some(finalizer) = finalizer {
-        body["metadata"]["finalizers"] = json!([finalizer]);
-    }
+    let mut body = finalizer.map_or_else(|| json!({}), |name| finalizer::strategic_patch(name, true));
+    body["metadata"]["ownerReferences"] = json!([controller_reference(owner)]);
     let guard = LivePrecondition { target: target_of::<O>(owner.metadata()), uid: owner.uid().to_owned() };
     patch_with_uid::<K>(object.metadata(), None, PatchType::Strategic, body).guarded(guard)
 }

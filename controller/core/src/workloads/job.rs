@@ -21,11 +21,11 @@ use std::sync::Arc;
 
 use api::rbac::{READ, Rule};
 use api_typed::condition::HasConditions as _;
+use api_typed::finalizer;
 use api_typed::object::Object as _;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
 
 use self::backoff::Backoff;
 use self::pods::PodChanges;
@@ -199,14 +199,12 @@ fn orphan_keys<'a>(cache: &Cache, pods: impl Iterator<Item = &'a Arc<Pod>>) -> V
 }
 
 fn untrack(pod: &Pod) -> PlannedWrite {
-    let body = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [TRACKING_FINALIZER]}});
+    let body = finalizer::strategic_patch(TRACKING_FINALIZER, false);
     patch_with_uid::<Pod>(&pod.metadata, None, PatchType::Strategic, body).ignore_missing_or_existing()
 }
 
 /// Requires the cached revision, because a Job may adopt the pod at the same time.
 fn untrack_orphan(pod: &Pod) -> PlannedWrite {
-    let remaining: Vec<_> =
-        pod.metadata.finalizers.iter().flatten().filter(|each| *each != TRACKING_FINALIZER).collect();
-    let body = json!({"metadata": {"finalizers": remaining}});
+    let body = finalizer::merge_patch(pod.finalizers(), TRACKING_FINALIZER, false);
     merge_patch_at_revision::<Pod>(&pod.metadata, None, body).ignore_missing_or_existing()
 }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 
 use super::node_work::{FINALIZER, NodeWork};
-use crate::framework::plan::{EventInfo, InvolvedObject, delete, merge_patch_at_revision};
+use crate::framework::plan::{EventInfo, InvolvedObject, delete, merge_patch_at_revision, set_finalizer};
 
 /// Plans the next step for a volume that no cached claim is bound to.
 pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
@@ -39,10 +39,7 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
 
 /// Lets the deletion of a PersistentVolume finish, if it has begun.
 fn remove_finalizer(volume: &PersistentVolume, work: &mut NodeWork) {
-    if volume.is_terminating() && volume.has_finalizer(FINALIZER) {
-        let others: Vec<&String> =
-            volume.metadata.finalizers.iter().flatten().filter(|it| *it != FINALIZER).collect();
-        let body = json!({"metadata": {"finalizers": others}});
-        work.writes.push(merge_patch_at_revision::<PersistentVolume>(&volume.metadata, None, body));
+    if volume.is_terminating() {
+        work.writes.extend(set_finalizer(volume, FINALIZER, false));
     }
 }

@@ -12,11 +12,10 @@ use serde_json::json;
 
 use super::node_work::NodeWork;
 use crate::framework::cache::Cache;
-use crate::framework::plan::{EventInfo, InvolvedObject};
+use crate::framework::plan::{EventInfo, InvolvedObject, set_finalizer};
 use crate::framework::time::after;
 use crate::storage::snapshot_kinds::{
-    CONTENT_FINALIZER, DEFAULT_FREEZE_TIMEOUT_SECONDS, VolumeSnapshotClass, VolumeSnapshotContent,
-    is_listing, set_finalizer,
+    CONTENT_FINALIZER, DEFAULT_FREEZE_TIMEOUT_SECONDS, VolumeSnapshotClass, VolumeSnapshotContent, is_listing,
 };
 
 /// Time to wait for snapshots of the other volumes of a pod. Creation times are rounded down to whole seconds, so this
