@@ -29,7 +29,7 @@ impl<K: TypedObject> LazyInformer<K> {
         self.unused.cancel();
         let informer = self.informers.get(self.scope.clone());
         let synced = tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await;
-        synced.map(|()| informer).map_err(|_| format!("{} informer has not yet synced", K::KIND))
+        synced.map(|()| informer).map_err(|_| format!("{} informer has not yet synced", K::kind(&())))
     }
 
     /// Waits until the informer is used, and returns its changes.

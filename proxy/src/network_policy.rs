@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::pod_identity::PodIdentity;
 use client::event_recorder::EventRecorder;
 use client::params::ListParams;
 use client::{Client, ClientError, InformerFactory, ListScope, SharedInformer};
@@ -27,15 +28,15 @@ use hostnet::ruleset_monitor::RulesetMonitor;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use parking_lot::Mutex;
+pub use proxy_core::network_policy::LocalPod;
 use proxy_core::network_policy::{
-    MAX_SIZE_PER_NAMESPACE, PodIdentity, PolicyInput, has_listed_policies, has_seen, reserved_addresses,
+    MAX_SIZE_PER_NAMESPACE, PolicyInput, has_listed_policies, has_seen, reserved_addresses,
 };
 use tokio::sync::Notify;
 use tracing::warn;
 
-pub use filter::PolicyFilter;
-pub(crate) use nft_rules::remove;
-pub use proxy_core::network_policy::LocalPod;
+pub use self::filter::PolicyFilter;
+pub(crate) use self::nft_rules::remove;
 
 /// Maximum time for one step of a pod's start. The node agent then reports the error and tries again.
 const START_TIMEOUT: Duration = Duration::from_secs(20);

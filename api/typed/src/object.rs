@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+pub use kube_core::Resource;
 use serde::{Deserialize, Serialize};
 
 use crate::json::{FromJson, ToJson};
@@ -109,9 +110,14 @@ pub struct PartialObjectMetadata {
     pub metadata: ObjectMeta,
 }
 
-/// Type of `k8s-openapi` for objects that can be read, written and cached.
+/// Type from `k8s-openapi` or `kube-derive`, for objects that can be read, written and cached.
 pub trait TypedObject:
-    k8s_openapi::Resource<Scope: 'static> + Object + serde::de::DeserializeOwned + Serialize + FromJson + ToJson
+    Resource<DynamicType = (), Scope: 'static>
+    + Object
+    + serde::de::DeserializeOwned
+    + Serialize
+    + FromJson
+    + ToJson
 {
 }
 
@@ -196,7 +202,7 @@ impl FromJson for PartialObjectMetadata {
 // === impl TypedObject ===
 
 impl<K> TypedObject for K where
-    K: k8s_openapi::Resource<Scope: 'static>
+    K: Resource<DynamicType = (), Scope: 'static>
         + Object
         + serde::de::DeserializeOwned
         + Serialize
@@ -208,8 +214,8 @@ impl<K> TypedObject for K where
 /// Returns the owner reference for a new object that `owner` controls. It blocks the owner's foreground deletion.
 pub fn controller_reference<K: TypedObject>(owner: &K) -> OwnerReference {
     OwnerReference {
-        api_version: K::API_VERSION.to_owned(),
-        kind: K::KIND.to_owned(),
+        api_version: K::api_version(&()).into_owned(),
+        kind: K::kind(&()).into_owned(),
         name: owner.name().to_owned(),
         uid: owner.uid().to_owned(),
         controller: Some(true),

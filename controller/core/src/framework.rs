@@ -10,7 +10,6 @@ pub mod settings;
 pub mod watches;
 pub mod write;
 
-pub(crate) mod custom_resource;
 pub(crate) mod merge_patch;
 pub(crate) mod node;
 pub(crate) mod plan_execution;

@@ -12,4 +12,4 @@ pub mod volume_snapshot;
 
 // What they have in common.
 mod in_use_protection;
-mod snapshot_kinds;
+mod snapshot_state;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use acme_core::source::{Gateway, Source};
+use acme_core::source::Source;
 use acme_core::{storage, tls_secret};
+use api_typed::gateway_api::Gateway;
 use api_typed::object::ObjectKey;
 use client::core::compact_meta::CompactMeta;
 use client::core::object::RestMapping;

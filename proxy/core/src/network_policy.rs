@@ -7,7 +7,6 @@
 //! The semantics are those of <https://kubernetes.io/docs/concepts/services-networking/network-policies/>.
 
 mod freshness;
-mod identity;
 mod ip_blocks;
 mod rules;
 
@@ -17,13 +16,13 @@ use std::ops::RangeInclusive;
 
 use api_typed::component::label_selector;
 use api_typed::object::{Object, ObjectKey};
+use api_typed::pod_identity::PodIdentity;
 use client_core::reflector::Indexer;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 pub use self::freshness::{has_listed_policies, has_seen};
-pub use self::identity::{NamedPort, PodIdentity};
 use crate::services::Protocol;
 
 /// Maximum number of rules, selectors and ports in the policies of a namespace that select pods of one node. The pods of
@@ -186,7 +185,7 @@ pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet
 /// Returns the addresses that a new sandbox of the pod `uid` on `node` must not get: other nodes attribute them to other
 /// pods, whose status is not up to date.
 pub fn reserved_addresses(pods: &Indexer<PodIdentity>, node: &str, uid: &str) -> BTreeSet<Ipv4Addr> {
-    let others = pods.iter().filter(|pod| pod.node_name.as_deref() == Some(node) && pod.uid() != uid);
+    let others = pods.iter().filter(|pod| pod.spec.node_name.as_deref() == Some(node) && pod.uid() != uid);
     others.filter_map(|pod| pod.address()).collect()
 }
 

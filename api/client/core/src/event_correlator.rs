@@ -162,8 +162,8 @@ impl EventInfo {
 pub fn reference<K: api_typed::object::TypedObject>(object: &K) -> ObjectReference {
     let meta = object.metadata();
     ObjectReference {
-        api_version: Some(K::API_VERSION.to_owned()),
-        kind: Some(K::KIND.to_owned()),
+        api_version: Some(K::api_version(&()).into_owned()),
+        kind: Some(K::kind(&()).into_owned()),
         namespace: meta.namespace.clone(),
         name: meta.name.clone(),
         uid: meta.uid.clone(),

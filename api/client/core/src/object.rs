@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use api::url_encoding::encode_segment;
-use api_typed::object::{ObjectKey, TypedObject};
+use api_typed::object::{ObjectKey, Resource, TypedObject};
 
 /// Resource with its kind, as in the URLs of the API.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,20 +34,20 @@ pub struct ObjectRef {
 
 impl RestMapping {
     /// Returns the resource of a type.
-    pub fn of<K: k8s_openapi::Resource<Scope: 'static>>() -> Self {
+    pub fn of<K: Resource<DynamicType = (), Scope: 'static>>() -> Self {
         Self {
-            group: Cow::Borrowed(K::GROUP),
-            version: Cow::Borrowed(K::VERSION),
-            kind: Cow::Borrowed(K::KIND),
-            plural: Cow::Borrowed(K::URL_PATH_SEGMENT),
+            group: K::group(&()),
+            version: K::version(&()),
+            kind: K::kind(&()),
+            plural: K::plural(&()),
             namespaced: std::any::TypeId::of::<K::Scope>()
                 == std::any::TypeId::of::<k8s_openapi::NamespaceResourceScope>(),
         }
     }
 
     /// Returns whether this is the resource of a type, in any version.
-    pub fn is<K: k8s_openapi::Resource>(&self) -> bool {
-        self.group == K::GROUP && self.plural == K::URL_PATH_SEGMENT
+    pub fn is<K: Resource<DynamicType = ()>>(&self) -> bool {
+        self.group == K::group(&()) && self.plural == K::plural(&())
     }
 
     /// Returns a resource that is known only at run time.
@@ -132,7 +132,7 @@ impl ObjectRef {
 
     /// Returns the reference to `object`.
     pub fn to<K: TypedObject>(object: &K) -> Self {
-        Self::of::<K>(ObjectKey::of_meta(object.metadata()))
+        Self::of::<K>(object.key())
     }
 
     /// Returns the URL path of the object or one of its subresources.

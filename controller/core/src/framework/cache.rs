@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use api_typed::object::ObjectKey as Key;
-use api_typed::object::{Object as _, TypedObject};
+use api_typed::object::TypedObject;
 use imbl::OrdMap;
 
 pub use self::table::{ObjectChange, Table};
@@ -106,8 +106,8 @@ impl<'a> Cache<'a> {
             self.readable.types.contains(&TypeId::of::<K>()),
             "{} reads {}, but does not watch it: add w.reads::<{}>() to its watches",
             self.readable.controller,
-            K::URL_PATH_SEGMENT,
-            K::KIND,
+            K::plural(&()),
+            K::kind(&()),
         );
         self.snapshot.table()
     }

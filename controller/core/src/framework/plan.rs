@@ -1,5 +1,7 @@
 //! Result of a reconcile: the writes to make, the time of the next reconcile, and the reasons.
 
+use std::borrow::Cow;
+
 use api_typed::finalizer;
 use api_typed::object::{Object as _, TypedObject};
 use client_core::event_correlator::EventType;
@@ -119,9 +121,9 @@ pub struct EventInfo {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InvolvedObject {
     /// For example `apps/v1`.
-    pub api_version: &'static str,
+    pub api_version: Cow<'static, str>,
     /// For example `ReplicaSet`.
-    pub kind: &'static str,
+    pub kind: Cow<'static, str>,
     /// Namespace; empty for a cluster-scoped object.
     pub namespace: String,
     /// Name.
@@ -264,8 +266,8 @@ impl InvolvedObject {
     pub fn of<K: TypedObject>(object: &K) -> Self {
         let meta = object.metadata();
         InvolvedObject {
-            api_version: K::API_VERSION,
-            kind: K::KIND,
+            api_version: K::api_version(&()),
+            kind: K::kind(&()),
             namespace: meta.namespace().to_owned(),
             name: meta.name().to_owned(),
             uid: meta.uid().to_owned(),
@@ -284,8 +286,8 @@ pub fn target_of<K: TypedObject>(meta: &ObjectMeta) -> ObjectRef {
 /// Returns a write that creates `object`, a complete JSON document, in `namespace`.
 pub fn create<K: TypedObject>(namespace: Option<&str>, mut object: Value) -> PlannedWrite {
     if let Value::Object(map) = &mut object {
-        map.insert("apiVersion".into(), K::API_VERSION.into());
-        map.insert("kind".into(), K::KIND.into());
+        map.insert("apiVersion".into(), K::api_version(&()).into());
+        map.insert("kind".into(), K::kind(&()).into());
     }
     let namespace = namespace.unwrap_or_default().to_owned();
     ApiWrite::Create { resource: RestMapping::of::<K>(), namespace, object }.into()
@@ -359,8 +361,8 @@ impl From<EventInfo> for client_core::event_correlator::EventInfo {
         let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
         client_core::event_correlator::EventInfo {
             regarding: k8s_openapi::api::core::v1::ObjectReference {
-                api_version: Some(api_version.to_owned()),
-                kind: Some(kind.to_owned()),
+                api_version: Some(api_version.into_owned()),
+                kind: Some(kind.into_owned()),
                 namespace: non_empty(namespace),
                 name: non_empty(name),
                 uid: non_empty(uid),

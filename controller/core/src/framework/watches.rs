@@ -215,7 +215,7 @@ impl<'a, K: TypedObject> Change<'a, K> {
         let new = new.filter(|new| old.is_none_or(|old| old.uid != new.uid));
         let is_of_kind = |owner: &&OwnerReference| {
             let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
-            owner.kind == O::KIND && group == O::GROUP
+            owner.kind == O::kind(&()) && group == O::group(&())
         };
         let owners = old.into_iter().chain(new).filter(is_of_kind);
         owners.map(|owner| Key::new(self.object.namespace(), owner.name.as_str())).collect()

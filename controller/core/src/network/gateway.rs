@@ -9,7 +9,6 @@ pub mod ingress;
 
 mod annotations;
 mod hostname;
-mod kinds;
 mod publisher;
 mod service_port;
 mod tls_cache;

@@ -15,6 +15,9 @@ mod tests;
 use api::rbac::{READ, Rule};
 use api_typed::local_volume::{NodeRequests, PLACEMENT, Placement, node_of};
 use api_typed::object::Object as _;
+use api_typed::snapshot::{
+    GROUP as SNAPSHOT_GROUP, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, source_snapshot,
+};
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -25,9 +28,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{Plan, merge_patch_at_revision};
 use crate::framework::watches::Watches;
-use crate::storage::snapshot_kinds::{
-    self, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, source_snapshot,
-};
+use crate::storage::snapshot_state::bound_content;
 
 /// Controller of local volumes. A key without a namespace is a node, whose requests are all decided together. A key
 /// with a namespace is a claim.
@@ -50,21 +51,13 @@ impl Controller for LocalVolumeController {
         },
         Rule { group: "storage.k8s.io", resources: &["storageclasses"], verbs: READ },
         Rule { group: "", resources: &["pods"], verbs: READ },
+        Rule { group: SNAPSHOT_GROUP, resources: &["volumesnapshotclasses", "volumesnapshots"], verbs: READ },
         Rule {
-            group: snapshot_kinds::GROUP,
-            resources: &["volumesnapshotclasses", "volumesnapshots"],
-            verbs: READ,
-        },
-        Rule {
-            group: snapshot_kinds::GROUP,
+            group: SNAPSHOT_GROUP,
             resources: &["volumesnapshotcontents"],
             verbs: &["get", "list", "patch", "watch"],
         },
-        Rule {
-            group: snapshot_kinds::GROUP,
-            resources: &["volumesnapshotcontents/status"],
-            verbs: &["patch"],
-        },
+        Rule { group: SNAPSHOT_GROUP, resources: &["volumesnapshotcontents/status"], verbs: &["patch"] },
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -75,7 +68,7 @@ impl Controller for LocalVolumeController {
                 // A snapshot that is being deleted may have waited for this claim.
                 let snapshot =
                     source_snapshot(change.object).and_then(|key| change.cache.get::<VolumeSnapshot>(&key));
-                let handle = snapshot.and_then(|snapshot| snapshot.bound_content(&change.cache)?.handle());
+                let handle = snapshot.and_then(|snapshot| bound_content(snapshot, &change.cache)?.handle());
                 let keys = states.flat_map(|claim| keys_of(&change.cache, claim));
                 keys.chain(handle.map(|handle| Key::cluster(handle.node))).collect()
             })

@@ -6,11 +6,14 @@
 use api::quantity::{Quantity, QuantityFormat};
 use api::rbac::{READ, Rule};
 use api_typed::local_volume::{DRIVER, node_of};
-use api_typed::object::Object as _;
+use api_typed::object::{Object as _, Resource as _};
+use api_typed::snapshot::{
+    CONTENT_FINALIZER, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
+    source_snapshot,
+};
 use api_typed::storage;
 use api_typed::time::to_api_time;
 use jiff::Timestamp;
-use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
@@ -23,9 +26,8 @@ use crate::framework::plan::{
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::RestMapping;
-use crate::storage::snapshot_kinds::{
-    CONTENT_FINALIZER, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, is_listing,
-    source_snapshot, status_error,
+use crate::storage::snapshot_state::{
+    bound_content, fail_content, is_listing, is_released, patch_content_status, restoring_claim, status_error,
 };
 
 /// Finalizer that keeps a snapshot while claims are restored from it, and until its content is deleted.
@@ -62,12 +64,12 @@ impl Controller for VolumeSnapshotController {
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.api_resources(|_, _, _| vec![Key::cluster(VolumeSnapshotClass::KIND)])
+        w.api_resources(|_, _, _| vec![Key::cluster(VolumeSnapshotClass::kind(&()))])
             .maps::<VolumeSnapshot>(|_, change| vec![change.key(), change.object.content_key()])
             .maps::<VolumeSnapshotContent>(|_, change| vec![change.key(), change.object.snapshot_key()])
             .maps::<VolumeSnapshotClass>(|_, change| {
                 let snapshots = change.cache.all::<VolumeSnapshot>().map(|snapshot| snapshot.key());
-                snapshots.chain([Key::cluster(VolumeSnapshotClass::KIND)]).collect()
+                snapshots.chain([Key::cluster(VolumeSnapshotClass::kind(&()))]).collect()
             })
             .maps::<PersistentVolumeClaim>(|_, change| {
                 let claim = change.object;
@@ -100,7 +102,7 @@ impl Controller for VolumeSnapshotController {
             }
         } else if let Some(content) = cache.get::<VolumeSnapshotContent>(key).filter(|it| it.is_local()) {
             reconcile_content(cache, content, cx.now)
-        } else if *key == Key::cluster(VolumeSnapshotClass::KIND) {
+        } else if *key == Key::cluster(VolumeSnapshotClass::kind(&())) {
             default_class(cache)
         } else {
             None
@@ -116,7 +118,7 @@ fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Opti
     let key = snapshot.content_key();
     let Some(content) = cache.get::<VolumeSnapshotContent>(&key) else {
         return match &snapshot.spec.source.persistent_volume_claim_name {
-            Some(claim) if snapshot.status["boundVolumeSnapshotContentName"].is_null() => {
+            Some(claim) if snapshot.status()["boundVolumeSnapshotContentName"].is_null() => {
                 create_content(cache, snapshot, claim)
             }
             _ if snapshot.has_finalizer(FINALIZER) => {
@@ -157,7 +159,7 @@ fn create_content(
         storage::is_bound_to(volume, claim).then_some(volume)
     });
     let Some(volume) = bound.filter(|volume| node_of(volume).is_some()) else {
-        let is_local = |class: &&std::sync::Arc<VolumeSnapshotClass>| class.driver == DRIVER;
+        let is_local = |class: &&std::sync::Arc<VolumeSnapshotClass>| class.spec.driver == DRIVER;
         let may_be_local = match class {
             Some(class) => is_local(&class),
             // Without a class, only the volume tells the driver.
@@ -172,14 +174,14 @@ fn create_content(
     let content = json!({
         "metadata": {"name": &*snapshot.content_key().name, "finalizers": [CONTENT_FINALIZER]},
         "spec": {
-            "deletionPolicy": class.deletion_policy,
+            "deletionPolicy": class.spec.deletion_policy,
             "driver": DRIVER,
             "source": {"volumeHandle": volume.name()},
             "sourceVolumeMode": mode.unwrap_or("Filesystem"),
             "volumeSnapshotClassName": class.name(),
             "volumeSnapshotRef": {
-                "apiVersion": VolumeSnapshot::API_VERSION,
-                "kind": VolumeSnapshot::KIND,
+                "apiVersion": VolumeSnapshot::api_version(&()),
+                "kind": VolumeSnapshot::kind(&()),
                 "name": snapshot.name(),
                 "namespace": snapshot.namespace(),
                 "uid": snapshot.uid(),
@@ -193,7 +195,7 @@ fn create_content(
 /// Returns the class with this name, or else the default class of the driver.
 fn find_class<'a>(cache: &Cache<'a>, name: Option<&str>) -> Result<&'a VolumeSnapshotClass, String> {
     let mut classes =
-        cache.all::<VolumeSnapshotClass>().filter(|class| class.driver == DRIVER).filter(|class| {
+        cache.all::<VolumeSnapshotClass>().filter(|class| class.spec.driver == DRIVER).filter(|class| {
             name.map_or(class.annotation(IS_DEFAULT_CLASS) == Some("true"), |name| class.name() == name)
         });
     match (classes.next(), classes.next(), name) {
@@ -214,17 +216,17 @@ fn copy_status(
 ) -> Option<PlannedWrite> {
     let is_ready = content.handle().is_some();
     let mut status = json!({"boundVolumeSnapshotContentName": content.name(), "readyToUse": is_ready});
-    if let Some(nanoseconds) = content.status.creation_time {
+    if let Some(nanoseconds) = content.status().creation_time {
         status["creationTime"] =
             json!(to_api_time(Timestamp::from_nanosecond(nanoseconds.into()).unwrap_or(now)));
     }
-    if let Some(bytes) = content.status.restore_size.and_then(|bytes| i64::try_from(bytes).ok()) {
+    if let Some(bytes) = content.status().restore_size.and_then(|bytes| i64::try_from(bytes).ok()) {
         status["restoreSize"] = json!(Quantity::from_value(bytes, QuantityFormat::BinarySi).to_string());
     }
-    if let Some(error) = &content.status.error {
+    if let Some(error) = &content.status().error {
         status["error"] = error.clone();
     }
-    let write = patch_status(snapshot, diff(&snapshot.status, &status)?);
+    let write = patch_status(snapshot, diff(snapshot.status(), &status)?);
     let subject = InvolvedObject::of(snapshot);
     Some(match status["error"]["message"].as_str() {
         Some(why) => write.on_success(EventInfo::warning(&subject, "SnapshotCreationFailed", why)),
@@ -239,7 +241,7 @@ fn copy_status(
 /// would write it again.
 fn fail(snapshot: &VolumeSnapshot, why: &str, now: Timestamp) -> Option<PlannedWrite> {
     let message = format!("{DRIVER}: {why}");
-    let stored = snapshot.status["error"]["message"].as_str();
+    let stored = snapshot.status()["error"]["message"].as_str();
     stored.is_none_or(|stored| stored.starts_with(DRIVER) && stored != message).then(|| {
         patch_status(snapshot, json!({"readyToUse": false, "error": status_error(&message, now)}))
             .on_success(EventInfo::warning(&InvolvedObject::of(snapshot), "SnapshotCreationFailed", why))
@@ -252,8 +254,8 @@ fn patch_status(snapshot: &VolumeSnapshot, status: Value) -> PlannedWrite {
 
 /// Returns the next write for a snapshot that is being deleted.
 fn finalize(cache: &Cache, snapshot: &VolumeSnapshot, plan: &mut Plan) -> Option<PlannedWrite> {
-    if let Some(content) = snapshot.bound_content(cache) {
-        if let Some(claim) = snapshot.restoring_claim(cache).filter(|_| content.handle().is_some()) {
+    if let Some(content) = bound_content(snapshot, cache) {
+        if let Some(claim) = restoring_claim(snapshot, cache).filter(|_| content.handle().is_some()) {
             let message =
                 format!("waiting until claim {:?} is restored from the snapshot, or deleted", claim.name());
             plan.events.push(EventInfo::warning(
@@ -275,7 +277,7 @@ fn reconcile_content(cache: &Cache, content: &VolumeSnapshotContent, now: Timest
     if content.is_terminating() {
         let must_delete_file = content.handle().is_some() && content.deletes_data();
         return set_finalizer(content, CONTENT_FINALIZER, false)
-            .filter(|_| content.is_released(cache) && !must_delete_file);
+            .filter(|_| is_released(content, cache) && !must_delete_file);
     }
     if let Some(write) = set_finalizer(content, CONTENT_FINALIZER, true) {
         return Some(write);
@@ -283,20 +285,23 @@ fn reconcile_content(cache: &Cache, content: &VolumeSnapshotContent, now: Timest
     if let Some(name) = content.pending_volume() {
         let exists =
             cache.named::<PersistentVolume>("", name).is_some_and(|volume| node_of(volume).is_some());
-        return (!exists).then(|| content.fail(&format!("the local volume {name} does not exist"), now));
+        return (!exists)
+            .then(|| fail_content(content, &format!("the local volume {name} does not exist"), now));
     }
-    let is_new = content.status.snapshot_handle.is_none() && content.status.error.is_none();
+    let is_new = content.status().snapshot_handle.is_none() && content.status().error.is_none();
     let handle = content.spec.source.snapshot_handle.as_deref().filter(|_| is_new)?;
     Some(match Handle::parse(handle) {
-        Some(_) => content.patch_status(json!({"readyToUse": true, "snapshotHandle": handle})),
-        None => content.fail("snapshotHandle must have the form NODE/snapshot-UID", now),
+        Some(_) => patch_content_status(content, json!({"readyToUse": true, "snapshotHandle": handle})),
+        None => fail_content(content, "snapshotHandle must have the form NODE/snapshot-UID", now),
     })
 }
 
 /// Returns the write that creates the default class, if the driver has no class.
 fn default_class(cache: &Cache) -> Option<PlannedWrite> {
     let is_missing = cache.resources().serves(&RestMapping::of::<VolumeSnapshotClass>())
-        && cache.all::<VolumeSnapshotClass>().all(|class| class.driver != DRIVER && class.name() != CLASS);
+        && cache
+            .all::<VolumeSnapshotClass>()
+            .all(|class| class.spec.driver != DRIVER && class.name() != CLASS);
     let metadata = json!({"name": CLASS, "annotations": {IS_DEFAULT_CLASS: "true"}});
     let class = json!({"metadata": metadata, "driver": DRIVER, "deletionPolicy": "Delete"});
     is_missing.then(|| create::<VolumeSnapshotClass>(None, class).ignore_missing_or_existing())

@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use api_typed::json::{FromJson, ToJson};
+use api_typed::gateway_api::{Gateway, GatewayKind as _};
 use api_typed::object::{Object as _, TypedObject};
 use client_core::object::ObjectRef;
 use client_core::writes::Precondition;
 use k8s_openapi::api::networking::v1::Ingress;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Annotation with the name of the issuer. A Gateway's listener can have it in `tls.options` instead, which has
@@ -19,15 +17,6 @@ pub const ISSUER_ANNOTATION: &str = "orlop.dev/acme-issuer";
 pub const CHALLENGE_ANNOTATION: &str = "orlop.dev/acme-challenge";
 /// Type of the condition of a Gateway. An Ingress has no conditions, and gets it as an annotation with this name.
 pub const CONDITION: &str = "orlop.dev/CertificateReady";
-
-/// Gateway of the Gateway API.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default)]
-pub struct Gateway {
-    metadata: ObjectMeta,
-    spec: Value,
-    status: Value,
-}
 
 /// Ingress or Gateway.
 #[derive(Clone, Debug)]
@@ -114,27 +103,23 @@ impl Source {
     /// Reads a Gateway. Listeners that refer to a Secret of another namespace get no certificate.
     pub fn of_gateway(gateway: &Gateway) -> Self {
         let mut source =
-            Self::new(gateway, Conditions::Status(items(&gateway.status["conditions"]).to_vec()));
-        for listener in items(&gateway.spec["listeners"]) {
-            let hostname = listener["hostname"].as_str().map(str::to_owned);
+            Self::new(gateway, Conditions::Status(items(&gateway.status()["conditions"]).to_vec()));
+        for listener in &gateway.spec.listeners {
+            let hostname = Some(listener.hostname.clone()).filter(|hostname| !hostname.is_empty());
             source.hostnames.extend(hostname.clone());
-            source.serves_http |= listener["protocol"] == "HTTP" && listener["port"] == 80;
-            let issuer = listener["tls"]["options"][ISSUER_ANNOTATION]
-                .as_str()
-                .or(gateway.annotation(ISSUER_ANNOTATION));
+            source.serves_http |= listener.protocol == "HTTP" && listener.port == 80;
+            let issuer = listener.tls.options.get(ISSUER_ANNOTATION).map(String::as_str);
+            let issuer = issuer.or(gateway.annotation(ISSUER_ANNOTATION));
             let Some(issuer) = issuer.filter(|_| !gateway.is_terminating()) else { continue };
             source.has_issuer = true;
-            let reference = &listener["tls"]["certificateRefs"][0];
-            let is =
-                |field: &str, expected: &str| reference[field].as_str().is_none_or(|found| found == expected);
-            let is_own_secret =
-                is("group", "") && is("kind", "Secret") && is("namespace", gateway.namespace());
-            let terminates_tls = listener["tls"]["mode"] != "Passthrough";
-            if let Some(secret) = reference["name"].as_str().filter(|_| is_own_secret && terminates_tls) {
-                source.request(secret, issuer, hostname);
+            let Some(reference) = listener.tls.certificate_refs.first() else { continue };
+            let is_own_secret = (reference.is("", "Secret") || reference.is("", ""))
+                && reference.namespace_or(gateway.namespace()) == gateway.namespace();
+            if is_own_secret && listener.tls.mode != "Passthrough" {
+                source.request(&reference.name, issuer, hostname);
             }
         }
-        let addresses = items(&gateway.status["addresses"]).iter();
+        let addresses = items(&gateway.status()["addresses"]).iter();
         source.addresses = addresses.filter_map(|address| address["value"].as_str()?.parse().ok()).collect();
         source
     }
@@ -153,39 +138,4 @@ impl Source {
 
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
-}
-
-// === impl Gateway ===
-
-impl k8s_openapi::Resource for Gateway {
-    const API_VERSION: &'static str = "gateway.networking.k8s.io/v1";
-    const GROUP: &'static str = "gateway.networking.k8s.io";
-    const KIND: &'static str = "Gateway";
-    const VERSION: &'static str = "v1";
-    const URL_PATH_SEGMENT: &'static str = "gateways";
-    type Scope = k8s_openapi::NamespaceResourceScope;
-}
-
-impl k8s_openapi::Metadata for Gateway {
-    type Ty = ObjectMeta;
-
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
-}
-
-impl FromJson for Gateway {
-    fn from_json(json: &str) -> Result<Self, serde_json::Error> {
-        serde_json::from_str(json)
-    }
-}
-
-impl ToJson for Gateway {
-    fn to_json(&self) -> Result<Vec<u8>, serde_json::Error> {
-        serde_json::to_vec(self)
-    }
 }

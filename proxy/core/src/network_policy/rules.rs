@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_typed::component::label_selector;
 use api_typed::object::Object;
+use api_typed::pod_identity::{NamedPort, PodIdentity, PodIdentityFields};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{
-    AddressedPod, AllowRule, Direction, NamedPort, PeerMatch, PodIdentity, PolicyInput, PolicyRuleset,
-    PortMatch, Set, ip_blocks,
+    AddressedPod, AllowRule, Direction, PeerMatch, PolicyInput, PolicyRuleset, PortMatch, Set, ip_blocks,
 };
 use crate::services::Protocol;
 
@@ -167,7 +167,7 @@ impl PolicyRule<'_> {
             });
             is_listed.then_some((address, protocol, declared.port))
         };
-        pods.flat_map(|(address, pod)| pod.ports.iter().filter_map(move |port| resolve(*address, port)))
+        pods.flat_map(|(address, pod)| pod.spec.ports.iter().filter_map(move |port| resolve(*address, port)))
             .collect()
     }
 }
@@ -215,7 +215,9 @@ fn dns_pod() -> PodIdentity {
     let labels = Some([("k8s-app".to_owned(), "kube-dns".to_owned())].into());
     PodIdentity {
         metadata: ObjectMeta { labels, ..ObjectMeta::default() },
-        ports: vec![port("dns", "UDP"), port("dns-tcp", "TCP")],
-        ..PodIdentity::default()
+        spec: PodIdentityFields {
+            ports: vec![port("dns", "UDP"), port("dns-tcp", "TCP")],
+            ..PodIdentityFields::default()
+        },
     }
 }

@@ -69,7 +69,7 @@ impl Cluster {
 
     fn input(&self) -> PolicyInput {
         let pods: Indexer<PodIdentity> = indexer(&self.pods);
-        let local = pods.iter().filter(|pod| pod.node_name.as_deref() == Some("here"));
+        let local = pods.iter().filter(|pod| pod.spec.node_name.as_deref() == Some("here"));
         let local =
             local.map(|pod| (pod.address().unwrap(), LocalPod { key: pod.key(), uid: pod.uid().to_owned() }));
         PolicyInput {

@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use api::registry::ResourceRegistry;
-use api_typed::object::{Object as _, TypedObject};
+use api_typed::object::TypedObject;
 #[cfg(test)]
 use client_core::reflector::CacheChange;
 
@@ -246,7 +246,7 @@ impl<S: InformerStarter, C> Watches<C> for InformersOf<'_, '_, S, C> {
         if !types.insert(TypeId::of::<K>()) {
             return;
         }
-        match ResourceRegistry::builtin().by_type(K::API_VERSION, K::KIND) {
+        match ResourceRegistry::builtin().by_type(&K::api_version(&()), &K::kind(&())) {
             Some(_) => starter.start::<K>(kinds.of::<K>().and_then(KindWatches::only_name)),
             None => starter.start_when_served::<K>(),
         }

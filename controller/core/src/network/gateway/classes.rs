@@ -1,13 +1,12 @@
 //! Creates the IngressClass and the GatewayClass `orlop`.
 
 use api::rbac::Rule;
-use api_typed::object::Object as _;
-use k8s_openapi::Resource;
+use api_typed::gateway_api::{GROUP, GatewayClass};
+use api_typed::object::{Object as _, Resource as _};
 use k8s_openapi::api::networking::v1::IngressClass;
 use serde_json::json;
 
 use super::CONTROLLER_NAME;
-use super::kinds::{GROUP, GatewayClass};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{Plan, PlannedWrite, create, merge_patch_at_revision};
@@ -37,14 +36,16 @@ impl Controller for ClassController {
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.api_resources(|_, _, _| vec![Key::cluster(IngressClass::KIND), Key::cluster(GatewayClass::KIND)])
-            .maps::<IngressClass>(|_, _| vec![Key::cluster(IngressClass::KIND)])
-            .maps::<GatewayClass>(|_, _| vec![Key::cluster(GatewayClass::KIND)]);
+        w.api_resources(|_, _, _| {
+            vec![Key::cluster(IngressClass::kind(&())), Key::cluster(GatewayClass::kind(&()))]
+        })
+        .maps::<IngressClass>(|_, _| vec![Key::cluster(IngressClass::kind(&()))])
+        .maps::<GatewayClass>(|_, _| vec![Key::cluster(GatewayClass::kind(&()))]);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
         let write =
-            if &*key.name == IngressClass::KIND { ingress_class(cache) } else { gateway_class(cache) };
+            if *key.name == *IngressClass::kind(&()) { ingress_class(cache) } else { gateway_class(cache) };
         let mut plan = Plan::default();
         plan.push_parallel(write.into_iter().collect());
         plan

@@ -14,6 +14,10 @@ mod rule;
 mod status;
 
 use api::rbac::{READ, Rule};
+use api_typed::gateway_api::{
+    BackendTlsPolicy, GROUP, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet, ReferenceGrant,
+    TcpRoute, TlsRoute,
+};
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Service};
@@ -23,10 +27,6 @@ use self::gateway::GatewayState;
 use self::resolver::Resolver;
 use self::route::RouteTranslator;
 use super::CONTROLLER_NAME;
-use super::kinds::{
-    BackendTlsPolicy, GROUP, Gateway, GatewayClass, GrpcRoute, HttpRoute, ListenerSet, ReferenceGrant,
-    TcpRoute, TlsRoute,
-};
 use super::publisher::{Publication, Publisher, only_key, source};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};

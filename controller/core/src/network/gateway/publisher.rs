@@ -65,8 +65,8 @@ pub fn source<K: TypedObject>(object: &K) -> Source {
         created: object.creation_timestamp().as_second(),
         namespace: object.namespace().to_owned(),
         name: object.name().to_owned(),
-        kind: K::KIND.to_owned(),
-        api_version: K::API_VERSION.to_owned(),
+        kind: K::kind(&()).into_owned(),
+        api_version: K::api_version(&()).into_owned(),
         uid: object.uid().to_owned(),
     }
 }

@@ -8,6 +8,7 @@ use api_typed::local_volume::{
     NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode, node_of,
 };
 use api_typed::object::Object as _;
+use api_typed::snapshot::{Handle, VolumeSnapshotContent};
 use api_typed::storage;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
@@ -19,7 +20,6 @@ use crate::framework::plan::{
     EventInfo, LiveRead, LiveReadResult, Plan, PlannedWrite, merge_patch_at_revision,
 };
 use crate::framework::write::ObjectRef;
-use crate::storage::snapshot_kinds::{Handle, VolumeSnapshotContent};
 
 /// Finalizer that keeps a PersistentVolume until its file is deleted.
 pub(super) const FINALIZER: &str = "local.orlop.dev/volume-deletion";

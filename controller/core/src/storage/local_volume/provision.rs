@@ -3,6 +3,7 @@
 use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
 use api_typed::local_volume::{DRIVER, PLACEMENT, Placement, Request, encode, node_of, set_node};
 use api_typed::object::Object as _;
+use api_typed::snapshot::{VolumeSnapshot, source_snapshot};
 use api_typed::storage;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
@@ -13,7 +14,7 @@ use super::node_work::{FINALIZER, NodeWork, size_for, storage_list};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::plan::{EventInfo, InvolvedObject, create, merge_patch_at_revision};
 use crate::framework::time::after;
-use crate::storage::snapshot_kinds::{VolumeSnapshot, source_snapshot};
+use crate::storage::snapshot_state::bound_content;
 
 /// Time after the last failure at which all nodes are tried again.
 const RETRY_SECONDS: i64 = 60;
@@ -170,11 +171,11 @@ fn snapshot_source<'a>(
     let name = &*key.name;
     let pending = |why: &str| Ok(DataSource::Pending(format!("VolumeSnapshot {name:?} {why}")));
     let Some(snapshot) = cache.get::<VolumeSnapshot>(key) else { return pending("does not exist") };
-    let Some((content, handle)) = snapshot.bound_content(cache).and_then(|it| Some((it, it.handle()?)))
+    let Some((content, handle)) = bound_content(snapshot, cache).and_then(|it| Some((it, it.handle()?)))
     else {
-        return match snapshot.status["error"]["message"].as_str() {
+        return match snapshot.status()["error"]["message"].as_str() {
             Some(error) => pending(&format!("has failed: {error}")),
-            None if snapshot.status["readyToUse"] == true => pending("is not a snapshot of a local volume"),
+            None if snapshot.status()["readyToUse"] == true => pending("is not a snapshot of a local volume"),
             None => pending("is not ready to use yet"),
         };
     };
@@ -184,7 +185,7 @@ fn snapshot_source<'a>(
         .source_volume_mode
         .as_ref()
         .map_or(storage::requests_block(claim), |mode| mode == storage::BLOCK_MODE);
-    check_source(claim, name, block, content.status.restore_size.unwrap_or(0))?;
+    check_source(claim, name, block, content.status().restore_size.unwrap_or(0))?;
     Ok(DataSource::File { node: handle.node, name: handle.file })
 }
 

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_typed::local_volume::{Request, SNAPSHOT_PREFIX, SnapshotRequest, node_of};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name};
+use api_typed::snapshot::{
+    CONTENT_FINALIZER, DEFAULT_FREEZE_TIMEOUT_SECONDS, VolumeSnapshotClass, VolumeSnapshotContent,
+};
 use api_typed::storage::{self, is_block};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
@@ -14,9 +17,7 @@ use super::node_work::NodeWork;
 use crate::framework::cache::Cache;
 use crate::framework::plan::{EventInfo, InvolvedObject, set_finalizer};
 use crate::framework::time::after;
-use crate::storage::snapshot_kinds::{
-    CONTENT_FINALIZER, DEFAULT_FREEZE_TIMEOUT_SECONDS, VolumeSnapshotClass, VolumeSnapshotContent, is_listing,
-};
+use crate::storage::snapshot_state::{fail_content, is_listing, is_released, patch_content_status};
 
 /// Time to wait for snapshots of the other volumes of a pod. Creation times are rounded down to whole seconds, so this
 /// includes all that are created within two seconds.
@@ -109,22 +110,29 @@ fn take(
 ) {
     let (file, node) = (format!("{SNAPSHOT_PREFIX}{}", content.uid()), work.name);
     let write = match work.request(&file, Request::Snapshot(request)) {
-        None if work.node.is_none() => content.fail(&format!("node {node} does not exist"), work.now),
+        None if work.node.is_none() => {
+            fail_content(content, &format!("node {node} does not exist"), work.now)
+        }
         None => return,
-        Some(Err(why)) => content.fail(&format!("cannot take the snapshot on node {node}: {why}"), work.now),
-        Some(Ok(())) => content.patch_status(json!({
-            "creationTime": i64::try_from(work.response_time(&file).as_nanosecond()).ok(),
-            "readyToUse": true,
-            "restoreSize": storage::capacity_bytes(volume),
-            "snapshotHandle": format!("{node}/{file}"),
-        })),
+        Some(Err(why)) => {
+            fail_content(content, &format!("cannot take the snapshot on node {node}: {why}"), work.now)
+        }
+        Some(Ok(())) => patch_content_status(
+            content,
+            json!({
+                "creationTime": i64::try_from(work.response_time(&file).as_nanosecond()).ok(),
+                "readyToUse": true,
+                "restoreSize": storage::capacity_bytes(volume),
+                "snapshotHandle": format!("{node}/{file}"),
+            }),
+        ),
     };
     work.writes.push(write);
 }
 
 /// Deletes the file of a released content with the policy `Delete`, and then lets its deletion finish.
 fn reclaim(cache: &Cache, content: &VolumeSnapshotContent, work: &mut NodeWork) {
-    let Some(handle) = content.handle().filter(|_| content.deletes_data() && content.is_released(cache))
+    let Some(handle) = content.handle().filter(|_| content.deletes_data() && is_released(content, cache))
     else {
         return;
     };

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use api_typed::gateway_api::Gateway;
 use api_typed::load_balancer::{self, AddressSource, GATEWAY_LABEL, is_gateway};
-use api_typed::object::{Object as _, controller_reference};
+use api_typed::object::{Object as _, Resource as _, controller_reference};
 use gateway_core::fragment::Address;
-use k8s_openapi::Resource;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, json};
 
@@ -20,7 +20,6 @@ use crate::framework::merge_patch::{diff, to_json};
 use crate::framework::plan::{
     EventInfo, InvolvedObject, PlannedWrite, create, delete, merge_patch_at_revision,
 };
-use crate::network::gateway::kinds::Gateway;
 
 /// Label with the name of the Gateway, on all objects that are created for it (GEP-1762).
 const NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
@@ -122,7 +121,7 @@ fn requested(gateway: &Gateway) -> impl Iterator<Item = &str> {
 fn service<'a>(cache: &Cache<'a>, gateway: &Gateway) -> Option<&'a Service> {
     let service = cache.named::<Service>(gateway.namespace(), &service_name(gateway))?;
     let owner = service.controller()?;
-    (owner.kind == Gateway::KIND && owner.uid == gateway.uid()).then_some(&**service)
+    (owner.kind == Gateway::kind(&()) && owner.uid == gateway.uid()).then_some(&**service)
 }
 
 /// Returns the name of the Service. A part of the uid keeps it apart from the Services of users.

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use api_typed::gateway_api::{BackendTlsPolicy, GROUP, Gateway};
 use api_typed::object::Object as _;
 use gateway_core::fragment::ServicePort;
 use gateway_core::model::BackendTls;
@@ -13,7 +14,6 @@ use super::resolver::Resolver;
 use super::status::{ACCEPTED, Condition, Problem, RESOLVED_REFS, StatusUpdate, Subject};
 use crate::framework::cache::Key;
 use crate::framework::plan::{InvolvedObject, PlannedWrite};
-use crate::network::gateway::kinds::{BackendTlsPolicy, GROUP, Gateway};
 use crate::network::gateway::publisher::source;
 
 /// Maximum number of Gateways in the status of a policy.
@@ -60,7 +60,7 @@ impl<'a> Policies<'a> {
             for (index, policy) in policies.iter().enumerate() {
                 let of_policy = ancestors.entry(Key::of_meta(&policy.metadata)).or_default();
                 let older = of_policy.entry(Key::of_meta(&gateway.metadata)).or_default();
-                *older = older.or(effective.filter(|_| index > 0).map(name));
+                *older = older.or(effective.filter(|_| index > 0).map(|it| it.name()));
             }
         }
         effective.map(|policy| self.resolve(policy).0).transpose()

@@ -1,11 +1,11 @@
 //! Status of a GatewayClass.
 
+use api_typed::gateway_api::GatewayClass;
 use jiff::Timestamp;
 use serde_json::json;
 
 use super::status::{ACCEPTED, Condition, Problem, StatusUpdate, Subject};
 use crate::framework::plan::PlannedWrite;
-use crate::network::gateway::kinds::GatewayClass;
 
 /// Supported features, sorted. The conformance suite tests those that the status lists.
 const FEATURES: &[&str] = &[
@@ -63,7 +63,7 @@ const FEATURES: &[&str] = &[
 /// Returns why a class of Orlop is not accepted.
 pub fn problem(class: &GatewayClass) -> Option<Problem> {
     let message = "Orlop has no parameters; remove spec.parametersRef from the GatewayClass";
-    class.spec.parameters_ref.map(|_| Problem::new("InvalidParameters", message))
+    class.spec.parameters_ref.as_ref().map(|_| Problem::new("InvalidParameters", message))
 }
 
 /// Returns the write for the status of a class of Orlop, unless it is up to date.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_typed::gateway_api::{GROUP, Gateway, GatewayClass, ListenerSet, ListenerSpec};
 use api_typed::object::Object as _;
 use gateway_core::fragment::{Address, Fragment, Host};
 use gateway_core::model::{Certificate, VirtualHost};
@@ -16,7 +17,6 @@ use super::status::{
     ACCEPTED, Condition, INSECURE_VALIDATION, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, Subject,
 };
 use crate::framework::cache::Cache;
-use crate::network::gateway::kinds::{GROUP, Gateway, GatewayClass, ListenerSet, ListenerSpec};
 use crate::network::gateway::publisher::{Publication, source};
 
 const LISTENERS_NOT_VALID: &str = "ListenersNotValid";

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use api_typed::gateway_api::{FrontendValidation, GROUP, Gateway, ListenerSpec};
 use gateway_core::model::{Certificate, ClientValidation, Protocol, ServerTls};
 use serde_json::{Value, json};
 
@@ -12,7 +13,6 @@ use super::status::{
 };
 use crate::framework::plan::InvolvedObject;
 use crate::network::gateway::hostname;
-use crate::network::gateway::kinds::{FrontendValidation, GROUP, Gateway, ListenerSpec};
 
 /// Value of `mode` with which clients need no valid certificate.
 pub const INSECURE_FALLBACK: &str = "AllowInsecureFallback";

@@ -1,5 +1,6 @@
 //! Resolves references between objects, as far as ReferenceGrants and the rules for namespaces permit them.
 
+use api_typed::gateway_api::{AllowedNamespaces, GROUP, Reference, ReferenceGrant};
 use gateway_core::fragment::ServicePort;
 use gateway_core::model::Certificate;
 use k8s_openapi::api::core::v1::Namespace;
@@ -8,7 +9,6 @@ use super::status::Problem;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::plan::InvolvedObject;
 use crate::framework::selector;
-use crate::network::gateway::kinds::{AllowedNamespaces, GROUP, Reference, ReferenceGrant};
 use crate::network::gateway::service_port::{self, PortRef};
 use crate::network::gateway::tls_cache::TlsReader;
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_typed::gateway_api::{GROUP, Reference, RouteKind, RouteSpec};
 use gateway_core::fragment::{Attachment, Fragment};
 use gateway_core::model::Protocol;
 use jiff::Timestamp;
@@ -14,7 +15,6 @@ use super::rule::{RuleProblems, RuleTranslator};
 use super::status::{ACCEPTED, Condition, PARTIALLY_INVALID, Problem, RESOLVED_REFS, StatusUpdate, Subject};
 use crate::framework::merge_patch::to_json;
 use crate::network::gateway::hostname;
-use crate::network::gateway::kinds::{GROUP, GatewayKind, Reference, RouteSpec};
 use crate::network::gateway::publisher::{Publication, by_age};
 
 /// Translates routes for the Gateways of Orlop.
@@ -57,7 +57,7 @@ impl<'a> RouteTranslator<'a> {
     }
 
     /// Adds the fragments and the status of all routes of a kind, and counts them in their listeners.
-    pub fn translate_all<K: GatewayKind<Spec = RouteSpec>>(&self, publication: &mut Publication<'_>) {
+    pub fn translate_all<K: RouteKind>(&self, publication: &mut Publication<'_>) {
         for route in by_age::<K>(&self.resolver.cache) {
             self.translate(&Subject::of(route), route.spec(), publication);
         }

@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use api_typed::gateway_api::{
+    BackendRef, FilterSpec, Header, HeaderFilter, MatchSpec, MethodMatch, MirrorFilter, PathChange,
+    Reference, RetrySpec, RouteSpec, RuleSpec, TextMatch,
+};
 use gateway_core::fragment::{Attachment, Fragment, ServicePort};
 use gateway_core::model::{
     Backend, BackendProtocol, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier, Redirect,
@@ -13,10 +17,6 @@ use super::backend_tls::Policies;
 use super::gateway::GatewayState;
 use super::resolver::Resolver;
 use super::status::{Problem, Subject};
-use crate::network::gateway::kinds::{
-    BackendRef, FilterSpec, Header, HeaderFilter, MatchSpec, MethodMatch, MirrorFilter, PathChange,
-    Reference, RetrySpec, RouteSpec, RuleSpec, TextMatch,
-};
 use crate::network::gateway::{annotations, service_port};
 
 /// Maximum number of retries, whatever a rule asks for. Each one multiplies the load on a failing backend.

@@ -1,7 +1,7 @@
 //! Conditions in the status of Gateway API's objects. Entries of other controllers stay as they are.
 
 use api::component::condition;
-use api_typed::time::to_api_time;
+use api_typed::gateway_api::GatewayKind;
 use gateway_core::fragment::Source;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use crate::framework::merge_patch::diff;
 use crate::framework::plan::{EventInfo, InvolvedObject, PlannedWrite, merge_patch_at_revision};
 use crate::network::gateway::CONTROLLER_NAME;
-use crate::network::gateway::kinds::GatewayKind;
 use crate::network::gateway::publisher::source;
 
 /// Type of the condition that says whether an object is valid.

@@ -25,7 +25,7 @@ impl Fixture {
 
     fn restore(&mut self, claim: &str, node: &str, snapshot: &str) {
         self.claim(claim, node, "1Gi");
-        let source = json!({"apiGroup": snapshot_kinds::GROUP, "kind": "VolumeSnapshot", "name": snapshot});
+        let source = json!({"apiGroup": SNAPSHOT_GROUP, "kind": "VolumeSnapshot", "name": snapshot});
         self.cluster.patch(CLAIMS, claim, json!({"spec": {"dataSource": source}}));
     }
 

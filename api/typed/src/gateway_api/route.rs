@@ -1,12 +1,86 @@
-//! Specification of routes. HTTPRoute, GRPCRoute, TLSRoute and TCPRoute each use a part of the same fields.
+//! Routes. HTTPRoute, GRPCRoute, TLSRoute and TCPRoute each use a part of the same fields.
 
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use kube_derive::CustomResource;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use super::Reference;
+use super::{GatewayKind, Reference};
+use crate::custom_resource::impl_custom_resources;
+
+/// Kind of route.
+pub trait RouteKind: GatewayKind {
+    /// Returns the specification.
+    fn spec(&self) -> &RouteSpec;
+}
+
+/// Specification of an HTTPRoute.
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "HTTPRoute",
+    plural = "httproutes",
+    namespaced
+)]
+#[kube(root = "HttpRoute", status = "Value", doc = "Route of HTTP requests.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
+pub struct HttpRouteSpec(pub RouteSpec);
+
+/// Specification of a GRPCRoute.
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "GRPCRoute",
+    plural = "grpcroutes",
+    namespaced
+)]
+#[kube(root = "GrpcRoute", status = "Value", doc = "Route of gRPC calls.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
+pub struct GrpcRouteSpec(pub RouteSpec);
+
+/// Specification of a TLSRoute.
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "TLSRoute",
+    plural = "tlsroutes",
+    namespaced
+)]
+#[kube(root = "TlsRoute", status = "Value", doc = "Route of TLS connections.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
+pub struct TlsRouteSpec(pub RouteSpec);
+
+/// Specification of a TCPRoute.
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "TCPRoute",
+    plural = "tcproutes",
+    namespaced
+)]
+#[kube(root = "TcpRoute", status = "Value", doc = "Route of TCP connections.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
+pub struct TcpRouteSpec(pub RouteSpec);
+
+macro_rules! impl_routes {
+    ($($kind:ty),+) => {$(
+        impl_custom_resources!($kind);
+
+        impl RouteKind for $kind {
+            fn spec(&self) -> &RouteSpec {
+                &self.spec.0
+            }
+        }
+    )+};
+}
+
+impl_routes!(GrpcRoute, HttpRoute, TcpRoute, TlsRoute);
 
 /// Specification of a route of any kind.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RouteSpec {
     pub parent_refs: Vec<Reference>,
@@ -15,7 +89,7 @@ pub struct RouteSpec {
 }
 
 /// Rule of a route.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RuleSpec {
     pub matches: Vec<MatchSpec>,
@@ -23,11 +97,11 @@ pub struct RuleSpec {
     pub backend_refs: Vec<BackendRef>,
     pub timeouts: TimeoutsSpec,
     pub retry: Option<RetrySpec>,
-    pub session_persistence: Option<IgnoredAny>,
+    pub session_persistence: Option<Value>,
 }
 
 /// Conditions for a request.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MatchSpec {
     pub path: Option<TextMatch>,
@@ -37,7 +111,7 @@ pub struct MatchSpec {
 }
 
 /// Condition for the path, a header or a query parameter.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct TextMatch {
     pub r#type: String,
@@ -46,7 +120,7 @@ pub struct TextMatch {
 }
 
 /// Condition for the method.
-#[derive(Deserialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(untagged)]
 pub enum MethodMatch {
     /// In an HTTPRoute.
@@ -56,7 +130,7 @@ pub enum MethodMatch {
 }
 
 /// Filter. At most the field that belongs to its type is set.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct FilterSpec {
     pub r#type: String,
@@ -69,7 +143,7 @@ pub struct FilterSpec {
 }
 
 /// Changes of headers.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct HeaderFilter {
     pub set: Vec<Header>,
@@ -78,7 +152,7 @@ pub struct HeaderFilter {
 }
 
 /// Header.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Header {
     pub name: String,
@@ -86,7 +160,7 @@ pub struct Header {
 }
 
 /// Mirroring of requests. Without `percent` and `fraction`, all are mirrored.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MirrorFilter {
     pub backend_ref: Reference,
@@ -95,7 +169,7 @@ pub struct MirrorFilter {
 }
 
 /// Fraction.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Fraction {
     pub numerator: u32,
@@ -103,7 +177,7 @@ pub struct Fraction {
 }
 
 /// Redirect, or rewrite of hostname and path.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct UrlFilter {
     pub scheme: Option<String>,
@@ -114,7 +188,7 @@ pub struct UrlFilter {
 }
 
 /// Change of a path. At most one field is set.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PathChange {
     pub replace_full_path: Option<String>,
@@ -122,7 +196,7 @@ pub struct PathChange {
 }
 
 /// Policy for cross-origin requests.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct CorsFilter {
     pub allow_origins: Vec<String>,
@@ -135,7 +209,7 @@ pub struct CorsFilter {
 }
 
 /// Backend of a rule.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct BackendRef {
     #[serde(flatten)]
@@ -145,7 +219,7 @@ pub struct BackendRef {
 }
 
 /// Timeouts, as durations such as `1m30s` (GEP-2257).
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct TimeoutsSpec {
     pub request: Option<String>,
@@ -153,7 +227,7 @@ pub struct TimeoutsSpec {
 }
 
 /// Retry policy (GEP-1731).
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct RetrySpec {
     pub codes: Vec<u16>,

@@ -1,81 +1,43 @@
-//! Kinds of Gateway API (<https://gateway-api.sigs.k8s.io/reference/spec/>), with the fields that the controllers read.
+//! Kinds of Gateway API (<https://gateway-api.sigs.k8s.io/reference/spec/>), with the fields that components read.
 //!
-//! The CRDs have validated all objects and set their defaults.
+//! The CRDs have validated all objects and set their defaults. A status stays JSON, because it contains entries of
+//! other controllers that must not change.
+
+#![expect(missing_docs, reason = "the fields are described in the specification")]
 
 mod route;
 
 use std::collections::BTreeMap;
 
-use api_typed::object::TypedObject;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
-use serde::de::IgnoredAny;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube_core::object::HasStatus;
+use kube_derive::CustomResource;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::route::*;
-use crate::framework::custom_resource::impl_custom_resource;
+use crate::custom_resource::impl_custom_resources;
+use crate::object::TypedObject;
 
 /// API group of Gateway API.
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
-/// Kind of Gateway API.
+/// Kind of Gateway API that has a status.
 pub trait GatewayKind: TypedObject {
-    /// Type of the specification.
-    type Spec;
-
-    /// Returns the specification.
-    fn spec(&self) -> &Self::Spec;
-
-    /// Returns the status. It stays JSON, because it contains entries of other controllers that must not change.
+    /// Returns the status; null if there is none.
     fn status(&self) -> &Value;
 }
 
-macro_rules! kinds {
-    ($($kind:ident($spec:ty) = $name:literal, $plural:literal, $scope:ty;)*) => {$(
-        #[doc = concat!($name, ".")]
-        #[derive(Default, Deserialize, Serialize)]
-        #[serde(default)]
-        pub struct $kind {
-            /// Metadata.
-            pub metadata: ObjectMeta,
-            /// Specification. It is incomplete, and therefore never encoded.
-            #[serde(skip_serializing)]
-            pub spec: $spec,
-            /// Status.
-            pub status: Value,
-        }
-
-        impl_custom_resource!($kind, "gateway.networking.k8s.io", "v1", $name, $plural, $scope);
-
-        impl GatewayKind for $kind {
-            type Spec = $spec;
-
-            fn spec(&self) -> &$spec {
-                &self.spec
-            }
-
-            fn status(&self) -> &Value {
-                &self.status
-            }
-        }
-    )*};
+impl<K: TypedObject + HasStatus<Status = Value>> GatewayKind for K {
+    fn status(&self) -> &Value {
+        HasStatus::status(self).unwrap_or(&Value::Null)
+    }
 }
 
-kinds! {
-    GatewayClass(GatewayClassSpec) = "GatewayClass", "gatewayclasses", ClusterResourceScope;
-    Gateway(GatewaySpec) = "Gateway", "gateways", NamespaceResourceScope;
-    ListenerSet(ListenerSetSpec) = "ListenerSet", "listenersets", NamespaceResourceScope;
-    HttpRoute(RouteSpec) = "HTTPRoute", "httproutes", NamespaceResourceScope;
-    GrpcRoute(RouteSpec) = "GRPCRoute", "grpcroutes", NamespaceResourceScope;
-    TlsRoute(RouteSpec) = "TLSRoute", "tlsroutes", NamespaceResourceScope;
-    TcpRoute(RouteSpec) = "TCPRoute", "tcproutes", NamespaceResourceScope;
-    ReferenceGrant(ReferenceGrantSpec) = "ReferenceGrant", "referencegrants", NamespaceResourceScope;
-    BackendTlsPolicy(BackendTlsPolicySpec) = "BackendTLSPolicy", "backendtlspolicies", NamespaceResourceScope;
-}
+impl_custom_resources!(BackendTlsPolicy, Gateway, GatewayClass, ListenerSet, ReferenceGrant);
 
 /// Reference to an object, or to a part of it. Has the fields of all reference types of Gateway API.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Reference {
     /// API group; empty for the core group.
@@ -96,15 +58,27 @@ pub struct Reference {
 }
 
 /// Specification of a GatewayClass.
-#[derive(Default, Deserialize)]
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(group = "gateway.networking.k8s.io", version = "v1", kind = "GatewayClass", plural = "gatewayclasses")]
+#[kube(status = "Value", doc = "Controller and parameters of Gateways.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
 pub struct GatewayClassSpec {
     pub controller_name: String,
-    pub parameters_ref: Option<IgnoredAny>,
+    pub parameters_ref: Option<Value>,
 }
 
 /// Specification of a Gateway.
-#[derive(Default, Deserialize)]
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "Gateway",
+    plural = "gateways",
+    namespaced
+)]
+#[kube(status = "Value", doc = "Addresses and listeners that routes attach to.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
 pub struct GatewaySpec {
     pub gateway_class_name: String,
@@ -116,7 +90,7 @@ pub struct GatewaySpec {
 }
 
 /// Requested address of a Gateway.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct GatewayAddress {
     pub r#type: String,
@@ -125,16 +99,16 @@ pub struct GatewayAddress {
 }
 
 /// Metadata for the objects that are created for a Gateway.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Infrastructure {
     pub labels: BTreeMap<String, String>,
     pub annotations: BTreeMap<String, String>,
-    pub parameters_ref: Option<IgnoredAny>,
+    pub parameters_ref: Option<Value>,
 }
 
 /// TLS settings of a whole Gateway.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct GatewayTls {
     pub backend: BackendTlsSettings,
@@ -142,14 +116,14 @@ pub struct GatewayTls {
 }
 
 /// Settings for TLS to backends.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct BackendTlsSettings {
     pub client_certificate_ref: Option<Reference>,
 }
 
 /// Settings for TLS from clients.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct FrontendTls {
     pub default: FrontendTlsSettings,
@@ -157,7 +131,7 @@ pub struct FrontendTls {
 }
 
 /// Settings that replace the default ones on one port.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct PortTls {
     pub port: u16,
@@ -165,14 +139,14 @@ pub struct PortTls {
 }
 
 /// Settings for TLS from clients on some ports.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct FrontendTlsSettings {
     pub validation: Option<FrontendValidation>,
 }
 
 /// Validation of client certificates.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct FrontendValidation {
     pub ca_certificate_refs: Vec<Reference>,
@@ -180,7 +154,16 @@ pub struct FrontendValidation {
 }
 
 /// Specification of a ListenerSet.
-#[derive(Default, Deserialize)]
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "ListenerSet",
+    plural = "listenersets",
+    namespaced
+)]
+#[kube(status = "Value", doc = "Additional listeners of a Gateway.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListenerSetSpec {
     pub parent_ref: Reference,
@@ -188,7 +171,7 @@ pub struct ListenerSetSpec {
 }
 
 /// Listener of a Gateway or ListenerSet.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListenerSpec {
     pub name: String,
@@ -198,19 +181,20 @@ pub struct ListenerSpec {
     pub protocol: String,
     pub tls: ListenerTls,
     pub allowed_routes: Allowed,
-    pub filters: Option<IgnoredAny>,
+    pub filters: Option<Value>,
 }
 
 /// TLS settings of a listener.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListenerTls {
     pub mode: String,
     pub certificate_refs: Vec<Reference>,
+    pub options: BTreeMap<String, String>,
 }
 
 /// Routes or ListenerSets that may attach.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Allowed {
     pub namespaces: AllowedNamespaces,
@@ -219,7 +203,7 @@ pub struct Allowed {
 }
 
 /// Namespaces from which objects may attach.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct AllowedNamespaces {
     /// `All`, `Same`, `Selector` or `None`.
@@ -228,7 +212,16 @@ pub struct AllowedNamespaces {
 }
 
 /// Specification of a ReferenceGrant.
-#[derive(Default, Deserialize)]
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "ReferenceGrant",
+    plural = "referencegrants",
+    namespaced
+)]
+#[kube(doc = "Permission for references from other namespaces.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default)]
 pub struct ReferenceGrantSpec {
     /// Groups, kinds and namespaces.
@@ -238,7 +231,16 @@ pub struct ReferenceGrantSpec {
 }
 
 /// Specification of a BackendTLSPolicy.
-#[derive(Default, Deserialize)]
+#[derive(Clone, CustomResource, Debug, Default, Deserialize, Serialize)]
+#[kube(
+    group = "gateway.networking.k8s.io",
+    version = "v1",
+    kind = "BackendTLSPolicy",
+    plural = "backendtlspolicies",
+    namespaced
+)]
+#[kube(root = "BackendTlsPolicy", status = "Value", doc = "Settings for TLS to the backends of a Service.")]
+#[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(default, rename_all = "camelCase")]
 pub struct BackendTlsPolicySpec {
     pub target_refs: Vec<Reference>,
@@ -246,7 +248,7 @@ pub struct BackendTlsPolicySpec {
 }
 
 /// Validation of a backend's certificate.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct BackendValidation {
     /// Empty if `wellKnownCACertificates` is set instead.
@@ -256,7 +258,7 @@ pub struct BackendValidation {
 }
 
 /// Name that the certificate of a backend can have. One of the fields is set.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SubjectAltName {
     pub hostname: Option<String>,
@@ -274,5 +276,20 @@ impl Reference {
     /// Returns the namespace of the object, for a reference in `namespace`.
     pub fn namespace_or<'a>(&'a self, namespace: &'a str) -> &'a str {
         self.namespace.as_deref().unwrap_or(namespace)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json::FromJson as _;
+    use crate::object::Object as _;
+
+    #[test]
+    fn object_without_a_spec_is_empty_and_a_malformed_one_is_an_error() {
+        let grant = ReferenceGrant::from_json(r#"{"metadata": {"name": "a"}}"#).unwrap();
+        assert_eq!((grant.name(), grant.spec.from.len()), ("a", 0));
+        let error = Gateway::from_json(r#"{"metadata": {}, "spec": {"listeners": 1}}"#).unwrap_err();
+        assert!(error.to_string().contains("expected a sequence"), "{error}");
     }
 }
