@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use client::{Client, InformerFactory};
 pub use controller_core::framework::settings::{
-    AddressRange, CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions,
-    NodeLifecycleOptions,
+    AddressRange, CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, IssueError,
+    LoadBalancerOptions, NodeLifecycleOptions,
 };
 pub use controller_core::registry::roles;
 use tokio::task::JoinSet;

@@ -85,6 +85,11 @@ pub struct Response {
     pub time: Option<Timestamp>,
 }
 
+/// Failure of a request, with the message that the node has reported.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NodeFailure(pub String);
+
 /// Requests and responses of a node, by the names of their volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeRequests {
@@ -144,9 +149,10 @@ impl NodeRequests {
     }
 
     /// Returns the result of a request for a volume. `None` if the node has not executed exactly this request.
-    pub fn result(&self, volume: &str, request: &Request) -> Option<Result<(), &str>> {
+    pub fn result(&self, volume: &str, request: &Request) -> Option<Result<(), NodeFailure>> {
         let response = self.responses.get(volume).filter(|response| response.request == *request)?;
-        (self.requests.get(volume) == Some(request)).then(|| response.error.as_deref().map_or(Ok(()), Err))
+        (self.requests.get(volume) == Some(request))
+            .then(|| response.error.clone().map(NodeFailure).map_or(Ok(()), Err))
     }
 }
 

@@ -96,7 +96,7 @@ impl Attempt<'_> {
         let (mut order, key) = self.open_order(&account).await?;
         let chain = self.complete(&mut order, &key).await?;
         tls_secret::check_issued(request, &chain, &key.subject_public_key_info(), Timestamp::now())
-            .map_err(Failure::rejected)?;
+            .map_err(|error| Failure::rejected(error.to_string()))?;
         let existing = self.tls_secret().await.map_err(interrupted("cannot read it"))?;
         let write = tls_secret::write(request, existing.as_ref(), &chain, &key.serialize_pem());
         let write = write.ok_or_else(Failure::not_owned)?;

@@ -15,7 +15,8 @@ use clap::Args;
 use client::core::leader_election::LeaderTerm;
 use client::{Client, InformerFactory};
 use controller::{
-    CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, LoadBalancerOptions, NodeLifecycleOptions,
+    CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, IssueError, LoadBalancerOptions,
+    NodeLifecycleOptions,
 };
 use jiff::Timestamp;
 use tokio::task::JoinSet;
@@ -84,11 +85,9 @@ impl CertificateIssuer for ClusterIssuer {
         request: &CertificateRequest,
         usages: &[String],
         validity: RangeInclusive<Timestamp>,
-    ) -> Result<String, String> {
+    ) -> Result<String, IssueError> {
         let period = (*validity.start()).into()..=(*validity.end()).into();
-        self.0
-            .issue_requested(request, usages, period)
-            .map_err(|error| format!("{:#}", anyhow::Error::new(error)))
+        self.0.issue_requested(request, usages, period).map_err(|error| IssueError(error.into()))
     }
 }
 

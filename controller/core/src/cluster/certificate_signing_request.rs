@@ -1,9 +1,12 @@
 //! CertificateSigningRequest controller: approves the client certificates of nodes, issues the certificates of the
 //! built-in signers, and deletes old requests.
 
+use std::error::Error;
 use std::sync::Arc;
 
-use api::component::certificate_request::{BUILT_IN_SIGNERS, CertificateRequest, NODE_CLIENT_SIGNER};
+use api::component::certificate_request::{
+    BUILT_IN_SIGNERS, CertificateRequest, NODE_CLIENT_SIGNER, ParseError, SignerError,
+};
 use api::rbac::Rule;
 use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
@@ -15,7 +18,7 @@ use serde_json::{Value, json};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{LiveRead, LiveReadResult, Plan, PlannedWrite, delete, merge_patch_at_revision};
-use crate::framework::settings::{CertificateIssuer, ControllerSettings};
+use crate::framework::settings::{CertificateIssuer, ControllerSettings, IssueError};
 use crate::framework::time::after;
 use crate::framework::watches::Watches;
 
@@ -40,6 +43,17 @@ const MAX_REVIEW_INTERVAL: i64 = 15 * 60;
 /// CertificateSigningRequest controller.
 pub struct CertificateController {
     issuer: Option<Arc<dyn CertificateIssuer>>,
+}
+
+/// Reason why a request gets no certificate.
+#[derive(Debug, thiserror::Error)]
+enum SignError {
+    #[error(transparent)]
+    Parse(#[from] ParseError),
+    #[error(transparent)]
+    Signer(#[from] SignerError),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
 }
 
 impl Controller for CertificateController {
@@ -97,10 +111,14 @@ impl CertificateController {
         let not_before = after(now, -BACKDATE);
         let not_after = after(if lifetime < LONG_LIFETIME { now } else { not_before }, lifetime);
         let issued = checked_contents(request)
-            .and_then(|contents| issuer.issue(&contents, usages(request), not_before..=not_after));
+            .and_then(|contents| Ok(issuer.issue(&contents, usages(request), not_before..=not_after)?));
         let status = match issued {
             Ok(pem) => json!({"certificate": k8s_openapi::ByteString(pem.into_bytes())}),
-            Err(why) => with_condition(request, "Failed", "SignerValidationFailure", &why, now),
+            Err(error) => {
+                let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
+                let why = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+                with_condition(request, "Failed", "SignerValidationFailure", &why, now)
+            }
         };
         plan.push_sequential(patch_status(request, "status", status));
     }
@@ -149,10 +167,9 @@ fn deletion_time(request: &CertificateSigningRequest) -> Timestamp {
 }
 
 /// Returns the contents of a request that follows the rules of its built-in signer, or the reason why it does not.
-fn checked_contents(request: &CertificateSigningRequest) -> Result<CertificateRequest, String> {
-    let contents =
-        CertificateRequest::parse_verified(&request.spec.request.0).map_err(|error| error.to_string())?;
-    contents.check(&request.spec.signer_name, usages(request)).map_err(|error| error.to_string())?;
+fn checked_contents(request: &CertificateSigningRequest) -> Result<CertificateRequest, SignError> {
+    let contents = CertificateRequest::parse_verified(&request.spec.request.0)?;
+    contents.check(&request.spec.signer_name, usages(request))?;
     Ok(contents)
 }
 

@@ -63,8 +63,13 @@ pub trait CertificateIssuer: Debug + Send + Sync {
         request: &CertificateRequest,
         usages: &[String],
         validity: RangeInclusive<Timestamp>,
-    ) -> Result<String, String>;
+    ) -> Result<String, IssueError>;
 }
+
+/// Error of a [`CertificateIssuer`]. Its type depends on the CA.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct IssueError(pub Box<dyn std::error::Error + Send + Sync>);
 
 /// Options of the node lifecycle controller, named like those of kube-controller-manager.
 #[derive(Clone, Debug)]

@@ -21,9 +21,9 @@ use api_typed::snapshot::{
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
-use node_work::NodeWork;
 use serde_json::json;
 
+use self::node_work::NodeWork;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{Plan, merge_patch_at_revision};
@@ -149,7 +149,9 @@ fn bound_claim<'a>(cache: &Cache<'a>, volume: &PersistentVolume) -> Option<&'a P
 fn reconcile_claim(cache: &Cache, claim: &PersistentVolumeClaim, cx: &Context) -> Plan {
     let mut plan = Plan::default();
     if provision::is_waiting(claim) && storage::selected_node(claim).is_none() {
-        plan.events.extend(provision::check(cache, claim).err().map(|why| provision::failure(claim, why)));
+        plan.events.extend(
+            provision::check(cache, claim).err().map(|error| provision::failure(claim, error.to_string())),
+        );
     }
     let Some(placement) = Placement::of(claim) else { return plan };
     if storage::volume_name(claim).is_some() || plan.is_due(placement.until, cx.now) {

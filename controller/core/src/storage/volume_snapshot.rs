@@ -8,7 +8,7 @@ use api::rbac::{READ, Rule};
 use api_typed::local_volume::{DRIVER, node_of};
 use api_typed::object::{Object as _, Resource as _};
 use api_typed::snapshot::{
-    CONTENT_FINALIZER, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
+    CONTENT_FINALIZER, ClassError, GROUP, Handle, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
     source_snapshot,
 };
 use api_typed::storage;
@@ -39,6 +39,23 @@ const CLASS: &str = "local";
 /// Controller of snapshots. A key with a namespace is a snapshot, and one without is a content. The key
 /// `VolumeSnapshotClass` creates the default class.
 pub struct VolumeSnapshotController;
+
+/// Reason why a snapshot cannot be taken now.
+#[derive(Clone, Debug, thiserror::Error)]
+enum SnapshotError {
+    #[error("VolumeSnapshotContent {0} was deleted")]
+    ContentDeleted(String),
+    #[error("volumeSnapshotRef of VolumeSnapshotContent {0} names another snapshot")]
+    ForeignContent(String),
+    #[error("claim {0:?} does not exist, or is not bound to a local volume")]
+    UnboundClaim(String),
+    #[error("there is no VolumeSnapshotClass {0:?} with the driver {DRIVER}")]
+    NoClass(String),
+    #[error("{DRIVER} needs exactly one default VolumeSnapshotClass; or set volumeSnapshotClassName")]
+    NoDefaultClass,
+    #[error(transparent)]
+    Class(#[from] ClassError),
+}
 
 impl Controller for VolumeSnapshotController {
     const NAME: &'static str = "volume-snapshot-controller";
@@ -96,9 +113,11 @@ impl Controller for VolumeSnapshotController {
             return plan;
         }
         let write = if let Some(snapshot) = cache.get::<VolumeSnapshot>(key) {
-            match snapshot.is_terminating() {
-                true => finalize(cache, snapshot, &mut plan),
-                false => bind(cache, snapshot, cx.now).unwrap_or_else(|why| fail(snapshot, &why, cx.now)),
+            if snapshot.is_terminating() {
+                finalize(cache, snapshot, &mut plan)
+            } else {
+                bind(cache, snapshot, cx.now)
+                    .unwrap_or_else(|error| fail(snapshot, &error.to_string(), cx.now))
             }
         } else if let Some(content) = cache.get::<VolumeSnapshotContent>(key).filter(|it| it.is_local()) {
             reconcile_content(cache, content, cx.now)
@@ -114,7 +133,11 @@ impl Controller for VolumeSnapshotController {
 }
 
 /// Returns the next write for a snapshot, or why it cannot be taken now. Ignores the snapshots of other drivers.
-fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Option<PlannedWrite>, String> {
+fn bind(
+    cache: &Cache,
+    snapshot: &VolumeSnapshot,
+    now: Timestamp,
+) -> Result<Option<PlannedWrite>, SnapshotError> {
     let key = snapshot.content_key();
     let Some(content) = cache.get::<VolumeSnapshotContent>(&key) else {
         return match &snapshot.spec.source.persistent_volume_claim_name {
@@ -122,7 +145,7 @@ fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Opti
                 create_content(cache, snapshot, claim)
             }
             _ if snapshot.has_finalizer(FINALIZER) => {
-                Err(format!("VolumeSnapshotContent {} was deleted", key.name))
+                Err(SnapshotError::ContentDeleted(key.name.to_string()))
             }
             _ => Ok(None),
         };
@@ -133,10 +156,7 @@ fn bind(cache: &Cache, snapshot: &VolumeSnapshot, now: Timestamp) -> Result<Opti
     let is_unbound = content.spec.volume_snapshot_ref.uid.as_deref().is_none_or(str::is_empty);
     let is_reserved = is_unbound && content.snapshot_key() == snapshot.key();
     if !is_reserved && !content.is_bound_to(snapshot) {
-        return Err(format!(
-            "volumeSnapshotRef of VolumeSnapshotContent {} names another snapshot",
-            key.name
-        ));
+        return Err(SnapshotError::ForeignContent(key.name.to_string()));
     }
     Ok(set_finalizer(snapshot, FINALIZER, true).or_else(|| {
         if !is_unbound {
@@ -151,7 +171,7 @@ fn create_content(
     cache: &Cache,
     snapshot: &VolumeSnapshot,
     claim: &str,
-) -> Result<Option<PlannedWrite>, String> {
+) -> Result<Option<PlannedWrite>, SnapshotError> {
     let named = snapshot.spec.volume_snapshot_class_name.as_deref();
     let class = named.and_then(|name| cache.named::<VolumeSnapshotClass>("", name));
     let bound = cache.named::<PersistentVolumeClaim>(snapshot.namespace(), claim).and_then(|claim| {
@@ -165,8 +185,8 @@ fn create_content(
             // Without a class, only the volume tells the driver.
             None => bound.is_none() && cache.all::<VolumeSnapshotClass>().all(|class| is_local(&class)),
         };
-        let why = format!("claim {claim:?} does not exist, or is not bound to a local volume");
-        return if may_be_local { Err(why) } else { Ok(None) };
+
+        return if may_be_local { Err(SnapshotError::UnboundClaim(claim.to_owned())) } else { Ok(None) };
     };
     let class = find_class(cache, named)?;
     class.freeze_timeout()?;
@@ -193,19 +213,15 @@ fn create_content(
 }
 
 /// Returns the class with this name, or else the default class of the driver.
-fn find_class<'a>(cache: &Cache<'a>, name: Option<&str>) -> Result<&'a VolumeSnapshotClass, String> {
+fn find_class<'a>(cache: &Cache<'a>, name: Option<&str>) -> Result<&'a VolumeSnapshotClass, SnapshotError> {
     let mut classes =
         cache.all::<VolumeSnapshotClass>().filter(|class| class.spec.driver == DRIVER).filter(|class| {
             name.map_or(class.annotation(IS_DEFAULT_CLASS) == Some("true"), |name| class.name() == name)
         });
     match (classes.next(), classes.next(), name) {
         (Some(class), None, _) => Ok(class),
-        (_, _, Some(name)) => {
-            Err(format!("there is no VolumeSnapshotClass {name:?} with the driver {DRIVER}"))
-        }
-        _ => Err(format!(
-            "{DRIVER} needs exactly one default VolumeSnapshotClass; or set volumeSnapshotClassName"
-        )),
+        (_, _, Some(name)) => Err(SnapshotError::NoClass(name.to_owned())),
+        _ => Err(SnapshotError::NoDefaultClass),
     }
 }
 

@@ -3,6 +3,7 @@
 //! Rules, reasons and messages are those of Kubernetes' `pkg/controller/podautoscaler`.
 
 mod behavior;
+mod error;
 mod metrics;
 mod replica_calculator;
 mod status;
@@ -10,6 +11,7 @@ mod status;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use api::rbac::{READ, Rule};
 use api::selector::LabelSelector;
@@ -22,6 +24,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use self::behavior::History;
+use self::error::MetricError;
 use self::metrics::{Metric, Proposal};
 use self::replica_calculator::ReplicaCalculator;
 use self::status::{ABLE_TO_SCALE, SCALED_TO_ZERO, SCALING_ACTIVE, StatusUpdate};
@@ -125,15 +128,15 @@ impl Controller for HorizontalController {
 /// Returns the documents at these paths, or the reason for each that is missing.
 fn read_all<'c>(
     cx: &Context<'c>,
-    paths: impl IntoIterator<Item = Result<String, String>>,
-) -> Result<Vec<Result<&'c Value, String>>, Stop> {
+    paths: impl IntoIterator<Item = Result<String, MetricError>>,
+) -> Result<Vec<Result<&'c Value, MetricError>>, Stop> {
     let (mut documents, mut missing) = (Vec::new(), Vec::new());
     for path in paths {
         match path.map(LiveRead::Path) {
             Err(error) => documents.push(Err(error)),
             Ok(read) => match cx.live_reads.get(&read) {
                 Some(LiveReadResult::Document(document)) => documents.push(Ok(&**document)),
-                Some(LiveReadResult::Failed(error)) => documents.push(Err(error.clone())),
+                Some(LiveReadResult::Failed(error)) => documents.push(Err(MetricError::Read(error.clone()))),
                 _ if missing.contains(&read) => {}
                 _ => missing.push(read),
             },
@@ -195,20 +198,22 @@ impl<'a> Evaluation<'a> {
     }
 
     fn read_scale(&self, cx: &Context) -> Result<ScaleTarget, Stop> {
-        let failed = |error: String| {
+        let failed = |error: &dyn Display| {
             self.controller.selectors.lock().remove(self.key);
             let message = format!("the HPA controller was unable to get the target's current scale: {error}");
             Stop::Blocked(ABLE_TO_SCALE, "FailedGetScale", message)
         };
         let reference = &self.autoscaler.spec.scale_target_ref;
-        let resource = metrics::resource_of(reference, self.cache.resources()).map_err(failed)?.clone();
+        let resource =
+            metrics::resource_of(reference, self.cache.resources()).map_err(|error| failed(&error))?.clone();
         // Otherwise the users of one namespace could scale objects of the whole cluster.
         if !resource.namespaced {
-            return Err(failed(format!("{} is not a namespaced kind", reference.kind)));
+            return Err(failed(&format!("{} is not a namespaced kind", reference.kind)));
         }
         let object = ObjectRef { resource, key: Key::new(&*self.key.namespace, &*reference.name) };
-        let document = read_all(cx, [Ok(object.path(Some("scale")))])?.remove(0).map_err(failed)?;
-        let scale = Scale::deserialize(document).map_err(|error| failed(error.to_string()))?;
+        let document =
+            read_all(cx, [Ok(object.path(Some("scale")))])?.remove(0).map_err(|error| failed(&error))?;
+        let scale = Scale::deserialize(document).map_err(|error| failed(&error))?;
         let status = scale.status.unwrap_or_default();
         Ok(ScaleTarget {
             object,

@@ -28,6 +28,33 @@ pub struct Issuer {
     pub allows_shared_hostnames: bool,
 }
 
+/// Issuer that cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the issuer {issuer:?} {problem} (Secret {}/{})", storage::NAMESPACE, secret_name(.issuer))]
+pub struct IssuerError {
+    /// Name of the issuer.
+    pub issuer: String,
+    /// What is wrong with it.
+    pub problem: IssuerProblem,
+}
+
+/// Reason of an [`IssuerError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IssuerProblem {
+    /// It is neither built in nor configured.
+    #[error("does not exist; use letsencrypt, or ask an administrator to configure it")]
+    Missing,
+    /// Its directory is empty.
+    #[error("is disabled")]
+    Disabled,
+    /// Its directory is not an HTTPS URL.
+    #[error("needs a directory that begins with https://")]
+    InsecureDirectory,
+    /// Its external account binding is incomplete or invalid.
+    #[error("needs both eab-key-id and an eab-hmac-key in base64url")]
+    ExternalAccount,
+}
+
 /// Returns the name of the Secret that configures an issuer.
 pub fn secret_name(issuer: &str) -> String {
     format!("acme-issuer-{issuer}")
@@ -40,21 +67,15 @@ impl Issuer {
     ///
     /// # Errors
     /// Why the issuer cannot be used. Tenants see the message, so it contains nothing of the Secret.
-    pub fn new(name: &str, secret: Option<&Secret>) -> Result<Self, String> {
+    pub fn new(name: &str, secret: Option<&Secret>) -> Result<Self, IssuerError> {
         let text = |key: &str| Some(String::from_utf8_lossy(storage::value(secret?, key)?).trim().to_owned());
         let built_in = BUILT_IN.iter().find(|(known, _)| *known == name).map(|(_, url)| (*url).to_owned());
-        let unusable = |why: &str| {
-            format!("the issuer {name:?} {why} (Secret {}/{})", storage::NAMESPACE, secret_name(name))
-        };
+        let unusable = |problem| IssuerError { issuer: name.to_owned(), problem };
         let directory = match text("directory").or(built_in) {
-            None => {
-                return Err(unusable(
-                    "does not exist; use letsencrypt, or ask an administrator to configure it",
-                ));
-            }
-            Some(url) if url.is_empty() => return Err(unusable("is disabled")),
+            None => return Err(unusable(IssuerProblem::Missing)),
+            Some(url) if url.is_empty() => return Err(unusable(IssuerProblem::Disabled)),
             Some(url) if !url.starts_with("https://") => {
-                return Err(unusable("needs a directory that begins with https://"));
+                return Err(unusable(IssuerProblem::InsecureDirectory));
             }
             Some(url) => url,
         };
@@ -62,7 +83,7 @@ impl Issuer {
         let external_account = match (text("eab-key-id"), key) {
             (None, None) => None,
             (Some(id), Some(Ok(key))) => Some((id, key)),
-            _ => return Err(unusable("needs both eab-key-id and an eab-hmac-key in base64url")),
+            _ => return Err(unusable(IssuerProblem::ExternalAccount)),
         };
         let allows_shared_hostnames = text("shared-hostnames").is_some_and(|value| value == "true");
         Ok(Self {

@@ -76,7 +76,7 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
             records.remove(&*record::secret_name(&secret)).map(|(_, record)| record).unwrap_or_default();
         let (reason, message) = match request {
             Ok(request) => planner.certificate(record.for_request(&request), request),
-            Err(why) => (Reason::InvalidRequest, why),
+            Err(error) => (Reason::InvalidRequest, error.to_string()),
         };
         let message = format!("Secret {}: {message}", secret.name.chars().take(253).collect::<String>());
         conditions.insert(secret, Condition { reason, message });

@@ -8,7 +8,7 @@ use client_core::reflector::Indexer;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
-use crate::issuer::{self, Issuer};
+use crate::issuer::{self, Issuer, IssuerError};
 use crate::source::{CHALLENGE_ANNOTATION, ISSUER_ANNOTATION, Source};
 use crate::storage;
 
@@ -41,12 +41,33 @@ pub enum Challenge {
     TlsAlpn01,
 }
 
+/// Reason why no certificate can be ordered for a Secret.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error("a namespace can have at most {MAX_PER_NAMESPACE} certificates")]
+    TooMany,
+    #[error("this is not a valid name for a Secret")]
+    SecretName,
+    #[error("several Ingresses, Gateways or listeners use it with different ACME settings")]
+    ConflictingSettings,
+    #[error("{ISSUER_ANNOTATION} must be the name of an issuer, such as letsencrypt")]
+    IssuerName,
+    #[error("{CHALLENGE_ANNOTATION} must be http-01 or tls-alpn-01")]
+    Challenge,
+    #[error("it needs between 1 and {MAX_HOSTNAMES} hostnames, but has {0}")]
+    HostnameCount(usize),
+    #[error("{0} is a wildcard, which needs a DNS challenge; list the hostnames instead")]
+    Wildcard(String),
+    #[error(transparent)]
+    Issuer(#[from] IssuerError),
+}
+
 /// Returns the request for each Secret that a source with an issuer names, or the reason why it is invalid. `settings` are
 /// the Secrets of [`storage`].
 pub(crate) fn collect(
     sources: &[Source],
     settings: &Indexer<Secret>,
-) -> BTreeMap<ObjectKey, Result<Request, String>> {
+) -> BTreeMap<ObjectKey, Result<Request, RequestError>> {
     let mut users: BTreeMap<ObjectKey, Vec<&Source>> = BTreeMap::new();
     for source in sources {
         for secret in source.secrets.keys() {
@@ -60,23 +81,22 @@ pub(crate) fn collect(
     let requests = users.into_iter().map(|(secret, users)| {
         let count = counts.entry(secret.namespace.clone()).or_insert(0);
         *count += 1;
-        let request = match *count > MAX_PER_NAMESPACE {
-            true => Err(format!("a namespace can have at most {MAX_PER_NAMESPACE} certificates")),
-            false => Request::new(&secret, &users, settings),
+        let request = if *count > MAX_PER_NAMESPACE {
+            Err(RequestError::TooMany)
+        } else {
+            Request::new(&secret, &users, settings)
         };
         (secret, request)
     });
     requests.collect()
 }
 
-fn check_hostnames(hostnames: &BTreeSet<String>) -> Result<(), String> {
+fn check_hostnames(hostnames: &BTreeSet<String>) -> Result<(), RequestError> {
     if !(1..=MAX_HOSTNAMES).contains(&hostnames.len()) {
-        return Err(format!("it needs between 1 and {MAX_HOSTNAMES} hostnames, but has {}", hostnames.len()));
+        return Err(RequestError::HostnameCount(hostnames.len()));
     }
     match hostnames.iter().find(|name| name.starts_with('*')) {
-        Some(name) => {
-            Err(format!("{name} is a wildcard, which needs a DNS challenge; list the hostnames instead"))
-        }
+        Some(name) => Err(RequestError::Wildcard(name.clone())),
         None => Ok(()),
     }
 }
@@ -84,28 +104,28 @@ fn check_hostnames(hostnames: &BTreeSet<String>) -> Result<(), String> {
 // === impl Request ===
 
 impl Request {
-    fn new(secret: &ObjectKey, sources: &[&Source], settings: &Indexer<Secret>) -> Result<Self, String> {
+    fn new(
+        secret: &ObjectKey,
+        sources: &[&Source],
+        settings: &Indexer<Secret>,
+    ) -> Result<Self, RequestError> {
         if !api::names::is_dns1123_subdomain(&secret.name) {
-            return Err("this is not a valid name for a Secret".to_owned());
+            return Err(RequestError::SecretName);
         }
         let wanted = || sources.iter().filter_map(|source| source.secrets.get(&*secret.name));
         let mut names = wanted().flat_map(|wanted| &wanted.issuers).map(String::as_str);
         let mut challenges = sources.iter().map(|source| source.challenge.as_deref());
         let (name, challenge) = (names.next(), challenges.next().flatten());
         if names.any(|other| Some(other) != name) || challenges.any(|other| other != challenge) {
-            return Err(
-                "several Ingresses, Gateways or listeners use it with different ACME settings".to_owned()
-            );
+            return Err(RequestError::ConflictingSettings);
         }
         let name = name.filter(|name| api::names::is_dns1123_label(name));
-        let name = name.ok_or_else(|| {
-            format!("{ISSUER_ANNOTATION} must be the name of an issuer, such as letsencrypt")
-        })?;
+        let name = name.ok_or(RequestError::IssuerName)?;
         let configuration = settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
         let challenge = match challenge {
             Some("http-01") => Challenge::Http01,
             Some("tls-alpn-01") => Challenge::TlsAlpn01,
-            Some(_) => return Err(format!("{CHALLENGE_ANNOTATION} must be http-01 or tls-alpn-01")),
+            Some(_) => return Err(RequestError::Challenge),
             None if sources.iter().all(|source| source.serves_http) => Challenge::Http01,
             None => Challenge::TlsAlpn01,
         };

@@ -47,6 +47,22 @@ fn is_owned(secret: &Secret) -> bool {
         && secret.annotation(CERT_MANAGER_ANNOTATION).is_none()
 }
 
+/// Reason why a certificate from the issuer is not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChainError {
+    /// It is invalid, or lacks a hostname.
+    #[error("the issuer returned no certificate for all hostnames")]
+    MissingHostnames,
+    /// It is for another key.
+    #[error("the issuer returned a certificate for another key")]
+    OtherKey,
+    /// It would be ordered again at once.
+    #[error(
+        "the issuer returned a certificate that is already due for renewal; check the clock of the server"
+    )]
+    DueForRenewal,
+}
+
 /// Checks that a chain from the issuer satisfies a request, and is for the key with this SubjectPublicKeyInfo.
 ///
 /// # Errors
@@ -56,16 +72,12 @@ pub fn check_issued(
     chain_pem: &str,
     public_key: &[u8],
     now: Timestamp,
-) -> Result<(), &'static str> {
+) -> Result<(), ChainError> {
     match Certificate::parse(chain_pem.as_bytes(), request) {
-        None => Err("the issuer returned no certificate for all hostnames"),
+        None => Err(ChainError::MissingHostnames),
         // Issuers return the same order for the same hostnames, also if another Secret has started it.
-        Some(issued) if issued.public_key != public_key => {
-            Err("the issuer returned a certificate for another key")
-        }
-        Some(issued) if issued.renew_at <= now => Err(
-            "the issuer returned a certificate that is already due for renewal; check the clock of the server",
-        ),
+        Some(issued) if issued.public_key != public_key => Err(ChainError::OtherKey),
+        Some(issued) if issued.renew_at <= now => Err(ChainError::DueForRenewal),
         Some(_) => Ok(()),
     }
 }

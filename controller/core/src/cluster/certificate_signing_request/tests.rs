@@ -8,6 +8,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 
 use super::*;
 use crate::fake_cluster::FakeCluster;
+use crate::framework::settings::IssueError;
 
 const PLURAL: &str = "certificatesigningrequests";
 const NODE: (&str, &str) = ("system:node:a", "system:nodes");
@@ -24,7 +25,7 @@ impl CertificateIssuer for FakeIssuer {
         request: &CertificateRequest,
         _: &[String],
         validity: RangeInclusive<Timestamp>,
-    ) -> Result<String, String> {
+    ) -> Result<String, IssueError> {
         Ok(format!("{} {}", request.common_name, validity.end().as_second() - validity.start().as_second()))
     }
 }
@@ -58,7 +59,7 @@ fn outcome(cluster: &mut FakeCluster) -> String {
     let request: CertificateSigningRequest =
         serde_json::from_value(cluster.get(PLURAL, "r").clone()).unwrap();
     let pem = certificate(&request).map(|pem| String::from_utf8_lossy(pem).into_owned());
-    pem.or_else(|| conditions(&request).last()?.message.clone()).unwrap_or_default()
+    pem.or_else(|| request.conditions().last()?.message.clone()).unwrap_or_default()
 }
 
 fn check(request: Value, expected: &str) {

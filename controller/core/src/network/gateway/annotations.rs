@@ -9,17 +9,26 @@ const MAX_BODY_SIZE: &str = "orlop.dev/max-body-size";
 /// Annotation of an Ingress: with the value `true`, requests over HTTP are redirected to HTTPS.
 const SSL_REDIRECT: &str = "orlop.dev/ssl-redirect";
 
-/// Returns the maximum size of request bodies in bytes, or the message for an invalid value.
-pub fn max_body_bytes(meta: &ObjectMeta) -> Result<Option<u64>, String> {
+/// Annotation with an invalid value.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum AnnotationError {
+    #[error("annotation {MAX_BODY_SIZE} is not a size; use a value such as 10Mi")]
+    MaxBodySize,
+    #[error("annotation {SSL_REDIRECT} must be \"true\" or \"false\"")]
+    SslRedirect,
+}
+
+/// Returns the maximum size of request bodies in bytes.
+pub fn max_body_bytes(meta: &ObjectMeta) -> Result<Option<u64>, AnnotationError> {
     let parse = |text: &str| {
         let bytes = text.parse::<Quantity>().ok().and_then(|size| u64::try_from(size.value()).ok());
-        bytes.ok_or_else(|| format!("annotation {MAX_BODY_SIZE} is not a size; use a value such as 10Mi"))
+        bytes.ok_or(AnnotationError::MaxBodySize)
     };
     meta.annotation(MAX_BODY_SIZE).map(parse).transpose()
 }
 
-/// Returns whether requests are redirected to HTTPS, or the message for an invalid value.
-pub fn ssl_redirect(meta: &ObjectMeta) -> Result<bool, String> {
+/// Returns whether requests are redirected to HTTPS.
+pub fn ssl_redirect(meta: &ObjectMeta) -> Result<bool, AnnotationError> {
     let text = meta.annotation(SSL_REDIRECT).unwrap_or("false");
-    text.parse().map_err(|_| format!("annotation {SSL_REDIRECT} must be \"true\" or \"false\""))
+    text.parse().map_err(|_| AnnotationError::SslRedirect)
 }

@@ -4,6 +4,7 @@
 //! share one route table, so the fragment of an Ingress does not depend on other Ingresses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use api::rbac::{READ, Rule};
 use api_typed::load_balancer::{is_excluded, node_address};
@@ -236,7 +237,8 @@ impl<'a> Translation<'a> {
         });
     }
 
-    fn report(&mut self, problem: String) {
+    fn report(&mut self, problem: impl Display) {
+        let problem = problem.to_string();
         if !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
@@ -304,14 +306,13 @@ impl<'a> Translation<'a> {
 
     fn backend(&mut self, cache: &Cache, backend: &IngressBackend) -> Backend {
         let port = backend.service.as_ref().and_then(|service| Some((&service.name, service.port.as_ref()?)));
-        let found =
-            port.ok_or_else(|| "only Services can be backends".to_owned()).and_then(|(service, port)| {
-                let port = match port.name.as_deref().filter(|name| !name.is_empty()) {
-                    Some(name) => PortRef::Name(name),
-                    None => PortRef::Number(port.number.unwrap_or_default()),
-                };
-                service_port::find(cache, &Key::new(self.ingress.namespace(), service.as_str()), port)
-            });
+        let found = port.ok_or(service_port::BackendError::NotAService).and_then(|(service, port)| {
+            let port = match port.name.as_deref().filter(|name| !name.is_empty()) {
+                Some(name) => PortRef::Name(name),
+                None => PortRef::Number(port.number.unwrap_or_default()),
+            };
+            service_port::find(cache, &Key::new(self.ingress.namespace(), service.as_str()), port)
+        });
         let port = found.map_err(|problem| self.report(problem)).ok();
         let service = port.map(|port| service_port::add(&mut self.fragment, port));
         Backend { service, weight: 1, filters: Vec::new() }

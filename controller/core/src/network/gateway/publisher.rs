@@ -59,6 +59,18 @@ pub fn only_key() -> Vec<Key> {
     vec![Key::cluster("all")]
 }
 
+/// Limit that a fragment exceeds.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum SizeError {
+    #[error("its configuration has {0} bytes, more than {MAX_BYTES}; split the object")]
+    Object(usize),
+    #[error(
+        "the objects of this kind in the namespace need more than {MAX_BYTES_PER_NAMESPACE} bytes of \
+         configuration on each node; remove some, or move them to another namespace"
+    )]
+    Namespace,
+}
+
 /// Returns the source of the fragment of an object, which is also its rank among objects that conflict.
 pub fn source<K: TypedObject>(object: &K) -> Source {
     Source {
@@ -153,22 +165,17 @@ impl Publication<'_> {
     }
 
     /// Encodes a fragment, or says which limit it exceeds. The fragments that are already published count too.
-    fn encode(&self, fragment: &Fragment) -> Result<Encoded, String> {
+    fn encode(&self, fragment: &Fragment) -> Result<Encoded, SizeError> {
         // Cannot fail: all keys of its maps are strings.
         let json = serde_json::to_vec(fragment).unwrap_or_default();
         let size = json.len();
         if size > MAX_BYTES {
-            return Err(format!(
-                "its configuration has {size} bytes, more than {MAX_BYTES}; split the object"
-            ));
+            return Err(SizeError::Object(size));
         }
         let earlier = self.used_bytes.get(&namespace_and_kind(fragment)).copied().unwrap_or(0);
         let used_bytes = earlier + bytes_on_node(fragment, size);
         if used_bytes > MAX_BYTES_PER_NAMESPACE {
-            return Err(format!(
-                "the objects of this kind in the namespace need more than {MAX_BYTES_PER_NAMESPACE} bytes of \
-                 configuration on each node; remove some, or move them to another namespace"
-            ));
+            return Err(SizeError::Namespace);
         }
         Ok(Encoded { json, used_bytes })
     }
@@ -182,7 +189,7 @@ impl Publication<'_> {
         object: &InvolvedObject,
         fragment: &Fragment,
         mut problems: Vec<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), SizeError> {
         match self.encode(fragment) {
             Ok(Encoded { json, used_bytes }) => {
                 self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);

@@ -18,13 +18,26 @@ pub enum PortRef<'a> {
     Name(&'a str),
 }
 
-/// Returns a TCP port of a Service, or the message why it cannot be a backend.
-pub fn find(cache: &Cache, key: &Key, port: PortRef<'_>) -> Result<ServicePort, String> {
+/// Reason why a port of a Service cannot be a backend.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum BackendError {
+    #[error("only Services can be backends")]
+    NotAService,
+    #[error("Service {0} does not exist")]
+    NoService(Key),
+    #[error("Service {0} has the type ExternalName; use a Service with endpoints")]
+    ExternalName(Key),
+    #[error("Service {service} has no TCP port {port}")]
+    NoPort { service: Key, port: String },
+}
+
+/// Returns a TCP port of a Service.
+pub fn find(cache: &Cache, key: &Key, port: PortRef<'_>) -> Result<ServicePort, BackendError> {
     let service = cache.get::<Service>(key).and_then(|service| service.spec.as_ref());
-    let spec = service.ok_or_else(|| format!("Service {key} does not exist"))?;
+    let spec = service.ok_or_else(|| BackendError::NoService(key.clone()))?;
     // Such a name could lead to the node itself, or to another namespace (CVE-2021-25740).
     if spec.type_.as_deref() == Some("ExternalName") {
-        return Err(format!("Service {key} has the type ExternalName; use a Service with endpoints"));
+        return Err(BackendError::ExternalName(key.clone()));
     }
     let mut ports =
         spec.ports.iter().flatten().filter(|each| each.protocol.as_deref().unwrap_or("TCP") == "TCP");
@@ -34,7 +47,7 @@ pub fn find(cache: &Cache, key: &Key, port: PortRef<'_>) -> Result<ServicePort, 
             ports.find(|each| each.name.as_deref() == Some(name)).ok_or_else(|| name.to_owned())
         }
     };
-    let found = found.map_err(|port| format!("Service {key} has no TCP port {port}"))?;
+    let found = found.map_err(|port| BackendError::NoPort { service: key.clone(), port })?;
     let is_http2 = found.app_protocol.as_deref().is_some_and(|protocol| HTTP2_PROTOCOLS.contains(&protocol));
     let protocol = if is_http2 { BackendProtocol::Http2 } else { BackendProtocol::Http1 };
     Ok(ServicePort {

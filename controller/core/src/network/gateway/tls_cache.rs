@@ -3,6 +3,7 @@
 //! Controllers have only the metadata of Secrets and ConfigMaps in their cache. The few objects with certificates are
 //! fetched with live reads, and again when their metadata changes.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +22,34 @@ use crate::framework::write::ObjectRef;
 /// Maximum size of the PEM text in one key of a Secret or ConfigMap, in bytes.
 const MAX_PEM_BYTES: usize = 256 * 1024;
 
-/// Certificates of an object, or the message why it has none. Those of a ConfigMap have no key.
-type Content = Result<Certificate, String>;
+/// Certificates of an object, or the reason why it has none. Those of a ConfigMap have no key.
+type Content = Result<Certificate, TlsError>;
+
+/// Reason why there are no certificates for a reference.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error("not read yet")]
+    NotRead,
+    #[error("{kind} {key} {problem}")]
+    Unusable { kind: Cow<'static, str>, key: Key, problem: ContentError },
+}
+
+/// What is wrong with a Secret or ConfigMap. The message follows the name of the object.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum ContentError {
+    #[error("does not exist")]
+    Missing,
+    #[error("does not have the type kubernetes.io/tls; create it with `kubectl create secret tls`")]
+    NotTls,
+    #[error("has no unencrypted private key in tls.key")]
+    NoKey,
+    #[error("has more than {MAX_PEM_BYTES} bytes in {0}")]
+    TooLarge(&'static str),
+    #[error("has invalid PEM in {0}")]
+    InvalidPem(&'static str),
+    #[error("has no valid certificate in {0}")]
+    NoCertificate(&'static str),
+}
 
 /// Certificates that a controller with a single key needs.
 #[derive(Default)]
@@ -79,10 +106,14 @@ impl TlsCache {
                     key_pair(document)
                 }
                 Some(LiveReadResult::Document(document)) => ca_bundle(document),
-                Some(LiveReadResult::Absent) => Err("does not exist".to_owned()),
+                Some(LiveReadResult::Absent) => Err(ContentError::Missing),
                 _ => continue,
             };
-            let describe = |problem| format!("{} {} {problem}", object.resource.kind, object.key);
+            let describe = |problem| TlsError::Unusable {
+                kind: object.resource.kind.clone(),
+                key: object.key.clone(),
+                problem,
+            };
             *content = Some(Arc::new(parsed.map_err(describe)));
         }
         TlsReader { contents: entries.contents.clone(), used: RefCell::default() }
@@ -105,60 +136,58 @@ impl TlsCache {
 // === impl TlsReader ===
 
 impl TlsReader {
-    /// Returns the certificate and key in a Secret, or the message why they cannot be used.
-    pub fn certificate(&self, secret: &Key) -> Result<Certificate, String> {
+    /// Returns the certificate and key in a Secret.
+    pub fn certificate(&self, secret: &Key) -> Result<Certificate, TlsError> {
         self.content(ObjectRef::of::<Secret>(secret.clone()))
     }
 
-    /// Returns the CA certificates in a ConfigMap as PEM, or the message why they cannot be used.
-    pub fn ca_pem(&self, config_map: &Key) -> Result<String, String> {
+    /// Returns the CA certificates in a ConfigMap as PEM.
+    pub fn ca_pem(&self, config_map: &Key) -> Result<String, TlsError> {
         self.content(ObjectRef::of::<ConfigMap>(config_map.clone())).map(|bundle| bundle.chain_pem)
     }
 
     fn content(&self, object: ObjectRef) -> Content {
         let content = self.contents.get(&object).cloned().flatten();
         self.used.borrow_mut().insert(object);
-        content.map_or_else(|| Err("not read yet".to_owned()), Arc::unwrap_or_clone)
+        content.map_or(Err(TlsError::NotRead), Arc::unwrap_or_clone)
     }
 }
 
 /// Returns the certificates and the key of a Secret, and nothing else that it contains.
-fn key_pair(secret: &Value) -> Content {
+fn key_pair(secret: &Value) -> Result<Certificate, ContentError> {
     if secret["type"] != "kubernetes.io/tls" {
-        return Err(
-            "does not have the type kubernetes.io/tls; create it with `kubectl create secret tls`".into()
-        );
+        return Err(ContentError::NotTls);
     }
-    let blocks = |name: &str| {
+    let blocks = |name: &'static str| {
         let bytes = serde_json::from_value::<k8s_openapi::ByteString>(secret["data"][name].clone());
         pem_blocks(name, &bytes.unwrap_or_default().0)
     };
     let chain_pem = certificates("tls.crt", blocks("tls.crt")?)?;
     let is_key = |block: &Pem| matches!(block.tag(), "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY");
-    let key =
-        blocks("tls.key")?.into_iter().find(is_key).ok_or("has no unencrypted private key in tls.key")?;
+    let key = blocks("tls.key")?.into_iter().find(is_key).ok_or(ContentError::NoKey)?;
     Ok(Certificate { chain_pem, key_pem: encode(&[key]) })
 }
 
-fn ca_bundle(config_map: &Value) -> Content {
+fn ca_bundle(config_map: &Value) -> Result<Certificate, ContentError> {
     let text = config_map["data"]["ca.crt"].as_str().unwrap_or_default();
     let chain_pem = certificates("ca.crt", pem_blocks("ca.crt", text.as_bytes())?)?;
     Ok(Certificate { chain_pem, key_pem: String::new() })
 }
 
-fn pem_blocks(name: &str, text: &[u8]) -> Result<Vec<Pem>, String> {
+fn pem_blocks(name: &'static str, text: &[u8]) -> Result<Vec<Pem>, ContentError> {
     if text.len() > MAX_PEM_BYTES {
-        return Err(format!("has more than {MAX_PEM_BYTES} bytes in {name}"));
+        return Err(ContentError::TooLarge(name));
     }
-    pem::parse_many(text).map_err(|_| format!("has invalid PEM in {name}"))
+    pem::parse_many(text).map_err(|_| ContentError::InvalidPem(name))
 }
 
-fn certificates(name: &str, mut blocks: Vec<Pem>) -> Result<String, String> {
+fn certificates(name: &'static str, mut blocks: Vec<Pem>) -> Result<String, ContentError> {
     blocks.retain(|block| block.tag() == "CERTIFICATE");
     let is_valid = |block: &Pem| x509_parser::parse_x509_certificate(block.contents()).is_ok();
-    match !blocks.is_empty() && blocks.iter().all(is_valid) {
-        true => Ok(encode(&blocks)),
-        false => Err(format!("has no valid certificate in {name}")),
+    if !blocks.is_empty() && blocks.iter().all(is_valid) {
+        Ok(encode(&blocks))
+    } else {
+        Err(ContentError::NoCertificate(name))
     }
 }
 

@@ -28,6 +28,8 @@ const NODE_PORTS: RangeInclusive<i32> = 30000..=32767;
 const MAX_PORTS: usize = 100;
 /// Maximum number of node addresses in a status. The other nodes serve the ports too.
 const MAX_NODE_ADDRESSES: usize = 32;
+/// What to do about a port that the nodes cannot serve.
+const PORT_ADVICE: &str = "choose another port, or use an address pool";
 
 /// Addresses and ports of a load balancer.
 #[derive(Debug, Default)]
@@ -51,6 +53,40 @@ pub struct Request<'a> {
     pub allocations: &'a Allocations,
 }
 
+/// Reason why a Service gets no address.
+#[derive(Clone, Debug, thiserror::Error)]
+enum AddressError {
+    #[error("loadBalancerIP needs an address pool; remove the field, or use a pool")]
+    RequestWithoutPool,
+    #[error("no node that serves load balancers is ready; see kubectl get nodes")]
+    NoReadyNode,
+    #[error("there is no address pool; start the servers with --load-balancer-pool")]
+    NoPool,
+    #[error("loadBalancerIP is not in the address pool; choose another one")]
+    OutsidePool,
+    #[error("address {address} is used by Service {holder}; choose another one")]
+    InUse { address: Ipv4Addr, holder: String },
+    #[error("all addresses of the pool are in use; extend it with --load-balancer-pool")]
+    PoolExhausted,
+}
+
+/// Reason why a Service does not get a port. The message follows the name of the port.
+#[derive(Clone, Debug, thiserror::Error)]
+enum PortError {
+    #[error("is reserved for {0}; choose another port")]
+    Reserved(&'static str),
+    #[error("is in the range of node ports; {PORT_ADVICE}")]
+    NodePort,
+    #[error("cannot be bound on the nodes; {PORT_ADVICE}")]
+    Sctp,
+    #[error("exceeds the limit of {MAX_PORTS} ports; {PORT_ADVICE}")]
+    TooMany,
+    #[error("is used by Service {0}; {PORT_ADVICE}")]
+    InUse(String),
+    #[error("is used by Ingresses; {PORT_ADVICE}")]
+    Ingresses,
+}
+
 impl Request<'_> {
     /// Returns what the Service gets. A port that it cannot have does not affect its other ports.
     pub fn assign(&self, source: AddressSource) -> Assignment {
@@ -60,7 +96,9 @@ impl Request<'_> {
         };
         let mut assignment = match addresses {
             Ok(addresses) => Assignment { addresses, ..Assignment::default() },
-            Err(problem) => return Assignment { problems: vec![problem], ..Assignment::default() },
+            Err(problem) => {
+                return Assignment { problems: vec![problem.to_string()], ..Assignment::default() };
+            }
         };
         for port in self.service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()) {
             let port = (port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), port.port);
@@ -86,9 +124,9 @@ impl Request<'_> {
 
     /// Returns the addresses of the ready nodes. With `externalTrafficPolicy: Local`, those with endpoints come first,
     /// and hide the others.
-    fn node_addresses(&self) -> Result<Vec<Ipv4Addr>, String> {
+    fn node_addresses(&self) -> Result<Vec<Ipv4Addr>, AddressError> {
         if self.requested_address().is_some() {
-            return Err("loadBalancerIP needs an address pool; remove the field, or use a pool".to_owned());
+            return Err(AddressError::RequestWithoutPool);
         }
         let nodes = self.cache.all::<Node>().filter(|node| is_node_ready(node) && !is_excluded(node));
         let mut nodes: Vec<_> = nodes.filter_map(|node| Some((node.name(), node_address(node)?))).collect();
@@ -104,10 +142,7 @@ impl Request<'_> {
         if addresses.is_empty() && AddressSource::of(self.service) == Some(AddressSource::Nodes) {
             addresses.extend(ingress(self.service).iter().filter_map(ingress_address));
         }
-        match addresses.is_empty() {
-            true => Err("no node that serves load balancers is ready; see kubectl get nodes".to_owned()),
-            false => Ok(addresses),
-        }
+        if addresses.is_empty() { Err(AddressError::NoReadyNode) } else { Ok(addresses) }
     }
 
     fn nodes_with_endpoints(&self) -> BTreeSet<&str> {
@@ -122,20 +157,18 @@ impl Request<'_> {
     }
 
     /// Returns the address of `loadBalancerIP`, otherwise the one that the Service has, otherwise the first free one.
-    fn pool_address(&self) -> Result<Ipv4Addr, String> {
+    fn pool_address(&self) -> Result<Ipv4Addr, AddressError> {
         if self.pool.is_empty() {
-            return Err("there is no address pool; start the servers with --load-balancer-pool".to_owned());
+            return Err(AddressError::NoPool);
         }
         let nodes: BTreeSet<_> = self.cache.all::<Node>().filter_map(|node| node_address(node)).collect();
         let in_pool = |address: &Ipv4Addr| self.pool.iter().any(|range| range.contains(*address));
         let holder = |address: &Ipv4Addr| self.allocations.conflict(self.key, &Claim::Address(*address));
         if let Some(text) = self.requested_address() {
             let address = text.parse().ok().filter(|address| in_pool(address) && !nodes.contains(address));
-            let address = address.ok_or("loadBalancerIP is not in the address pool; choose another one")?;
+            let address = address.ok_or(AddressError::OutsidePool)?;
             return match holder(&address) {
-                Some(holder) => {
-                    Err(format!("address {address} is used by Service {holder}; choose another one"))
-                }
+                Some(holder) => Err(AddressError::InUse { address, holder: holder.to_string() }),
                 None => Ok(address),
             };
         }
@@ -146,37 +179,36 @@ impl Request<'_> {
         let unused = self.pool.iter().flat_map(|range| range.addresses());
         let unused = unused.filter(|address| !nodes.contains(address));
         let address = held.filter(in_pool).chain(unused).find(|address| holder(address).is_none());
-        address.ok_or("all addresses of the pool are in use; extend it with --load-balancer-pool".to_owned())
+        address.ok_or(AddressError::PoolExhausted)
     }
 
     /// Returns why the Service cannot have a port, after it got `assigned` others.
-    fn check_port(&self, source: AddressSource, port: &Port, assigned: usize) -> Result<(), String> {
+    fn check_port(&self, source: AddressSource, port: &Port, assigned: usize) -> Result<(), PortError> {
         let (protocol, number) = port;
         // The programs of a node never see these connections.
         if source == AddressSource::Pool && !is_gateway(self.service) {
             return Ok(());
         }
         if let Some((_, program)) = RESERVED_PORTS.iter().find(|(reserved, _)| reserved == number) {
-            return Err(format!("is reserved for {program}; choose another port"));
+            return Err(PortError::Reserved(program));
         }
         if source == AddressSource::Pool {
             return Ok(());
         }
         let claim = Claim::port_of(self.service, port.clone());
-        let why = if NODE_PORTS.contains(number) {
-            "is in the range of node ports".to_owned()
+        if NODE_PORTS.contains(number) {
+            Err(PortError::NodePort)
         } else if protocol == "SCTP" {
-            "cannot be bound on the nodes".to_owned()
+            Err(PortError::Sctp)
         } else if assigned >= MAX_PORTS {
-            format!("exceeds the limit of {MAX_PORTS} ports")
+            Err(PortError::TooMany)
         } else if let Some(holder) = self.allocations.conflict(self.key, &claim) {
-            format!("is used by Service {holder}")
+            Err(PortError::InUse(holder.to_string()))
         } else if self.is_used_by_ingresses(port) && !self.allocations.held_by(self.key).contains(&claim) {
-            "is used by Ingresses".to_owned()
+            Err(PortError::Ingresses)
         } else {
-            return Ok(());
-        };
-        Err(format!("{why}; choose another port, or use an address pool"))
+            Ok(())
+        }
     }
 
     /// Whether the gateway needs a port for Ingresses. Otherwise the Service could bind it first after a reboot.

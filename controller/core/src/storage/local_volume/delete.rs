@@ -4,10 +4,9 @@ use api_typed::local_volume::Request;
 use api_typed::object::Object as _;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use serde_json::json;
 
 use super::node_work::{FINALIZER, NodeWork};
-use crate::framework::plan::{EventInfo, InvolvedObject, delete, merge_patch_at_revision, set_finalizer};
+use crate::framework::plan::{EventInfo, InvolvedObject, delete, set_finalizer};
 
 /// Plans the next step for a volume that no cached claim is bound to.
 pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
@@ -27,7 +26,7 @@ pub(super) fn reclaim(volume: &PersistentVolume, work: &mut NodeWork) {
     let why = match work.request(volume.name(), Request::Delete) {
         Some(Ok(())) if volume.is_terminating() => return remove_finalizer(volume, work),
         Some(Ok(())) => return work.writes.push(delete::<PersistentVolume>(&volume.metadata)),
-        Some(Err(why)) => why,
+        Some(Err(failure)) => failure.to_string(),
         None if work.node.is_none() => {
             "the node does not exist; if it will not return, delete this PersistentVolume".to_owned()
         }

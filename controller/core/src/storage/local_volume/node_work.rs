@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::quantity::{Quantity, QuantityFormat};
 use api_typed::json::FromJson;
 use api_typed::local_volume::{
-    NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode, node_of,
+    NodeFailure, NodeRequests, REQUEST_PREFIX, RESPONSE_PREFIX, Request, SnapshotRequest, encode, node_of,
 };
 use api_typed::object::Object as _;
 use api_typed::snapshot::{Handle, VolumeSnapshotContent};
@@ -76,8 +76,8 @@ impl<'a> NodeWork<'a> {
     }
 
     /// Makes or keeps a request, and returns its result if the node has responded.
-    pub fn request(&mut self, volume: &str, request: Request) -> Option<Result<(), String>> {
-        let result = self.stored.result(volume, &request).map(|result| result.map_err(str::to_owned));
+    pub fn request(&mut self, volume: &str, request: Request) -> Option<Result<(), NodeFailure>> {
+        let result = self.stored.result(volume, &request);
         self.wanted.insert(volume.to_owned(), request);
         result
     }

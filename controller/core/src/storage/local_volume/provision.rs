@@ -37,6 +37,33 @@ enum DataSource<'a> {
     Pending(String),
 }
 
+/// Reason why local volumes cannot satisfy a claim.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum ProvisionError {
+    #[error("there is no StorageClass {0:?} with the provisioner {DRIVER}")]
+    NoClass(String),
+    #[error("StorageClass {0:?} must have the volumeBindingMode WaitForFirstConsumer")]
+    ImmediateBinding(String),
+    #[error("StorageClass {class:?} has the parameter {parameter:?}, but {DRIVER} has no parameters")]
+    Parameter { class: String, parameter: String },
+    #[error("a local volume is on one node, so it cannot be {0}; use ReadWriteOnce or another StorageClass")]
+    AccessMode(String),
+    #[error("a claim with a selector gets only an existing volume; remove the selector")]
+    Selector,
+    #[error("local volumes have no attributes; remove volumeAttributesClassName")]
+    AttributesClass,
+    #[error(
+        "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the same namespace"
+    )]
+    UnsupportedSource { kind: String, name: String },
+    #[error("data source {0:?} is not bound to a local volume")]
+    UnboundSource(String),
+    #[error("data source {0:?} has another volumeMode")]
+    SourceMode(String),
+    #[error("data source {0:?} is larger than the request")]
+    SourceTooLarge(String),
+}
+
 /// Returns whether the binder has passed a claim to this provisioner, and it has no volume yet.
 pub(super) fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
     claim.annotation(STORAGE_PROVISIONER) == Some(DRIVER)
@@ -57,7 +84,7 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
     }
     let Inputs { class, source } = match check(cache, claim) {
         Ok(inputs) => inputs,
-        Err(why) => return reschedule(claim, work, None, why),
+        Err(error) => return reschedule(claim, work, None, error.to_string()),
     };
     let Some(node) = work.node else {
         return reschedule(claim, work, None, format!("node {} does not exist", work.name));
@@ -101,36 +128,37 @@ fn reschedule(claim: &PersistentVolumeClaim, work: &mut NodeWork, required: Opti
 }
 
 /// Checks that a claim and its class ask only for what local volumes can do.
-pub(super) fn check<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<Inputs<'a>, String> {
+pub(super) fn check<'a>(
+    cache: &Cache<'a>,
+    claim: &PersistentVolumeClaim,
+) -> Result<Inputs<'a>, ProvisionError> {
     let name = storage::claim_class(claim).unwrap_or_default();
     let class = cache.get::<StorageClass>(&Key::cluster(name)).filter(|class| class.provisioner == DRIVER);
-    let class =
-        class.ok_or_else(|| format!("there is no StorageClass {name:?} with the provisioner {DRIVER}"))?;
+    let class = class.ok_or_else(|| ProvisionError::NoClass(name.to_owned()))?;
     if !storage::waits_for_first_consumer(class) {
-        return Err(format!("StorageClass {name:?} must have the volumeBindingMode WaitForFirstConsumer"));
+        return Err(ProvisionError::ImmediateBinding(name.to_owned()));
     }
     if let Some((parameter, _)) = class.parameters.iter().flatten().next() {
-        return Err(format!(
-            "StorageClass {name:?} has the parameter {parameter:?}, but {DRIVER} has no parameters"
-        ));
+        return Err(ProvisionError::Parameter { class: name.to_owned(), parameter: parameter.clone() });
     }
     if let Some(mode) = storage::claim_access_modes(claim).iter().find(|mode| mode.ends_with("Many")) {
-        return Err(format!(
-            "a local volume is on one node, so it cannot be {mode}; use ReadWriteOnce or another StorageClass"
-        ));
+        return Err(ProvisionError::AccessMode(mode.clone()));
     }
     let spec = claim.spec.as_ref();
     if spec.is_some_and(|spec| spec.selector.is_some()) {
-        return Err("a claim with a selector gets only an existing volume; remove the selector".to_owned());
+        return Err(ProvisionError::Selector);
     }
     if spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()).is_some_and(|name| !name.is_empty()) {
-        return Err("local volumes have no attributes; remove volumeAttributesClassName".to_owned());
+        return Err(ProvisionError::AttributesClass);
     }
     Ok(Inputs { class, source: data_source(cache, claim)? })
 }
 
 /// Returns what a claim wants a copy of.
-fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<DataSource<'a>, String> {
+fn data_source<'a>(
+    cache: &Cache<'a>,
+    claim: &PersistentVolumeClaim,
+) -> Result<DataSource<'a>, ProvisionError> {
     let Some(spec) = &claim.spec else { return Ok(DataSource::Empty) };
     if let Some(snapshot) = source_snapshot(claim) {
         return snapshot_source(cache, claim, &snapshot);
@@ -144,16 +172,13 @@ fn data_source<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Result<D
         || group.as_deref().is_some_and(|group| !group.is_empty())
         || namespace.is_some_and(|namespace| namespace != claim.namespace())
     {
-        return Err(format!(
-            "cannot copy {kind} {name:?}: the data source must be a claim or a VolumeSnapshot in the same namespace"
-        ));
+        return Err(ProvisionError::UnsupportedSource { kind: kind.clone(), name: name.clone() });
     }
     let bound = cache.named::<PersistentVolumeClaim>(claim.namespace(), name).and_then(|source| {
         let volume = cache.get::<PersistentVolume>(&Key::cluster(storage::volume_name(source)?))?;
         storage::is_bound_to(volume, source).then_some((source, volume, node_of(volume)?))
     });
-    let (source, volume, node) =
-        bound.ok_or_else(|| format!("data source {name:?} is not bound to a local volume"))?;
+    let (source, volume, node) = bound.ok_or_else(|| ProvisionError::UnboundSource(name.clone()))?;
     check_source(
         claim,
         name,
@@ -167,7 +192,7 @@ fn snapshot_source<'a>(
     cache: &Cache<'a>,
     claim: &PersistentVolumeClaim,
     key: &Key,
-) -> Result<DataSource<'a>, String> {
+) -> Result<DataSource<'a>, ProvisionError> {
     let name = &*key.name;
     let pending = |why: &str| Ok(DataSource::Pending(format!("VolumeSnapshot {name:?} {why}")));
     let Some(snapshot) = cache.get::<VolumeSnapshot>(key) else { return pending("does not exist") };
@@ -189,12 +214,17 @@ fn snapshot_source<'a>(
     Ok(DataSource::File { node: handle.node, name: handle.file })
 }
 
-fn check_source(claim: &PersistentVolumeClaim, name: &str, block: bool, bytes: u64) -> Result<(), String> {
+fn check_source(
+    claim: &PersistentVolumeClaim,
+    name: &str,
+    block: bool,
+    bytes: u64,
+) -> Result<(), ProvisionError> {
     if block != storage::requests_block(claim) {
-        return Err(format!("data source {name:?} has another volumeMode"));
+        return Err(ProvisionError::SourceMode(name.to_owned()));
     }
     if bytes > size_for(claim) {
-        return Err(format!("data source {name:?} is larger than the request"));
+        return Err(ProvisionError::SourceTooLarge(name.to_owned()));
     }
     Ok(())
 }

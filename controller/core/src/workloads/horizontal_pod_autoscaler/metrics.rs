@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use serde_json::Value;
 
+use super::error::MetricError;
 use super::replica_calculator::{PodTarget, ReplicaCalculator, Sample};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::write::RestMapping;
@@ -56,11 +57,11 @@ pub struct Proposal {
 pub fn resource_of<'r>(
     reference: &CrossVersionObjectReference,
     resources: &'r ApiResources,
-) -> Result<&'r RestMapping, String> {
+) -> Result<&'r RestMapping, MetricError> {
     let (api_version, kind) = (reference.api_version.as_deref().unwrap_or_default(), &reference.kind);
     resources
         .of_group_kind(api_version, kind)
-        .ok_or_else(|| format!("no matches for kind {kind:?} in version {api_version:?}"))
+        .ok_or_else(|| MetricError::UnknownKind { kind: kind.clone(), api_version: api_version.into() })
 }
 
 // === impl Metric ===
@@ -101,7 +102,7 @@ impl<'a> Metric<'a> {
         resources: &ApiResources,
         namespace: &str,
         pod_selector: &str,
-    ) -> Result<String, String> {
+    ) -> Result<String, MetricError> {
         let pods = format!("labelSelector={}", url_encoding::encode(pod_selector));
         let (group, rest) = match self.source {
             Source::Resource(..) => (RESOURCE_GROUP, format!("pods?{pods}")),
@@ -122,16 +123,14 @@ impl<'a> Metric<'a> {
         };
         match resources.preferred_versions.get(group) {
             Some(version) => Ok(format!("/apis/{group}/{version}/namespaces/{namespace}/{rest}")),
-            None => {
-                Err(format!("no APIService for {group} is available; install or repair a metrics adapter"))
-            }
+            None => Err(MetricError::NoApiService(group)),
         }
     }
 
     /// Computes the replicas from the response for [`Self::path`].
-    pub fn propose(&self, response: &Value, calculator: &ReplicaCalculator) -> Result<Proposal, String> {
+    pub fn propose(&self, response: &Value, calculator: &ReplicaCalculator) -> Result<Proposal, MetricError> {
         let items = response["items"].as_array().filter(|items| !items.is_empty());
-        let items = items.ok_or("no metrics returned from the metrics API")?;
+        let items = items.ok_or(MetricError::NoMetrics)?;
         let (replicas, current) = match self.source {
             Source::Resource(resource, container) => {
                 let samples = items.iter().filter_map(|item| resource_sample(item, resource, container));
@@ -140,7 +139,7 @@ impl<'a> Metric<'a> {
             Source::Pods(_) => self.per_pod(&items.iter().filter_map(custom_sample).collect(), calculator)?,
             Source::Object(..) | Source::External(_) => {
                 let total = sum(items.iter().map(|item| &item["value"]));
-                self.for_workload(total.ok_or("the metrics API returned an invalid value")?, calculator)?
+                self.for_workload(total.ok_or(MetricError::InvalidValue)?, calculator)?
             }
         };
         Ok(Proposal { replicas, description: self.to_string(), status: self.status(current) })
@@ -150,7 +149,7 @@ impl<'a> Metric<'a> {
         &self,
         samples: &BTreeMap<&str, Sample>,
         calculator: &ReplicaCalculator,
-    ) -> Result<(i32, MetricValueStatus), String> {
+    ) -> Result<(i32, MetricValueStatus), MetricError> {
         let target = match (self.source, self.utilization_target()) {
             (Source::Resource(resource, container), Some(percent)) => {
                 PodTarget::Utilization { percent, resource, container }
@@ -169,7 +168,7 @@ impl<'a> Metric<'a> {
         &self,
         value: i64,
         calculator: &ReplicaCalculator,
-    ) -> Result<(i32, MetricValueStatus), String> {
+    ) -> Result<(i32, MetricValueStatus), MetricError> {
         let is_average = match self.source {
             Source::Object(..) => self.target.type_ == "AverageValue",
             _ => self.target.average_value.is_some(),
@@ -237,10 +236,10 @@ impl fmt::Display for Metric<'_> {
 }
 
 /// Returns the name of a metric, followed by a query with its selector.
-fn name_and_query(metric: &MetricIdentifier, parameter: &str) -> Result<String, String> {
+fn name_and_query(metric: &MetricIdentifier, parameter: &str) -> Result<String, MetricError> {
     let selector = label_selector(Some(&metric.selector.clone().unwrap_or_default()));
     if selector.requirements().is_empty() && !selector.is_everything() {
-        return Err("the selector of the metric is invalid".into());
+        return Err(MetricError::InvalidSelector);
     }
     Ok(format!(
         "{}?{parameter}={}",
@@ -253,11 +252,8 @@ fn milli(quantity: &str) -> Option<i64> {
     Some(quantity.parse::<Quantity>().ok()?.milli_value())
 }
 
-fn target_value(target: Option<&ApiQuantity>) -> Result<i64, &'static str> {
-    target
-        .and_then(|target| milli(&target.0))
-        .filter(|value| *value > 0)
-        .ok_or("the target has no positive value")
+fn target_value(target: Option<&ApiQuantity>) -> Result<i64, MetricError> {
+    target.and_then(|target| milli(&target.0)).filter(|value| *value > 0).ok_or(MetricError::InvalidTarget)
 }
 
 /// Adds quantities; `None` if there are none, or one is invalid.

@@ -13,13 +13,13 @@ use api_typed::pod::{self, is_sidecar};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
+use super::error::MetricError;
 use crate::framework::time::after;
 
 /// Seconds after the start of a pod in which CPU usage counts only if the pod was ready during the whole measurement.
 const CPU_INITIALIZATION_SECONDS: i64 = 300;
 /// A pod whose readiness last changed to false within this many seconds after its start has never been ready.
 const INITIAL_READINESS_SECONDS: i64 = 30;
-const NO_PODS: &str = "no pods returned by selector while calculating replica count";
 
 /// State of a workload.
 pub struct ReplicaCalculator<'a> {
@@ -91,12 +91,11 @@ impl Totals {
 // === impl PodTarget ===
 
 impl PodTarget<'_> {
-    fn ratio(self, totals: Totals) -> Result<f64, String> {
+    fn ratio(self, totals: Totals) -> Result<f64, MetricError> {
         Ok(match self {
             PodTarget::Average(target) => totals.average() as f64 / target as f64,
             PodTarget::Utilization { percent, .. } => {
-                f64::from(totals.utilization().ok_or("the requests of the pods are zero")?)
-                    / f64::from(percent)
+                f64::from(totals.utilization().ok_or(MetricError::ZeroRequests)?) / f64::from(percent)
             }
         })
     }
@@ -112,13 +111,15 @@ impl PodTarget<'_> {
     }
 
     /// Returns the request that the usage of a pod is compared with.
-    fn request(self, pod: &Pod) -> Result<i64, String> {
+    fn request(self, pod: &Pod) -> Result<i64, MetricError> {
         let PodTarget::Utilization { resource, container, .. } = self else { return Ok(0) };
         let (requests, pod_name) = (pod_resources(pod, ResourceKind::Requests), pod.name());
         if container.is_none() && !requests.pod_level.is_empty() {
             let request = requests.desired().get(resource).map(|amount| amount.milli_value());
-            return request
-                .ok_or_else(|| format!("missing pod-level request for {resource} in Pod {pod_name}"));
+            return request.ok_or_else(|| MetricError::NoPodRequest {
+                resource: resource.into(),
+                pod: pod_name.into(),
+            });
         }
         let running = pod.spec.iter().flat_map(|spec| {
             spec.containers
@@ -129,15 +130,18 @@ impl PodTarget<'_> {
         for each in running.filter(|each| container.is_none_or(|name| each.name == name)) {
             let requests = amounts(each.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
             let Some(request) = requests.get(resource) else {
-                return Err(format!(
-                    "missing request for {resource} in container {} of Pod {pod_name}",
-                    each.name
-                ));
+                return Err(MetricError::NoContainerRequest {
+                    resource: resource.into(),
+                    container: each.name.clone(),
+                    pod: pod_name.into(),
+                });
             };
             total = Some(request.milli_value().saturating_add(total.unwrap_or(0)));
         }
-        total
-            .ok_or_else(|| format!("container {} not found in Pod {pod_name}", container.unwrap_or_default()))
+        total.ok_or_else(|| MetricError::NoContainer {
+            container: container.unwrap_or_default().into(),
+            pod: pod_name.into(),
+        })
     }
 }
 
@@ -149,9 +153,9 @@ impl ReplicaCalculator<'_> {
         &self,
         samples: &BTreeMap<&str, Sample>,
         target: PodTarget,
-    ) -> Result<(i32, Totals), String> {
+    ) -> Result<(i32, Totals), MetricError> {
         if self.pods.is_empty() {
-            return Err(NO_PODS.into());
+            return Err(MetricError::NoPods);
         }
         let [mut measured, mut unready, mut missing] = [Totals::default(); 3];
         for &pod in self.pods.iter().filter(|pod| !pod.is_terminating() && pod::phase(pod) != "Failed") {
@@ -166,7 +170,7 @@ impl ReplicaCalculator<'_> {
             *totals = totals.plus(Totals { pods: 1, usage, requests: target.request(pod)? });
         }
         if measured.pods == 0 {
-            return Err("did not receive metrics for targeted pods (pods might be unready)".into());
+            return Err(MetricError::NoPodMetrics);
         }
         // The other pods are assumed to have the usage that results in the smallest change.
         let direction = target.ratio(measured)?.total_cmp(&1.0);
@@ -193,13 +197,13 @@ impl ReplicaCalculator<'_> {
     }
 
     /// Returns the replicas at which a value of the whole workload reaches `target`.
-    pub fn for_value(&self, value: i64, target: i64) -> Result<i32, String> {
+    pub fn for_value(&self, value: i64, target: i64) -> Result<i32, MetricError> {
         let ratio = value as f64 / target as f64;
         let ready = self.pods.iter().filter(|pod| pod::phase(pod) == "Running" && pod::is_ready(pod));
         match self.replicas {
             0 => Ok(round_up(ratio)),
             replicas if self.tolerated.contains(&ratio) => Ok(replicas),
-            _ if self.pods.is_empty() => Err(NO_PODS.into()),
+            _ if self.pods.is_empty() => Err(MetricError::NoPods),
             _ => Ok(round_up(ratio * ready.count() as f64)),
         }
     }

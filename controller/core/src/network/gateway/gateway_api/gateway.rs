@@ -66,7 +66,7 @@ impl<'a> GatewayState<'a> {
     /// Resolves the references of a Gateway and its ListenerSets. The `older` Gateways have precedence.
     pub fn new(resolver: Resolver<'a>, gateway: &'a Gateway, class: &GatewayClass, older: &[Self]) -> Self {
         let mut own = Parent::new(resolver, gateway, Subject::of(gateway), &gateway.spec.listeners, &[]);
-        let parameters = gateway.spec.infrastructure.parameters_ref.map(|_| {
+        let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
             Problem::new(
                 "InvalidParameters",
                 "Orlop has no parameters; remove spec.infrastructure.parametersRef",
@@ -164,7 +164,7 @@ impl<'a> GatewayState<'a> {
             let mut too_large = None;
             if let Some(fragment) = fragment.filter(|fragment| !fragment.hosts.is_empty()) {
                 let published = publication.publish(&parent.subject.object, &fragment, Vec::new());
-                too_large = published.err().map(|message| Problem::new("Invalid", message));
+                too_large = published.err().map(|error| Problem::new("Invalid", error.to_string()));
             }
             let mut update = StatusUpdate::new(&parent.subject, now);
             let previous = &parent.subject.status["listeners"];

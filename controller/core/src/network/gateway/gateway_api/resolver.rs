@@ -28,7 +28,7 @@ impl Resolver<'_> {
     pub fn service(&self, from: &InvolvedObject, to: &Reference) -> Result<ServicePort, Problem> {
         let key = self.permit(from, to, "Service", "InvalidKind")?;
         let port = service_port::find(&self.cache, &key, PortRef::Number(to.port.unwrap_or_default()));
-        port.map_err(|message| Problem::new("BackendNotFound", message))
+        port.map_err(|error| Problem::new("BackendNotFound", error.to_string()))
     }
 
     /// Returns the certificate in a Secret, with its key in the configuration. `invalid` is the reason of all problems
@@ -40,7 +40,8 @@ impl Resolver<'_> {
         invalid: &'static str,
     ) -> Result<(String, Certificate), Problem> {
         let key = self.permit(from, to, "Secret", invalid)?;
-        let certificate = self.tls.certificate(&key).map_err(|message| Problem::new(invalid, message))?;
+        let certificate =
+            self.tls.certificate(&key).map_err(|error| Problem::new(invalid, error.to_string()))?;
         Ok((key.to_string(), certificate))
     }
 
@@ -56,7 +57,7 @@ impl Resolver<'_> {
         for reference in to {
             let invalid = |message| Problem::new("InvalidCACertificateRef", message);
             let key = self.permit(from, reference, "ConfigMap", invalid_kind);
-            match key.and_then(|key| self.tls.ca_pem(&key).map_err(invalid)) {
+            match key.and_then(|key| self.tls.ca_pem(&key).map_err(|error| invalid(error.to_string()))) {
                 Ok(certificates) => pem += &certificates,
                 Err(problem) => first_problem = first_problem.or(Some(problem)),
             }
@@ -100,7 +101,7 @@ impl Resolver<'_> {
             return Err(Problem::new(invalid_kind, message));
         }
         let is_from =
-            |each: &Reference| each.is(GROUP, from.kind) && each.namespace.as_ref() == Some(&from.namespace);
+            |each: &Reference| each.is(GROUP, &from.kind) && each.namespace.as_ref() == Some(&from.namespace);
         let is_to = |each: &Reference| each.is("", kind) && (each.name.is_empty() || each.name == to.name);
         let mut grants = self.cache.in_namespace::<ReferenceGrant>(&key.namespace);
         if *key.namespace == *from.namespace

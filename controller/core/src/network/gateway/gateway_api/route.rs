@@ -50,7 +50,7 @@ impl<'a> RouteTranslator<'a> {
         for (index, gateway) in gateways.iter().enumerate() {
             for parent in &gateway.parents {
                 let object = &parent.subject.object;
-                parents.insert((object.kind, &*object.namespace, &*object.name), (index, parent));
+                parents.insert((&*object.kind, &*object.namespace, &*object.name), (index, parent));
             }
         }
         Self { resolver, gateways, policies, parents, now }
@@ -75,7 +75,8 @@ impl<'a> RouteTranslator<'a> {
             let fragment = self.fragment(route, spec, &bindings);
             let mut unsupported = problems.rejection.clone();
             if unsupported.is_none() && !fragment.attachments.is_empty() {
-                unsupported = publication.publish(&route.object, &fragment, Vec::new()).err();
+                let published = publication.publish(&route.object, &fragment, Vec::new());
+                unsupported = published.err().map(|error| error.to_string());
             }
             rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));
         }
@@ -104,7 +105,7 @@ impl<'a> RouteTranslator<'a> {
 
     /// Selects the listeners of a parent. Returns `None` if the parent is not one of Orlop's.
     fn bind(&self, route: &Subject<'_>, spec: &RouteSpec, reference: &'a Reference) -> Option<Binding<'a>> {
-        let (kind, namespace) = (route.object.kind, &*route.object.namespace);
+        let (kind, namespace) = (&*route.object.kind, &*route.object.namespace);
         let parent_namespace = reference.namespace_or(namespace);
         let found = self.parents.get(&(&*reference.kind, parent_namespace, &*reference.name));
         let &(gateway, parent) = found.filter(|_| reference.group == GROUP)?;

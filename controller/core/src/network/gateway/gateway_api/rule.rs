@@ -12,6 +12,7 @@ use gateway_core::model::{
     Backend, BackendProtocol, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier, Redirect,
     Retry, Rewrite, Route, StreamRoute, Timeouts, ValueMatch,
 };
+use gateway_core::route_error::RouteError;
 
 use super::backend_tls::Policies;
 use super::gateway::GatewayState;
@@ -48,6 +49,17 @@ pub struct RuleProblems {
     pub unresolved: Option<Problem>,
 }
 
+/// Reason why a rule is dropped.
+#[derive(Debug, thiserror::Error)]
+enum RuleError {
+    #[error("sessionPersistence is not supported")]
+    SessionPersistence,
+    #[error("{0} is not a duration")]
+    Duration(String),
+    #[error(transparent)]
+    Match(#[from] RouteError),
+}
+
 // === impl RuleTranslator ===
 
 impl<'r, 'a> RuleTranslator<'r, 'a> {
@@ -72,14 +84,14 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         let name = format!("{}/{}/{}", route.object.kind, route.object.namespace, route.object.name);
         let hostnames = spec.hostnames.clone();
         let mut attachment = Attachment::default();
-        if matches!(route.object.kind, "TLSRoute" | "TCPRoute") {
+        if matches!(&*route.object.kind, "TLSRoute" | "TCPRoute") {
             let backends =
                 spec.rules.iter().flat_map(|rule| &rule.backend_refs).map(|each| self.backend(each));
             attachment.stream_routes.push(StreamRoute { name, hostnames, backends: backends.collect() });
             return attachment;
         }
         let max_body_bytes = annotations::max_body_bytes(route.meta);
-        self.problems.rejection = max_body_bytes.clone().err();
+        self.problems.rejection = max_body_bytes.err().map(|error| error.to_string());
         let template =
             Route { name, hostnames, max_body_bytes: max_body_bytes.unwrap_or_default(), ..Route::default() };
         for (index, rule) in spec.rules.iter().enumerate() {
@@ -94,9 +106,9 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         attachment
     }
 
-    fn rule(&mut self, rule: &RuleSpec, template: &Route) -> Result<Route, String> {
+    fn rule(&mut self, rule: &RuleSpec, template: &Route) -> Result<Route, RuleError> {
         if rule.session_persistence.is_some() {
-            return Err("sessionPersistence is not supported".to_owned());
+            return Err(RuleError::SessionPersistence);
         }
         let mut route = Route {
             matches: rule.matches.iter().map(request_match).collect::<Result<_, _>>()?,
@@ -218,7 +230,7 @@ fn path_modifier(change: &PathChange) -> Option<PathModifier> {
     full.or_else(|| change.replace_prefix_match.clone().map(PathModifier::ReplacePrefix))
 }
 
-fn request_match(spec: &MatchSpec) -> Result<Match, String> {
+fn request_match(spec: &MatchSpec) -> Result<Match, RuleError> {
     let mut result = Match {
         headers: value_matches(&spec.headers, str::to_ascii_lowercase),
         query: value_matches(&spec.query_params, str::to_owned),
@@ -238,7 +250,7 @@ fn request_match(spec: &MatchSpec) -> Result<Match, String> {
         }
         None => {}
     }
-    result.validate().map_err(|error| error.to_string())?;
+    result.validate()?;
     Ok(result)
 }
 
@@ -266,7 +278,7 @@ fn value_matches(specs: &[TextMatch], normalize: fn(&str) -> String) -> Vec<(Str
     specs.iter().filter(|spec| names.insert(normalize(&spec.name))).map(translate).collect()
 }
 
-fn retry(spec: &RetrySpec) -> Result<Retry, String> {
+fn retry(spec: &RetrySpec) -> Result<Retry, RuleError> {
     let attempts = spec.attempts.unwrap_or(1).clamp(0, MAX_RETRIES.into());
     Ok(Retry {
         attempts: attempts.try_into().unwrap_or(MAX_RETRIES),
@@ -275,10 +287,10 @@ fn retry(spec: &RetrySpec) -> Result<Retry, String> {
     })
 }
 
-fn duration(text: Option<&str>) -> Result<Option<Duration>, String> {
+fn duration(text: Option<&str>) -> Result<Option<Duration>, RuleError> {
     let parse = |text: &str| {
         let duration = api::time::parse_duration(text).and_then(|duration| Duration::try_from(duration).ok());
-        duration.ok_or_else(|| format!("{text} is not a duration"))
+        duration.ok_or_else(|| RuleError::Duration(text.to_owned()))
     };
     text.map(parse).transpose()
 }
