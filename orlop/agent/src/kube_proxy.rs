@@ -36,6 +36,9 @@ pub struct ProxyArgs {
     /// File with the DNS servers for names outside the cluster. Default: the host's resolver configuration
     #[arg(long, value_name = "FILE")]
     resolv_conf: Option<OsString>,
+    /// Address on which /metrics and /healthz are served, with HTTP and without authentication
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10249")]
+    metrics_bind_address: SocketAddr,
 }
 
 /// Runs `orlop kube-proxy`.
@@ -56,6 +59,10 @@ pub async fn run(arguments: ProxyArgs) -> Result<()> {
     let stopping = CancellationToken::new();
     stop_on_signal(stopping.clone())?;
     let dns = host_dns::follow(arguments.resolv_conf.clone(), networks.cluster_dns);
+    let (version, metrics) = (env!("CARGO_PKG_VERSION"), arguments.metrics_bind_address);
+    tokio::spawn(serving::component::serve_insecure(metrics));
+    let server = client.server_url();
+    tracing::info!(target: "orlop::process", version, node = name, server, %metrics, "kube-proxy started");
     let config = config(name, &networks, arguments.node_ip, None, dns.upstream)?;
     Ok(proxy::run(config, client.clone(), InformerFactory::new(client), stopping).await?)
 }

@@ -5,6 +5,7 @@
 
 mod controller_clients;
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -35,6 +36,12 @@ pub struct SchedulerArgs {
     /// Kubeconfig of the scheduler (`orlop kubeconfig --client-name system:kube-scheduler`)
     #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
     kubeconfig: PathBuf,
+    /// IP address on which /metrics and /healthz are served
+    #[arg(long, value_name = "IP", default_value_t = IpAddr::V4(Ipv4Addr::UNSPECIFIED))]
+    bind_address: IpAddr,
+    /// HTTPS port for /metrics and /healthz; 0: none
+    #[arg(long, value_name = "PORT", default_value_t = 10259)]
+    secure_port: u16,
 }
 
 /// Arguments of `orlop kube-controller-manager`. The servers must run with `--disable-controller`.
@@ -48,11 +55,18 @@ pub struct ControllerManagerArgs {
     cluster_cidr: Option<String>,
     #[command(flatten)]
     load_balancer: LoadBalancerArgs,
+    /// IP address on which /metrics and /healthz are served
+    #[arg(long, value_name = "IP", default_value_t = IpAddr::V4(Ipv4Addr::UNSPECIFIED))]
+    bind_address: IpAddr,
+    /// HTTPS port for /metrics and /healthz; 0: none
+    #[arg(long, value_name = "PORT", default_value_t = 10257)]
+    secure_port: u16,
 }
 
 /// Runs `orlop kube-scheduler`.
 pub async fn scheduler(arguments: SchedulerArgs) -> Result<()> {
     let client = connect(&arguments.kubeconfig).await?;
+    start_serving("kube-scheduler", &client, (arguments.bind_address, arguments.secure_port).into());
     let informers = shared_informers(client.clone());
     let start = |term: &LeaderTerm, shutdown: &CancellationToken| {
         let mut running = JoinSet::new();
@@ -81,6 +95,7 @@ pub async fn controller(arguments: ControllerManagerArgs) -> Result<()> {
         ..ControllerSettings::default()
     };
     let client = connect(&arguments.kubeconfig).await?.with_user_agent("kube-controller-manager");
+    start_serving("kube-controller-manager", &client, (arguments.bind_address, arguments.secure_port).into());
     let names = leader_components::controller_roles().into_iter().map(|role| role.service_account);
     let clients = ControllerClients::create(&client, names).await?;
     let token_renewal = tokio::spawn(clients.clone().renew_tokens(client.clone()));
@@ -100,6 +115,17 @@ pub async fn controller(arguments: ControllerManagerArgs) -> Result<()> {
     let result = run_elected("controllers", client.clone(), CONTROLLER_LEASE, start).await;
     token_renewal.abort();
     result
+}
+
+/// Serves the metrics of this process, unless the port is 0, and logs its start.
+fn start_serving(component: &str, client: &Client, address: SocketAddr) {
+    let address = (address.port() != 0).then_some(address);
+    if let Some(address) = address {
+        tokio::spawn(serving::component::serve_secure(address, client.clone()));
+    }
+    let (version, server) = (env!("CARGO_PKG_VERSION"), client.server_url());
+    let metrics = address.map(tracing::field::display);
+    tracing::info!(target: "orlop::process", version, server, metrics, "{component} started");
 }
 
 /// Takes part in the leader election, and runs the components while elected, until SIGINT or SIGTERM.
