@@ -15,6 +15,8 @@ pub struct Settings {
     pub netns: Option<PathBuf>,
     /// Options that users choose.
     pub options: Options,
+    /// All environment variables of the process. It does not inherit the agent's, which can have the join token.
+    pub environment: Vec<(&'static str, String)>,
     /// Moves a new gateway process, given by its ID, to the cgroup that enforces [`Options::memory_limit`]. Removing this
     /// cgroup is what ends the process when the node is removed. It may block.
     pub enter_cgroup: Arc<dyn Fn(u32) -> io::Result<()> + Send + Sync>,

@@ -4,8 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use agent::{doctor, image, kube_proxy, reset};
-use clap::Subcommand;
-use config::{logging, resource_limits};
+use clap::{Args, Subcommand};
+use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
+use config::resource_limits;
 use local::{demo, demo_server, up};
 use server::standalone;
 
@@ -18,11 +19,11 @@ const WORKER_THREADS: usize = 2;
 #[derive(Subcommand)]
 pub enum ClusterCommand {
     /// Run a local cluster on this host
-    Up(Box<up::UpArgs>),
+    Up(Box<Daemon<up::UpArgs>>),
     /// Run a control plane server on this host. Without --join it creates a new cluster
-    Server(Box<server::ServerArgs>),
+    Server(Box<Daemon<server::ServerArgs>>),
     /// Run this host as a worker node (kubelet, container runtime, proxy)
-    Agent(Box<agent::AgentArgs>),
+    Agent(Box<Daemon<agent::AgentArgs>>),
     /// Remove this host from its cluster: containers, mounts, network rules. Images and volumes are kept
     Reset(reset::ResetArgs),
     /// Check the host's requirements (preflight checks)
@@ -39,13 +40,13 @@ pub enum ClusterCommand {
 pub enum ComponentCommand {
     /// Run the scheduler as a separate process
     #[command(name = "kube-scheduler")]
-    Scheduler(standalone::SchedulerArgs),
+    Scheduler(Daemon<standalone::SchedulerArgs>),
     /// Run the controllers as a separate process
     #[command(name = "kube-controller-manager")]
-    ControllerManager(standalone::ControllerManagerArgs),
+    ControllerManager(Daemon<standalone::ControllerManagerArgs>),
     /// Run the service proxy and cluster DNS as a separate process
     #[command(name = "kube-proxy")]
-    Proxy(kube_proxy::ProxyArgs),
+    Proxy(Daemon<kube_proxy::ProxyArgs>),
 }
 
 /// Processes that Orlop starts itself.
@@ -62,6 +63,15 @@ pub enum InternalCommand {
     },
 }
 
+/// Arguments of a command that runs until it is stopped, and has a log.
+#[derive(Args)]
+pub struct Daemon<A: Args> {
+    #[command(flatten)]
+    arguments: A,
+    #[command(flatten)]
+    logging: LoggingArgs,
+}
+
 // === impl ClusterCommand ===
 
 impl ClusterCommand {
@@ -72,16 +82,16 @@ impl ClusterCommand {
             return container_init::run();
         }
         match self {
-            Self::Up(arguments) => run_daemon(up::run(*arguments)),
-            Self::Server(arguments) => {
-                arguments.enter_netns()?;
-                run_daemon(server::run(*arguments))
+            Self::Up(daemon) => daemon.run(up::run, "warn"),
+            Self::Server(daemon) => {
+                daemon.arguments.enter_netns()?;
+                daemon.run(server::run, SERVICE_FILTER)
             }
-            Self::Agent(arguments) => run_daemon(agent::run(*arguments)),
+            Self::Agent(daemon) => daemon.run(agent::run, SERVICE_FILTER),
             Self::Reset(arguments) => reset::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Doctor(arguments) => Ok(doctor::run(&arguments)),
             Self::Image(command) => image::run(&command).map(|()| ExitCode::SUCCESS),
-            Self::Demo => run_with_log(demo::run(), "error"),
+            Self::Demo => run_with_log(demo::run(), "error", LogFormat::from_environment()?),
         }
     }
 }
@@ -92,9 +102,9 @@ impl ComponentCommand {
     /// Runs the component until it is told to stop.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Self::Scheduler(arguments) => run_daemon(standalone::scheduler(arguments)),
-            Self::ControllerManager(arguments) => run_daemon(standalone::controller(arguments)),
-            Self::Proxy(arguments) => run_daemon(kube_proxy::run(arguments)),
+            Self::Scheduler(daemon) => daemon.run(standalone::scheduler, SERVICE_FILTER),
+            Self::ControllerManager(daemon) => daemon.run(standalone::controller, SERVICE_FILTER),
+            Self::Proxy(daemon) => daemon.run(kube_proxy::run, SERVICE_FILTER),
         }
     }
 }
@@ -107,7 +117,7 @@ impl InternalCommand {
         match self {
             Self::ProbeHost => Ok(doctor::probe_process::run()),
             Self::Gateway { argument } => {
-                logging::start("warn");
+                logging::start("warn", LogFormat::from_environment()?);
                 gateway::serve(argument, memory::release)?;
                 Ok(ExitCode::SUCCESS)
             }
@@ -120,14 +130,27 @@ impl InternalCommand {
     }
 }
 
-/// Runs a daemon, with its log on stderr.
-fn run_daemon(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
-    run_with_log(async { daemon.await.map(|()| true) }, "warn")
+// === impl Daemon ===
+
+impl<A: Args> Daemon<A> {
+    /// Runs the daemon, with its log on stderr. `filter` is the default of `ORLOP_LOG`.
+    fn run(
+        self,
+        daemon: impl AsyncFnOnce(A) -> anyhow::Result<()>,
+        filter: &str,
+    ) -> anyhow::Result<ExitCode> {
+        let Daemon { arguments, logging } = self;
+        run_with_log(async { daemon(arguments).await.map(|()| true) }, filter, logging.logging_format)
+    }
 }
 
-/// Runs a task with a log on stderr. The task returns whether it succeeded. `level` is the default log level.
-fn run_with_log(task: impl Future<Output = anyhow::Result<bool>>, level: &str) -> anyhow::Result<ExitCode> {
-    logging::start(level);
+/// Runs a task with a log on stderr. The task returns whether it succeeded. `filter` is the default of `ORLOP_LOG`.
+fn run_with_log(
+    task: impl Future<Output = anyhow::Result<bool>>,
+    filter: &str,
+    format: LogFormat,
+) -> anyhow::Result<ExitCode> {
+    logging::start(filter, format);
     resource_limits::raise();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;

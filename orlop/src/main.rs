@@ -70,6 +70,9 @@ fn main() -> ExitCode {
     match run(parse(kubectl::reorder_global_flags(std::env::args_os())).command) {
         Ok(code) => code,
         Err(error) => {
+            #[cfg(runs_clusters)]
+            config::logging::report_exit(error);
+            #[cfg(not(runs_clusters))]
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
         }

@@ -19,8 +19,6 @@ use crate::control::{Channel, Command, Launch, SocketDir};
 use crate::settings::Settings;
 
 const EXECUTABLE: &str = "/proc/self/exe";
-/// The only environment variables that the process inherits. Others can have credentials, such as the join token.
-const LOG_VARIABLES: [&str; 2] = ["ORLOP_LOG", "ORLOP_LOG_FORMAT"];
 
 pub(super) struct Process {
     pid: u32,
@@ -54,7 +52,7 @@ impl Process {
             .arg0("orlop")
             .args(["internal", "gateway", &argument(settings)?])
             .env_clear()
-            .envs(LOG_VARIABLES.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+            .envs(settings.environment.iter().cloned())
             .stdin(OwnedFd::from(theirs.into_std()?))
             .stdout(access_log(settings)?)
             .spawn()?;

@@ -72,6 +72,7 @@ impl Gateway {
             state_dir: self.dir().to_owned(),
             netns: Some(format!("/proc/{}/task/{}/ns/net", std::process::id(), nix::unistd::gettid()).into()),
             options: self.options.clone(),
+            environment: Vec::from_iter(std::env::var("ORLOP_LOG").map(|filter| ("ORLOP_LOG", filter))),
             enter_cgroup: Arc::new(move |pid| {
                 let pidfd = pidfd_open(Pid::from_raw(pid.cast_signed()).unwrap(), PidfdFlags::empty())?;
                 processes.lock().push((pid, pidfd));

@@ -75,6 +75,7 @@ impl GatewayArgs {
                 access_log: self.gateway_access_log.clone(),
                 trusted_proxies,
             },
+            environment: config::logging::child_environment(),
             enter_cgroup: Arc::new(move |pid| enter_cgroup(&cgroup, memory_limit, pid)),
         }
     }

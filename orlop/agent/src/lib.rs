@@ -193,6 +193,8 @@ impl NodeProcess {
             let _exited = exited;
             Ok(agent.await?)
         });
+        let (version, servers) = (env!("CARGO_PKG_VERSION"), &file.servers);
+        tracing::info!(target: "orlop::process", version, node = name, %address, ?servers, "agent started");
         Ok(node)
     }
 

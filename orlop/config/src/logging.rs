@@ -1,19 +1,83 @@
-//! Log of a process.
+//! Log of a process: its level, its format, and the variables with which its child processes inherit them.
 
+use std::fmt::Display;
 use std::io::IsTerminal;
+use std::sync::OnceLock;
 
+use anyhow::{Result, anyhow};
+use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
 
-/// Starts the log on stderr. `level` is the default log level.
-pub fn start(level: &str) {
+const FILTER_VARIABLE: &str = "ORLOP_LOG";
+const FORMAT_VARIABLE: &str = "ORLOP_LOG_FORMAT";
+
+/// Default filter of services: warnings, and the targets `orlop::{process,leadership,membership}`.
+pub const SERVICE_FILTER: &str = "warn,orlop::process=info,orlop::leadership=info,orlop::membership=info";
+
+/// Filter and format with which the log was started.
+static STARTED: OnceLock<(String, LogFormat)> = OnceLock::new();
+
+/// Flags for the log.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct LoggingArgs {
+    /// Format of the log on stderr. The variable ORLOP_LOG sets its level
+    #[arg(long, value_name = "FORMAT", env = FORMAT_VARIABLE, value_enum, default_value_t)]
+    pub logging_format: LogFormat,
+}
+
+/// Format of the lines of the log.
+#[derive(ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Lines for people
+    #[default]
+    Text,
+    /// One JSON object per line
+    Json,
+}
+
+impl LogFormat {
+    /// Returns the format for a command without [`LoggingArgs`].
+    ///
+    /// # Errors
+    /// When the variable has an unknown value.
+    pub fn from_environment() -> Result<LogFormat> {
+        let Ok(name) = std::env::var(FORMAT_VARIABLE) else { return Ok(LogFormat::default()) };
+        LogFormat::from_str(&name, false).map_err(|_| anyhow!("{FORMAT_VARIABLE} must be text or json"))
+    }
+}
+
+/// Starts the log on stderr. `default_filter`, such as `warn`, applies unless `ORLOP_LOG` has a valid one.
+pub fn start(default_filter: &str, format: LogFormat) {
+    let chosen = std::env::var(FILTER_VARIABLE)
+        .ok()
+        .filter(|filter| !filter.is_empty() && EnvFilter::try_new(filter).is_ok());
     // kube-client also logs errors that it returns, so they would be reported twice.
-    let default = || EnvFilter::new(format!("{level},kube_client=off"));
-    let filter = EnvFilter::try_from_env("ORLOP_LOG").unwrap_or_else(|_| default());
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
+    let filter = chosen.unwrap_or_else(|| format!("{default_filter},kube_client=off"));
+    let log = tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         // Reports errors of stderr on stderr, which panics when the terminal was closed.
         .log_internal_errors(false)
-        .init();
+        // No filter may hide why the process exits.
+        .with_env_filter(EnvFilter::new(format!("{filter},orlop::exit=error")));
+    match format {
+        LogFormat::Text => log.with_ansi(std::io::stderr().is_terminal()).init(),
+        LogFormat::Json => log.json().flatten_event(true).with_current_span(false).init(),
+    }
+    STARTED.get_or_init(|| (filter, format));
+}
+
+/// Returns the environment variables with which a child process logs like this one.
+pub fn child_environment() -> Vec<(&'static str, String)> {
+    let Some((filter, format)) = STARTED.get() else { return Vec::new() };
+    let format = format.to_possible_value().map(|value| (FORMAT_VARIABLE, value.get_name().to_owned()));
+    [(FILTER_VARIABLE, filter.clone())].into_iter().chain(format).collect()
+}
+
+/// Reports the error with which the process exits: as `error: …`, or as a line of the log if that is JSON.
+pub fn report_exit(error: impl Display) {
+    if let Some((_, LogFormat::Json)) = STARTED.get() {
+        tracing::error!(target: "orlop::exit", "{error:#}");
+    } else {
+        eprintln!("error: {error:#}");
+    }
 }

@@ -104,7 +104,7 @@ impl ControlPlane {
         // Fatal store error: memory may contain unpersisted writes, or this member was removed. Exit immediately
         // instead of serving stale data.
         let store_options = store_options.on_fatal(|error| {
-            eprintln!("error: {error}");
+            config::logging::report_exit(error);
             std::process::exit(1);
         });
         let store = tokio::task::spawn_blocking(move || Store::open(store_options)).await??;

@@ -133,6 +133,14 @@ pub async fn run(arguments: ServerArgs) -> Result<()> {
         _ = terminate.recv() => return Ok(()),
         () = wait_for_parent_exit(&arguments) => return Ok(()),
     };
+    tracing::info!(
+        target: "orlop::process",
+        version = env!("CARGO_PKG_VERSION"),
+        name = file.name,
+        address = %file.address,
+        listen = %SocketAddr::new(arguments.bind_address, arguments.port),
+        "server started"
+    );
     println!(
         "server {} is ready at {}; use it with: export KUBECONFIG={}",
         file.name,
@@ -145,7 +153,7 @@ pub async fn run(arguments: ServerArgs) -> Result<()> {
         () = wait_for_parent_exit(&arguments) => false,
         () = plane.failed() => true,
     };
-    eprintln!("stopping");
+    tracing::info!(target: "orlop::process", "server stopping");
     plane.stop().await;
     if failed {
         bail!("a control plane component exited unexpectedly; see the log");

@@ -318,6 +318,7 @@ impl AgentCommand {
             // The variable stands for `--data-dir`, which conflicts with `--file`.
             .env_remove(kubectl::client_config::DATA_DIR_VARIABLE)
             .envs(self.malloc_conf.filter(|(variable, _)| std::env::var_os(variable).is_none()))
+            .envs(config::logging::child_environment())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             // Own process group: Ctrl-C on the terminal must only reach this process, which then stops the agents.

@@ -180,6 +180,7 @@ impl ServerProcess {
             .arg("--manifests")
             .arg(&self.manifests)
             .args(&self.extra_args)
+            .envs(config::logging::child_environment())
             // A server stops at end of input: when this process exits, its servers stop too.
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
