@@ -102,6 +102,7 @@ impl ClusterDir {
             .args(["up", "--nodes", &self.nodes.to_string(), "--port", &self.port.to_string(), "--data-dir"])
             .arg(self.data_dir())
             .env_remove("ORLOP_LOG")
+            .env_remove("ORLOP_LOG_FORMAT")
             // Users export this variable. It must not affect the processes that `up` starts.
             .env("ORLOP_DATA_DIR", self.data_dir())
             .stdin(Stdio::null());

@@ -102,7 +102,7 @@ impl TestHosts {
     /// If it cannot be started.
     pub fn orlop(&self, host: usize, arguments: &[&str]) -> Result<std::process::Output> {
         let mut command = Command::new(binary::path()?);
-        command.args(arguments).env_remove("ORLOP_LOG").stdin(Stdio::null());
+        command.args(arguments).env_remove("ORLOP_LOG").env_remove("ORLOP_LOG_FORMAT").stdin(Stdio::null());
         let netns = self.netns(host).to_owned();
         netns::within(&netns, move || command.output().context("running orlop"))
     }
@@ -136,6 +136,7 @@ impl TestHosts {
             .args(arguments)
             .env("PATH", format!("{}:{inherited}", self.programs().display()))
             .env_remove("ORLOP_LOG")
+            .env_remove("ORLOP_LOG_FORMAT")
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)

@@ -19,6 +19,8 @@ mod custom_resources;
 mod deletion;
 #[path = "cluster/ingress.rs"]
 mod ingress;
+#[path = "cluster/metrics.rs"]
+mod metrics;
 #[path = "cluster/network.rs"]
 mod network;
 #[path = "cluster/network_policy.rs"]
@@ -75,6 +77,7 @@ fn main() -> ExitCode {
     let tests = [
         objects::TESTS,
         output::TESTS,
+        metrics::TESTS,
         deletion::TESTS,
         pods::TESTS,
         workloads::TESTS,
