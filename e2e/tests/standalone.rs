@@ -193,7 +193,11 @@ fn json_log() -> Result<()> {
          clientConfig: {url: 'https://127.0.0.1:1/'}, \
          rules: [{apiGroups: [''], apiVersions: [v1], operations: [CREATE], resources: [secrets]}]}]}",
     )?;
-    kubectl.ok(&["create", "secret", "generic", "logged"])?;
+    eventually("the webhook is called", || {
+        kubectl.ok(&["create", "secret", "generic", "logged", "--dry-run=server"])?;
+        ensure!(first.output().contains("webhook call failed"), "{}", first.output());
+        Ok(())
+    })?;
     let span = json!({"name": "request", "method": "POST", "path": "/api/v1/namespaces/default/secrets"});
     wait_for_line(&first, &json!({"level": "WARN", "spans": [span]}))?;
 
