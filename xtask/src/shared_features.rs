@@ -31,7 +31,7 @@ fn violations(binary: &str, tests: &str) -> Vec<String> {
             variants.flat_map(|(_, more)| more.difference(features).copied()).collect();
         format!(
             "{package}: only the tests enable {added:?}; remove what enables them (`cargo tree --workspace --edges \
-             features --invert NAME`), or enable them in orlop/Cargo.toml"
+             features --invert NAME`), or enable them in orlop/shared-features"
         )
     };
     binary.difference(&tests).map(violation).collect()

@@ -15,6 +15,8 @@ pub mod server_config;
 pub mod service_args;
 pub mod standalone;
 
+use shared_features as _;
+
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
