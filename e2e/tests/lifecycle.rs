@@ -159,7 +159,8 @@ fn several_servers() -> Result<()> {
         Ok(leader["name"].as_str().unwrap_or_default().to_owned())
     };
     let first = eventually("there are three voters and a leader", leader)?;
-    kill(Pid::from_raw(child_of(cluster.pid(), &first)?), Signal::SIGKILL)?;
+    let arguments = dir.data_dir().join("servers").join(&first).join("arguments.json");
+    kill(Pid::from_raw(child_of(cluster.pid(), &arguments.to_string_lossy())?), Signal::SIGKILL)?;
     eventually("there is another leader", || {
         let next = leader()?;
         ensure!(next != first, "{next} is still leader");

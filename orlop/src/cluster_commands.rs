@@ -1,5 +1,6 @@
 //! Registration of the commands that run a cluster, or a part of one, on this host.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -52,6 +53,16 @@ pub enum ComponentCommand {
 /// Processes that Orlop starts itself.
 #[derive(Subcommand)]
 pub enum InternalCommand {
+    /// Server of `orlop up`.
+    Server {
+        /// File with its arguments.
+        file: PathBuf,
+    },
+    /// Agent of `orlop up`.
+    Agent {
+        /// File with its configuration.
+        file: PathBuf,
+    },
     /// Demo workload.
     Workload(demo_server::DemoServerArgs),
     /// Process of `orlop doctor`.
@@ -83,10 +94,7 @@ impl ClusterCommand {
         }
         match self {
             Self::Up(daemon) => daemon.run(up::run, "warn"),
-            Self::Server(daemon) => {
-                daemon.arguments.enter_netns()?;
-                daemon.run(server::run, SERVICE_FILTER)
-            }
+            Self::Server(daemon) => daemon.run(server::run, SERVICE_FILTER),
             Self::Agent(daemon) => daemon.run(agent::run, SERVICE_FILTER),
             Self::Reset(arguments) => reset::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Doctor(arguments) => Ok(doctor::run(&arguments)),
@@ -115,6 +123,12 @@ impl InternalCommand {
     /// Runs the process, and returns its exit status.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
+            Self::Server { file } => {
+                let arguments = server::ServerArgs::read(&file)?;
+                arguments.enter_netns()?;
+                run_child(server::run(arguments))
+            }
+            Self::Agent { file } => run_child(agent::run_as_child(file)),
             Self::ProbeHost => Ok(doctor::probe_process::run()),
             Self::Gateway { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);
@@ -142,6 +156,11 @@ impl<A: Args> Daemon<A> {
         let Daemon { arguments, logging } = self;
         run_with_log(async { daemon(arguments).await.map(|()| true) }, filter, logging.logging_format)
     }
+}
+
+/// Runs a server or an agent of `orlop up`, which passes the settings of the log in the environment.
+fn run_child(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
+    run_with_log(async { daemon.await.map(|()| true) }, "warn", LogFormat::from_environment()?)
 }
 
 /// Runs a task with a log on stderr. The task returns whether it succeeded. `filter` is the default of `ORLOP_LOG`.

@@ -9,6 +9,8 @@ use client::Client;
 use config::cluster_network::ClusterNetwork;
 use serde::{Deserialize, Serialize};
 
+use crate::host_args::HostArgs;
+
 /// Configuration of an agent process, stored as JSON in the node's directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AgentConfig {
@@ -25,6 +27,9 @@ pub struct AgentConfig {
     pub networks: ClusterNetwork,
     /// Kind of the node, with its settings.
     pub role: NodeKind,
+    /// Flags of `orlop up` for its nodes. `None` on a host that has joined a cluster: its agent has flags of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostArgs>,
 }
 
 /// Kind of node that an agent process runs.

@@ -1,6 +1,5 @@
 //! Flags of the gateway, which serves Ingress and Gateway API on each node, and the cgroup that limits its memory.
 
-use std::ffi::OsString;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -12,13 +11,15 @@ use cri::CgroupResources;
 use gateway::TrustedProxies;
 use ipnet::IpNet;
 use runtime::cgroup::{CgroupError, CgroupManager};
+use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 const DEFAULT_MEMORY_LIMIT: u64 = 1 << 30;
 const MIN_MEMORY_LIMIT: u64 = 32 << 20;
 
 /// Flags of the gateway.
-#[derive(Args, Clone, Debug, PartialEq)]
+#[derive(Args, Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct GatewayArgs {
     /// Memory limit of the gateway (Ingress and Gateway API) of a node. From 80% of it, new connections are refused
     #[arg(long, value_name = "QUANTITY", value_parser = parse_memory_limit, default_value = "1Gi")]
@@ -79,21 +80,6 @@ impl GatewayArgs {
             enter_cgroup: Arc::new(move |pid| enter_cgroup(&cgroup, memory_limit, pid)),
         }
     }
-
-    /// Returns the flags as command line arguments, for an agent in a separate process.
-    pub fn to_arguments(&self) -> Vec<OsString> {
-        let mut arguments = vec![format!("--gateway-memory-limit={}", self.gateway_memory_limit).into()];
-        if let Some(file) = &self.gateway_access_log {
-            arguments.extend(["--gateway-access-log".into(), file.into()]);
-        }
-        for (flag, networks) in [
-            ("--gateway-forwarded-headers-from", &self.gateway_forwarded_headers_from),
-            ("--gateway-proxy-protocol-from", &self.gateway_proxy_protocol_from),
-        ] {
-            arguments.extend(networks.iter().map(|network| format!("{flag}={network}").into()));
-        }
-        arguments
-    }
 }
 
 /// Creates a cgroup with a memory limit, and moves a process to it.
@@ -127,11 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn agent_gets_the_flags_of_the_local_cluster() {
+    fn settings_have_the_values_of_the_flags() {
         let flags = "--gateway-memory-limit 64Mi --gateway-access-log /log \
                      --gateway-forwarded-headers-from 10.0.0.0/8,::1 --gateway-proxy-protocol-from 192.0.2.1";
-        let parsed = parse(flags).unwrap();
-        assert_eq!(Line::parse_from([vec!["agent".into()], parsed.to_arguments()].concat()).gateway, parsed);
+        let options = parse(flags).unwrap().settings(Path::new("/node"), None, "/orlop").options;
+        assert_eq!((options.memory_limit, options.access_log), (64 << 20, Some("/log".into())));
+        let texts = |networks: &[IpNet]| networks.iter().map(IpNet::to_string).collect::<Vec<_>>();
+        assert_eq!(texts(&options.trusted_proxies.forwarded_headers), ["10.0.0.0/8", "::1/128"]);
+        assert_eq!(texts(&options.trusted_proxies.proxy_protocol), ["192.0.2.1/32"]);
         assert_eq!(parse(""), Some(GatewayArgs::default()));
     }
 

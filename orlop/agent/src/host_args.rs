@@ -7,6 +7,8 @@ use clap::Args;
 use clap::builder::OsStringValueParser;
 use nodeagent_core::eviction::{EvictionConfig, Thresholds};
 use nodeagent_core::node_shutdown::ShutdownGracePeriods;
+use serde::{Deserialize, Serialize};
+use serde_with::{As, DisplayFromStr};
 
 use kubectl::duration::parse_duration;
 
@@ -16,7 +18,8 @@ use crate::gateway_args::GatewayArgs;
 const KUBELET_PORT: u16 = 10250;
 
 /// Flags for how a node uses its host.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Serialize, Deserialize)]
+#[serde(default)]
 pub struct HostArgs {
     /// File with the DNS settings for pods with `dnsPolicy: Default`. Default: the host's resolver configuration
     #[arg(long, value_name = "FILE", value_parser = OsStringValueParser::new())]
@@ -34,6 +37,7 @@ pub struct HostArgs {
     /// Thresholds at which pods are evicted, such as `memory.available<500Mi,nodefs.available<10%`. Further signals:
     /// nodefs.inodesFree, pid.available. Signals that are not named keep their defaults; 0% disables one
     #[arg(long, value_name = "THRESHOLDS")]
+    #[serde(with = "As::<Option<DisplayFromStr>>")]
     eviction_hard: Option<Thresholds>,
     /// Time for which a node keeps a pressure condition after the pressure has ended
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "5m")]
@@ -100,31 +104,6 @@ impl HostArgs {
     pub fn kubelet_port(&self) -> Option<u16> {
         Some(self.kubelet_port).filter(|port| *port != 0)
     }
-
-    /// Returns the flags as command line arguments, for an agent in a separate process.
-    pub fn to_arguments(&self) -> Vec<OsString> {
-        let duration = |value: Duration| OsString::from(format!("{}ms", value.as_millis()));
-        let mut arguments = vec![
-            "--shutdown-grace-period".into(),
-            duration(self.shutdown_grace_period),
-            "--shutdown-grace-period-critical-pods".into(),
-            duration(self.shutdown_grace_period_critical_pods),
-            "--eviction-pressure-transition-period".into(),
-            duration(self.eviction_pressure_transition_period),
-            format!("--kubelet-port={}", self.kubelet_port).into(),
-        ];
-        if let Some(file) = &self.resolv_conf {
-            arguments.extend(["--resolv-conf".into(), file.clone()]);
-        }
-        if let Some(thresholds) = &self.eviction_hard {
-            arguments.push(format!("--eviction-hard={thresholds}").into());
-        }
-        if let Some(limit) = self.pod_max_pids {
-            arguments.push(format!("--pod-max-pids={limit}").into());
-        }
-        arguments.extend(self.gateway.to_arguments());
-        arguments
-    }
 }
 
 #[cfg(test)]
@@ -149,8 +128,11 @@ mod tests {
     #[test]
     fn agent_gets_the_flags_of_the_local_cluster() {
         let flags = ["up", "--resolv-conf", "", "--shutdown-grace-period", "1m30s", "--pod-max-pids", "100"];
-        let parsed = Line::parse_from(flags).host;
-        let passed = Line::parse_from([vec!["agent".into()], parsed.to_arguments()].concat()).host;
+        let more =
+            ["--eviction-hard=memory.available<1Gi,nodefs.available<5%", "--gateway-proxy-protocol-from=::1"];
+        let parsed = Line::parse_from([&flags[..], &more].concat()).host;
+        let passed: HostArgs = serde_json::from_value(serde_json::to_value(&parsed).unwrap()).unwrap();
+        assert_eq!(format!("{passed:?}"), format!("{parsed:?}"));
         assert_eq!(passed.resolv_conf, Some(OsString::new()));
         let periods = passed.shutdown_grace_periods();
         assert_eq!((periods.total.as_secs(), periods.critical.as_secs()), (90, 10));

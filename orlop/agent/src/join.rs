@@ -171,6 +171,7 @@ async fn join(
         certificate: dir.join("agent.crt"),
         key: dir.join("agent.key"),
         networks: serde_json::from_value(response.cluster).context("invalid response from the server")?,
+        host: None,
         role: NodeKind::Embedded {
             cgroup_root: format!("/orlop/{}/{name}", layout.cluster()),
             name,
@@ -330,6 +331,7 @@ mod tests {
             certificate: dir.join("agent.crt"),
             key: dir.join("agent.key"),
             networks: ClusterNetwork::default(),
+            host: None,
             role: NodeKind::Embedded {
                 name: "a".to_owned(),
                 address: Ipv4Addr::LOCALHOST,

@@ -54,25 +54,33 @@ const REGISTRIES_VARIABLE: &str = "ORLOP_REGISTRIES";
 /// Arguments of `orlop agent`.
 #[derive(Args, Clone, Debug)]
 pub struct AgentArgs {
-    /// Configuration file written by `orlop up`
-    #[arg(long, hide = true, conflicts_with_all = ["join", "data_dir", "node_name", "node_ip"])]
-    file: Option<PathBuf>,
     #[command(flatten)]
     join: join::JoinArgs,
     #[command(flatten)]
     host: HostArgs,
 }
 
-/// Runs an agent process until it is told to stop.
+/// Runs `orlop agent` until it gets a signal.
 pub async fn run(arguments: AgentArgs) -> Result<()> {
-    let (path, requests, disable_proxy) = match arguments.file {
-        Some(path) => (path, StopRequests::from_parent()?, false),
-        None => {
-            let path = join::prepare(&arguments.join).await?;
-            (path, StopRequests::from_signals()?, arguments.join.disable_proxy)
-        }
-    };
-    let file = AgentConfig::read(&path)?;
+    let path = join::prepare(&arguments.join).await?;
+    let (file, requests) = (AgentConfig::read(&path)?, StopRequests::from_signals()?);
+    serve(path, file, &arguments.host, arguments.join.disable_proxy, requests).await
+}
+
+/// Runs an agent of `orlop up`, with the configuration at `path`, until that process stops it.
+pub async fn run_as_child(path: PathBuf) -> Result<()> {
+    let (file, requests) = (AgentConfig::read(&path)?, StopRequests::from_parent()?);
+    let host = file.host.clone().unwrap_or_default();
+    serve(path, file, &host, false, requests).await
+}
+
+async fn serve(
+    path: PathBuf,
+    file: AgentConfig,
+    host: &HostArgs,
+    disable_proxy: bool,
+    requests: StopRequests,
+) -> Result<()> {
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
     tokio::spawn(cert_reload::follow(file.clone(), client.clone(), shutdown.clone()));
@@ -82,8 +90,7 @@ pub async fn run(arguments: AgentArgs) -> Result<()> {
     match &file.role {
         NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,
         NodeKind::Embedded { .. } => {
-            let node =
-                NodeProcess::start(&path, &file, client, disable_proxy, &arguments.host, shutdown).await?;
+            let node = NodeProcess::start(&path, &file, client, disable_proxy, host, shutdown).await?;
             node.run(requests).await
         }
     }

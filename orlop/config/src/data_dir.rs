@@ -81,6 +81,11 @@ impl DataDir {
         self.root.join("server.json")
     }
 
+    /// Arguments of a server of `orlop up`, which are written at each start.
+    pub fn server_arguments(&self) -> PathBuf {
+        self.root.join("arguments.json")
+    }
+
     /// Data directory of one server of a local cluster with several servers.
     pub fn server_dir(&self, name: &str) -> PathBuf {
         self.servers().join(name)

@@ -224,36 +224,24 @@ impl LocalCluster {
         if let Some(local_network) = &local_network {
             pool_routes::add(local_network, &arguments.services.load_balancer).await?;
         }
-        let plane = match servers.is_empty() {
-            true => {
-                LocalControlPlane::in_process(
-                    &layout,
-                    local_network.as_ref(),
-                    arguments,
-                    &networks,
-                    audit,
-                    node_lifecycle,
-                )
-                .await?
-            }
-            false => {
-                anyhow::ensure!(
-                    !arguments.audit.uses_stdout(),
-                    "with --servers, --audit-log-path must be a file"
-                );
-                let extra_args = |server: &str| {
-                    [
-                        arguments.oidc.to_arguments(),
-                        arguments.audit.to_arguments(server),
-                        arguments.services.to_arguments(),
-                        arguments.backups.to_arguments(),
-                    ]
-                    .concat()
-                };
-                LocalControlPlane::Subprocesses(
-                    ServerSupervisor::start(&layout, server_namespaces, arguments.port, &extra_args).await?,
-                )
-            }
+        let plane = if servers.is_empty() {
+            LocalControlPlane::in_process(
+                &layout,
+                local_network.as_ref(),
+                arguments,
+                &networks,
+                audit,
+                node_lifecycle,
+            )
+            .await?
+        } else {
+            anyhow::ensure!(
+                !arguments.audit.uses_stdout(),
+                "with --servers, --audit-log-path must be a file"
+            );
+            LocalControlPlane::Subprocesses(
+                ServerSupervisor::start(&layout, server_namespaces, arguments).await?,
+            )
         };
         let nodes = match (&local_network, arguments.runtime) {
             (Some(local_network), RuntimeKind::Embedded) => AgentSupervisor::embedded(

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use apiserver::{AuditOptions, AuditPolicy, LogRotation};
 use clap::Args;
+use serde::{Deserialize, Serialize};
 
 /// Flags for the audit log.
-#[derive(Args, Clone, Debug, Default)]
+#[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Audit log")]
 pub struct AuditArgs {
     /// Policy file (audit.k8s.io/v1) that selects which requests are logged, and in how much detail
@@ -58,20 +59,12 @@ impl AuditArgs {
     }
 
     /// Returns the flags for one of several servers on this host. Each has its own file: `SERVER-audit.log`.
-    pub fn to_arguments(&self, server: &str) -> Vec<OsString> {
-        let (Some(file), Some(path)) = (&self.audit_policy_file, &self.audit_log_path) else {
-            return Vec::new();
+    pub fn for_server(&self, server: &str) -> AuditArgs {
+        let own_path = |path: &PathBuf| {
+            let mut name = OsString::from(format!("{server}-"));
+            name.push(path.file_name().unwrap_or_default());
+            path.with_file_name(name)
         };
-        let mut name = OsString::from(format!("{server}-"));
-        name.push(path.file_name().unwrap_or_default());
-        vec![
-            "--audit-policy-file".into(),
-            file.into(),
-            "--audit-log-path".into(),
-            path.with_file_name(name).into(),
-            format!("--audit-log-maxsize={}", self.audit_log_maxsize).into(),
-            format!("--audit-log-maxbackup={}", self.audit_log_maxbackup).into(),
-            format!("--audit-log-maxage={}", self.audit_log_maxage).into(),
-        ]
+        AuditArgs { audit_log_path: self.audit_log_path.as_ref().map(own_path), ..self.clone() }
     }
 }

@@ -19,6 +19,7 @@ use controller::{
     NodeLifecycleOptions,
 };
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
@@ -41,7 +42,7 @@ pub const SCHEDULER: &str = "system:kube-scheduler";
 const MANIFEST_APPLIER: &str = "system:orlop:manifests";
 
 /// Components that a server does not run, because they run as separate processes.
-#[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DisabledComponents {
     /// Do not run the scheduler in this process; use `orlop kube-scheduler`
     #[arg(long)]

@@ -20,7 +20,7 @@ use shared_features as _;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use apiserver::join::{JOIN_SERVER, JoinServerRequest, JoinServerResponse};
@@ -28,6 +28,8 @@ use apiserver::pki::CertificateAuthority;
 use clap::Args;
 use config::host::{advertise_address, hostname, own_address_towards};
 use controller::NodeLifecycleOptions;
+use serde::{Deserialize, Serialize};
+use serde_with::{As, DisplayFromStr};
 use store::InitialCluster;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
@@ -45,8 +47,8 @@ use config::cluster_network::ClusterNetwork;
 use config::data_dir::{self, DataDir};
 use config::lock_file;
 
-/// Arguments of `orlop server`.
-#[derive(Args, Clone, Debug)]
+/// Arguments of `orlop server`. `orlop up` passes them to its servers as JSON.
+#[derive(Args, Clone, Debug, Serialize, Deserialize)]
 pub struct ServerArgs {
     /// Data directory. Starting again with the same directory resumes the server
     #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
@@ -68,6 +70,7 @@ pub struct ServerArgs {
     pub join: Option<String>,
     /// Join token from `orlop token create --for-server`
     #[arg(long, env = "ORLOP_TOKEN", hide_env_values = true)]
+    #[serde(with = "As::<Option<DisplayFromStr>>")]
     pub token: Option<JoinToken>,
     /// Pod CIDR. Can only be set when the cluster is created
     #[arg(long, value_name = "CIDR")]
@@ -78,11 +81,11 @@ pub struct ServerArgs {
     /// Components that run as separate processes.
     #[command(flatten)]
     pub disabled: DisabledComponents,
-    /// Network namespace to run in; set by `orlop up`
-    #[arg(long, hide = true)]
+    /// Network namespace to run in; set by `orlop up`.
+    #[arg(skip)]
     pub netns: Option<PathBuf>,
-    /// Directory with manifests to apply, instead of the one in the data directory; set by `orlop up`
-    #[arg(long, hide = true)]
+    /// Directory with manifests to apply, instead of the one in the data directory; set by `orlop up`.
+    #[arg(skip)]
     pub manifests: Option<PathBuf>,
     /// Flags for Services.
     #[command(flatten)]
@@ -101,7 +104,16 @@ pub struct ServerArgs {
 // === impl ServerArgs ===
 
 impl ServerArgs {
-    /// Moves the process into the network namespace of `--netns`. Must be called while the process has only one thread.
+    /// Reads the arguments that `orlop up` has written for one of its servers.
+    ///
+    /// # Errors
+    /// When the file cannot be read or parsed.
+    pub fn read(path: &Path) -> Result<ServerArgs> {
+        let read = || anyhow::Ok(serde_json::from_slice(&fs::read(path)?)?);
+        read().with_context(|| format!("cannot read {}", path.display()))
+    }
+
+    /// Moves the process into its network namespace, if it has one. Must be called while the process has only one thread.
     ///
     /// # Errors
     /// When the network namespace cannot be entered.
@@ -245,8 +257,7 @@ async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<Server
 fn join_target(arguments: &ServerArgs) -> Result<Option<(&str, &JoinToken)>> {
     match (&arguments.join, &arguments.token) {
         (Some(server), Some(token)) => Ok(Some((server.as_str(), token))),
-        // Servers of `orlop up` inherit its environment, which can contain an unrelated ORLOP_TOKEN.
-        (None, Some(_)) if arguments.netns.is_none() => bail!(
+        (None, Some(_)) => bail!(
             "--token needs a server to join (--join HOST:PORT). Remove the token (also from ORLOP_TOKEN) to create a new cluster"
         ),
         _ => Ok(None),
@@ -330,6 +341,5 @@ mod tests {
         check(&[], Ok(None));
         check(&["--join", "a:6443", "--token", &token], Ok(Some("a:6443")));
         check(&["--token", &token], Err("--join HOST:PORT"));
-        check(&["--token", &token, "--netns", "/run/orlop/a"], Ok(None));
     }
 }

@@ -1,15 +1,15 @@
 //! OpenID Connect flags, with the names of kube-apiserver.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use apiserver::oidc::OidcIssuer;
 use apiserver::oidc::config::{OidcOptions, issuers};
 use clap::Args;
+use serde::{Deserialize, Serialize};
 
 /// Flags for authentication with ID tokens of an OpenID Connect issuer.
-#[derive(Args, Clone, Debug, Default)]
+#[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "OpenID Connect")]
 pub struct OidcArgs {
     /// HTTPS URL of the OpenID Connect issuer
@@ -72,38 +72,6 @@ impl OidcArgs {
         };
         Ok(vec![flags.issuer()?])
     }
-
-    /// Returns the flags as command line arguments, for a server in a separate process.
-    pub fn to_arguments(&self) -> Vec<OsString> {
-        let text = |value: &Option<String>| value.as_ref().map(OsString::from);
-        let path = |value: &Option<PathBuf>| value.as_ref().map(|path| path.clone().into_os_string());
-        let single = [
-            ("--oidc-issuer-url", text(&self.oidc_issuer_url)),
-            ("--oidc-client-id", text(&self.oidc_client_id)),
-            ("--oidc-username-claim", text(&self.oidc_username_claim)),
-            ("--oidc-username-prefix", text(&self.oidc_username_prefix)),
-            ("--oidc-groups-claim", text(&self.oidc_groups_claim)),
-            ("--oidc-groups-prefix", text(&self.oidc_groups_prefix)),
-            ("--oidc-ca-file", path(&self.oidc_ca_file)),
-            ("--authentication-config", path(&self.authentication_config)),
-        ];
-        let several = [
-            ("--oidc-required-claim", &self.oidc_required_claim),
-            ("--oidc-signing-algs", &self.oidc_signing_algs),
-        ];
-        let joined = |flag: &str, value: OsString| {
-            let mut argument = OsString::from(flag);
-            argument.push("=");
-            argument.push(value);
-            argument
-        };
-        let mut arguments: Vec<OsString> =
-            single.into_iter().filter_map(|(flag, value)| Some(joined(flag, value?))).collect();
-        for (flag, values) in several {
-            arguments.extend(values.iter().map(|value| joined(flag, value.into())));
-        }
-        arguments
-    }
 }
 
 #[cfg(test)]
@@ -128,7 +96,7 @@ mod tests {
             "--oidc-required-claim=a=b,c=d",
         ];
         let oidc = Command::parse_from(given).oidc;
-        let parsed = Command::parse_from([OsString::from("x")].into_iter().chain(oidc.to_arguments())).oidc;
+        let parsed: OidcArgs = serde_json::from_value(serde_json::to_value(&oidc).unwrap()).unwrap();
         let issuers = oidc.issuers().expect("issuers");
         assert_eq!(issuers[0].username.prefix, "");
         assert_eq!(issuers[0].required["c"], "d");

@@ -20,6 +20,8 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kubectl::duration::parse_duration;
+use serde::{Deserialize, Serialize};
+use serde_with::{As, DisplayFromStr};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
@@ -31,11 +33,12 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 /// Flags for scheduled backups.
-#[derive(Args, Clone, Debug, Default)]
+#[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Scheduled backups")]
 pub struct ScheduledBackupArgs {
     /// Repository for backups of objects and local volumes: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
     #[arg(long, value_name = "LOCATION", requires = "backup_key_file")]
+    #[serde(with = "As::<Option<DisplayFromStr>>")]
     backup_repository: Option<Location>,
     /// Encryption key file, as created by `orlop backup create`
     #[arg(long, value_name = "FILE", requires = "backup_repository")]
@@ -67,36 +70,23 @@ impl ScheduledBackupArgs {
     /// # Errors
     /// When the schedule or the key file is invalid.
     pub fn backups(&self, kubeconfig: &Path) -> Result<Option<ScheduledBackups>> {
-        let Some(key_file) = &self.backup_key_file else { return Ok(None) };
-        let schedule = Schedule::parse(&self.backup_schedule).context("invalid --backup-schedule")?;
-        backup_key::read(key_file).context("create the key and a first backup with `orlop backup create`")?;
-        let arguments = [self.shared_flags("--"), vec!["--kubeconfig".into(), kubeconfig.into()]].concat();
-        Ok(Some(ScheduledBackups { schedule, arguments }))
-    }
-
-    /// Returns the flags for another server.
-    pub fn to_arguments(&self) -> Vec<OsString> {
-        let mut flags = self.shared_flags("--backup-");
-        if !flags.is_empty() {
-            flags.push(format!("--backup-schedule={}", self.backup_schedule).into());
-        }
-        flags
-    }
-
-    /// Returns the flags that `orlop backup create` has too, with this prefix.
-    fn shared_flags(&self, prefix: &str) -> Vec<OsString> {
         let (Some(repository), Some(key_file), Some(keep)) =
             (&self.backup_repository, &self.backup_key_file, self.backup_keep)
         else {
-            return Vec::new();
+            return Ok(None);
         };
-        vec![
-            format!("{prefix}repository={repository}").into(),
-            format!("{prefix}keep={keep}").into(),
-            format!("{prefix}freeze-timeout={}ms", self.backup_freeze_timeout.as_millis()).into(),
-            format!("{prefix}key-file").into(),
+        let schedule = Schedule::parse(&self.backup_schedule).context("invalid --backup-schedule")?;
+        backup_key::read(key_file).context("create the key and a first backup with `orlop backup create`")?;
+        let arguments = vec![
+            format!("--repository={repository}").into(),
+            format!("--keep={keep}").into(),
+            format!("--freeze-timeout={}ms", self.backup_freeze_timeout.as_millis()).into(),
+            "--key-file".into(),
             key_file.into(),
-        ]
+            "--kubeconfig".into(),
+            kubeconfig.into(),
+        ];
+        Ok(Some(ScheduledBackups { schedule, arguments }))
     }
 }
 

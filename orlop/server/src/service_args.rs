@@ -1,16 +1,16 @@
 //! Flags for the addresses of Services outside the cluster.
 
-use std::ffi::OsString;
-
 use anyhow::{Result, ensure};
 use clap::Args;
 use controller::{AddressRange, LoadBalancerOptions};
 use hostnet::{Ipv4Net, ipv4};
+use serde::{Deserialize, Serialize};
+use serde_with::{As, DisplayFromStr};
 
 use config::cluster_network::ClusterNetwork;
 
 /// Flags of a server for Services. They must be the same on all servers.
-#[derive(Args, Clone, Debug, Default)]
+#[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Services")]
 pub struct ServiceArgs {
     /// Flags of the load balancer controller.
@@ -18,32 +18,21 @@ pub struct ServiceArgs {
     pub load_balancer: LoadBalancerArgs,
     /// Networks that Services may use in spec.externalIPs. Default: none
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    #[serde(with = "As::<Vec<DisplayFromStr>>")]
     pub allow_external_ips: Vec<Ipv4Net>,
 }
 
 /// Flags of the load balancer controller.
-#[derive(Args, Clone, Debug, Default)]
+#[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LoadBalancerArgs {
     /// Unused addresses of the nodes' network for LoadBalancer Services: FIRST-LAST or a CIDR. Default: the Services
     /// get the addresses of the nodes
     #[arg(long, value_name = "RANGE", value_delimiter = ',')]
+    #[serde(with = "As::<Vec<DisplayFromStr>>")]
     load_balancer_pool: Vec<AddressRange>,
     /// Leave LoadBalancer Services without a loadBalancerClass to another controller, such as MetalLB
     #[arg(long)]
     disable_load_balancer: bool,
-}
-
-// === impl ServiceArgs ===
-
-impl ServiceArgs {
-    /// Returns the flags for a server in another process.
-    pub fn to_arguments(&self) -> Vec<OsString> {
-        let LoadBalancerArgs { load_balancer_pool, disable_load_balancer } = &self.load_balancer;
-        let pool = load_balancer_pool.iter().map(|range| format!("--load-balancer-pool={range}"));
-        let allowed = self.allow_external_ips.iter().map(|network| format!("--allow-external-ips={network}"));
-        let disabled = disable_load_balancer.then(|| "--disable-load-balancer".to_owned());
-        pool.chain(allowed).chain(disabled).map(OsString::from).collect()
-    }
 }
 
 // === impl LoadBalancerArgs ===

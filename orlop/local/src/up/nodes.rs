@@ -196,6 +196,7 @@ impl AgentSupervisor {
             key: dir.join("agent.key"),
             networks: networks.clone(),
             role,
+            host: Some(self.host.clone()),
         };
         // The process of the hollow nodes has as much work as a server, so it keeps the default allocator settings.
         let malloc_conf =
@@ -206,7 +207,8 @@ impl AgentSupervisor {
         file.write(&path)?;
         self.supervisors.spawn(renew(plane.ca().clone(), identity, file, certificate, self.stopping.clone()));
         let pid = Arc::new(AtomicU32::new(0));
-        let agent = AgentCommand { file: path, host: self.host.clone(), malloc_conf };
+        let agent =
+            AgentCommand { file: path, grace_period: self.host.shutdown_grace_periods().total, malloc_conf };
         self.supervisors.spawn(agent.supervise(pid.clone(), self.stopping.clone(), self.killing.clone()));
         Ok(pid)
     }
@@ -278,7 +280,8 @@ async fn renew(
 struct AgentCommand {
     /// Configuration file of the agent.
     file: PathBuf,
-    host: HostArgs,
+    /// Time that its pods have to stop.
+    grace_period: Duration,
     /// Environment variable for its allocator. Does not replace an existing one.
     malloc_conf: Option<(&'static str, &'static str)>,
 }
@@ -312,11 +315,8 @@ impl AgentCommand {
 
     fn spawn(&self) -> Result<Child> {
         let agent = Command::new("/proc/self/exe")
-            .args(["agent", "--file"])
+            .args(["internal", "agent"])
             .arg(&self.file)
-            .args(self.host.to_arguments())
-            // The variable stands for `--data-dir`, which conflicts with `--file`.
-            .env_remove(kubectl::client_config::DATA_DIR_VARIABLE)
             .envs(self.malloc_conf.filter(|(variable, _)| std::env::var_os(variable).is_none()))
             .envs(config::logging::child_environment())
             .stdin(Stdio::piped())
@@ -333,11 +333,10 @@ impl AgentCommand {
         let Some(mut input) = input else { return };
         // Errors mean that the agent has already exited.
         input.write_all(format!("{}\n", stop::STOP).as_bytes()).await.ok();
-        let grace = self.host.shutdown_grace_periods().total;
         tokio::select! {
             _ = agent.wait() => return,
             () = killing.cancelled() => {}
-            () = tokio::time::sleep(grace + STOP_TIMEOUT) => {}
+            () = tokio::time::sleep(self.grace_period + STOP_TIMEOUT) => {}
         }
         input.write_all(format!("{}\n", stop::KILL).as_bytes()).await.ok();
         if tokio::time::timeout(STOP_TIMEOUT, agent.wait()).await.is_err() {

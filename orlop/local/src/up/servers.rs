@@ -1,7 +1,6 @@
 //! Starts, restarts and stops the servers of a local cluster. Each is an `orlop server` process in its own network
 //! namespace.
 
-use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -19,12 +18,15 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::load_balancer;
+use super::{UpArgs, load_balancer};
 use crate::timeouts;
-use admin::join::SERVER_NAME;
+use admin::join::{JoinToken, SERVER_NAME};
 use admin::token;
 use config::data_dir::DataDir;
+use hostfile::{Access, Durability};
+use server::ServerArgs;
 use server::control_plane;
+use server::leader_components::DisabledComponents;
 
 /// API server port of each server, in its own network namespace.
 const PORT: u16 = 6443;
@@ -53,29 +55,23 @@ pub struct ServerSupervisor {
 struct ServerProcess {
     name: String,
     dir: PathBuf,
-    netns: PathBuf,
-    /// Manifests that the cluster applies; the same directory for all servers.
-    manifests: PathBuf,
     address: SocketAddr,
-    /// Additional arguments.
-    extra_args: Vec<OsString>,
+    arguments: ServerArgs,
 }
 
 // === impl ServerSupervisor ===
 
 impl ServerSupervisor {
-    /// Starts the servers; new ones join the first. A load balancer on `port` of this host forwards connections to
-    /// them. `extra_args` returns additional arguments for the server with a name.
+    /// Starts the servers; new ones join the first. A load balancer on the port in `cluster` forwards connections to
+    /// them.
     pub async fn start(
         layout: &DataDir,
         namespaces: &[NodeNetns],
-        port: u16,
-        extra_args: &(dyn Fn(&str) -> Vec<OsString> + Sync),
+        cluster: &UpArgs,
     ) -> Result<ServerSupervisor> {
-        let servers: Vec<Arc<ServerProcess>> = namespaces
-            .iter()
-            .map(|netns| Arc::new(ServerProcess::new(layout, netns, &extra_args(&netns.name))))
-            .collect();
+        let port = cluster.port;
+        let servers: Vec<Arc<ServerProcess>> =
+            namespaces.iter().map(|netns| Arc::new(ServerProcess::new(layout, netns, cluster))).collect();
         let Some(first) = servers.first() else { bail!("a cluster needs a server") };
         let stopping = CancellationToken::new();
         let guard = stopping.clone().drop_guard();
@@ -93,7 +89,7 @@ impl ServerSupervisor {
         wait_until_ready(&administrator).await?;
         for server in new {
             let token = token::create_token(&administrator, true, TOKEN_TTL).await?;
-            let join = (first.address.to_string(), token.to_string());
+            let join = (first.address.to_string(), token);
             supervisors.spawn(supervise(server.clone(), Some(join), stopping.clone()));
             wait_until_ready(&self::administrator(&ca, &[server.address.to_string()])?).await?;
         }
@@ -135,15 +131,28 @@ impl ServerSupervisor {
 // === impl ServerProcess ===
 
 impl ServerProcess {
-    fn new(layout: &DataDir, netns: &NodeNetns, extra_args: &[OsString]) -> ServerProcess {
-        ServerProcess {
-            name: netns.name.clone(),
-            dir: layout.server_dir(&netns.name),
-            netns: netns.netns.clone(),
-            manifests: layout.manifests(),
-            address: SocketAddr::new(netns.ip.into(), PORT),
-            extra_args: extra_args.to_vec(),
-        }
+    fn new(layout: &DataDir, netns: &NodeNetns, cluster: &UpArgs) -> ServerProcess {
+        let (name, dir) = (netns.name.clone(), layout.server_dir(&netns.name));
+        let address = SocketAddr::new(netns.ip.into(), PORT);
+        let arguments = ServerArgs {
+            data_dir: dir.clone(),
+            name: Some(name.clone()),
+            bind_address: Ipv4Addr::UNSPECIFIED.into(),
+            port: PORT,
+            advertise_address: Some(address.ip()),
+            join: None,
+            token: None,
+            cluster_cidr: None,
+            service_cidr: None,
+            disabled: DisabledComponents::default(),
+            netns: Some(netns.netns.clone()),
+            manifests: Some(layout.manifests()),
+            services: cluster.services.clone(),
+            oidc: cluster.oidc.clone(),
+            audit: cluster.audit.for_server(&name),
+            backups: cluster.backups.clone(),
+        };
+        ServerProcess { name, dir, address, arguments }
     }
 
     /// Whether the server is already part of the cluster.
@@ -168,28 +177,23 @@ impl ServerProcess {
         Ok(CertificateAuthority::load_or_create(pki)?)
     }
 
-    fn spawn(&self, join: Option<&(String, String)>) -> Result<Child> {
-        let mut command = Command::new("/proc/self/exe");
-        command
-            .args(["server", "--name", &self.name, "--port", &PORT.to_string()])
-            .args(["--advertise-address", &self.address.ip().to_string()])
-            .arg("--data-dir")
-            .arg(&self.dir)
-            .arg("--netns")
-            .arg(&self.netns)
-            .arg("--manifests")
-            .arg(&self.manifests)
-            .args(&self.extra_args)
+    fn spawn(&self, join: Option<&(String, JoinToken)>) -> Result<Child> {
+        let (join, token) = join.filter(|_| !self.exists()).cloned().unzip();
+        let arguments = ServerArgs { join, token, ..self.arguments.clone() };
+        let file = DataDir::prepare(&self.dir)?.server_arguments();
+        hostfile::write(&file, &serde_json::to_vec_pretty(&arguments)?, Access::Owner, Durability::Unsynced)
+            .with_context(|| format!("cannot write {}", file.display()))?;
+        Command::new("/proc/self/exe")
+            .args(["internal", "server"])
+            .arg(file)
             .envs(config::logging::child_environment())
             // A server stops at end of input: when this process exits, its servers stop too.
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             // Own process group: Ctrl-C on the terminal must only reach this process, which then stops the servers.
-            .process_group(0);
-        if let Some((server, token)) = join.filter(|_| !self.exists()) {
-            command.args(["--join", server]).env("ORLOP_TOKEN", token);
-        }
-        command.spawn().with_context(|| format!("starting server {}", self.name))
+            .process_group(0)
+            .spawn()
+            .with_context(|| format!("starting server {}", self.name))
     }
 }
 
@@ -221,7 +225,11 @@ async fn reload_keys(
 
 /// Runs a server process, and restarts it when it exits, until `stopping` is cancelled. `join` is the address of the
 /// server to join and the join token, for a new server.
-async fn supervise(server: Arc<ServerProcess>, join: Option<(String, String)>, stopping: CancellationToken) {
+async fn supervise(
+    server: Arc<ServerProcess>,
+    join: Option<(String, JoinToken)>,
+    stopping: CancellationToken,
+) {
     while !stopping.is_cancelled() {
         match server.spawn(join.as_ref()) {
             Ok(mut process) => {
