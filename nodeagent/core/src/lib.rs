@@ -2,7 +2,9 @@
 //! security context and cgroup settings.
 
 pub mod admission;
+pub mod api_servers;
 pub mod backoff;
+pub mod certificate_renewal;
 pub mod cri_config;
 pub mod devices;
 pub mod env;
@@ -15,6 +17,7 @@ pub mod lifecycle;
 pub mod local_volume;
 pub mod logs;
 pub mod network_files;
+pub mod node_readiness;
 pub mod node_shutdown;
 pub mod node_status;
 pub mod pod;

@@ -7,6 +7,7 @@ use admin::join::SERVER_NAME;
 use anyhow::{Context, Result};
 use client::Client;
 use config::cluster_network::ClusterNetwork;
+use nodeagent_core::certificate_renewal::Validity;
 use serde::{Deserialize, Serialize};
 
 use crate::host_args::HostArgs;
@@ -92,6 +93,12 @@ impl AgentConfig {
             }
         }
         Ok(())
+    }
+
+    /// Returns the period in which the agent's certificate is valid; `None` if it cannot be read.
+    pub fn validity(&self) -> Option<Validity> {
+        let (from, until) = apiserver::pki::validity(&std::fs::read_to_string(&self.certificate).ok()?)?;
+        Some(Validity { not_before: from.try_into().ok()?, not_after: until.try_into().ok()? })
     }
 
     /// Returns the URLs of the servers.

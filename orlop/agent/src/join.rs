@@ -2,15 +2,17 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver::join::{CA, CERTIFICATE, JOIN_NODE, JoinNodeRequest, JoinNodeResponse};
-use apiserver::pki::{validity, write_private};
+use apiserver::pki::write_private;
 use clap::Args;
 use client::Client;
 use http::Method;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
+use nodeagent_core::certificate_renewal::Renewal;
 use rcgen::{CertificateParams, KeyPair};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -21,10 +23,6 @@ use admin::join::{BootstrapClient, JoinToken, post};
 use config::data_dir::{self, DataDir};
 use config::host;
 
-/// Age at which a certificate is renewed. That is long before it expires, so that a host can be offline for weeks.
-const RENEW_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// Delay before a failed renewal is tried again.
-const RENEW_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// How often the agent checks for a new CA. A CA rotation waits until all agents have it.
 const CA_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -225,24 +223,24 @@ fn signing_request(name: &str) -> Result<(String, JoinNodeRequest)> {
 /// Renews the certificate when it is due, and whenever the cluster's CA bundle changes.
 pub async fn renew(file: AgentConfig, client: Client, shutdown: CancellationToken) {
     let NodeKind::Embedded { name, .. } = &file.role else { return };
-    let mut due = renewal_time(&file);
+    let mut renewal = Renewal::of(file.validity());
     loop {
-        let remaining = due.duration_since(SystemTime::now()).unwrap_or_default();
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(remaining.min(CA_CHECK_INTERVAL)) => {}
+            () = tokio::time::sleep(renewal.remaining(Timestamp::now()).min(CA_CHECK_INTERVAL)) => {}
         }
-        if SystemTime::now() < due && !ca_changed(&file, &client).await {
+        if !renewal.is_due(Timestamp::now()) && !ca_changed(&file, &client).await {
             continue;
         }
-        due = match renew_once(name, &file, &client).await {
-            Ok(()) => renewal_time(&file),
+        renewal = match renew_once(name, &file, &client).await {
+            Ok(()) => Renewal::of(file.validity()),
             Err(error) => {
-                match is_valid(&file) {
-                    true => warn!("cannot renew the node's certificate, will retry: {error:#}"),
-                    false => warn!("{}", certificate_expired(name)),
+                if is_valid(&file) {
+                    warn!("cannot renew the node's certificate, will retry: {error:#}");
+                } else {
+                    warn!("{}", certificate_expired(name));
                 }
-                SystemTime::now() + RENEW_RETRY_INTERVAL
+                Renewal::after_failure(Timestamp::now())
             }
         };
     }
@@ -268,44 +266,15 @@ async fn renew_once(name: &str, file: &AgentConfig, client: &Client) -> Result<(
     Ok(())
 }
 
-/// Start and end of the validity of the node's certificate.
-fn validity_period(file: &AgentConfig) -> Option<(SystemTime, SystemTime)> {
-    validity(&std::fs::read_to_string(&file.certificate).ok()?)
-}
-
 /// Whether the node has a certificate that has not expired.
 fn is_valid(file: &AgentConfig) -> bool {
-    validity_period(file).is_some_and(|(_, until)| SystemTime::now() < until)
-}
-
-/// Time at which the node's certificate is to be renewed; now, if it cannot be read.
-fn renewal_time(file: &AgentConfig) -> SystemTime {
-    validity_period(file).map_or_else(SystemTime::now, |(from, until)| renewal_deadline(from, until))
-}
-
-/// Time at which a certificate is to be renewed: after [`RENEW_AFTER`] or two thirds of its lifetime, whichever is
-/// first.
-fn renewal_deadline(from: SystemTime, until: SystemTime) -> SystemTime {
-    from + (until.duration_since(from).unwrap_or_default() * 2 / 3).min(RENEW_AFTER)
+    file.validity().is_some_and(|validity| !validity.has_expired(Timestamp::now()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use config::cluster_network::ClusterNetwork;
-
-    #[test]
-    fn certificates_are_renewed_after_a_day_or_two_thirds_of_their_lifetime() {
-        let from = SystemTime::UNIX_EPOCH;
-        let hours = |hours: u64| Duration::from_secs(hours * 3600);
-        for (lifetime, expected) in [(30 * 24, 24), (24, 16), (0, 0)] {
-            assert_eq!(
-                renewal_deadline(from, from + hours(lifetime)),
-                from + hours(expected),
-                "{lifetime} hours"
-            );
-        }
-    }
 
     #[test]
     fn host_that_joins_again_keeps_its_node_name() {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use client::{Client, SharedInformer};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent::TunnelConfig;
+use nodeagent_core::api_servers;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -36,8 +37,9 @@ pub async fn follow(
     let mut changes = slices.subscribe();
     while changes.next().await.is_some() {
         while changes.try_next().is_some() {}
-        let found =
-            servers(slices.store().by_index(proxy::BY_SERVICE, "default/kubernetes").map(AsRef::as_ref));
+        let found = api_servers::addresses(
+            slices.store().by_index(proxy::BY_SERVICE, "default/kubernetes").map(AsRef::as_ref),
+        );
         if found.is_empty() || found == file.servers {
             continue;
         }
@@ -50,42 +52,5 @@ pub async fn follow(
         if let Err(error) = file.write(&path) {
             warn!("cannot save the API server list: {error:#}");
         }
-    }
-}
-
-/// Returns the ready endpoints as sorted `HOST:PORT`.
-fn servers<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> Vec<String> {
-    let mut found = Vec::new();
-    for slice in slices {
-        let port = slice.ports.iter().flatten().find_map(|port| port.port);
-        let Some(port) = port else { continue };
-        for endpoint in slice.endpoints.iter().flatten() {
-            let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
-            found.extend(
-                endpoint.addresses.iter().filter(|_| ready).map(|address| format!("{address}:{port}")),
-            );
-        }
-    }
-    found.sort_unstable();
-    found
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn servers_are_the_ready_endpoints() {
-        let slice = serde_json::json!({
-            "addressType": "IPv4",
-            "ports": [{"name": "https", "port": 6443, "protocol": "TCP"}],
-            "endpoints": [
-                {"addresses": ["10.0.0.3"], "conditions": {"ready": true}},
-                {"addresses": ["10.0.0.2"], "conditions": {"ready": false}},
-                {"addresses": ["10.0.0.1"], "conditions": {}},
-            ],
-        });
-        let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
-        assert_eq!(servers([&slice].into_iter()), ["10.0.0.1:6443", "10.0.0.3:6443"]);
     }
 }

@@ -218,7 +218,8 @@ async fn disconnected_node(demo: &DemoCluster) -> Result<String> {
     demo.cluster.nodes().reconnect(&node).await?;
     replaced?;
     demo.wait_for_within(timeouts::scaled(PARTITION_TIMEOUT), "the node to become Ready again", || {
-        let ready = demo.nodes.store().iter().filter(|node| crate::up::is_ready(node)).count();
+        let ready =
+            demo.nodes.store().iter().filter(|node| nodeagent_core::node_readiness::is_ready(node)).count();
         let removed = evicted.iter().all(|name| demo.pods.store().get_by_name(NAMESPACE, name).is_none());
         (ready == 3 && removed).then_some(())
     })

@@ -4,12 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use apiserver::pki::{CertificateAuthority, IssuedCert};
+use apiserver::pki::CertificateAuthority;
+use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use nodeagent_core::certificate_renewal::Renewal;
 use runtime::pod_network::local_network::{self, NodeNetns};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, Command};
@@ -29,8 +31,6 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Lifetime of an agent's certificate: the same as for nodes that join with `orlop agent`.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Age at which a certificate is renewed.
-const RENEW_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// How often the age is checked. A single long timer would be late after the host was suspended.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// User of the process that runs all hollow nodes.
@@ -202,10 +202,10 @@ impl AgentSupervisor {
         let malloc_conf =
             matches!(file.role, NodeKind::Embedded { .. }).then_some(runtime::LOW_MEMORY_MALLOC_CONF);
         std::fs::write(&file.ca_file, plane.ca().ca_pem())?;
-        let certificate = identity.issue(plane.ca(), &file)?;
+        identity.issue(plane.ca(), &file)?;
         let path = dir.join(data_dir::AGENT_FILE);
         file.write(&path)?;
-        self.supervisors.spawn(renew(plane.ca().clone(), identity, file, certificate, self.stopping.clone()));
+        self.supervisors.spawn(renew(plane.ca().clone(), identity, file, self.stopping.clone()));
         let pid = Arc::new(AtomicU32::new(0));
         let agent =
             AgentCommand { file: path, grace_period: self.host.shutdown_grace_periods().total, malloc_conf };
@@ -223,11 +223,11 @@ struct ClientIdentity {
 impl ClientIdentity {
     /// Issues a certificate and writes it to the agent's files. The key is written first, so that a new certificate
     /// never has an old key.
-    fn issue(&self, ca: &CertificateAuthority, file: &AgentConfig) -> Result<IssuedCert> {
+    fn issue(&self, ca: &CertificateAuthority, file: &AgentConfig) -> Result<()> {
         let issued = ca.issue_client(&self.user, self.group, CERTIFICATE_LIFETIME)?;
         write_private(&file.key, issued.key_pem.as_bytes())?;
         write_private(&file.certificate, issued.cert_pem.as_bytes())?;
-        Ok(issued)
+        Ok(())
     }
 }
 
@@ -249,14 +249,17 @@ async fn renew(
     ca: Arc<CertificateAuthority>,
     identity: ClientIdentity,
     file: AgentConfig,
-    mut issued: IssuedCert,
     stopping: CancellationToken,
 ) {
     let mut changes = ca.changes();
     loop {
-        let age = || SystemTime::now().duration_since(issued.issued_at).unwrap_or_default();
+        let renewal = Renewal::of(file.validity());
         tokio::select! {
-            () = tokio::time::sleep(RENEW_AFTER.saturating_sub(age()).min(RENEWAL_CHECK_INTERVAL)) => if age() < RENEW_AFTER { continue },
+            () = tokio::time::sleep(renewal.remaining(Timestamp::now()).min(RENEWAL_CHECK_INTERVAL)) => {
+                if !renewal.is_due(Timestamp::now()) {
+                    continue;
+                }
+            }
             // Never fails: this task holds a reference to the CA.
             _ = changes.changed() => {}
             () = stopping.cancelled() => return,
@@ -264,14 +267,11 @@ async fn renew(
         let result = std::fs::write(&file.ca_file, ca.ca_pem())
             .map_err(anyhow::Error::from)
             .and_then(|()| identity.issue(&ca, &file));
-        match result {
-            Ok(renewed) => issued = renewed,
-            Err(error) => {
-                warn!(user = identity.user, "cannot renew the certificate, will retry: {error:#}");
-                // A CA rotation waits for this certificate: retry soon.
-                changes.mark_changed();
-                tokio::time::sleep(RESTART_DELAY).await;
-            }
+        if let Err(error) = result {
+            warn!(user = identity.user, "cannot renew the certificate, will retry: {error:#}");
+            // A CA rotation waits for this certificate: retry soon.
+            changes.mark_changed();
+            tokio::time::sleep(RESTART_DELAY).await;
         }
     }
 }
