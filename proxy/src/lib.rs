@@ -37,6 +37,7 @@ use hostnet::ruleset_monitor::RulesetMonitor;
 use hostnet::{Ipv4Net, NetError};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use proxy_core::changes::{BY_SERVICE, affected_objects, service_of, slice_key};
 use proxy_core::host_ports::build_host_port_rules;
 use proxy_core::services::{LocalNode, build_service_rules};
 use proxy_core::zone::ClusterZone;
@@ -48,10 +49,6 @@ pub use crate::nft_rules::ClusterCidrs;
 pub use crate::proxier::Proxier;
 use crate::sync_metrics::TriggerTimes;
 
-/// Label with the name of an EndpointSlice's Service.
-const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-/// Name of the index of EndpointSlices by [`service_of`].
-pub const BY_SERVICE: &str = "service";
 /// Delay before a failed update is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check that the kernel still has the service rules.
@@ -352,15 +349,6 @@ fn key<T: Object>(object: &T) -> Key {
     (object.namespace().to_owned(), object.name().to_owned())
 }
 
-fn slice_key(slice: &EndpointSlice) -> Option<Key> {
-    Some((slice.namespace().to_owned(), slice.label(SERVICE_LABEL)?.to_owned()))
-}
-
-/// Returns the Service of an EndpointSlice as `NAMESPACE/NAME`, if it has one.
-pub fn service_of(slice: &EndpointSlice) -> Vec<Arc<str>> {
-    slice_key(slice).map(|(namespace, name)| format!("{namespace}/{name}").into()).into_iter().collect()
-}
-
 /// Changes that are not applied yet.
 #[derive(Default)]
 struct ChangeTracker {
@@ -397,14 +385,4 @@ impl ChangeTracker {
     fn record_revision(&mut self, object: &impl Object) {
         self.latest_revision = self.latest_revision.max(object.revision().unwrap_or(0));
     }
-}
-
-/// Returns the old and the new version of a changed object.
-pub fn affected_objects<T>(change: &CacheChange<T>) -> impl Iterator<Item = &T> {
-    let objects = match change {
-        CacheChange::Applied { new, old } => [Some(new), old.as_ref()],
-        CacheChange::Deleted { last } => [Some(last), None],
-        CacheChange::Synced | CacheChange::Relisted { .. } => [None, None],
-    };
-    objects.into_iter().flatten().map(AsRef::as_ref)
 }

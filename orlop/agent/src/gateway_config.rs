@@ -1,20 +1,21 @@
 //! Keeps the configuration of the node's gateway up to date, from the published fragments and the EndpointSlices.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use api_typed::object::{Object, ObjectKey};
+use api_typed::object::ObjectKey;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::core::reflector::CacheChange;
 use client::event_recorder::EventRecorder;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 use gateway::{ListenError, Progress};
-use gateway_core::fragment::{self, Fragment, ServicePort, Source};
+use gateway_core::fragment::{self, Source};
 use gateway_core::model::Config;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Secret};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use proxy_core::services::{LocalNode, cluster_backends};
+use proxy_core::changes::{BY_SERVICE, service_of};
+use proxy_core::gateway_config::{GatewayInputs, InvalidFragment};
+use proxy_core::services::LocalNode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -26,22 +27,14 @@ pub struct NodeGateway {
     settings: gateway::Settings,
 }
 
-/// What the configuration is made of.
+/// Informers that feed the [`GatewayInputs`].
 struct Inputs {
     node_name: String,
-    address: IpAddr,
     nodes: SharedInformer<Node>,
     slices: SharedInformer<EndpointSlice>,
     secret_changes: ChangeStream<Secret>,
     slice_changes: ChangeStream<EndpointSlice>,
-    /// Fragments by the key of their Secret.
-    fragments: BTreeMap<ObjectKey, Fragment>,
-    /// Services that the configuration uses, as `NAMESPACE/NAME`.
-    services: BTreeSet<Arc<str>>,
-    /// Highest resource version of the EndpointSlices so far.
-    revision: u64,
-    /// Whether the configuration lacks a change.
-    is_outdated: bool,
+    state: GatewayInputs,
 }
 
 // === impl NodeGateway ===
@@ -67,7 +60,7 @@ impl NodeGateway {
         // Until then, the process of the previous agent goes on with its configuration.
         let mut inputs = Inputs::synced(node_name.clone(), address, &informers).await;
         let (desired, config) = watch::channel(inputs.build());
-        let sources = watch::Sender::new(inputs.sources());
+        let sources = watch::Sender::new(inputs.state.sources());
         let (applied, mut in_effect) = watch::channel(Arc::<Config>::default());
         let report = |error: ListenError| {
             for source in sources.borrow().get(&error.address).into_iter().flatten() {
@@ -80,13 +73,13 @@ impl NodeGateway {
                 if in_effect.wait_for(|applied| Arc::ptr_eq(applied, &config)).await.is_err() {
                     return;
                 }
-                synced_revision
-                    .send_if_modified(|synced| std::mem::replace(synced, inputs.revision) != inputs.revision);
+                let revision = inputs.state.revision();
+                synced_revision.send_if_modified(|synced| std::mem::replace(synced, revision) != revision);
                 if inputs.changed().await.is_none() {
                     return;
                 }
-                if inputs.is_outdated {
-                    sources.send_replace(inputs.sources());
+                if inputs.state.is_outdated() {
+                    sources.send_replace(inputs.state.sources());
                     desired.send_replace(inputs.build());
                 }
             }
@@ -128,19 +121,15 @@ impl Inputs {
         });
         let (nodes, slices) =
             (informers.get::<Node>(ListScope::all()), informers.get::<EndpointSlice>(ListScope::all()));
-        slices.add_index(proxy::BY_SERVICE, proxy::service_of);
+        slices.add_index(BY_SERVICE, service_of);
         tokio::join!(secrets.synced(), nodes.synced(), slices.synced());
         let mut inputs = Self {
             node_name,
-            address,
             secret_changes: secrets.subscribe(),
             slice_changes: slices.subscribe(),
             nodes,
             slices,
-            fragments: BTreeMap::new(),
-            services: BTreeSet::new(),
-            revision: 0,
-            is_outdated: true,
+            state: GatewayInputs::new(address),
         };
         inputs.apply_waiting();
         inputs
@@ -150,7 +139,7 @@ impl Inputs {
     async fn changed(&mut self) -> Option<()> {
         tokio::select! {
             change = self.secret_changes.next() => self.apply_secret(change?),
-            change = self.slice_changes.next() => self.apply_slice(change?),
+            change = self.slice_changes.next() => self.state.apply_slice(&change?),
         }
         self.apply_waiting();
         Some(())
@@ -161,60 +150,19 @@ impl Inputs {
             self.apply_secret(change);
         }
         while let Some(change) = self.slice_changes.try_next() {
-            self.apply_slice(change);
+            self.state.apply_slice(&change);
         }
     }
 
     fn apply_secret(&mut self, change: CacheChange<Secret>) {
-        match change {
-            CacheChange::Applied { new, .. } => {
-                let json = new.data.as_ref().and_then(|data| data.get(fragment::SECRET_KEY));
-                match serde_json::from_slice(json.map(|json| json.0.as_slice()).unwrap_or_default()) {
-                    Ok(fragment) => drop(self.fragments.insert(new.key(), fragment)),
-                    // The message of the error could quote a private key.
-                    Err(_) => {
-                        warn!(secret = %new.key(), "ignoring an invalid gateway configuration; upgrade this node")
-                    }
-                }
-            }
-            CacheChange::Deleted { last } => drop(self.fragments.remove(&last.key())),
-            CacheChange::Synced | CacheChange::Relisted { .. } => return,
-        }
-        self.is_outdated = true;
-    }
-
-    fn apply_slice(&mut self, change: CacheChange<EndpointSlice>) {
-        for slice in proxy::affected_objects(&change) {
-            self.revision = self.revision.max(slice.resource_version().parse().unwrap_or(0));
-            self.is_outdated |=
-                proxy::service_of(slice).iter().any(|service| self.services.contains(service));
+        if let Err(InvalidFragment(secret)) = self.state.apply_secret(&change) {
+            warn!(%secret, "ignoring an invalid gateway configuration; upgrade this node");
         }
     }
 
     fn build(&mut self) -> Arc<Config> {
-        let key = |port: &ServicePort| format!("{}/{}", port.namespace, port.name);
-        let ports = self.fragments.values().flat_map(|fragment| fragment.services.values());
-        self.services = ports.map(|port| key(port).into()).collect();
-        self.is_outdated = false;
         let node = self.nodes.find(&ObjectKey::cluster(self.node_name.as_str()));
-        let (node, store) = (LocalNode::new(&self.node_name, node.as_deref()), self.slices.store());
-        Arc::new(fragment::combine(self.fragments.values(), self.address, |port| {
-            let service = key(port);
-            let slices: Vec<&EndpointSlice> =
-                store.by_index(proxy::BY_SERVICE, &service).map(AsRef::as_ref).collect();
-            let backends = cluster_backends(&port.port_name, &slices, &node);
-            backends.iter().map(|backend| SocketAddr::from((backend.address, backend.port))).collect()
-        }))
-    }
-
-    /// Returns the objects that need each socket.
-    fn sources(&self) -> BTreeMap<SocketAddr, BTreeSet<Source>> {
-        let mut sources: BTreeMap<_, BTreeSet<Source>> = BTreeMap::new();
-        for fragment in self.fragments.values() {
-            for host in &fragment.hosts {
-                sources.entry(host.socket(self.address)).or_default().insert(fragment.source.clone());
-            }
-        }
-        sources
+        let (node, slices) = (LocalNode::new(&self.node_name, node.as_deref()), self.slices.store());
+        Arc::new(self.state.build(&node, |service| slices.by_index(BY_SERVICE, service).cloned().collect()))
     }
 }

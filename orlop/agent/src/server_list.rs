@@ -6,6 +6,7 @@ use client::{Client, SharedInformer};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent::TunnelConfig;
 use nodeagent_core::api_servers;
+use proxy_core::changes::{BY_SERVICE, service_of};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -33,12 +34,12 @@ pub async fn follow(
     slices: SharedInformer<EndpointSlice>,
     tunnels: watch::Sender<Vec<TunnelConfig>>,
 ) {
-    slices.add_index(proxy::BY_SERVICE, proxy::service_of);
+    slices.add_index(BY_SERVICE, service_of);
     let mut changes = slices.subscribe();
     while changes.next().await.is_some() {
         while changes.try_next().is_some() {}
         let found = api_servers::addresses(
-            slices.store().by_index(proxy::BY_SERVICE, "default/kubernetes").map(AsRef::as_ref),
+            slices.store().by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref),
         );
         if found.is_empty() || found == file.servers {
             continue;

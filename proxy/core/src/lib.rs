@@ -6,6 +6,8 @@
 //! [`network_policy`] compiles NetworkPolicies to the rules of a packet filter.
 
 pub mod announcer;
+pub mod changes;
+pub mod gateway_config;
 pub mod host_ports;
 pub mod network_policy;
 pub mod ruleset;

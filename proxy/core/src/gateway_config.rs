@@ -1,0 +1,160 @@
+//! Computes the configuration of a node's gateway from the published fragments and the EndpointSlices. The gateway gets
+//! the same backends as the service rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use api_typed::object::{Object, ObjectKey};
+use client_core::reflector::CacheChange;
+use gateway_core::fragment::{self, Fragment, ServicePort, Source};
+use gateway_core::model::Config;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+use crate::changes::{affected_objects, service_of};
+use crate::services::{LocalNode, cluster_backends};
+
+/// What the configuration of a node's gateway is made of.
+pub struct GatewayInputs {
+    /// Main address of the node.
+    address: IpAddr,
+    /// Fragments by the key of their Secret.
+    fragments: BTreeMap<ObjectKey, Fragment>,
+    /// Services that the configuration uses, as `NAMESPACE/NAME`.
+    services: BTreeSet<Arc<str>>,
+    revision: u64,
+    is_outdated: bool,
+}
+
+/// Key of a Secret that has no valid fragment. The reason is left out, because it could quote a private key.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("Secret {0} has an invalid gateway configuration")]
+pub struct InvalidFragment(pub ObjectKey);
+
+// === impl GatewayInputs ===
+
+impl GatewayInputs {
+    /// Returns inputs without fragments, for the node with this main address.
+    pub fn new(address: IpAddr) -> Self {
+        Self {
+            address,
+            fragments: BTreeMap::new(),
+            services: BTreeSet::new(),
+            revision: 0,
+            is_outdated: true,
+        }
+    }
+
+    /// Returns the highest resource version of the EndpointSlices so far.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Returns whether the last configuration lacks a change.
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated
+    }
+
+    /// Applies a change of a Secret with a fragment.
+    ///
+    /// # Errors
+    /// When the fragment is invalid. The previous one of this Secret stays in effect.
+    pub fn apply_secret(&mut self, change: &CacheChange<Secret>) -> Result<(), InvalidFragment> {
+        match change {
+            CacheChange::Applied { new, .. } => {
+                let json = new.data.as_ref().and_then(|data| data.get(fragment::SECRET_KEY));
+                let fragment = serde_json::from_slice(json.map(|json| json.0.as_slice()).unwrap_or_default());
+                self.fragments.insert(new.key(), fragment.map_err(|_| InvalidFragment(new.key()))?);
+            }
+            CacheChange::Deleted { last } => drop(self.fragments.remove(&last.key())),
+            CacheChange::Synced | CacheChange::Relisted { .. } => return Ok(()),
+        }
+        self.is_outdated = true;
+        Ok(())
+    }
+
+    /// Applies a change of an EndpointSlice.
+    pub fn apply_slice(&mut self, change: &CacheChange<EndpointSlice>) {
+        for slice in affected_objects(change) {
+            self.revision = self.revision.max(slice.resource_version().parse().unwrap_or(0));
+            self.is_outdated |= service_of(slice).iter().any(|service| self.services.contains(service));
+        }
+    }
+
+    /// Returns the configuration. `slices_of` returns the EndpointSlices of a Service, given as `NAMESPACE/NAME`.
+    pub fn build(&mut self, node: &LocalNode, slices_of: impl Fn(&str) -> Vec<Arc<EndpointSlice>>) -> Config {
+        let key = |port: &ServicePort| format!("{}/{}", port.namespace, port.name);
+        let ports = self.fragments.values().flat_map(|fragment| fragment.services.values());
+        self.services = ports.map(|port| key(port).into()).collect();
+        self.is_outdated = false;
+        fragment::combine(self.fragments.values(), self.address, |port| {
+            let slices = slices_of(&key(port));
+            let slices: Vec<&EndpointSlice> = slices.iter().map(AsRef::as_ref).collect();
+            let backends = cluster_backends(&port.port_name, &slices, node);
+            backends.iter().map(|backend| SocketAddr::from((backend.address, backend.port))).collect()
+        })
+    }
+
+    /// Returns the objects that need each socket.
+    pub fn sources(&self) -> BTreeMap<SocketAddr, BTreeSet<Source>> {
+        let mut sources: BTreeMap<_, BTreeSet<Source>> = BTreeMap::new();
+        for fragment in self.fragments.values() {
+            for host in &fragment.hosts {
+                sources.entry(host.socket(self.address)).or_default().insert(fragment.source.clone());
+            }
+        }
+        sources
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::ByteString;
+    use serde_json::json;
+
+    use super::*;
+
+    fn secret(fragment: Vec<u8>) -> CacheChange<Secret> {
+        let mut secret = Secret {
+            data: Some([(fragment::SECRET_KEY.into(), ByteString(fragment))].into()),
+            ..Secret::default()
+        };
+        secret.metadata.name = Some("web".into());
+        CacheChange::Applied { new: Arc::new(secret), old: None }
+    }
+
+    fn slice(service: &str, revision: u64) -> CacheChange<EndpointSlice> {
+        let labels = json!({"kubernetes.io/service-name": service});
+        let metadata =
+            json!({"namespace": "shop", "resourceVersion": revision.to_string(), "labels": labels});
+        let slice = serde_json::from_value(json!({"metadata": metadata, "addressType": "IPv4"})).unwrap();
+        CacheChange::Applied { new: Arc::new(slice), old: None }
+    }
+
+    /// Returns up-to-date inputs with one fragment, which uses the Service `shop/web`.
+    fn inputs() -> GatewayInputs {
+        let port = ServicePort { namespace: "shop".into(), name: "web".into(), ..ServicePort::default() };
+        let fragment = Fragment { services: [("web".into(), port)].into(), ..Fragment::default() };
+        let mut inputs = GatewayInputs::new([10, 0, 0, 1].into());
+        inputs.apply_secret(&secret(serde_json::to_vec(&fragment).unwrap())).unwrap();
+        inputs.build(&LocalNode::new("node-1", None), |_| Vec::new());
+        inputs
+    }
+
+    #[test]
+    fn only_slices_of_used_services_require_another_configuration() {
+        let mut inputs = inputs();
+        inputs.apply_slice(&slice("database", 7));
+        assert_eq!((inputs.is_outdated(), inputs.revision()), (false, 7));
+        inputs.apply_slice(&slice("web", 5));
+        assert_eq!((inputs.is_outdated(), inputs.revision()), (true, 7));
+    }
+
+    #[test]
+    fn invalid_fragment_does_not_replace_the_previous_one() {
+        let mut inputs = inputs();
+        assert!(inputs.apply_secret(&secret(b"{".to_vec())).is_err());
+        assert_eq!((inputs.is_outdated(), inputs.fragments.len()), (false, 1));
+    }
+}
