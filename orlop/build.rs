@@ -1,12 +1,45 @@
-//! Sets `cfg(runs_clusters)`: whether this build has servers and agents, or only the commands of clients.
+//! Sets `cfg(runs_clusters)`, and the environment variables with the facts that `orlop version` prints.
 
 use std::env;
+use std::path::Path;
+use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    // Whether this build has servers and agents, or only the commands of clients.
     println!("cargo::rustc-check-cfg=cfg(runs_clusters)");
     let is_linux = env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux");
     if is_linux && env::var_os("CARGO_FEATURE_CLUSTER").is_some() {
         println!("cargo::rustc-cfg=runs_clusters");
     }
+    println!("cargo::rustc-env=ORLOP_PROFILE={}", profile().as_deref().unwrap_or("unknown"));
+    println!("cargo::rustc-env=ORLOP_OPT_LEVEL={}", env::var("OPT_LEVEL").unwrap_or_default());
+    println!("cargo::rustc-env=ORLOP_COMMIT={}", commit().as_deref().unwrap_or("unknown"));
+}
+
+/// Returns the name of the profile. Cargo's variable `PROFILE` only names the one that it inherits from.
+fn profile() -> Option<String> {
+    // TARGET/PROFILE/build/PACKAGE/out
+    let out_dir = env::var_os("OUT_DIR")?;
+    let name = Path::new(&out_dir).ancestors().nth(3)?.file_name()?.to_str()?;
+    Some(if name == "debug" { "dev" } else { name }.to_owned())
+}
+
+/// Returns the commit of the checkout, and makes Cargo run this script again when it changes.
+fn commit() -> Option<String> {
+    // Without this check, sources that were unpacked in another repository would get its commit.
+    Path::new("../.git").exists().then_some(())?;
+    let branch = git(&["symbolic-ref", "HEAD"]).unwrap_or_else(|| "HEAD".to_owned());
+    for file in ["HEAD", "logs/HEAD", &branch] {
+        // Cargo would run the script on every build for a file that does not exist.
+        if let Some(path) = git(&["rev-parse", "--git-path", file]).filter(|path| Path::new(path).exists()) {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    git(&["rev-parse", "HEAD"])
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -10,6 +10,7 @@ pub mod disruption;
 pub mod host_ports;
 pub mod json;
 pub mod node_affinity;
+pub mod platform;
 pub mod pod_status;
 pub mod qos;
 pub mod resources;

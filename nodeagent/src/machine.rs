@@ -32,7 +32,7 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
         addresses: config.addresses.clone(),
         port: config.port,
         info: NodeSystemInfo {
-            architecture: node_status::go_arch(std::env::consts::ARCH).to_owned(),
+            architecture: api::component::platform::go_arch(std::env::consts::ARCH).to_owned(),
             boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
             container_runtime_version: runtime_version.to_owned(),
             kernel_version: kernel.unwrap_or_default(),

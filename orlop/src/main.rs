@@ -67,6 +67,11 @@ fn main() -> ExitCode {
     if let Some(code) = runtime::shim::dispatch() {
         return code;
     }
+    kubectl::version::BUILD.get_or_init(|| kubectl::version::Build {
+        profile: env!("ORLOP_PROFILE"),
+        is_optimised: env!("ORLOP_OPT_LEVEL") != "0",
+        commit: env!("ORLOP_COMMIT"),
+    });
     match run(parse(kubectl::reorder_global_flags(std::env::args_os())).command) {
         Ok(code) => code,
         Err(error) => {

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::{Command, Output};
 
 fn orlop(arguments: &[&str]) -> Output {
@@ -18,6 +19,21 @@ fn version_flag_prints_the_version() {
     let output = orlop(&["--version"]);
     assert!(output.status.success());
     assert_eq!(text(&output.stdout), format!("orlop {}\n", env!("CARGO_PKG_VERSION")));
+}
+
+#[test]
+fn version_names_profile_commit_and_platform() {
+    let output = text(&orlop(&["version", "--client"]).stdout);
+    let directory =
+        Path::new(env!("CARGO_BIN_EXE_orlop")).parent().unwrap().file_name().unwrap().to_str().unwrap();
+    let profile = if directory == "debug" { "dev (not optimised)" } else { directory };
+    let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let commit = env!("ORLOP_COMMIT");
+    assert!(commit == "unknown" || commit.len() >= 40, "{commit}");
+    assert!(
+        output.contains(&format!("profile {profile}, commit {commit}, linux/{architecture}\n")),
+        "{output}"
+    );
 }
 
 #[test]

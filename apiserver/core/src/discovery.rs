@@ -60,7 +60,7 @@ fn version(state: &ClusterState<'_>) -> Value {
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "",
         "compiler": "rustc",
-        "platform": concat!("linux/", "amd64"),
+        "platform": api::component::platform::of_build(),
     })
 }
 

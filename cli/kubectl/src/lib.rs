@@ -46,7 +46,7 @@ pub mod tabwriter;
 mod taint;
 mod three_way_merge;
 mod top;
-mod version;
+pub mod version;
 mod wait;
 mod watch_until;
 mod yaml;

@@ -67,16 +67,6 @@ pub fn labels(name: &str, arch: &str) -> BTreeMap<String, String> {
     .into()
 }
 
-/// Converts Rust's architecture name to Go's.
-pub fn go_arch(rust: &str) -> &str {
-    match rust {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        other => other,
-    }
-}
-
 fn resource_list(cpu_milli: i64, memory: i64, disk: i64, pods: i64) -> BTreeMap<String, Quantity> {
     let cpu = if cpu_milli % 1000 == 0 { (cpu_milli / 1000).to_string() } else { format!("{cpu_milli}m") };
     [
