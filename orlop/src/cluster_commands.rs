@@ -8,7 +8,7 @@ use agent::{doctor, image, kube_proxy, reset};
 use clap::{Args, Subcommand};
 use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
 use config::resource_limits;
-use local::{demo, demo_server, up};
+use local::{demo, demo_server, sudo, up};
 use server::standalone;
 
 use crate::{container_init, memory};
@@ -32,7 +32,7 @@ pub enum ClusterCommand {
     /// Manage the container images of local nodes
     #[command(subcommand)]
     Image(image::ImageCommand),
-    /// Run a guided demo on a temporary cluster. Needs root, takes about a minute
+    /// Run a guided demo on a temporary cluster. Takes about a minute, and uses sudo if needed
     Demo,
 }
 
@@ -88,6 +88,9 @@ pub struct Daemon<A: Args> {
 impl ClusterCommand {
     /// Runs the command, and returns its exit status.
     pub fn run(self) -> anyhow::Result<ExitCode> {
+        if matches!(&self, Self::Demo) || matches!(&self, Self::Up(daemon) if daemon.arguments.needs_root()) {
+            sudo::continue_as_root()?;
+        }
         let starts_containers = matches!(self, Self::Up(_) | Self::Demo | Self::Agent(_));
         if starts_containers && container_init::is_needed() {
             return container_init::run();

@@ -2,6 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+#[cfg(runs_clusters)]
+#[path = "binary/without_root.rs"]
+mod without_root;
+
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};

@@ -40,7 +40,7 @@ pub async fn run() -> Result<bool> {
     let arguments = UpArgs {
         nodes: NODES,
         servers: 1,
-        data_dir: folder.path().to_owned(),
+        data_dir: Some(folder.path().to_owned()),
         port: free_port()?,
         runtime: RuntimeKind::Embedded,
         host: HostArgs::default(),

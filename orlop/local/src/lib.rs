@@ -3,5 +3,6 @@
 pub mod demo;
 pub mod demo_server;
 mod stop_signals;
+pub mod sudo;
 mod timeouts;
 pub mod up;

@@ -59,9 +59,10 @@ pub struct UpArgs {
     /// Number of control plane servers (1 to 7). With more than one, each runs as a separate process
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub servers: u8,
-    /// Data directory. Starting again with the same directory resumes the cluster
-    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
-    pub data_dir: PathBuf,
+    /// Data directory. Starting again with the same directory resumes the cluster. Default: /var/lib/orlop, or
+    /// ~/.local/state/orlop for simulated nodes without root
+    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE)]
+    pub data_dir: Option<PathBuf>,
     /// API server port
     #[arg(long, default_value_t = 6443)]
     pub port: u16,
@@ -118,6 +119,28 @@ struct PreparedHost {
     started: Instant,
 }
 
+// === impl UpArgs ===
+
+impl UpArgs {
+    /// Returns whether the cluster has containers or network namespaces.
+    pub fn needs_root(&self) -> bool {
+        self.runtime == RuntimeKind::Embedded || self.servers > 1
+    }
+
+    /// Returns the data directory. Only root can write to the usual one, so other users have one of their own
+    /// (<https://specifications.freedesktop.org/basedir-spec/latest/>).
+    fn data_dir(&self) -> PathBuf {
+        let configured =
+            std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+        let state_home = configured.or_else(|| Some(std::env::home_dir()?.join(".local/state")));
+        match (&self.data_dir, state_home) {
+            (Some(dir), _) => dir.clone(),
+            (None, Some(home)) if !nix::unistd::geteuid().is_root() => home.join("orlop"),
+            (None, _) => data_dir::DATA_DIR.into(),
+        }
+    }
+}
+
 /// Runs `orlop up`.
 pub async fn run(arguments: UpArgs) -> Result<()> {
     let mut signals = StopSignals::new()?;
@@ -126,6 +149,13 @@ pub async fn run(arguments: UpArgs) -> Result<()> {
         match cluster.wait_until_ready().await {
             Ok(line) => println!("{line}"),
             Err(error) => eprintln!("error: {error:#}"),
+        }
+        if crate::sudo::was_used() {
+            eprintln!(
+                "only root can read the kubeconfig; to use the cluster as your user, run:\n  \
+                 sudo install -o \"$(id -u)\" -m 600 {} ~/orlop.kubeconfig\n  export KUBECONFIG=~/orlop.kubeconfig",
+                cluster.layout.kubeconfig().display()
+            );
         }
         std::future::pending::<()>().await;
     };
@@ -173,11 +203,12 @@ impl LocalCluster {
             several => (1..=several).map(|number| format!("server-{number}")).collect(),
         };
         let embedded = arguments.runtime == RuntimeKind::Embedded;
-        if embedded || !servers.is_empty() {
-            doctor::first_problem(&arguments.data_dir)?;
+        let data_dir = arguments.data_dir();
+        if arguments.needs_root() {
+            doctor::first_problem(&data_dir)?;
         }
         check_port(arguments.port)?;
-        let layout = DataDir::prepare(&arguments.data_dir)?;
+        let layout = DataDir::prepare(&data_dir)?;
         let Some(lock) = lock_file::take(&layout.lock())? else {
             bail!(
                 "another cluster is running in {}; stop it first, or choose another directory with --data-dir",

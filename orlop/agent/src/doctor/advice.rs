@@ -78,7 +78,7 @@ impl HostKind {
                     "run with sudo, or start this container with `docker run --privileged --user root`, {hollow}"
                 )
             }
-            _ => format!("run with sudo, {hollow}"),
+            _ => format!("run as root or with sudo, {hollow}"),
         }
     }
 
