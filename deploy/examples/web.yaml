@@ -10,7 +10,6 @@ spec:
   selector:
     matchLabels:
       app: web
-  progressDeadlineSeconds: 10
   strategy:
     rollingUpdate:
       maxSurge: 1

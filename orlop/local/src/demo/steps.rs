@@ -19,6 +19,8 @@ const WEB: &str = include_str!("../../../../deploy/examples/web.yaml");
 const NODE_WATCH: &str = include_str!("../../../../deploy/examples/node-watch.yaml");
 /// Number of requests after which every pod should have received some.
 const LOAD_BALANCING_REQUESTS: u64 = 300;
+/// Time after which the rollout of the broken release counts as failed, instead of ten minutes.
+const PROGRESS_DEADLINE_SECONDS: u32 = 10;
 /// Time within which an unreachable node is detected and tainted, and its pods are replaced.
 const PARTITION_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -103,6 +105,7 @@ async fn rolling_update(demo: &DemoCluster) -> Result<String> {
 async fn broken_release(demo: &DemoCluster) -> Result<String> {
     let load = demo.load().await?;
     let never_ready = json!([{"name": "NEVER_READY", "value": "true"}]);
+    demo.patch_web(json!({"spec": {"progressDeadlineSeconds": PROGRESS_DEADLINE_SECONDS}})).await?;
     demo.update_container(json!({"name": "web", "env": never_ready})).await?;
     demo.wait_for("the stalled rollout", || {
         let web = demo.deployments.store().get_by_name(NAMESPACE, "web").cloned()?;
