@@ -65,6 +65,9 @@ const BOUNDARIES: &[(&str, &str, &str)] = &[
     ("nodeagent", "runtime", "the node agent uses container runtimes through the crate cri"),
 ];
 
+/// Crates of this workspace that need Linux. The clients in `cli/` must not depend on them.
+const LINUX_CRATES: &[&str] = &["hostfs", "hostnet", "store", "apiserver", "config"];
+
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
     let mut violations = check_dependencies(&metadata()?)?;
@@ -113,6 +116,12 @@ fn check_dependencies(metadata: &Metadata) -> Result<Vec<String>> {
         let dependencies = transitive_dependencies(member, &edges);
         let dependencies: BTreeSet<&str> =
             dependencies.iter().filter_map(|id| names.get(id).copied()).collect();
+        if metadata[member].manifest_path.starts_with(metadata.workspace_root.join("cli")) {
+            let linux = LINUX_CRATES.iter().filter(|other| dependencies.contains(**other));
+            violations.extend(
+                linux.map(|other| format!("{name}: a client must not depend on {other}, which needs Linux")),
+            );
+        }
         if is_core(name) {
             violations.extend(BANNED_CRATES.iter().filter(|banned| dependencies.contains(**banned)).map(
                 |banned| {

@@ -1,9 +1,9 @@
 //! File with the encryption key of backups.
 
-use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use hostfile::{Access, Durability};
 
 /// Reads an encryption key from a file with 64 hexadecimal digits.
 ///
@@ -21,11 +21,7 @@ pub fn read(path: &Path) -> Result<[u8; 32]> {
 /// # Errors
 /// When the file cannot be written.
 pub fn write(path: &Path, key: [u8; 32]) -> Result<()> {
-    let write = || {
-        let mut file = tempfile::NamedTempFile::new_in(std::path::absolute(path)?.with_file_name(""))?;
-        writeln!(file, "{}", hex::encode(key))?;
-        file.as_file().sync_all()?;
-        file.persist_noclobber(path).map(drop).map_err(std::io::Error::from)
-    };
-    write().with_context(|| format!("cannot write the key file {}", path.display()))
+    let text = format!("{}\n", hex::encode(key));
+    hostfile::write(path, text.as_bytes(), Access::Owner, Durability::Synced)
+        .with_context(|| format!("cannot write the key file {}", path.display()))
 }

@@ -101,6 +101,10 @@ impl Cluster {
 
     /// Connects to the volumes of a node.
     pub(crate) fn connect(&self, node: &str) -> Result<transfer::Client> {
+        ensure!(
+            cfg!(unix),
+            "cannot copy volumes on Windows, which cannot represent all names of their files; run this command on Linux or macOS"
+        );
         let connect = async {
             let mut request =
                 Client::new_request(Method::POST, &format!("/api/v1/nodes/{node}/proxy{PATH}"))?;

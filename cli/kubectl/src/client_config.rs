@@ -80,7 +80,7 @@ impl GlobalArgs {
         if !from_env.is_empty() {
             return from_env;
         }
-        let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".kube/config"));
+        let home = std::env::home_dir().map(|home| home.join(".kube/config"));
         let data_dir = std::env::var_os(DATA_DIR_VARIABLE).unwrap_or_else(|| DATA_DIR.into());
         let admin = PathBuf::from(data_dir).join(ADMIN_KUBECONFIG);
         match home {

@@ -8,7 +8,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::api::{Api, AttachParams, AttachedProcess, TerminalSize};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
@@ -190,15 +189,15 @@ async fn stream(mut process: AttachedProcess, stdin: bool, tty: bool) -> Result<
     }
     if let Some(mut sizes) = process.terminal_size().filter(|_| tty) {
         tokio::spawn(async move {
-            use futures::SinkExt as _;
-            let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
+            use futures::{SinkExt as _, StreamExt as _};
+            let Ok(mut changes) = terminal::resizes() else { return };
             loop {
                 if let Some((width, height)) = terminal::size()
                     && sizes.send(TerminalSize { width, height }).await.is_err()
                 {
                     return;
                 }
-                if changes.recv().await.is_none() {
+                if changes.next().await.is_none() {
                     return;
                 }
             }

@@ -1,9 +1,8 @@
 //! Repository in a local directory.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -44,7 +43,9 @@ impl Storage for Directory {
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes> {
         let Some(range) = range else { return Ok(fs::read(self.0.join(path))?.into()) };
         let mut data = vec![0; (range.end - range.start) as usize];
-        File::open(self.0.join(path))?.read_exact_at(&mut data, range.start)?;
+        let mut file = File::open(self.0.join(path))?;
+        file.seek(SeekFrom::Start(range.start))?;
+        file.read_exact(&mut data)?;
         Ok(data.into())
     }
 
@@ -52,7 +53,10 @@ impl Storage for Directory {
         let path = self.0.join(path);
         let directory = path.parent().unwrap_or(&self.0);
         let missing = directory.ancestors().take_while(|it| !it.exists()).count();
-        DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let mut builder = DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder.recursive(true).create(directory)?;
         hostfile::write(&path, &data, Access::Owner, Durability::Synced)?;
         // Each directory that was created is an entry of its parent.
         Ok(directory.ancestors().skip(1).take(missing).try_for_each(hostfile::sync_dir)?)

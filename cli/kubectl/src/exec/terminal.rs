@@ -2,10 +2,13 @@
 
 use std::io::{self, IsTerminal as _};
 
+use futures::Stream;
+#[cfg(unix)]
 use rustix::termios::{self, OptionalActions, Termios};
 
 /// Keeps the terminal in raw mode until it is dropped.
 pub struct RawMode {
+    #[cfg(unix)]
     original: Termios,
 }
 
@@ -15,27 +18,54 @@ impl RawMode {
     /// Switches the terminal to raw mode, so that all keys are sent to the container. Returns `None` if stdin is not a
     /// terminal.
     pub fn enter() -> io::Result<Option<Self>> {
-        let stdin = io::stdin();
-        if !stdin.is_terminal() {
-            return Ok(None);
-        }
-        let original = termios::tcgetattr(&stdin)?;
+        io::stdin().is_terminal().then(Self::enable).transpose()
+    }
+
+    #[cfg(unix)]
+    fn enable() -> io::Result<Self> {
+        let original = termios::tcgetattr(io::stdin())?;
         let mut raw = original.clone();
         raw.make_raw();
-        termios::tcsetattr(&stdin, OptionalActions::Now, &raw)?;
-        Ok(Some(Self { original }))
+        termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
+        Ok(Self { original })
+    }
+
+    #[cfg(windows)]
+    fn enable() -> io::Result<Self> {
+        crossterm::terminal::enable_raw_mode().map(|()| Self {})
     }
 }
 
 impl Drop for RawMode {
     fn drop(&mut self) {
         // An error means that the terminal is closed.
+        #[cfg(unix)]
         let _ = termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.original);
+        #[cfg(windows)]
+        let _ = crossterm::terminal::disable_raw_mode();
     }
 }
 
 /// Returns width and height of the terminal.
 pub fn size() -> Option<(u16, u16)> {
-    let size = termios::tcgetwinsize(io::stdout()).ok()?;
-    Some((size.ws_col, size.ws_row))
+    #[cfg(unix)]
+    let size = termios::tcgetwinsize(io::stdout()).map(|size| (size.ws_col, size.ws_row));
+    #[cfg(windows)]
+    let size = crossterm::terminal::size();
+    size.ok()
+}
+
+/// Returns a stream with an item whenever the size may have changed.
+#[cfg(unix)]
+pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let mut changes = signal(SignalKind::window_change())?;
+    Ok(futures::stream::poll_fn(move |context| changes.poll_recv(context)))
+}
+
+/// Returns a stream with an item whenever the size may have changed. Windows has no signal for that.
+#[cfg(windows)]
+pub fn resizes() -> io::Result<impl Stream<Item = ()> + Unpin> {
+    let mut interval = tokio::time::interval(std::time::Duration::from_millis(250));
+    Ok(futures::stream::poll_fn(move |context| interval.poll_tick(context).map(|_| Some(()))))
 }
