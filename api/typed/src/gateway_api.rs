@@ -190,7 +190,7 @@ pub struct ListenerSpec {
 pub struct ListenerTls {
     pub mode: String,
     pub certificate_refs: Vec<Reference>,
-    pub options: BTreeMap<String, String>,
+    pub options: BTreeMap<String, Value>,
 }
 
 /// Routes or ListenerSets that may attach.

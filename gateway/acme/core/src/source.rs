@@ -108,7 +108,7 @@ impl Source {
             let hostname = Some(listener.hostname.clone()).filter(|hostname| !hostname.is_empty());
             source.hostnames.extend(hostname.clone());
             source.serves_http |= listener.protocol == "HTTP" && listener.port == 80;
-            let issuer = listener.tls.options.get(ISSUER_ANNOTATION).map(String::as_str);
+            let issuer = listener.tls.options.get(ISSUER_ANNOTATION).and_then(Value::as_str);
             let issuer = issuer.or(gateway.annotation(ISSUER_ANNOTATION));
             let Some(issuer) = issuer.filter(|_| !gateway.is_terminating()) else { continue };
             source.has_issuer = true;

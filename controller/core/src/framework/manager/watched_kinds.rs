@@ -144,7 +144,7 @@ impl<K: TypedObject> WatchedKind for KindWatches<K> {
 
     #[cfg(test)]
     fn apply_document(&self, update: &mut CacheUpdate, document: &str, is_deleted: bool) {
-        let mut object: K = serde_json::from_str(document).unwrap();
+        let mut object = K::from_json(document).unwrap();
         // As in production, cached pods do not have all fields.
         if let Some(pod) = (&mut object as &mut dyn Any).downcast_mut() {
             (client_core::transform::POD.object)(pod);
