@@ -1,5 +1,5 @@
 //! Provisions, expands and deletes the volumes of `local.orlop.dev` and their snapshots, like the sidecars of a CSI
-//! driver do. The work on the disk is requested from the node: see [`client_core::local_volume`].
+//! driver do. The work on the disk is requested from the node: see [`api_typed::local_volume`].
 //!
 //! A request to create a volume stays on the Node until a PersistentVolume records the file, or until the node has
 //! deleted the file again. So there is no moment at which a crash could make the cluster forget a file.
