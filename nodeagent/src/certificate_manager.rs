@@ -12,10 +12,10 @@ use k8s_openapi::api::certificates::v1::{PodCertificateRequest, PodCertificateRe
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use nodeagent_core::pod;
-use nodeagent_core::pod_certificate::{Credentials, MAX_REFRESH_JITTER, PodCertificate};
+use nodeagent_core::pod_certificate::{Credentials, CredentialsError, MAX_REFRESH_JITTER, PodCertificate};
 use parking_lot::Mutex;
 
-use crate::lazy_informer::LazyInformer;
+use crate::lazy_informer::{LazyInformer, NotSynced};
 
 /// Pod uid, name of the volume, and index of the source in it.
 type SourceKey = (String, String, usize);
@@ -28,6 +28,21 @@ pub(crate) struct CertificateManager {
     recorder: EventRecorder,
     node_name: String,
     sources: Mutex<BTreeMap<SourceKey, PodCertificate>>,
+}
+
+/// Reason why a `podCertificate` source cannot be projected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CertificateError {
+    #[error(transparent)]
+    NotSynced(#[from] NotSynced),
+    #[error("this node cannot generate keys of type {0}; use ED25519, ECDSAP256 or ECDSAP384")]
+    UnsupportedKeyType(String),
+    #[error("cannot generate a key of type {key_type}: {cause}")]
+    GenerateKey { key_type: String, cause: rcgen::Error },
+    #[error("cannot create a PodCertificateRequest: {0}")]
+    CreateRequest(ClientError),
+    #[error(transparent)]
+    NotIssued(#[from] CredentialsError),
 }
 
 impl CertificateManager {
@@ -48,7 +63,7 @@ impl CertificateManager {
         pod: &Pod,
         (volume, index): (&str, usize),
         source: &PodCertificateProjection,
-    ) -> Result<Credentials, String> {
+    ) -> Result<Credentials, CertificateError> {
         let requests = self.requests.synced().await?.store();
         let (key, now) = ((pod.uid().to_owned(), volume.to_owned(), index), Timestamp::now());
         let needs_request = self.update(&key, |state| {
@@ -62,11 +77,11 @@ impl CertificateManager {
         });
         if needs_request {
             let (private_key, proof) = generate_key(&source.key_type)?;
-            let name = self.create_request(pod, source, proof).await;
-            let name = name.map_err(|error| format!("cannot create a PodCertificateRequest: {error}"))?;
+            let name =
+                self.create_request(pod, source, proof).await.map_err(CertificateError::CreateRequest)?;
             self.update(&key, |state| state.requested(name, private_key, now));
         }
-        self.update(&key, |state| state.credentials(&source.signer_name).cloned())
+        Ok(self.update(&key, |state| state.credentials(&source.signer_name).cloned())?)
     }
 
     /// Drops the keys of a removed pod.
@@ -117,17 +132,13 @@ impl CertificateManager {
 }
 
 /// Returns a new private key in PEM format, and an empty PKCS #10 request that proves its possession.
-fn generate_key(key_type: &str) -> Result<(String, Vec<u8>), String> {
-    let failed = |error: rcgen::Error| format!("cannot generate a key of type {key_type}: {error}");
+fn generate_key(key_type: &str) -> Result<(String, Vec<u8>), CertificateError> {
+    let failed = |cause| CertificateError::GenerateKey { key_type: key_type.to_owned(), cause };
     let key = match key_type {
         "ED25519" => generate_ed25519_key(),
         "ECDSAP256" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
         "ECDSAP384" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
-        _ => {
-            return Err(format!(
-                "this node cannot generate keys of type {key_type}; use ED25519, ECDSAP256 or ECDSAP384"
-            ));
-        }
+        _ => return Err(CertificateError::UnsupportedKeyType(key_type.to_owned())),
     }
     .map_err(failed)?;
     let mut request = rcgen::CertificateParams::default();

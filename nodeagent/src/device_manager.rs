@@ -58,7 +58,16 @@ struct Plugin {
 
 /// Cause why a container does not get its devices.
 #[derive(Debug, thiserror::Error)]
-enum DeviceError {
+pub(crate) enum AllocateError {
+    #[error(transparent)]
+    ListSandboxes(#[from] cri::RuntimeError),
+    #[error("cannot allocate {name}: {cause}")]
+    Resource { name: String, cause: DeviceError },
+}
+
+/// Cause why the devices of one resource cannot be allocated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DeviceError {
     #[error("its device plugin is not running on this node")]
     NoPlugin,
     #[error(transparent)]
@@ -110,18 +119,19 @@ impl DeviceManager {
         (pod, container): (&Pod, &Container),
         sandbox: &SandboxStatus,
         sandboxes: impl Fn() -> F,
-    ) -> Result<Vec<Allocation>, String> {
+    ) -> Result<Vec<Allocation>, AllocateError> {
         let mut allocations = Vec::new();
         for request @ (name, _) in devices::requests(container) {
             if !self.resources.borrow().contains_key(name) {
                 continue;
             }
             let _allocating = self.allocating.lock().await;
-            let others = sandboxes().await.map_err(|error| error.to_string())?;
+            let others = sandboxes().await?;
             let others = others.iter().filter(|it| it.ready && it.id != sandbox.id);
             let others: Vec<_> = others.map(|it| self.pod_devices(it)).collect();
             let allocated = self.allocate_resource((pod, container), sandbox, request, &others).await;
-            allocations.push(allocated.map_err(|error| format!("cannot allocate {name}: {error}"))?);
+            allocations
+                .push(allocated.map_err(|cause| AllocateError::Resource { name: name.to_owned(), cause })?);
         }
         Ok(allocations)
     }

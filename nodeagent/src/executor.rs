@@ -3,6 +3,7 @@
 mod status_writer;
 
 use std::ffi::OsString;
+use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ use k8s_openapi::api::core::v1::{Container, Pod, Service};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use nodeagent_core::cri_config::{self, RunContainerOptions};
 use nodeagent_core::lifecycle::{
-    CreateContainerError, LifecycleHook, PodAction, PodEvent, PodEventInfo, ResizeError, RuntimePodStatus,
+    CreateContainerError, LifecycleHook, PodAction, PodEvent, PodEventInfo, ResizeError, RunSandboxError,
+    RuntimePodStatus,
 };
 use nodeagent_core::network_files::{self, DnsConfig};
 use nodeagent_core::{env, pod, pod_fields, qos, security_context};
@@ -63,9 +65,8 @@ impl KubeletContext {
         image: Image,
         first_seen: Instant,
     ) -> Result<ContainerId, CreateContainerError> {
-        let config_error = |message: String| CreateContainerError::Config(message);
         let spec = pod::find_container(pod, container);
-        let spec = spec.as_deref().ok_or_else(|| config_error("no such container".into()))?;
+        let spec = spec.as_deref().ok_or_else(|| config_error("no such container"))?;
         if let Some(refused) = pod_fields::refused_container_field(spec, has_selinux()) {
             return Err(config_error(refused));
         }
@@ -76,7 +77,7 @@ impl KubeletContext {
             &image,
             &self.config.data_dir.join("seccomp"),
         )
-        .map_err(|error| config_error(error.to_string()))?;
+        .map_err(config_error)?;
         let env = self.environment(pod, spec, &sandbox.ips, first_seen).await?;
         let mut mounts = volumes::container_mounts(self, pod, spec, &env).await.map_err(config_error)?;
         let devices = volumes::container_devices(self, pod, spec).map_err(config_error)?;
@@ -117,24 +118,22 @@ impl KubeletContext {
         ips: &[IpAddr],
         first_seen: Instant,
     ) -> Result<Vec<(String, OsString)>, CreateContainerError> {
-        let api = |error: client::ClientError| CreateContainerError::Config(error.to_string());
         let (namespace, since) = (pod.namespace(), Some(first_seen));
         let (maps, secrets) = env::referenced_objects(spec);
         let mut sources = env::EnvSources::default();
         for name in maps {
-            let object = self.objects.config_maps.get(namespace, name, since).await.map_err(api)?;
+            let object = self.objects.config_maps.get(namespace, name, since).await.map_err(config_error)?;
             sources.config_maps.insert(name.to_owned(), object);
         }
         for name in secrets {
-            let object = self.objects.secrets.get(namespace, name, since).await.map_err(api)?;
+            let object = self.objects.secrets.get(namespace, name, since).await.map_err(config_error)?;
             sources.secrets.insert(name.to_owned(), object);
         }
         let informer = self.informers.get::<Service>(ListScope::all());
         informer.synced().await;
         let store = informer.store();
         let services = env::service_env_vars(pod, store.iter().map(|service| &**service));
-        env::container_env(&self.fields(pod, ips), spec, &sources, &services)
-            .map_err(|error| CreateContainerError::Config(error.to_string()))
+        env::container_env(&self.fields(pod, ips), spec, &sources, &services).map_err(config_error)
     }
 
     /// Returns the host name that the kernel reports in a pod.
@@ -171,7 +170,7 @@ impl KubeletContext {
         attempt: u32,
         ips: &[IpAddr],
         mounts: &mut Vec<Mount>,
-    ) -> std::io::Result<()> {
+    ) -> io::Result<()> {
         let dir = self.pod_dir(pod.uid());
         std::fs::create_dir_all(&dir)?;
         let settings = DnsConfig {
@@ -204,7 +203,7 @@ impl KubeletContext {
             }
             match container_file::write(&host_path, content.as_bytes()) {
                 // A running container has a lease on the file. It is in the same sandbox, so the content is current.
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 written => written?,
             }
             mounts.push(Mount {
@@ -256,8 +255,8 @@ pub(crate) fn record_event(recorder: &EventRecorder, pod: &Pod, event_info: PodE
     recorder.record(event);
 }
 
-fn error_to_string<T>(outcome: Result<T, impl std::fmt::Display>) -> Result<T, String> {
-    outcome.map_err(|error| error.to_string())
+fn config_error(error: impl std::fmt::Display) -> CreateContainerError {
+    CreateContainerError::Config(error.to_string())
 }
 
 async fn execute(
@@ -270,10 +269,12 @@ async fn execute(
 ) -> Option<PodEvent> {
     Some(match action {
         PodAction::MountVolumes => {
-            PodEvent::VolumesMounted(error_to_string(volumes::set_up(node, pod, Some(first_seen)).await))
+            PodEvent::VolumesMounted(volumes::set_up(node, pod, Some(first_seen)).await)
         }
         PodAction::ReleaseVolumes => PodEvent::VolumesReleased(volumes::release(node, pod.uid()).await),
-        PodAction::UnmountVolumes => PodEvent::Unmounted(clean_up_pod(node, pod.uid()).await),
+        PodAction::UnmountVolumes => {
+            PodEvent::Unmounted(clean_up_pod(node, pod.uid()).await.map_err(Arc::new))
+        }
         PodAction::PullImage { container } => {
             let on_pull = || events.send(PodEvent::Pulling { container: container.clone() });
             let images = ImageManager { node, pod, since: first_seen };
@@ -296,7 +297,7 @@ async fn execute(
             PodEvent::Created { container, outcome }
         }
         PodAction::StartContainer { container, id } => {
-            PodEvent::Started { container, outcome: error_to_string(node.runtime.start_container(&id).await) }
+            PodEvent::Started { container, outcome: node.runtime.start_container(&id).await }
         }
         PodAction::StopContainer { id, grace } => {
             let outcome = ignore_not_found(node.runtime.stop_container(&id, grace).await);
@@ -354,7 +355,7 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
 }
 
 /// Removes a pod's volumes, logs and cached data.
-pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> Result<(), String> {
+pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> io::Result<()> {
     node.tokens.forget(uid);
     node.certificates.forget(uid);
     node.pod_ips.lock().remove(uid);
@@ -365,7 +366,7 @@ pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> Result<(),
         }
         volumes::tear_down(&dir)
     });
-    error_to_string(outcome.await).and_then(error_to_string)
+    outcome.await?
 }
 
 /// Whether the kernel of this node uses SELinux.
@@ -374,15 +375,17 @@ fn has_selinux() -> bool {
 }
 
 /// Checks that the node has the container runtime of the pod's RuntimeClass.
-async fn check_runtime_class(node: &KubeletContext, pod: &Pod) -> Result<(), String> {
+async fn check_runtime_class(node: &KubeletContext, pod: &Pod) -> Result<(), RunSandboxError> {
     let Some(name) = pod::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
         return Ok(());
     };
-    let class = error_to_string(node.client.get_opt::<RuntimeClass>(None, name).await)?;
-    let class = class.ok_or_else(|| format!("RuntimeClass {name:?} not found"))?;
-    match nodeagent_core::node_status::RUNTIME_HANDLERS.contains(&class.handler.as_str()) {
-        true => Ok(()),
-        false => Err(format!("no runtime for {:?} is configured", class.handler)),
+    let class = node.client.get_opt::<RuntimeClass>(None, name).await;
+    let class = class.map_err(|error| RunSandboxError::ReadRuntimeClass(Arc::new(error)))?;
+    let class = class.ok_or_else(|| RunSandboxError::RuntimeClassNotFound(name.to_owned()))?;
+    if nodeagent_core::node_status::RUNTIME_HANDLERS.contains(&class.handler.as_str()) {
+        Ok(())
+    } else {
+        Err(RunSandboxError::UnknownHandler(class.handler))
     }
 }
 
@@ -392,9 +395,9 @@ async fn run_sandbox(
     pods: &Weak<dyn NodePods>,
     pod: &Pod,
     attempt: u32,
-) -> Result<SandboxStatus, String> {
+) -> Result<SandboxStatus, RunSandboxError> {
     if let Some(refused) = pod_fields::refused_pod_field(pod, has_selinux()) {
-        return Err(refused);
+        return Err(RunSandboxError::RefusedField(refused));
     }
     check_runtime_class(node, pod).await?;
     if !pod::host_network(pod) {
@@ -414,8 +417,8 @@ async fn run_sandbox(
     }
     let pod_dir = node.pod_dir(pod.uid());
     config.user_namespace = userns_manager::id_mapping(&pod_dir, pod)
-        .map_err(|error| format!("cannot assign user ids to the pod: {error}"))?;
-    let status = error_to_string(node.runtime.run_sandbox(config).await)?;
+        .map_err(|error| RunSandboxError::UserIds(Arc::new(error)))?;
+    let status = node.runtime.run_sandbox(config).await?;
     let mut ips = node.pod_ips.lock();
     ips.insert(pod.uid().to_owned(), status.ips.clone());
     Ok(status)
@@ -443,11 +446,15 @@ async fn resize(
 }
 
 /// Waits until the pod network is ready. Returns an error if the pod is terminated meanwhile.
-async fn wait_for_network(node: &KubeletContext, pods: &Weak<dyn NodePods>, pod: &Pod) -> Result<(), String> {
+async fn wait_for_network(
+    node: &KubeletContext,
+    pods: &Weak<dyn NodePods>,
+    pod: &Pod,
+) -> Result<(), RunSandboxError> {
     let (started_at, mut reported, mut poll_interval) = (Instant::now(), false, NETWORK_POLL_INTERVAL);
     while let Some(problem) = node.runtime.network_not_ready().await {
         if !pods.upgrade().is_some_and(|pods| pods.is_syncing(pod.uid())) {
-            return Err(problem);
+            return Err(RunSandboxError::NetworkNotReady(problem));
         }
         if !reported && started_at.elapsed() >= NETWORK_READY_TIMEOUT {
             reported = true;
@@ -465,10 +472,10 @@ async fn wait_for_network(node: &KubeletContext, pods: &Weak<dyn NodePods>, pod:
     Ok(())
 }
 
-fn ignore_not_found(outcome: Result<(), RuntimeError>) -> Result<(), String> {
+fn ignore_not_found(outcome: Result<(), RuntimeError>) -> Result<(), RuntimeError> {
     match outcome {
-        Ok(()) | Err(RuntimeError::NotFound { .. }) => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Err(RuntimeError::NotFound { .. }) => Ok(()),
+        outcome => outcome,
     }
 }
 

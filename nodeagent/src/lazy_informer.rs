@@ -19,17 +19,24 @@ pub(crate) struct LazyInformer<K> {
     kind: PhantomData<fn() -> K>,
 }
 
+/// The first list of an informer has not arrived in time.
+#[derive(Debug, thiserror::Error)]
+#[error("{kind} informer has not yet synced")]
+pub(crate) struct NotSynced {
+    kind: String,
+}
+
 impl<K: TypedObject> LazyInformer<K> {
     pub(crate) fn new(informers: &InformerFactory, scope: ListScope) -> Self {
         Self { informers: informers.clone(), scope, unused: CancellationToken::new(), kind: PhantomData }
     }
 
     /// Starts the informer if necessary, and waits until it has all objects.
-    pub(crate) async fn synced(&self) -> Result<SharedInformer<K>, String> {
+    pub(crate) async fn synced(&self) -> Result<SharedInformer<K>, NotSynced> {
         self.unused.cancel();
         let informer = self.informers.get(self.scope.clone());
         let synced = tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await;
-        synced.map(|()| informer).map_err(|_| format!("{} informer has not yet synced", K::kind(&())))
+        synced.map(|()| informer).map_err(|_| NotSynced { kind: K::kind(&()).into_owned() })
     }
 
     /// Waits until the informer is used, and returns its changes.

@@ -291,7 +291,7 @@ impl PodManager {
             }
             let clean_up = async {
                 volumes::release(&node, &uid).await?;
-                clean_up_pod(&node, &uid).await
+                Ok::<_, Box<dyn std::error::Error + Send + Sync>>(clean_up_pod(&node, &uid).await?)
             };
             if let Err(error) = clean_up.await {
                 // The sandboxes stay, so that the next relist finds the pod again.

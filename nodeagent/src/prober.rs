@@ -12,15 +12,31 @@ use client::core::event_correlator::{EventInfo, EventType};
 use cri::{ContainerId, RuntimeError};
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use nodeagent_core::lifecycle::HookError;
 use nodeagent_core::probe_worker::{ProbeResult, ProbeType};
 use nodeagent_core::{env, pod};
 
 use self::dialer::Dialer;
-use self::http_get::HttpGet;
+use self::http_get::{HttpGet, InvalidRequest};
 use crate::context::KubeletContext;
 
 const PROBE_USER_AGENT: &str = "kube-probe/1.37";
 const HOOK_USER_AGENT: &str = "kube-lifecycle/1.37";
+
+/// Reason why a probe or hook has no valid target.
+#[derive(Debug, thiserror::Error)]
+enum TargetError {
+    #[error("missing probe handler")]
+    NoHandler,
+    #[error("couldn't find port: {0}")]
+    UnknownPort(String),
+    #[error("invalid port number: {0}")]
+    InvalidPort(i32),
+    #[error("the pod has no IP address yet")]
+    NoAddress,
+    #[error(transparent)]
+    Http(#[from] InvalidRequest),
+}
 
 /// Runs a probe once.
 pub(crate) async fn probe(
@@ -64,7 +80,9 @@ pub(crate) async fn probe(
             Err(error) => ProbeResult::Unknown(error.to_string()),
         };
     }
-    probe_network(node, pod, spec, probe, timeout).await.unwrap_or_else(ProbeResult::Unknown)
+    probe_network(node, pod, spec, probe, timeout)
+        .await
+        .unwrap_or_else(|error| ProbeResult::Unknown(error.to_string()))
 }
 
 /// Runs an HTTP, gRPC or TCP probe. Returns an error if its target is invalid.
@@ -74,16 +92,18 @@ async fn probe_network(
     spec: &Container,
     probe: &Probe,
     timeout: Duration,
-) -> Result<ProbeResult, String> {
+) -> Result<ProbeResult, TargetError> {
     let dialer = Dialer { node: &node.config, timeout };
     if let Some(action) = &probe.http_get {
         return Ok(http_request(node, pod, spec, action, PROBE_USER_AGENT)?.probe(dialer).await);
     }
     let outcome = if let Some(action) = &probe.grpc {
         let port = resolve_port(&IntOrString::Int(action.port), spec)?;
-        grpc::check(dialer, &target_host(node, pod, None)?, port, action).await
+        grpc::check(dialer, &target_host(node, pod, None)?, port, action)
+            .await
+            .map_err(|error| error.to_string())
     } else {
-        let action = probe.tcp_socket.as_ref().ok_or("missing probe handler")?;
+        let action = probe.tcp_socket.as_ref().ok_or(TargetError::NoHandler)?;
         let (host, port) =
             (target_host(node, pod, action.host.as_deref())?, resolve_port(&action.port, spec)?);
         dialer.connect_tcp(&host, port).await.map(drop).map_err(|error| error.to_string())
@@ -99,7 +119,7 @@ pub(crate) async fn run_hook(
     id: &ContainerId,
     pre_stop: bool,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), HookError> {
     let Some(spec) = pod::container(pod, container) else { return Ok(()) };
     let lifecycle = spec.lifecycle.as_ref();
     let handler: Option<&LifecycleHandler> =
@@ -111,9 +131,9 @@ pub(crate) async fn run_hook(
             Ok(output) if output.exit_code == 0 => Ok(()),
             Ok(output) => {
                 let stderr = String::from_utf8_lossy(&output.stderr).trim_end().to_owned();
-                Err(format!("command exited with {}: {stderr}", output.exit_code))
+                Err(HookError::Exited { code: output.exit_code, stderr })
             }
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         };
     }
     let work = async {
@@ -122,8 +142,10 @@ pub(crate) async fn run_hook(
             return Ok(());
         }
         if let Some(http) = &handler.http_get {
-            let request = http_request(node, pod, spec, http, HOOK_USER_AGENT)?;
-            if let Some(warning) = request.call_hook(Dialer { node: &node.config, timeout }).await? {
+            let request = http_request(node, pod, spec, http, HOOK_USER_AGENT)
+                .map_err(|error| HookError::Http(Arc::new(error)))?;
+            let outcome = request.call_hook(Dialer { node: &node.config, timeout }).await;
+            if let Some(warning) = outcome.map_err(|error| HookError::Http(Arc::new(error)))? {
                 node.recorder.record(EventInfo::new_for(
                     pod,
                     EventType::Warning,
@@ -133,35 +155,33 @@ pub(crate) async fn run_hook(
             }
             return Ok(());
         }
-        Err("the lifecycle hook has no supported handler".to_owned())
+        Err(HookError::NoHandler)
     };
-    tokio::time::timeout(timeout, work)
-        .await
-        .unwrap_or_else(|_| Err("the lifecycle hook timed out".to_owned()))
+    tokio::time::timeout(timeout, work).await.unwrap_or(Err(HookError::Timeout))
 }
 
-fn resolve_port(port: &IntOrString, spec: &Container) -> Result<u16, String> {
+fn resolve_port(port: &IntOrString, spec: &Container) -> Result<u16, TargetError> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
             let named = spec.ports.iter().flatten().find(|it| it.name.as_deref() == Some(name));
             match named.map(|it| it.container_port).or_else(|| name.parse().ok()) {
                 Some(number) => number,
-                None => return Err(format!("couldn't find port: {name}")),
+                None => return Err(TargetError::UnknownPort(name.clone())),
             }
         }
     };
-    u16::try_from(number).map_err(|_| format!("invalid port number: {number}"))
+    u16::try_from(number).map_err(|_| TargetError::InvalidPort(number))
 }
 
 /// Returns the host to connect to: that of the action, or else the pod's IP address.
-fn target_host(node: &KubeletContext, pod: &Pod, host: Option<&str>) -> Result<String, String> {
+fn target_host(node: &KubeletContext, pod: &Pod, host: Option<&str>) -> Result<String, TargetError> {
     let host = match host.filter(|host| !host.is_empty()) {
         Some(host) => Some(host.to_owned()),
         None if pod::host_network(pod) => node.config.addresses.first().map(ToString::to_string),
         None => node.pod_ips(pod).first().map(ToString::to_string),
     };
-    host.ok_or_else(|| "the pod has no IP address yet".to_owned())
+    host.ok_or(TargetError::NoAddress)
 }
 
 fn http_request(
@@ -170,7 +190,7 @@ fn http_request(
     spec: &Container,
     action: &HTTPGetAction,
     user_agent: &'static str,
-) -> Result<HttpGet, String> {
+) -> Result<HttpGet, TargetError> {
     let host = target_host(node, pod, action.host.as_deref())?;
-    HttpGet::new(action, &host, resolve_port(&action.port, spec)?, user_agent)
+    Ok(HttpGet::new(action, &host, resolve_port(&action.port, spec)?, user_agent)?)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,10 +56,29 @@ mod tokio_stream_of {
 /// Error of a session: HTTP status code and message.
 struct HttpError(u32, String);
 
+/// Reason why a tunnel cannot be opened.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error("{}: {cause}", .path.display())]
+    Read { path: PathBuf, cause: std::io::Error },
+    #[error(transparent)]
+    Pem(#[from] pem::Error),
+    #[error("the node has no private key")]
+    NoKey,
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    #[error(transparent)]
+    ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+}
+
 // === Connection ===
 
-fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, Box<dyn std::error::Error + Send + Sync>> {
-    let read = |path: &Path| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, ConnectError> {
+    let read = |path: &Path| {
+        std::fs::read(path).map_err(|cause| ConnectError::Read { path: path.to_owned(), cause })
+    };
     let (ca_bundle, certificate, key) =
         (read(&config.ca_file)?, read(&config.certificate)?, read(&config.key)?);
     let mut roots = rustls::RootCertStore::empty();
@@ -68,7 +87,7 @@ fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, Box<dyn std::err
     }
     let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<Vec<CertificateDer>, _>>()?;
     let key = match PrivateKeyDer::from_pem_slice(&key) {
-        Err(pem::Error::NoItemsFound) => return Err("the node has no private key".into()),
+        Err(pem::Error::NoItemsFound) => return Err(ConnectError::NoKey),
         key => key?,
     };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -80,7 +99,7 @@ fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, Box<dyn std::err
     Ok(TlsConnector::from(Arc::new(client)))
 }
 
-async fn connect(config: &TunnelConfig) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
+async fn connect(config: &TunnelConfig) -> Result<Channel, ConnectError> {
     let connector = tls_connector(config)?;
     let name = ServerName::try_from(config.server_name.clone())?;
     let address = config.address.clone();
@@ -129,7 +148,9 @@ async fn maintain_tunnel(config: TunnelConfig, pods: Arc<PodManager>) {
                     tracing::debug!(server = config.address, %status, "the tunnel was closed, will reconnect");
                 }
             }
-            Err(error) => tracing::debug!(server = config.address, error, "cannot open a tunnel, will retry"),
+            Err(error) => {
+                tracing::debug!(server = config.address, %error, "cannot open a tunnel, will retry")
+            }
         }
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);

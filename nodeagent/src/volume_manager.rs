@@ -27,7 +27,7 @@ use api_typed::local_volume;
 use api_typed::object::ObjectKey;
 use hostfile::{Access, Durability};
 use nodeagent_core::volume::mount_table::MountTable;
-use nodeagent_core::volume::policy::DriverPolicy;
+use nodeagent_core::volume::policy::{DriverPolicy, UnsupportedMode};
 use nodeagent_core::volume::spec::{ClaimError, HOST_PATH_DRIVER, LOCAL_DRIVER, NFS_DRIVER};
 use nodeagent_core::volume::usage::VolumeUsage;
 use parking_lot::{Mutex, MutexGuard};
@@ -118,6 +118,8 @@ pub(crate) enum MountError {
     Driver(#[from] DriverError),
     #[error("driver name {0} not found in the list of registered CSI drivers; check its pod on this node")]
     NoDriver(String),
+    #[error(transparent)]
+    Mode(#[from] UnsupportedMode),
     #[error("{0}")]
     Refused(String),
 }

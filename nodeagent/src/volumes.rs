@@ -21,6 +21,7 @@ mod tmpfs;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Instant;
 
 use api_typed::object::Object as _;
@@ -28,13 +29,17 @@ use cri::IdMapping;
 use futures::future::BoxFuture;
 use hostfile::{Access, Durability};
 use k8s_openapi::api::core::v1::{Pod, Volume};
+use nodeagent_core::lifecycle::{MountVolumesError, ReleaseVolumesError};
 use nodeagent_core::pod;
+use nodeagent_core::trust_bundle::TrustBundleError;
 use nodeagent_core::volume::{has_driver, is_used};
 use nodeagent_core::volume_payload::{self, VolumePayload, VolumePayloadError};
 
 pub(crate) use self::container_mounts::{container_devices, container_mounts};
 pub(crate) use self::disk_usage::disk_usage;
+use crate::certificate_manager::CertificateError;
 use crate::context::KubeletContext;
+use crate::lazy_informer::NotSynced;
 use crate::userns_manager;
 use crate::volume_manager::{Credentials, MountError, PodVolume};
 
@@ -141,20 +146,16 @@ pub(crate) enum VolumeError {
     Api(#[from] client::ClientError),
     #[error(transparent)]
     Disk(#[from] io::Error),
-    #[error("{0}")]
-    Certificates(String),
+    #[error(transparent)]
+    NotSynced(#[from] NotSynced),
+    #[error(transparent)]
+    TrustBundle(#[from] TrustBundleError),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
     #[error(transparent)]
     Mount(#[from] MountError),
     #[error("{0} is not supported by this node")]
     Unsupported(String),
-}
-
-/// Error of setting up the volumes of a pod.
-#[derive(Debug, thiserror::Error)]
-#[error("MountVolume.SetUp failed for volume \"{volume}\" : {source}")]
-pub(crate) struct SetUpError {
-    volume: String,
-    source: VolumeError,
 }
 
 // === impl VolumeContext ===
@@ -205,17 +206,20 @@ pub(crate) async fn set_up(
     node: &KubeletContext,
     pod: &Pod,
     since: Option<Instant>,
-) -> Result<(), SetUpError> {
+) -> Result<(), MountVolumesError> {
     let dir = node.pod_dir(pod.uid());
     record_volumes(&dir, pod::spec(pod).volumes.as_deref().unwrap_or_default())
-        .map_err(|error| SetUpError { volume: String::new(), source: error.into() })?;
+        .map_err(|error| MountVolumesError { volume: String::new(), cause: Arc::new(error) })?;
     // Continue after an error: a deleted ConfigMap must not prevent the renewal of a token.
     let mut outcome = Ok(());
     for volume in pod::spec(pod).volumes.iter().flatten() {
         if is_used(pod, &volume.name) {
             let set_up = set_up_volume(node, pod, volume, &dir, since).await;
             outcome =
-                outcome.and(set_up.map_err(|source| SetUpError { volume: volume.name.clone(), source }));
+                outcome.and(set_up.map_err(|error| MountVolumesError {
+                    volume: volume.name.clone(),
+                    cause: Arc::new(error),
+                }));
         } else if !has_driver(volume) {
             // No container needs it, so an error must not delay the pod. An ephemeral container may mount it later,
             // and waits only for the volumes of drivers.
@@ -259,7 +263,7 @@ fn recorded_volumes(pod_dir: &Path) -> io::Result<Vec<Volume>> {
 }
 
 /// Gives the volumes that drivers provide back to them, after the containers of their pod have stopped.
-pub(crate) async fn release(node: &KubeletContext, pod_uid: &str) -> Result<(), String> {
+pub(crate) async fn release(node: &KubeletContext, pod_uid: &str) -> Result<(), ReleaseVolumesError> {
     // The mount of a `subPath` keeps its volume busy.
     let dir = node.pod_dir(pod_uid).join(SUBPATHS_DIR);
     let unmounted = tokio::task::spawn_blocking(move || match dir.canonicalize() {
@@ -267,7 +271,7 @@ pub(crate) async fn release(node: &KubeletContext, pod_uid: &str) -> Result<(), 
         dir => hostfs::mounts::unmount_below(&dir?),
     });
     let unmounted = unmounted.await.unwrap_or_else(|error| Err(error.into()));
-    unmounted.map_err(|error| format!("cannot unmount the subPaths of the pod: {error}"))?;
+    unmounted.map_err(|error| ReleaseVolumesError::SubPaths(Arc::new(error)))?;
     node.volumes.release(pod_uid).await
 }
 

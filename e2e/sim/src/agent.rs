@@ -20,7 +20,7 @@ use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeSystemInfo, Pod};
 use nodeagent_core::PodStateMachine;
-use nodeagent_core::lifecycle::{NodeSettings, PodAction, PodEvent, PodWorkerState, StatusPatchError};
+use nodeagent_core::lifecycle::{Cause, NodeSettings, PodAction, PodEvent, PodWorkerState, StatusPatchError};
 use nodeagent_core::node_status::{self, MachineInfo, NodeHealth};
 use nodeagent_core::pod_worker::PodWorker;
 use nodeagent_core::probe_worker::ProbeResult;
@@ -469,10 +469,10 @@ async fn patch_status(agent: Rc<SimKubelet>, target: Arc<Pod>, body: Value) {
 async fn delete_pod(agent: Rc<SimKubelet>, target: Arc<Pod>, uid: String) {
     let precondition = Precondition { uid: Some(uid), resource_version: None };
     let options = delete_options(&precondition, Some(0), None);
-    let outcome = match agent.client.delete(&ObjectRef::to(&*target), &options).await {
+    let outcome: Result<(), Cause> = match agent.client.delete(&ObjectRef::to(&*target), &options).await {
         Ok(_) => Ok(()),
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(Arc::new(error)),
     };
     agent.send_event(target.uid(), PodEvent::Deleted(outcome));
 }

@@ -182,11 +182,19 @@ fn value_from(
     Ok(Some(OsString::new()))
 }
 
+/// Sorted names of the variables that a text needs, but that are unknown or empty.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("missing value for {}", .0.join(", "))]
+pub struct MissingVariables(pub Vec<String>);
+
 /// Like [`expand`], but each variable must have a value.
 ///
 /// # Errors
 /// With the names of the variables that are unknown or empty.
-pub fn expand_required(text: &str, lookup: impl Fn(&str) -> Option<OsString>) -> Result<OsString, String> {
+pub fn expand_required(
+    text: &str,
+    lookup: impl Fn(&str) -> Option<OsString>,
+) -> Result<OsString, MissingVariables> {
     let missing = std::cell::RefCell::new(std::collections::BTreeSet::new());
     let expanded = expand(text, |name| {
         let value = lookup(name).filter(|value| !value.is_empty());
@@ -196,7 +204,7 @@ pub fn expand_required(text: &str, lookup: impl Fn(&str) -> Option<OsString>) ->
         value
     });
     let missing = Vec::from_iter(missing.into_inner());
-    if missing.is_empty() { Ok(expanded) } else { Err(format!("missing value for {}", missing.join(", "))) }
+    if missing.is_empty() { Ok(expanded) } else { Err(MissingVariables(missing)) }
 }
 
 /// Replaces `$(NAME)` by its value from `lookup`, and `$$` by `$`. Unknown names stay unchanged.

@@ -3,6 +3,7 @@
 //! It is level-triggered: every event updates the known state, then the machine compares that with the desired state
 //! and requests the missing actions. An action is not requested again while it is in flight.
 
+mod action_errors;
 mod container;
 mod interface;
 mod relist;
@@ -26,10 +27,14 @@ use cri::{ContainerStatus, SandboxStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
+pub use self::action_errors::{
+    Cause, CreateContainerError, HookError, ImagePullError, MountVolumesError, ReleaseVolumesError,
+    RunSandboxError, StatusPatchError,
+};
 use self::container::ManagedContainer;
 pub use self::interface::{
-    CreateContainerError, ImagePullError, LifecycleHook, NodeSettings, NodeStopReason, PodAction, PodEvent,
-    PodEventInfo, PodWorkerState, RuntimePodStatus, StatusPatchError,
+    LifecycleHook, NodeSettings, NodeStopReason, PodAction, PodEvent, PodEventInfo, PodWorkerState,
+    RuntimePodStatus,
 };
 use self::retry::RetryState;
 pub use self::status_patch::{status_patch, strategic_list};
@@ -350,27 +355,28 @@ impl PodStateMachine {
         self.failure = Some(PodFailure { reason, message, kind: FailureKind::Rejected });
     }
 
-    fn volumes_mounted(&mut self, outcome: Result<(), String>, now: Timestamp) {
+    fn volumes_mounted(&mut self, outcome: Result<(), MountVolumesError>, now: Timestamp) {
         self.volumes.complete(outcome.is_ok(), now);
         self.has_volumes |= outcome.is_ok();
-        if let Err(message) = outcome {
+        if let Err(error) = outcome {
+            let message = error.to_string();
             self.set_up_error = Some(message.as_str().into());
             self.record_event(true, "FailedMount", message, String::new());
         }
     }
 
-    fn sandbox_started(&mut self, outcome: Result<SandboxStatus, String>, now: Timestamp) {
+    fn sandbox_started(&mut self, outcome: Result<SandboxStatus, RunSandboxError>, now: Timestamp) {
         match outcome {
             Ok(status) => {
                 self.run_sandbox = RetryState::default();
                 self.add_sandbox(status, now);
             }
-            Err(message) => {
+            Err(error) => {
                 self.run_sandbox.complete(false, now);
                 if self.state != PodWorkerState::Syncing {
                     return;
                 }
-                let message = format!("Failed to create pod sandbox: {message}");
+                let message = format!("Failed to create pod sandbox: {error}");
                 self.set_up_error = Some(message.as_str().into());
                 self.record_event(true, "FailedCreatePodSandBox", message, String::new());
             }

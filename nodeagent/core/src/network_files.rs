@@ -51,20 +51,26 @@ pub fn uts_hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> String 
     }
 }
 
+/// Fully qualified name of a pod that is too long for a host name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long \
+     ({MAX_HOSTNAME} characters is the max, {length} characters requested)",
+    name = .0,
+    length = .0.len()
+)]
+pub struct HostnameTooLong(pub String);
+
 /// Checks that the kernel accepts the result of [`uts_hostname`].
 ///
 /// # Errors
 /// If `setHostnameAsFQDN` makes it too long.
-pub fn check_uts_hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> Result<(), String> {
+pub fn check_uts_hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> Result<(), HostnameTooLong> {
     let name = uts_hostname(pod, node_name, cluster_domain);
     if name.len() <= MAX_HOSTNAME || pod::host_network(pod) {
         return Ok(());
     }
-    Err(format!(
-        "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long \
-         ({MAX_HOSTNAME} characters is the max, {} characters requested)",
-        name.len()
-    ))
+    Err(HostnameTooLong(name))
 }
 
 /// Returns the pod's `/etc/hosts`. With `hostNetwork`, this is the node's file plus the pod's `hostAliases`.

@@ -34,6 +34,24 @@ pub struct Credentials {
     pub chain: String,
 }
 
+/// Reason why a source has no credentials.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CredentialsError {
+    /// The signer has denied the request, or has failed. Contains the message for the user.
+    #[error("{0}")]
+    Refused(String),
+    /// The first certificate is not issued yet.
+    #[error(
+        "credential bundle is not issued yet: PodCertificateRequest {request:?} waits for the signer {signer}"
+    )]
+    Pending {
+        /// Name of the PodCertificateRequest.
+        request: String,
+        /// Name of the signer.
+        signer: String,
+    },
+}
+
 struct Issued {
     credentials: Credentials,
     refresh_at: Timestamp,
@@ -110,14 +128,14 @@ impl PodCertificate {
     ///
     /// # Errors
     /// Before `signer` has issued the first certificate, and after it has refused one.
-    pub fn credentials(&self, signer: &str) -> Result<&Credentials, String> {
+    pub fn credentials(&self, signer: &str) -> Result<&Credentials, CredentialsError> {
         match (&self.refusal, &self.issued) {
-            (Some(refusal), _) => Err(refusal.clone()),
+            (Some(refusal), _) => Err(CredentialsError::Refused(refusal.clone())),
             (None, Some(issued)) => Ok(&issued.credentials),
-            (None, None) => Err(format!(
-                "credential bundle is not issued yet: PodCertificateRequest {:?} waits for the signer {signer}",
-                self.pending_request().unwrap_or_default()
-            )),
+            (None, None) => Err(CredentialsError::Pending {
+                request: self.pending_request().unwrap_or_default().to_owned(),
+                signer: signer.to_owned(),
+            }),
         }
     }
 }
@@ -141,7 +159,7 @@ mod tests {
     }
 
     fn key(state: &PodCertificate) -> String {
-        state.credentials("s").map_or_else(|error| error, |it| it.key.clone())
+        state.credentials("s").map_or_else(|error| error.to_string(), |it| it.key.clone())
     }
 
     #[test]

@@ -7,6 +7,17 @@ use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
 use pem::{EncodeConfig, LineEnding, Pem};
 
+/// Reason why a source selects no bundle.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TrustBundleError {
+    /// No bundle has this name.
+    #[error("clustertrustbundle {0:?} not found")]
+    NotFound(String),
+    /// No bundle has the signer and the labels.
+    #[error("combination of signerName and labelSelector matched zero ClusterTrustBundles")]
+    NoMatch,
+}
+
 /// Returns the certificates of the bundles that a source selects, each once, in PEM format.
 ///
 /// # Errors
@@ -14,7 +25,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 pub fn trust_anchors<'a>(
     source: &ClusterTrustBundleProjection,
     bundles: impl Iterator<Item = &'a ClusterTrustBundle>,
-) -> Result<String, String> {
+) -> Result<String, TrustBundleError> {
     let selector = label_selector(source.label_selector.as_ref());
     let is_selected = |bundle: &&ClusterTrustBundle| match source.name {
         Some(_) => bundle.metadata.name == source.name,
@@ -29,8 +40,8 @@ pub fn trust_anchors<'a>(
         return Ok(anchors.into_iter().collect());
     }
     Err(match &source.name {
-        Some(name) => format!("clustertrustbundle {name:?} not found"),
-        None => "combination of signerName and labelSelector matched zero ClusterTrustBundles".to_owned(),
+        Some(name) => TrustBundleError::NotFound(name.clone()),
+        None => TrustBundleError::NoMatch,
     })
 }
 

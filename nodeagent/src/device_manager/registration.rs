@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 use tonic_prost::ProstCodec;
 
-use super::messages::{self, DeviceList, RegisterRequest};
+use super::messages::{self, DeviceList, RegisterRequest, VERSION};
 use super::{CALL_TIMEOUT, DeviceManager, Plugin};
 use crate::unix_grpc::{self, Empty};
 
@@ -27,6 +27,17 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of attempts to reach a plugin that has registered. Some register before they listen.
 const CONNECT_ATTEMPTS: u32 = 20;
 const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Field of a registration that is not valid, with its value.
+#[derive(Debug, thiserror::Error)]
+enum InvalidRegistration {
+    #[error("API version {0:?} is not supported; use {VERSION}")]
+    Version(String),
+    #[error("{0:?} is not the name of an extended resource, such as example.com/gpu")]
+    ResourceName(String),
+    #[error("endpoint {0:?} must be the name of a socket next to {SOCKET}")]
+    Endpoint(String),
+}
 
 /// Accepts the registrations of plugins with sockets in `dir`, and follows their devices. Returns only with an error.
 pub(super) async fn serve(manager: &Arc<DeviceManager>, dir: &Path) -> io::Result<Infallible> {
@@ -67,9 +78,13 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
 
 async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<RegisterRequest>) {
     let register = tower::service_fn(move |request: tonic::Request<RegisterRequest>| {
-        let outcome = validate(request.get_ref()).map_err(Status::invalid_argument).and_then(|()| {
-            registered.send(request.into_inner()).map_err(|_| Status::unavailable("the agent is stopping"))
-        });
+        let outcome = validate(request.get_ref())
+            .map_err(|error| Status::invalid_argument(error.to_string()))
+            .and_then(|()| {
+                registered
+                    .send(request.into_inner())
+                    .map_err(|_| Status::unavailable("the agent is stopping"))
+            });
         std::future::ready(outcome.map(|()| tonic::Response::new(Empty {})))
     });
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
@@ -90,18 +105,18 @@ async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<
     }
 }
 
-fn validate(RegisterRequest { version, endpoint, resource_name }: &RegisterRequest) -> Result<(), String> {
-    if version != messages::VERSION {
-        return Err(format!("API version {version:?} is not supported; use {}", messages::VERSION));
+fn validate(
+    RegisterRequest { version, endpoint, resource_name }: &RegisterRequest,
+) -> Result<(), InvalidRegistration> {
+    if version != VERSION {
+        return Err(InvalidRegistration::Version(version.clone()));
     }
     if !api::validation::is_extended_resource(resource_name) {
-        return Err(format!(
-            "{resource_name:?} is not the name of an extended resource, such as example.com/gpu"
-        ));
+        return Err(InvalidRegistration::ResourceName(resource_name.clone()));
     }
     match Path::new(endpoint).file_name() {
         Some(name) if name == endpoint.as_str() => Ok(()),
-        _ => Err(format!("endpoint {endpoint:?} must be the name of a socket next to {SOCKET}")),
+        _ => Err(InvalidRegistration::Endpoint(endpoint.clone())),
     }
 }
 

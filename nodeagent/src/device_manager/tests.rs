@@ -107,7 +107,7 @@ async fn allocate(manager: &DeviceManager, uid: &str, running: &[&str]) -> Strin
     let sandboxes = || std::future::ready(Ok(running.iter().map(sandbox).collect()));
     match manager.allocate((&Pod::default(), &container), &sandbox(&uid), sandboxes).await {
         Ok(allocations) => allocations[0].devices[0].host_path.display().to_string(),
-        Err(error) => error,
+        Err(error) => error.to_string(),
     }
 }
 

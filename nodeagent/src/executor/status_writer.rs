@@ -1,11 +1,13 @@
 //! Writes pods to the API: status patches and the final deletion.
 
+use std::sync::Arc;
+
 use client::Client;
 use client::core::object::ObjectRef;
 use client::core::writes::{PatchType, Precondition};
 use client::params::DeleteOptions;
 use k8s_openapi::api::core::v1::Pod;
-use nodeagent_core::lifecycle::StatusPatchError;
+use nodeagent_core::lifecycle::{Cause, StatusPatchError};
 use nodeagent_core::pod;
 
 /// Sends a status patch. Returns the pod's new resourceVersion.
@@ -43,7 +45,7 @@ pub(crate) async fn patch_status(client: &Client, pod: &Pod, body: String) -> Re
 }
 
 /// Deletes a terminated pod from the API without a grace period.
-pub(crate) async fn delete_pod(client: &Client, pod: &Pod, uid: String) -> Result<(), String> {
+pub(crate) async fn delete_pod(client: &Client, pod: &Pod, uid: String) -> Result<(), Cause> {
     let options = DeleteOptions {
         precondition: Precondition { uid: Some(uid), resource_version: None },
         grace_period_seconds: Some(0),
@@ -52,7 +54,7 @@ pub(crate) async fn delete_pod(client: &Client, pod: &Pod, uid: String) -> Resul
     match client.delete_object(&ObjectRef::to(pod), &options).await {
         Ok(_) => Ok(()),
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(Arc::new(error)),
     }
 }
 

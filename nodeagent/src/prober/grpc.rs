@@ -1,6 +1,7 @@
 //! gRPC probes: the method `Check` of the [health checking protocol](https://grpc.io/docs/guides/health-checking/).
 
 use std::io;
+use std::time::Duration;
 
 use futures::FutureExt;
 use http::uri::PathAndQuery;
@@ -12,6 +13,7 @@ use tonic_prost::ProstCodec;
 
 use super::PROBE_USER_AGENT;
 use super::dialer::{Dialer, authority};
+use crate::unix_grpc;
 
 const CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
 
@@ -28,21 +30,40 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-/// Checks the health of a service. Errors have the messages of the kubelet.
+/// Reason why a probe fails, with the messages of the kubelet.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CheckError {
+    #[error("error: failed to connect service at {address:?}: {cause}")]
+    Connect { address: String, cause: io::Error },
+    #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
+    Unimplemented(Status),
+    #[error("error: health rpc probe failed: {}", unix_grpc::describe(.0))]
+    Rpc(Status),
+    #[error("timeout: health rpc did not complete within {0:?}")]
+    Timeout(Duration),
+    #[error("service unhealthy (responded with {0:?})")]
+    Unhealthy(&'static str),
+}
+
+/// Checks the health of a service.
 pub(super) async fn check(
     dialer: Dialer<'_>,
     host: &str,
     port: u16,
     action: &GRPCAction,
-) -> Result<(), String> {
+) -> Result<(), CheckError> {
     let exchange = async {
-        let channel =
-            connect(dialer, host, port, action.mode.as_deref() == Some("TLS")).await.map_err(|error| {
-                format!("error: failed to connect service at {:?}: {error}", authority(host, port))
-            })?;
-        call(channel, action.service.clone().unwrap_or_default()).await.map_err(|status| describe(&status))
+        let channel = connect(dialer, host, port, action.mode.as_deref() == Some("TLS"))
+            .await
+            .map_err(|cause| CheckError::Connect { address: authority(host, port), cause })?;
+        call(channel, action.service.clone().unwrap_or_default()).await.map_err(|status| {
+            match status.code() {
+                Code::Unimplemented => CheckError::Unimplemented(status),
+                _ => CheckError::Rpc(status),
+            }
+        })
     };
-    let timed_out = |_| format!("timeout: health rpc did not complete within {:?}", dialer.timeout);
+    let timed_out = |_| CheckError::Timeout(dialer.timeout);
     let status =
         match tokio::time::timeout(dialer.timeout, exchange.boxed()).await.map_err(timed_out)??.status {
             1 => return Ok(()),
@@ -50,7 +71,7 @@ pub(super) async fn check(
             3 => "SERVICE_UNKNOWN",
             _ => "UNKNOWN",
         };
-    Err(format!("service unhealthy (responded with {status:?})"))
+    Err(CheckError::Unhealthy(status))
 }
 
 async fn connect(dialer: Dialer<'_>, host: &str, port: u16, tls: bool) -> io::Result<Channel> {
@@ -75,22 +96,9 @@ async fn call(channel: Channel, service: String) -> Result<HealthCheckResponse, 
         .into_inner())
 }
 
-fn describe(status: &Status) -> String {
-    let message = status.message();
-    match status.code() {
-        Code::Unimplemented => {
-            format!(
-                "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
-            )
-        }
-        code => format!("error: health rpc probe failed: rpc error: code = {code:?} desc = {message}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
-    use std::time::Duration;
 
     use hyper::server::conn::http2;
 
@@ -124,7 +132,10 @@ mod tests {
             [("1", "Ok"), ("2", "NOT_SERVING"), ("0", "UNKNOWN"), ("x", "code = NotFound")]
         {
             let action = GRPCAction { service: Some(service.into()), ..GRPCAction::default() };
-            let found = format!("{:?}", check(dialer, "127.0.0.1", port, &action).await);
+            let found = format!(
+                "{:?}",
+                check(dialer, "127.0.0.1", port, &action).await.map_err(|error| error.to_string())
+            );
             assert!(found.contains(expected), "{service}: {found}");
         }
     }

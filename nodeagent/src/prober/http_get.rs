@@ -38,6 +38,36 @@ pub(super) struct HttpGet {
     h2c: bool,
 }
 
+/// Reason why an action is not a valid request.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidRequest {
+    #[error("invalid URL {text:?}: {cause}")]
+    Url { text: String, cause: url::ParseError },
+    #[error("too many httpHeaders: at most {MAX_HEADERS} are supported")]
+    TooManyHeaders,
+    #[error("invalid header {0:?}")]
+    Header(String),
+}
+
+/// Request that got no response.
+#[derive(Debug, thiserror::Error)]
+#[error("Get \"{url}\": {}", describe(.error))]
+pub(super) struct GetError {
+    /// Last URL, after redirects.
+    url: Url,
+    error: io::Error,
+}
+
+fn describe(error: &io::Error) -> String {
+    if tls::is_plaintext_response(error) {
+        return "http: server gave HTTP response to HTTPS client".to_owned();
+    }
+    match std::error::Error::source(error) {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
+}
+
 impl HttpGet {
     /// Builds the request of an action.
     pub(super) fn new(
@@ -45,23 +75,23 @@ impl HttpGet {
         host: &str,
         port: u16,
         user_agent: &'static str,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, InvalidRequest> {
         let scheme = if action.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
         let path = action.path.as_deref().unwrap_or_default();
         // If `path` is a complete URL, only its path and query are used.
         let whole = Url::parse(path).ok().filter(Url::has_host);
         let path = whole.as_ref().map_or(path, |url| &url[Position::BeforePath..]);
         let text = format!("{scheme}://{}/{}", authority(host, port), path.strip_prefix('/').unwrap_or(path));
-        let url = Url::parse(&text).map_err(|error| format!("invalid URL {text:?}: {error}"))?;
+        let url = Url::parse(&text).map_err(|cause| InvalidRequest::Url { text, cause })?;
         if action.http_headers.as_ref().is_some_and(|headers| headers.len() > MAX_HEADERS) {
-            return Err(format!("too many httpHeaders: at most {MAX_HEADERS} are supported"));
+            return Err(InvalidRequest::TooManyHeaders);
         }
         let mut headers = HeaderMap::new();
         for header in action.http_headers.iter().flatten() {
             let parsed =
                 HeaderName::try_from(&header.name).ok().zip(HeaderValue::try_from(&header.value).ok());
             let added = parsed.and_then(|(name, value)| headers.try_append(name, value).ok());
-            added.ok_or_else(|| format!("invalid header {:?}", header.name))?;
+            added.ok_or_else(|| InvalidRequest::Header(header.name.clone()))?;
         }
         for (name, default) in [(USER_AGENT, user_agent), (ACCEPT, "*/*"), (HOST, "")] {
             if headers.entry(&name).or_insert(HeaderValue::from_static(default)).is_empty() {
@@ -79,13 +109,13 @@ impl HttpGet {
                 ProbeResult::Warning(format!("Probe terminated redirects, Response body: {body}"))
             }
             Ok((status, _)) => ProbeResult::Failure(format!("HTTP probe failed with statuscode: {status}")),
-            Err(error) => ProbeResult::Failure(self.describe(&error)),
+            Err(error) => ProbeResult::Failure(GetError { url: self.url, error }.to_string()),
         }
     }
 
     /// Sends the request of a hook, which succeeds with any status code. If the server does not speak TLS, sends it
     /// again without TLS and credentials, and returns a warning.
-    pub(super) async fn call_hook(mut self, dialer: Dialer<'_>) -> Result<Option<String>, String> {
+    pub(super) async fn call_hook(mut self, dialer: Dialer<'_>) -> Result<Option<String>, GetError> {
         let Err(error) = self.get(dialer).await else { return Ok(None) };
         let mut plain = self.clone();
         plain.headers.remove(AUTHORIZATION);
@@ -99,18 +129,7 @@ impl HttpGet {
                 "request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP succeeded"
             )));
         }
-        Err(self.describe(&error))
-    }
-
-    fn describe(&self, error: &io::Error) -> String {
-        let url = &self.url;
-        if tls::is_plaintext_response(error) {
-            return format!("Get \"{url}\": http: server gave HTTP response to HTTPS client");
-        }
-        match std::error::Error::source(error) {
-            Some(cause) => format!("Get \"{url}\": {error}: {cause}"),
-            None => format!("Get \"{url}\": {error}"),
-        }
+        Err(GetError { url: self.url, error })
     }
 
     async fn get(&mut self, dialer: Dialer<'_>) -> io::Result<Response<String>> {
@@ -275,7 +294,7 @@ mod tests {
     #[tokio::test]
     async fn hooks_accept_any_status_and_fall_back_to_http() {
         let dialer = Dialer { node: &KubeletConfig::new("n", "", vec![]), timeout: Duration::from_secs(60) };
-        assert_eq!(request(json!({"path": "/error"})).await.call_hook(dialer).await, Ok(None));
+        assert_eq!(request(json!({"path": "/error"})).await.call_hook(dialer).await.unwrap(), None);
         let warning = request(json!({"scheme": "HTTPS"})).await.call_hook(dialer).await;
         assert!(matches!(warning, Ok(Some(_))), "{warning:?}");
     }
@@ -307,7 +326,8 @@ mod tests {
             ..HTTPGetAction::default()
         };
         assert!(
-            HttpGet::new(&action, "localhost", 80, "agent").is_err_and(|error| error.contains("too many"))
+            HttpGet::new(&action, "localhost", 80, "agent")
+                .is_err_and(|error| matches!(error, InvalidRequest::TooManyHeaders))
         );
     }
 }

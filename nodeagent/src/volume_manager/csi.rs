@@ -8,7 +8,10 @@ mod registration;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::driver::NodeDriver;
+use client::ClientError;
+
+use super::driver::{DriverError, NodeDriver};
+use crate::unix_grpc;
 
 /// Registered CSI driver.
 #[derive(Clone)]
@@ -18,4 +21,25 @@ pub(super) struct Plugin {
     /// Socket through which it has registered.
     socket: PathBuf,
     info: messages::NodeInfo,
+}
+
+/// Reason why a plugin is not registered.
+#[derive(Debug, thiserror::Error)]
+enum RegisterError {
+    #[error("{}", unix_grpc::describe(.0))]
+    Registrar(#[from] tonic::Status),
+    #[error("plugins of type {0:?} are not supported")]
+    UnsupportedType(String),
+    #[error("driver {driver} does not support CSI 1.x, but only {versions:?}")]
+    UnsupportedVersions { driver: String, versions: Vec<String> },
+    #[error("{0} is the name of a built-in driver")]
+    ReservedName(String),
+    #[error("cannot query driver {driver}: {cause}")]
+    Query { driver: String, cause: DriverError },
+    #[error("cannot label the node for driver {driver}: {cause}")]
+    LabelNode { driver: String, cause: ClientError },
+    #[error("the driver needs the label {key}={value}, but the node has {key}={existing}")]
+    LabelConflict { key: String, value: String, existing: String },
+    #[error("cannot add driver {driver} to the CSINode: {cause}")]
+    UpdateCsiNode { driver: String, cause: ClientError },
 }

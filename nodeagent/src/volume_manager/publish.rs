@@ -79,7 +79,7 @@ impl VolumeManager {
             Some(policy) => policy,
             None => DriverPolicy::of(self.client.get_opt::<CSIDriver>(None, &volume.driver).await?.as_ref()),
         };
-        policy.check(&volume).map_err(MountError::Refused)?;
+        policy.check(&volume)?;
         let record = Record {
             pod_uid: uid.to_owned(),
             driver: volume.driver.clone(),

@@ -157,7 +157,9 @@ async fn agent_that_is_killed_during_any_call_cleans_up_afterwards() {
     ] {
         let mut node = TestNode::new().await;
         node.driver.set_fault(Some((method, None)));
-        let life = async { node.set_up("a").await.and(node.manager.release("a").await) };
+        let life = async {
+            node.set_up("a").await.and(node.manager.release("a").await.map_err(|error| error.to_string()))
+        };
         interrupt(life, || node.driver.last::<crate::unix_grpc::Empty>(method).is_some()).await;
         node.driver.set_fault(None);
         node.driver.take_log();
@@ -185,7 +187,7 @@ async fn files_that_a_driver_leaves_behind_are_never_deleted() {
     node.set_up("a").await.unwrap();
     let target = node.manager.published("a", "v").unwrap().request.target.clone();
     fs::create_dir_all(target.join("data")).unwrap();
-    assert!(node.manager.release("a").await.unwrap_err().contains("move what it contains"));
+    assert!(node.manager.release("a").await.unwrap_err().to_string().contains("move what it contains"));
     fs::remove_dir(target.join("data")).unwrap();
     node.manager.release("a").await.unwrap();
     assert_eq!(node.driver.take_log(), "Stage, Publish, Unpublish, Unstage");

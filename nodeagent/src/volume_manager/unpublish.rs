@@ -3,7 +3,9 @@
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
+use nodeagent_core::lifecycle::ReleaseVolumesError;
 use nodeagent_core::volume::mount_table::{MountTable, Phase, Record};
 use nodeagent_core::volume::spec;
 
@@ -15,7 +17,7 @@ use crate::pod_logs::ignore_not_found;
 
 impl VolumeManager {
     /// Unpublishes all volumes of a pod whose containers have stopped. Needs only the drivers, not the API.
-    pub(crate) async fn release(&self, pod_uid: &str) -> Result<(), String> {
+    pub(crate) async fn release(&self, pod_uid: &str) -> Result<(), ReleaseVolumesError> {
         let targets: Vec<_> = {
             let mut state = self.state();
             state.published.retain(|(uid, _), _| uid != pod_uid);
@@ -23,7 +25,10 @@ impl VolumeManager {
         };
         let releases = targets.iter().map(|record| async move {
             let outcome = self.release_volume(record).await;
-            outcome.map_err(|error| format!("cannot unmount the volume {}: {error}", record.unique_name()))
+            outcome.map_err(|error| ReleaseVolumesError::Volume {
+                unique_name: record.unique_name(),
+                cause: Arc::new(error),
+            })
         });
         let outcome = futures::future::join_all(releases).await.into_iter().collect();
         if targets.iter().any(|record| record.attach) {

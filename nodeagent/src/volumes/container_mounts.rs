@@ -7,15 +7,35 @@ use std::time::Duration;
 use api_typed::object::Object as _;
 use cri::{Device, ImageMount, Mount, MountPropagation};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
+use nodeagent_core::env::MissingVariables;
 use nodeagent_core::volume::has_driver;
 use nodeagent_core::{env, pod};
 
-use super::{SUBPATHS_DIR, VolumeSource, source, subpath, volume_dir};
+use super::{SUBPATHS_DIR, VolumeError, VolumeSource, source, subpath, volume_dir};
 use crate::context::KubeletContext;
 use crate::userns_manager;
 use crate::volume_manager::driver::{self, DriverError};
 
 const SUB_PATH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Reason why a container does not get a mount or a device. Each case names the volume or the variables.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ContainerMountError {
+    #[error("volume \"{0}\" not found")]
+    NotFound(String),
+    #[error("volume {0:?} is not mounted")]
+    NotMounted(String),
+    #[error("volume {0} has volumeMode Block, but is specified in volumeMounts")]
+    BlockAsMount(String),
+    #[error("volume {0} has volumeMode Filesystem, but is specified in volumeDevices")]
+    FilesystemAsDevice(String),
+    #[error("volume \"{volume}\": {cause}")]
+    Prepare { volume: String, cause: VolumeError },
+    #[error(transparent)]
+    SubPathExpr(#[from] MissingVariables),
+    #[error("failed to prepare subPath for volumeMount \"{volume}\": {cause}")]
+    SubPath { volume: String, cause: DriverError },
+}
 
 /// Returns the mounts for a container's `volumeMounts`. `environment` has the variables for `subPathExpr`.
 pub(crate) async fn container_mounts(
@@ -23,19 +43,21 @@ pub(crate) async fn container_mounts(
     pod: &Pod,
     container: &Container,
     environment: &[(String, OsString)],
-) -> Result<Vec<Mount>, String> {
+) -> Result<Vec<Mount>, ContainerMountError> {
     let pod_dir = &node.pod_dir(pod.uid());
     let mut mounts = Vec::new();
     for (index, volume_mount) in container.volume_mounts.as_deref().unwrap_or_default().iter().enumerate() {
         let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == volume_mount.name);
         let (volume, source) = volume
             .and_then(|volume| Some((volume, source(volume)?)))
-            .ok_or_else(|| format!("volume \"{}\" not found", volume_mount.name))?;
+            .ok_or_else(|| ContainerMountError::NotFound(volume_mount.name.clone()))?;
         let (mut host_path, read_only) = match has_driver(volume) {
             true => published(node, pod, &volume.name, false)?,
             false => (node.config.host_path(&source.host_path(&volume_dir(pod_dir, &volume.name))), false),
         };
-        source.prepare_mount(&host_path).map_err(|error| format!("volume \"{}\": {error}", volume.name))?;
+        source
+            .prepare_mount(&host_path)
+            .map_err(|cause| ContainerMountError::Prepare { volume: volume.name.clone(), cause })?;
         let mut path = sub_path(volume_mount, environment)?;
         let image = source.image().map(|name| ImageMount {
             reference: name.to_owned(),
@@ -44,7 +66,7 @@ pub(crate) async fn container_mounts(
         if let Some(path) = path {
             let target = pod_dir.join(SUBPATHS_DIR).join(&container.name).join(index.to_string());
             bind_sub_path(pod_dir, pod, source, host_path, path, target.clone()).await.map_err(|error| {
-                format!("failed to prepare subPath for volumeMount \"{}\": {error}", volume_mount.name)
+                ContainerMountError::SubPath { volume: volume_mount.name.clone(), cause: error }
             })?;
             host_path = target;
         }
@@ -69,7 +91,7 @@ pub(crate) fn container_devices(
     node: &KubeletContext,
     pod: &Pod,
     container: &Container,
-) -> Result<Vec<Device>, String> {
+) -> Result<Vec<Device>, ContainerMountError> {
     let devices = container.volume_devices.iter().flatten().map(|device| {
         let (host_path, read_only) = published(node, pod, &device.name, true)?;
         let volume = pod::spec(pod).volumes.iter().flatten().find(|volume| volume.name == device.name);
@@ -86,14 +108,12 @@ fn published(
     pod: &Pod,
     name: &str,
     as_device: bool,
-) -> Result<(PathBuf, bool), String> {
+) -> Result<(PathBuf, bool), ContainerMountError> {
     let published = node.volumes.published(pod.uid(), name);
-    let request = &published.ok_or_else(|| format!("volume {name:?} is not mounted"))?.request;
+    let request = &published.ok_or_else(|| ContainerMountError::NotMounted(name.to_owned()))?.request;
     match (request.volume.is_block, as_device) {
-        (true, false) => Err(format!("volume {name} has volumeMode Block, but is specified in volumeMounts")),
-        (false, true) => {
-            Err(format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"))
-        }
+        (true, false) => Err(ContainerMountError::BlockAsMount(name.to_owned())),
+        (false, true) => Err(ContainerMountError::FilesystemAsDevice(name.to_owned())),
         _ => Ok((request.target.clone(), request.volume.read_only)),
     }
 }
@@ -104,7 +124,7 @@ fn published(
 fn sub_path(
     volume_mount: &VolumeMount,
     environment: &[(String, OsString)],
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, MissingVariables> {
     let expression = volume_mount.sub_path_expr.as_deref().filter(|text| !text.is_empty());
     let value = |name: &str| {
         environment.iter().rev().find(|(variable, _)| variable == name).map(|(_, value)| value.clone())
@@ -157,6 +177,7 @@ mod tests {
         let expand = |expression: &str| {
             let mount = VolumeMount { sub_path_expr: Some(expression.into()), ..VolumeMount::default() };
             sub_path(&mount, &[("POD".into(), "web".into()), ("EMPTY".into(), "".into())])
+                .map_err(|error| error.to_string())
         };
         assert_eq!(expand("logs/$(POD)"), Ok(Some("logs/web".into())));
         assert_eq!(expand("$(UNSET)/$(EMPTY)"), Err("missing value for EMPTY, UNSET".into()));

@@ -84,13 +84,12 @@ async fn credential_files(
         add(&it.path, &token.value, it.user)?;
     }
     if let Some(it) = &part.cluster_trust_bundle {
-        let bundles = node.trust_bundles.synced().await.map_err(VolumeError::Certificates)?.store();
+        let bundles = node.trust_bundles.synced().await?.store();
         let anchors = trust_anchors(it, bundles.iter().map(|bundle| &**bundle));
-        add(&it.path, &anchors.map_err(VolumeError::Certificates)?, it.user)?;
+        add(&it.path, &anchors?, it.user)?;
     }
     if let Some(it) = &part.pod_certificate {
-        let credentials = node.certificates.get(pod, (volume.name, index), it).await;
-        let Credentials { key, chain } = credentials.map_err(VolumeError::Certificates)?;
+        let Credentials { key, chain } = node.certificates.get(pod, (volume.name, index), it).await?;
         let bundle = format!("{key}{chain}");
         for (path, content) in
             [(&it.credential_bundle_path, bundle), (&it.key_path, key), (&it.certificate_chain_path, chain)]

@@ -10,7 +10,7 @@ use api_typed::storage::pod_claim_keys;
 use client_core::error::ClientError;
 use client_core::writes::PatchType;
 use k8s_openapi::api::core::v1::Pod;
-use nodeagent_core::lifecycle::PodEvent;
+use nodeagent_core::lifecycle::{MountVolumesError, PodEvent};
 use nodeagent_core::pod;
 use serde_json::{Value, json};
 
@@ -38,7 +38,8 @@ pub(super) async fn mount(agent: Rc<SimKubelet>, target: Arc<Pod>) {
     while !is_mounted() && agent.sim().now() < deadline {
         agent.sim().sleep(200 * MS).await;
     }
-    let outcome = if is_mounted() { Ok(()) } else { Err("the volume is not attached".into()) };
+    let cause = Arc::new(std::io::Error::other("the volume is not attached"));
+    let outcome = if is_mounted() { Ok(()) } else { Err(MountVolumesError { volume: String::new(), cause }) };
     agent.send_event(uid, PodEvent::VolumesMounted(outcome));
 }
 

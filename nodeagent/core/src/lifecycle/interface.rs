@@ -1,15 +1,20 @@
 //! Events and actions of the pod state machine.
 
 use std::borrow::Cow;
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cri::{ContainerId, ContainerStatus, Image, SandboxId, SandboxStatus};
+use cri::{ContainerId, ContainerStatus, Image, RuntimeError, SandboxId, SandboxStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
+use super::action_errors::{
+    Cause, CreateContainerError, HookError, ImagePullError, MountVolumesError, ReleaseVolumesError,
+    RunSandboxError, StatusPatchError,
+};
 use crate::admission::ResizeError;
 use crate::eviction::Eviction;
 use crate::probe_worker::{ProbeResult, ProbeType};
@@ -64,11 +69,11 @@ pub enum PodEvent {
     /// The content of the pod's volumes may have changed.
     VolumesOutdated,
     /// Result of [`PodAction::MountVolumes`].
-    VolumesMounted(Result<(), String>),
+    VolumesMounted(Result<(), MountVolumesError>),
     /// Result of [`PodAction::ReleaseVolumes`].
-    VolumesReleased(Result<(), String>),
+    VolumesReleased(Result<(), ReleaseVolumesError>),
     /// Result of [`PodAction::UnmountVolumes`].
-    Unmounted(Result<(), String>),
+    Unmounted(Result<(), Arc<io::Error>>),
     /// The image is not on the node and is being pulled. Can precede [`PodEvent::ImagePulled`].
     Pulling {
         /// Name of the container.
@@ -82,11 +87,11 @@ pub enum PodEvent {
         outcome: Result<(Image, Option<Duration>), ImagePullError>,
     },
     /// Result of [`PodAction::RunSandbox`].
-    SandboxStarted(Result<SandboxStatus, String>),
+    SandboxStarted(Result<SandboxStatus, RunSandboxError>),
     /// Result of [`PodAction::StopSandbox`].
-    SandboxStopped(SandboxId, Result<(), String>),
+    SandboxStopped(SandboxId, Result<(), RuntimeError>),
     /// Result of [`PodAction::RemoveSandbox`].
-    SandboxRemoved(SandboxId, Result<(), String>),
+    SandboxRemoved(SandboxId, Result<(), RuntimeError>),
     /// Result of [`PodAction::CreateContainer`].
     Created {
         /// Name of the container.
@@ -98,8 +103,8 @@ pub enum PodEvent {
     Started {
         /// Name of the container.
         container: String,
-        /// The error message, if the main process could not be started.
-        outcome: Result<(), String>,
+        /// Whether the main process was started.
+        outcome: Result<(), RuntimeError>,
     },
     /// Result of [`PodAction::RunHook`].
     HookFinished {
@@ -108,14 +113,14 @@ pub enum PodEvent {
         /// Type of the hook.
         hook: LifecycleHook,
         /// Whether the hook succeeded.
-        outcome: Result<(), String>,
+        outcome: Result<(), HookError>,
     },
     /// Result of [`PodAction::StopContainer`].
     Stopped {
         /// Container id.
         id: ContainerId,
         /// Whether the container has stopped.
-        outcome: Result<(), String>,
+        outcome: Result<(), RuntimeError>,
     },
     /// Result of [`PodAction::Probe`].
     ProbeFinished {
@@ -138,7 +143,7 @@ pub enum PodEvent {
     /// Result of [`PodAction::PatchStatus`]: the new resource version of the pod.
     StatusPatched(Result<u64, StatusPatchError>),
     /// Result of [`PodAction::DeletePod`].
-    Deleted(Result<(), String>),
+    Deleted(Result<(), Cause>),
     /// Node admission has rejected the pod.
     Rejected {
         /// For example `OutOfcpu`.
@@ -166,62 +171,6 @@ pub struct RuntimePodStatus {
     pub sandboxes: Vec<SandboxStatus>,
     /// Containers of the pod.
     pub containers: Vec<ContainerStatus>,
-}
-
-/// Reason why an image is not available.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ImagePullError {
-    /// The image name is invalid.
-    InvalidName(String),
-    /// `imagePullPolicy: Never` and the node does not have it.
-    NeverPull,
-    /// The pull failed.
-    Pull(String),
-    /// The image of a volume that the container mounts is not available.
-    Volume {
-        /// Image name of the volume.
-        image: String,
-        /// Reason.
-        cause: Box<ImagePullError>,
-    },
-}
-
-impl ImagePullError {
-    /// Returns the reason in the container's status, the reason of the event, and the message.
-    pub(super) fn describe(&self, name: &str) -> (&'static str, &'static str, String) {
-        match self {
-            Self::InvalidName(detail) => (
-                "InvalidImageName",
-                "InspectFailed",
-                format!("Failed to apply default image tag \"{name}\": {detail}"),
-            ),
-            Self::NeverPull => (
-                "ErrImageNeverPull",
-                "ErrImageNeverPull",
-                format!("Container image \"{name}\" is not present with pull policy of Never"),
-            ),
-            Self::Pull(detail) => ("ErrImagePull", "Failed", detail.clone()),
-            Self::Volume { image, cause } => cause.describe(image),
-        }
-    }
-}
-
-/// Reason why a container was not created.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CreateContainerError {
-    /// The configuration is not available, for example because a ConfigMap is missing.
-    Config(String),
-    /// The runtime failed.
-    Runtime(String),
-}
-
-/// Reason why a status patch failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StatusPatchError {
-    /// The pod no longer exists.
-    Gone,
-    /// Temporary error; retry.
-    Transient,
 }
 
 /// Type of a lifecycle hook.

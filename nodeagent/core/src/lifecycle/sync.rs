@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use cri::{ContainerId, ContainerState, ContainerStatus, Image, SandboxStatus};
+use cri::{ContainerId, ContainerState, ContainerStatus, Image, RuntimeError, SandboxStatus};
 use jiff::Timestamp;
 
 use super::container::{ContainerType, ImagePull, Instance, StartPhase, StopPhase};
 use super::resize::ResizeState;
 use super::{
-    CreateContainerError, ImagePullError, LifecycleHook, PodAction, PodEvent, PodStateMachine, PodWorkerState,
+    CreateContainerError, HookError, ImagePullError, LifecycleHook, PodAction, PodEvent, PodStateMachine,
+    PodWorkerState,
 };
 use crate::probe_worker::{ProbeResult, ProbeType};
 use crate::{backoff, pod, saturating_time};
@@ -384,14 +385,15 @@ impl PodStateMachine {
         }
     }
 
-    fn container_started(&mut self, index: usize, outcome: Result<(), String>, now: Timestamp) {
+    fn container_started(&mut self, index: usize, outcome: Result<(), RuntimeError>, now: Timestamp) {
         let pod = self.pod.clone();
         let managed = &mut self.containers[index];
         managed.start_phase = StartPhase::None;
         let path = managed.field_path();
         let Some(instance) = &mut managed.current else { return };
         let ended = matches!(instance.status.state, ContainerState::Exited { .. });
-        if let Err(message) = outcome {
+        if let Err(error) = outcome {
+            let message = error.to_string();
             if !ended {
                 instance.status.state = ContainerState::Exited {
                     started_at: None,
@@ -438,7 +440,7 @@ impl PodStateMachine {
         &mut self,
         id: &ContainerId,
         hook: LifecycleHook,
-        outcome: Result<(), String>,
+        outcome: Result<(), HookError>,
         now: Timestamp,
     ) {
         let Some(index) = self.find_instance(id) else { return };
@@ -449,12 +451,12 @@ impl PodStateMachine {
                 if managed.stop_phase == StopPhase::Hook {
                     managed.stop_phase = StopPhase::Ready;
                 }
-                if let Err(message) = outcome {
+                if let Err(error) = outcome {
                     let path = managed.field_path();
                     self.record_event(
                         true,
                         "FailedPreStopHook",
-                        format!("PreStopHook failed: {message}"),
+                        format!("PreStopHook failed: {error}"),
                         path,
                     );
                 }
@@ -464,7 +466,7 @@ impl PodStateMachine {
                     managed.start_phase = StartPhase::None;
                 }
                 managed.update_readiness();
-                let Err(message) = outcome else { return };
+                let Err(error) = outcome else { return };
                 if !managed.is_running() {
                     return;
                 }
@@ -472,7 +474,7 @@ impl PodStateMachine {
                 self.record_event(
                     true,
                     "FailedPostStartHook",
-                    format!("PostStartHook failed: {message}"),
+                    format!("PostStartHook failed: {error}"),
                     path,
                 );
                 if !self.containers[index].restarting {

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
-use cri::{ContainerId, ContainerState};
+use cri::{ContainerId, ContainerState, RuntimeError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 
 use super::container::{ContainerType, StopPhase};
 use super::{
     FailureKind, LifecycleHook, NodeStopReason, PodAction, PodFailure, PodStateMachine, PodWorkerState,
+    ReleaseVolumesError,
 };
 use crate::eviction::{self, Eviction};
 use crate::pod::{self, RestartPolicy};
@@ -272,7 +273,7 @@ impl PodStateMachine {
     pub(super) fn container_stopped(
         &mut self,
         id: &ContainerId,
-        outcome: Result<(), String>,
+        outcome: Result<(), RuntimeError>,
         now: Timestamp,
     ) {
         let Some(index) = self.find_instance(id) else { return };
@@ -297,13 +298,13 @@ impl PodStateMachine {
                 }
                 managed.reset_phases();
             }
-            Err(message) => {
+            Err(error) => {
                 if managed.may_have_process() {
                     managed.stop_phase =
                         StopPhase::RetryAt(saturating_time::saturating_add(now, Duration::from_secs(1)));
                 }
                 let path = managed.field_path();
-                self.record_event(true, "FailedKillPod", format!("error killing pod: {message}"), path);
+                self.record_event(true, "FailedKillPod", format!("error killing pod: {error}"), path);
             }
         }
     }
@@ -339,10 +340,10 @@ impl PodStateMachine {
         }
     }
 
-    pub(super) fn volumes_released(&mut self, outcome: Result<(), String>, now: Timestamp) {
+    pub(super) fn volumes_released(&mut self, outcome: Result<(), ReleaseVolumesError>, now: Timestamp) {
         self.release.complete(outcome.is_ok(), now);
-        if let Err(message) = outcome {
-            self.record_event(true, "FailedUnMount", message, String::new());
+        if let Err(error) = outcome {
+            self.record_event(true, "FailedUnMount", error.to_string(), String::new());
         }
     }
 

@@ -34,6 +34,18 @@ pub struct DriverPolicy {
     pub tokens_in_secrets: bool,
 }
 
+/// Lifecycle mode of a volume that its driver does not serve.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "volume mode {mode:?} not supported by driver {driver}: volumeLifecycleModes of its CSIDriver must list it"
+)]
+pub struct UnsupportedMode {
+    /// `Ephemeral` or `Persistent`.
+    pub mode: &'static str,
+    /// Name of the driver.
+    pub driver: String,
+}
+
 /// `fsGroupPolicy` of a driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FsGroupPolicy {
@@ -81,17 +93,14 @@ impl DriverPolicy {
     /// Checks that the driver serves this kind of volume.
     ///
     /// # Errors
-    /// Returns a message for the user.
-    pub fn check(&self, volume: &VolumeSpec) -> Result<(), String> {
+    /// If `volumeLifecycleModes` does not list the mode of the volume.
+    pub fn check(&self, volume: &VolumeSpec) -> Result<(), UnsupportedMode> {
         let (allowed, mode) =
             if volume.is_inline { (self.inline, "Ephemeral") } else { (self.persistent, "Persistent") };
         if allowed {
             return Ok(());
         }
-        Err(format!(
-            "volume mode {mode:?} not supported by driver {}: volumeLifecycleModes of its CSIDriver must list it",
-            volume.driver
-        ))
+        Err(UnsupportedMode { mode, driver: volume.driver.clone() })
     }
 
     /// Returns whether the files of a volume are given to the `fsGroup` of its pod.

@@ -11,7 +11,7 @@ use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeN
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use serde_json::json;
 
-use super::Plugin;
+use super::{Plugin, RegisterError};
 use crate::volume_manager::VolumeManager;
 
 /// Annotation of a Node: a JSON map from the name of each driver to its id for the node.
@@ -19,18 +19,16 @@ const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 impl VolumeManager {
     /// Adds the topology and the node id of a driver to the Node.
-    pub(super) async fn label_node(&self, plugin: &Plugin) -> Result<(), String> {
+    pub(super) async fn label_node(&self, plugin: &Plugin) -> Result<(), RegisterError> {
         let _update = self.node_update.lock().await;
         let name = &self.config.node_name;
-        let failed =
-            |error: ClientError| format!("cannot label the node for driver {}: {error}", plugin.name);
+        let failed = |cause| RegisterError::LabelNode { driver: plugin.name.clone(), cause };
         let node: Node = self.client.get(None, name).await.map_err(failed)?;
         let labels = plugin.topology();
         for (key, value) in &labels {
             if let Some(other) = node.label(key).filter(|other| other != value) {
-                return Err(format!(
-                    "the driver needs the label {key}={value}, but the node has {key}={other}"
-                ));
+                let (key, value, existing) = (key.clone(), value.clone(), other.to_owned());
+                return Err(RegisterError::LabelConflict { key, value, existing });
             }
         }
         let ids = node.annotation(NODE_IDS).and_then(|text| serde_json::from_str(text).ok());

@@ -17,9 +17,9 @@ use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::Plugin;
 use super::messages::{PluginInfo, RegistrationStatus};
 use super::node_service::NodeService;
+use super::{Plugin, RegisterError};
 use crate::kubelet_dir::PLUGINS_REGISTRY;
 use crate::unix_grpc::{self, Empty};
 use crate::volume_manager::VolumeManager;
@@ -86,7 +86,7 @@ impl VolumeManager {
         let mut delay = RETRY_DELAY;
         while let Err(error) = outcome {
             if delay > POLL_INTERVAL && delay < MAX_RETRY_DELAY {
-                tracing::warn!(?socket, error, "cannot register a plugin, will retry");
+                tracing::warn!(?socket, %error, "cannot register a plugin, will retry");
             }
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(MAX_RETRY_DELAY);
@@ -94,39 +94,38 @@ impl VolumeManager {
         }
     }
 
-    async fn register(&self, socket: &Path) -> Result<(), String> {
+    async fn register(&self, socket: &Path) -> Result<(), RegisterError> {
         let method = "/pluginregistration.Registration/GetInfo";
-        let info: PluginInfo = unix_grpc::call(socket, method, Empty {}, CALL_TIMEOUT)
-            .await
-            .map_err(|it| unix_grpc::describe(&it))?;
+        let info: PluginInfo = unix_grpc::call(socket, method, Empty {}, CALL_TIMEOUT).await?;
         let outcome = self.add_plugin(socket, info).await;
         if outcome.is_err() {
             self.state().plugins.retain(|plugin| plugin.socket != socket);
         }
-        let error = outcome.clone().err().unwrap_or_default();
+        let error = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let status = RegistrationStatus { registered: outcome.is_ok(), error };
         let method = "/pluginregistration.Registration/NotifyRegistrationStatus";
         let notified = unix_grpc::call(socket, method, status, CALL_TIMEOUT).await;
-        outcome.and(notified.map(|Empty {}| ()).map_err(|status| unix_grpc::describe(&status)))
+        outcome.and(notified.map(|Empty {}| ()).map_err(RegisterError::Registrar))
     }
 
-    async fn add_plugin(&self, socket: &Path, plugin: PluginInfo) -> Result<(), String> {
+    async fn add_plugin(&self, socket: &Path, plugin: PluginInfo) -> Result<(), RegisterError> {
         let name = plugin.name;
         if plugin.kind != "CSIPlugin" {
-            return Err(format!("plugins of type {:?} are not supported", plugin.kind));
+            return Err(RegisterError::UnsupportedType(plugin.kind));
         }
         if !plugin.versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
-            return Err(format!("driver {name} does not support CSI 1.x, but only {:?}", plugin.versions));
+            return Err(RegisterError::UnsupportedVersions { driver: name, versions: plugin.versions });
         }
         if self.state().built_in.contains_key(name.as_str()) {
-            return Err(format!("{name} is the name of a built-in driver"));
+            return Err(RegisterError::ReservedName(name));
         }
         let endpoint = match plugin.endpoint.trim_start_matches("unix://") {
             "" => socket.to_owned(),
             endpoint => self.config.host_path(Path::new(endpoint)),
         };
         let connected = NodeService::connect(endpoint, self.dir.clone()).await;
-        let (service, info) = connected.map_err(|error| format!("cannot query driver {name}: {error}"))?;
+        let (service, info) =
+            connected.map_err(|cause| RegisterError::Query { driver: name.clone(), cause })?;
         let plugin =
             Plugin { name: name.clone(), driver: Arc::new(service), socket: socket.to_owned(), info };
         self.label_node(&plugin).await?;
@@ -137,7 +136,7 @@ impl VolumeManager {
         }
         self.update_csi_node()
             .await
-            .map_err(|error| format!("cannot add driver {name} to the CSINode: {error}"))?;
+            .map_err(|cause| RegisterError::UpdateCsiNode { driver: name.clone(), cause })?;
         tracing::info!(driver = name, "registered a CSI driver");
         self.became_available.notify_one();
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use transfer::VolumeId;
@@ -30,7 +31,16 @@ struct Session<'a> {
     node: &'a Node<'a>,
     reader: Option<Reader>,
     /// Volume that is being created, or the first error of a request without a response.
-    writer: Result<Writer, String>,
+    writer: Result<Writer, WriterError>,
+}
+
+/// Reason why a session has no volume to write to.
+#[derive(Clone, Debug, thiserror::Error)]
+enum WriterError {
+    #[error("no volume is being created")]
+    NotCreated,
+    #[error("cannot write the files: {0}")]
+    Failed(Arc<io::Error>),
 }
 
 /// Serves a client until its stream ends.
@@ -39,7 +49,7 @@ struct Session<'a> {
 /// When the stream fails or has invalid messages. Other errors are sent to the client.
 pub fn serve(node: &Node, input: impl Read, output: impl Write) -> io::Result<()> {
     let (mut input, mut output) = (BufReader::new(input), BufWriter::new(output));
-    let mut session = Session { node, reader: None, writer: no_writer() };
+    let mut session = Session { node, reader: None, writer: Err(WriterError::NotCreated) };
     loop {
         let (request, data) = match receive(&mut input) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
@@ -55,10 +65,6 @@ pub fn serve(node: &Node, input: impl Read, output: impl Write) -> io::Result<()
         }
         output.flush()?;
     }
-}
-
-fn no_writer() -> Result<Writer, String> {
-    Err("no volume is being created".to_owned())
 }
 
 impl Session<'_> {
@@ -90,7 +96,7 @@ impl Session<'_> {
                 return Ok(Some(data.map_or((Response::Changed, Vec::new()), |data| (Response::Done, data))));
             }
             Request::Create { volume, size, replace } => {
-                self.writer = no_writer();
+                self.writer = Err(WriterError::NotCreated);
                 (self.node.require_space)(size.bytes)?;
                 self.writer =
                     Ok(Writer::create(self.volume(&volume)?, size, replace, &(self.node.new_identity)())?);
@@ -100,7 +106,9 @@ impl Session<'_> {
             Request::Append => return self.write(|writer| writer.append(data)),
             Request::Check => drop(self.writer.as_ref().map_err(|error| io::Error::other(error.clone()))?),
             Request::Commit => {
-                std::mem::replace(&mut self.writer, no_writer()).map_err(io::Error::other)?.commit()?;
+                std::mem::replace(&mut self.writer, Err(WriterError::NotCreated))
+                    .map_err(io::Error::other)?
+                    .commit()?;
                 (self.node.on_new_volume)();
             }
         }
@@ -133,7 +141,7 @@ impl Session<'_> {
         if let Ok(writer) = &mut self.writer
             && let Err(error) = work(writer)
         {
-            self.writer = Err(format!("cannot write the files: {error}"));
+            self.writer = Err(WriterError::Failed(Arc::new(error)));
         }
         Ok(None)
     }

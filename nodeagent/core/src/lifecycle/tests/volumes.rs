@@ -38,7 +38,8 @@ fn failed_update_does_not_prevent_restarts() {
     node.take_log();
     node.handle(PodEvent::VolumesOutdated);
     assert_eq!(take_updates(&mut node), 1);
-    node.handle(PodEvent::VolumesMounted(Err("not found".into())));
+    let cause = Arc::new(std::io::Error::other("not found"));
+    node.handle(PodEvent::VolumesMounted(Err(MountVolumesError { volume: "v".into(), cause })));
     node.exit("a", 1);
     assert_eq!(node.take_log(), "create a/1, start a");
 }
@@ -70,7 +71,11 @@ fn pod_directory_stays_until_the_claims_are_released() {
         node.complete(action);
     }
     node.pending.remove(0);
-    node.handle(PodEvent::VolumesReleased(Err("no driver".into())));
+    let cause = Arc::new(std::io::Error::other("no driver"));
+    node.handle(PodEvent::VolumesReleased(Err(ReleaseVolumesError::Volume {
+        unique_name: "v".into(),
+        cause,
+    })));
     node.settle();
     assert!(node.take_log().ends_with("release") && !node.machine.awaits_volume_release());
     node.second += 1;
