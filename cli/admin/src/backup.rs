@@ -4,8 +4,7 @@ mod contents;
 mod repository;
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write as _;
+use std::io::Write;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use apiserver_core::admin_api::{BACKUP, BackupRequest};
 use backup::{Backup, Location, Repository};
 use clap::{Args, Subcommand};
 use client::Client;
+use hostfile::{Access, AtomicFile, Durability};
 use http::Method;
 use http_body_util::BodyExt as _;
 use rand::Rng as _;
@@ -115,37 +115,34 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
         );
     }
     let Some(file) = &arguments.file else { return repository::create(&session, arguments).await };
-    let partial = file.with_extension("partial");
-    match download(&session, arguments, &partial).await {
-        Ok(contents) => {
-            std::fs::rename(&partial, file)?;
-            eprintln!("{}: {}", file.display(), summary(&contents));
-            Ok(())
-        }
-        Err(error) => {
-            // The incomplete file is useless.
-            let _ = std::fs::remove_file(&partial);
-            Err(error)
-        }
-    }
+    let mut partial = AtomicFile::create(file, Access::Umask)?;
+    let path = partial.temporary_path().to_owned();
+    let contents = download(&session, arguments, &path, &mut partial).await?;
+    partial.commit(Durability::Synced)?;
+    eprintln!("{}: {}", file.display(), summary(&contents));
+    Ok(())
 }
 
-/// Writes a backup file, and verifies it.
-async fn download(session: &CliSession, arguments: &BackupCreateArgs, path: &Path) -> Result<BackupContents> {
+/// Writes a backup to `file`, which is open at `path`, and verifies it.
+async fn download(
+    session: &CliSession,
+    arguments: &BackupCreateArgs,
+    path: &Path,
+    file: &mut impl Write,
+) -> Result<BackupContents> {
     let key = hex::encode(backup_key::read(&arguments.key_file).map_err(local_error)?);
     let body =
         serde_json::to_vec(&BackupRequest { key, format: arguments.format_version }).map_err(local_error)?;
     let request = Client::new_request_with_body(Method::POST, BACKUP, "application/json", body)?;
     let response =
         session.client.stream(request).await.map_err(|error| session.connection_error(error.into()))?;
-    let (mut body, mut file) = (response.into_body(), File::create(path)?);
+    let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Error::Message(format!("the backup was interrupted: {error}")))?;
         if let Ok(data) = frame.into_data() {
             file.write_all(&data)?;
         }
     }
-    file.sync_all()?;
     contents::open(path, &arguments.key_file).map_err(local_error)
 }
 

@@ -74,7 +74,7 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     let location = arguments.repository.clone().context("--repository is missing").map_err(local_error)?;
     let target = RepositoryArgs { repository: location, key_file: arguments.key_file.clone() };
     let (time, file) = (Timestamp::now(), tempfile::NamedTempFile::new()?);
-    let summary = summary(&download(session, arguments, file.path()).await?);
+    let summary = summary(&download(session, arguments, file.path(), &mut file.as_file()).await?);
     let state = std::fs::read(file.path())?;
     drop(file);
     let may_create = !arguments.require_repository;

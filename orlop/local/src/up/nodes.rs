@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver::pki::CertificateAuthority;
+use hostfile::{Access, Durability};
 use jiff::Timestamp;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -232,16 +233,8 @@ impl ClientIdentity {
 }
 
 fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-    let new = path.with_extension("new");
-    let write = || {
-        let mut file =
-            std::fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&new)?;
-        file.write_all(bytes)?;
-        std::fs::rename(&new, path)
-    };
-    write().with_context(|| format!("writing {}", path.display()))
+    hostfile::write(path, bytes, Access::Owner, Durability::Unsynced)
+        .with_context(|| format!("writing {}", path.display()))
 }
 
 /// Renews the agent's certificate daily, and whenever the CA bundle changes.
