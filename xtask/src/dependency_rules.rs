@@ -34,6 +34,8 @@ const BANNED_CRATES: &[&str] = &[
     "hostfs",
     "hostnet",
     "runtime",
+    "image",
+    "network",
 ];
 
 /// Names that core crates must not use, with the reason.
@@ -62,7 +64,16 @@ const BOUNDARIES: &[(&str, &str, &str)] = &[
     ("store-core", "api", "the store knows no Kubernetes objects"),
     ("store", "api", "the store knows no Kubernetes objects"),
     ("runtime", "api", "the container runtime knows no Kubernetes objects"),
+    (
+        "runtime",
+        "k8s-openapi",
+        "the container runtime, its images and its network know no Kubernetes objects",
+    ),
+    ("image", "network", "images can be used without a pod network"),
+    ("network", "image", "the pod network can be used without images"),
     ("nodeagent", "runtime", "the node agent uses container runtimes through the crate cri"),
+    ("nodeagent", "image", "the node agent uses images through the crate cri"),
+    ("nodeagent", "network", "the container runtime connects pods to the network"),
 ];
 
 /// Crates of this workspace that need Linux. The clients in `cli/` must not depend on them.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +10,10 @@ use std::time::Duration;
 use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, netns};
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
-use network::{ExistingPod, PodNetlink, PodNetwork, PodRoute, firewall_exceptions};
+use network::{ExistingPod, PodNetlink, PodNetwork};
+use network_core::NetworkConfig;
+use network_core::firewall::pod_traffic;
+use network_core::routes::PodRoute;
 use nix::sched::CloneFlags;
 use preconditions::harness::Failed;
 use proxy::{ClusterCidrs, Proxier};
@@ -49,6 +52,14 @@ pub struct TestNodes {
 
 fn pod_cidr(node: usize) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(10, 244, node as u8, 0), 24)
+}
+
+/// Returns the address of a pod that has exactly one, of IPv4.
+pub fn only_ipv4(ips: &[IpAddr]) -> Result<Ipv4Addr, Failed> {
+    match ips {
+        [IpAddr::V4(ip)] => Ok(*ip),
+        _ => Err(format!("expected one IPv4 address, but got {ips:?}").into()),
+    }
 }
 
 /// Returns the sandbox id of a pod.
@@ -103,11 +114,11 @@ impl TestNodes {
 
     fn start_node(&mut self, node: usize) -> Result<(), Failed> {
         let other = 1 - node;
-        let route = PodRoute { cidr: pod_cidr(other), via: self.address(other) };
+        let route = PodRoute { cidr: pod_cidr(other).into(), via: self.address(other).into() };
         let pod_network = self.runtime.block_on(async {
             let pod_network = PodNetwork::open(Some(self.netns(node)), Vec::new()).await?;
-            pod_network.set_pod_cidr(pod_cidr(node)).await?;
-            pod_network.set_routes(self.address(node), &[route]).await?;
+            pod_network.set_pod_cidrs(&[pod_cidr(node).into()]).await?;
+            pod_network.set_routes(&[self.address(node).into()], &[route]).await?;
             Ok::<_, network::NetworkError>(pod_network)
         })?;
         self.pod_networks.push(pod_network);
@@ -120,11 +131,12 @@ impl TestNodes {
         let inside = netns::create(&[(CloneFlags::CLONE_NEWNET, &pin)], || PodNetlink::open(handle))?;
         let sandbox = sandbox(number);
         let pod_network = &self.pod_networks[node];
-        let ip = self.runtime.block_on(async {
-            let ip = pod_network.allocate_ip(&sandbox, &Default::default()).await?;
-            pod_network.add_pod(&sandbox, &pin, &inside, ip).await?;
-            Ok::<_, network::NetworkError>(ip)
+        let ips = self.runtime.block_on(async {
+            let ips = pod_network.allocate_ips(&sandbox, &Default::default()).await?;
+            pod_network.add_pod(&sandbox, &pin, &inside, &ips).await?;
+            Ok::<_, network::NetworkError>(ips)
         })?;
+        let ip = only_ipv4(&ips)?;
         let name = format!("pod-{number}");
         serve(Some(&pin), Ipv4Addr::UNSPECIFIED, 8080, &name)?;
         let service = Ipv4Addr::new(10, 96, 1, number as u8);
@@ -191,10 +203,14 @@ impl TestNodes {
 
     /// Adds the exceptions in other firewalls.
     pub fn open_firewalls(&self) {
+        let config = NetworkConfig {
+            cluster_cidrs: vec![cidrs().pods.into()],
+            cluster_dns: vec![DNS.into()],
+            ..NetworkConfig::default()
+        };
         self.runtime.block_on(async {
             for pod_network in &self.pod_networks {
-                let rules = firewall_exceptions(cidrs().pods, DNS, []);
-                pod_network.set_firewall_exceptions(rules).await;
+                pod_network.set_firewall_exceptions(&pod_traffic(&config)).await;
             }
             local_network::firewall_exceptions(&self.network, self.api_port).restore().await;
         });
@@ -214,7 +230,7 @@ impl TestNodes {
     pub fn close_firewalls(&self) -> Result<(), Failed> {
         self.runtime.block_on(async {
             for pod_network in &self.pod_networks {
-                pod_network.set_firewall_exceptions(Vec::new()).await;
+                pod_network.set_firewall_exceptions(&[]).await;
             }
         });
         Ok(local_network::firewall_exceptions(&self.network, self.api_port).remove()?)
@@ -240,12 +256,12 @@ impl TestNodes {
         }
         let existing = self.pods[..2].iter().enumerate().map(|(number, pod)| ExistingPod {
             sandbox: sandbox(number),
-            ip: pod.ip,
+            ips: vec![pod.ip.into()],
             netns: pod.netns.clone(),
         });
         self.pod_networks[0] =
             self.runtime.block_on(PodNetwork::open(Some(self.netns(0)), existing.collect()))?;
-        Ok(self.runtime.block_on(self.pod_networks[0].set_pod_cidr(pod_cidr(0)))?)
+        Ok(self.runtime.block_on(self.pod_networks[0].set_pod_cidrs(&[pod_cidr(0).into()]))?)
     }
 
     /// Returns the names of a node's network devices.

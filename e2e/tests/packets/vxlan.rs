@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hostnet::{Ipv4Net, netns};
-use network::{PodNetlink, PodNetwork, PodRoute};
+use network::{PodNetlink, PodNetwork};
+use network_core::routes::PodRoute;
 use nix::sched::CloneFlags;
 use preconditions::harness::Failed;
 use tempfile::TempDir;
 
 use crate::Test;
-use crate::nodes::{fetch, serve, shell};
+use crate::nodes::{fetch, only_ipv4, serve, shell};
 
 pub const TESTS: &[Test] = &[
     ("pods_reach_other_networks_through_vxlan", transfer),
@@ -34,7 +35,10 @@ fn address(node: u8) -> Ipv4Addr {
 }
 
 fn route_to(node: u8) -> PodRoute {
-    PodRoute { cidr: Ipv4Net::new_assert(Ipv4Addr::new(10, 244, node, 0), 24), via: address(node) }
+    PodRoute {
+        cidr: Ipv4Net::new_assert(Ipv4Addr::new(10, 244, node, 0), 24).into(),
+        via: address(node).into(),
+    }
 }
 
 impl RoutedNodes {
@@ -61,7 +65,7 @@ impl RoutedNodes {
             );
             shell(&path, &connect_node)?;
             let network = nodes.runtime.block_on(PodNetwork::open(Some(&path), Vec::new()))?;
-            nodes.runtime.block_on(network.set_pod_cidr(route_to(node).cidr))?;
+            nodes.runtime.block_on(network.set_pod_cidrs(&[route_to(node).cidr]))?;
             nodes.networks.push(network);
         }
         Ok(nodes)
@@ -76,7 +80,9 @@ impl RoutedNodes {
     }
 
     fn set_routes(&self, node: u8, routes: &[PodRoute]) -> Result<(), Failed> {
-        Ok(self.runtime.block_on(self.networks[usize::from(node)].set_routes(address(node), routes))?)
+        Ok(self
+            .runtime
+            .block_on(self.networks[usize::from(node)].set_routes(&[address(node).into()], routes))?)
     }
 
     fn connect(&self) -> Result<(), Failed> {
@@ -90,9 +96,9 @@ impl RoutedNodes {
         let inside =
             netns::create(&[(CloneFlags::CLONE_NEWNET, &pin)], || PodNetlink::open(self.runtime.handle()))?;
         let network = &self.networks[usize::from(node)];
-        let ip = self.runtime.block_on(network.allocate_ip(&sandbox, &Default::default()))?;
-        self.runtime.block_on(network.add_pod(&sandbox, &pin, &inside, ip))?;
-        Ok((pin, ip))
+        let ips = self.runtime.block_on(network.allocate_ips(&sandbox, &Default::default()))?;
+        self.runtime.block_on(network.add_pod(&sandbox, &pin, &inside, &ips))?;
+        Ok((pin, only_ipv4(&ips)?))
     }
 }
 
@@ -170,7 +176,7 @@ fn lifecycle() -> Result<(), Failed> {
     let mut nodes = RoutedNodes::create()?;
     let node = nodes.node(0);
     let state = || shell(&node, "ip link; ip route; ip neighbour; bridge fdb; nft list tables");
-    let neighbour = PodRoute { via: Ipv4Addr::new(10, 0, 0, 3), ..route_to(3) };
+    let neighbour = PodRoute { via: Ipv4Addr::new(10, 0, 0, 3).into(), ..route_to(3) };
     nodes.set_routes(0, &[neighbour])?;
     assert!(!state()?.contains("orlop-vxlan"));
 
@@ -185,7 +191,7 @@ fn lifecycle() -> Result<(), Failed> {
     drop(nodes.networks.remove(0));
     assert_eq!(fetch(&node, ip, 8080, TIMEOUT)?, "pod");
     nodes.networks.insert(0, nodes.runtime.block_on(PodNetwork::open(Some(&node), Vec::new()))?);
-    nodes.runtime.block_on(nodes.networks[0].set_pod_cidr(route_to(0).cidr))?;
+    nodes.runtime.block_on(nodes.networks[0].set_pod_cidrs(&[route_to(0).cidr]))?;
     nodes.connect()?;
     assert_eq!(fetch(&node, ip, 8080, TIMEOUT)?, "pod");
 

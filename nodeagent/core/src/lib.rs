@@ -23,6 +23,7 @@ pub mod node_status;
 pub mod pod;
 pub mod pod_certificate;
 pub mod pod_fields;
+pub mod pod_network;
 pub mod pod_worker;
 pub mod probe_worker;
 pub mod qos;

@@ -6,20 +6,30 @@
 //! bridge would need the kernel module `br_netfilter` for that.
 //!
 //! Pods of other nodes are reached through a route to their node if that is a neighbour, and otherwise through VXLAN.
+//!
+//! [`network_core`] decides on peers, routes and addresses. Its types, and so those of this interface, take both IP
+//! families, but only IPv4 can be set up: see [`NetworkError::Ipv6`].
 
+mod firewall;
+mod ipv4;
 pub mod local_network;
+mod routes;
 mod source_filter;
 mod vxlan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
-use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
+use hostnet::firewall::FirewallExceptions;
 use hostnet::links::{Mac, Netlink, VethEnd};
-use hostnet::{Ipv4Net, NetError, ipv4};
+use hostnet::{Ipv4Net, NetError};
+use network_core::IpNet;
+use network_core::firewall::PodTraffic;
+use network_core::ipam::{Exhausted, HostLocalIpam};
+use network_core::routes::{PodRoute, plan_routes};
 use tokio::sync::{Mutex, RwLock};
 
 use source_filter::{PodAddress, SourceFilter};
@@ -36,13 +46,8 @@ const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// MAC address of the node's end of each veth pair.
 const GATEWAY_MAC: Mac = [0x0a, 0x58, 169, 254, 1, 1];
 
-/// Owner of the node's accept rules in other firewalls.
-const FIREWALL_OWNER: &str = "pods";
-
 /// Default MTU of a veth device.
 const VETH_MTU: u32 = 1500;
-
-const DNS_PORT: u16 = 53;
 
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
@@ -53,20 +58,14 @@ pub enum NetworkError {
     #[error("network is not ready: the node has no pod CIDR yet")]
     NoPodCidr,
     /// All pod IPs of the node are in use.
-    #[error("no free IP addresses in pod CIDR {0}")]
-    Exhausted(Ipv4Net),
+    #[error(transparent)]
+    Exhausted(#[from] Exhausted),
+    /// An address or a network is IPv6.
+    #[error("cannot use {0}, because the pod network supports only IPv4")]
+    Ipv6(Ipv6Addr),
     /// A network operation failed.
     #[error(transparent)]
     Kernel(#[from] NetError),
-}
-
-/// Route to the pods of another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PodRoute {
-    /// The other node's pod CIDR.
-    pub cidr: Ipv4Net,
-    /// The other node's IP address, which is the gateway.
-    pub via: Ipv4Addr,
 }
 
 /// Pod that an earlier agent has connected.
@@ -74,8 +73,8 @@ pub struct PodRoute {
 pub struct ExistingPod {
     /// Id of the sandbox.
     pub sandbox: String,
-    /// Pod IP.
-    pub ip: Ipv4Addr,
+    /// Pod IPs.
+    pub ips: Vec<IpAddr>,
     /// Path of the pod's network namespace.
     pub netns: PathBuf,
 }
@@ -86,7 +85,7 @@ pub struct PodNetwork {
     netlink: Netlink,
     pod_cidr: RwLock<Option<Ipv4Net>>,
     ipam: parking_lot::Mutex<HostLocalIpam>,
-    /// Pods of an earlier agent, until [`PodNetwork::set_pod_cidr`] has connected them again.
+    /// Pods of an earlier agent, until [`PodNetwork::set_pod_cidrs`] has connected them again.
     existing: parking_lot::Mutex<Vec<ExistingPod>>,
     /// Locked while the addresses are read from `ipam` and written to the kernel.
     source_filter: Mutex<SourceFilter>,
@@ -95,60 +94,18 @@ pub struct PodNetwork {
     tunnel: Mutex<Tunnel>,
 }
 
-/// IP address allocation for one node, like the CNI plugin host-local.
-#[derive(Default)]
-struct HostLocalIpam {
-    /// Allocated addresses with their sandbox ids.
-    used: BTreeMap<Ipv4Addr, String>,
-    /// Last allocated address.
-    last: Option<Ipv4Addr>,
-    /// Number of releases so far.
-    releases: u64,
-    /// Addresses that were used before, with the number of their last release.
-    released: BTreeMap<Ipv4Addr, u64>,
-}
-
-// === impl HostLocalIpam ===
-
-impl HostLocalIpam {
-    /// Allocates the address that has been free for the longest time, because other nodes may still attribute a released
-    /// address to its former pod. Of those that were never used, it takes the next one after the last allocated one.
-    fn allocate(&mut self, cidr: Ipv4Net, sandbox: &str, reserved: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
-        // The network, node and broadcast addresses are reserved.
-        let count = ipv4::size(cidr).checked_sub(3).filter(|count| *count > 0)?;
-        let start =
-            self.last.and_then(|last| ipv4::offset(cidr, last)).map_or(0, |offset| offset.saturating_sub(1));
-        let free = (0..count)
-            .filter_map(|step| ipv4::nth(cidr, (start + step) % count + 2))
-            .filter(|ip| !self.used.contains_key(ip) && !reserved.contains(ip))
-            .min_by_key(|ip| self.released.get(ip))?;
-        self.used.insert(free, sandbox.to_owned());
-        self.last = Some(free);
-        Some(free)
-    }
-
-    /// Releases the addresses of a sandbox, and returns them.
-    fn release(&mut self, sandbox: &str) -> Vec<Ipv4Addr> {
-        let ips: Vec<Ipv4Addr> =
-            self.used.extract_if(.., |_, owner| owner == sandbox).map(|(ip, _)| ip).collect();
-        self.releases += 1;
-        self.released.extend(ips.iter().map(|ip| (*ip, self.releases)));
-        ips
-    }
-}
-
 // === impl PodNetwork ===
 
 impl PodNetwork {
     /// Opens the pod network in the node's network namespace (`None`: the current one).
     pub async fn open(netns: Option<&Path>, existing: Vec<ExistingPod>) -> Result<PodNetwork, NetworkError> {
-        let used: BTreeMap<_, _> = existing.iter().map(|pod| (pod.ip, pod.sandbox.clone())).collect();
-        let last = used.keys().next_back().copied();
+        let used = existing.iter().flat_map(|pod| pod.ips.iter().map(|ip| (*ip, pod.sandbox.clone())));
+        let ipam = HostLocalIpam::new(used);
         Ok(PodNetwork {
             netns: netns.map(Path::to_owned),
             netlink: Netlink::open(netns)?,
             pod_cidr: RwLock::new(None),
-            ipam: parking_lot::Mutex::new(HostLocalIpam { used, last, ..HostLocalIpam::default() }),
+            ipam: parking_lot::Mutex::new(ipam),
             existing: parking_lot::Mutex::new(existing),
             source_filter: Mutex::new(SourceFilter::open(netns)?),
             firewall: RwLock::new(None),
@@ -156,8 +113,10 @@ impl PodNetwork {
         })
     }
 
-    /// Prepares the node for pods with addresses of `cidr`, and connects the pods of an earlier agent. Idempotent.
-    pub async fn set_pod_cidr(&self, cidr: Ipv4Net) -> Result<(), NetworkError> {
+    /// Prepares the node for pods with addresses of `cidrs`, at most one for each IP family, and connects the pods of an
+    /// earlier agent. Idempotent. Does nothing without a CIDR.
+    pub async fn set_pod_cidrs(&self, cidrs: &[IpNet]) -> Result<(), NetworkError> {
+        let Some(cidr) = ipv4::only(cidrs, ipv4::network)? else { return Ok(()) };
         let mut current = self.pod_cidr.write().await;
         if *current == Some(cidr) {
             return Ok(());
@@ -175,29 +134,35 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Returns the node's pod CIDR.
-    pub async fn pod_cidr(&self) -> Option<Ipv4Net> {
+    /// Returns whether the node has pod CIDRs, so that pods can be connected.
+    pub async fn is_ready(&self) -> bool {
+        self.pod_cidr().await.is_some()
+    }
+
+    async fn pod_cidr(&self) -> Option<Ipv4Net> {
         *self.pod_cidr.read().await
     }
 
-    /// Allocates a pod IP for a sandbox. It is none of `reserved`.
-    pub async fn allocate_ip(
+    /// Allocates the pod IPs of a sandbox, one of each pod CIDR. None of them is in `reserved`.
+    pub async fn allocate_ips(
         &self,
         sandbox: &str,
-        reserved: &BTreeSet<Ipv4Addr>,
-    ) -> Result<Ipv4Addr, NetworkError> {
+        reserved: &BTreeSet<IpAddr>,
+    ) -> Result<Vec<IpAddr>, NetworkError> {
         let cidr = self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?;
-        self.ipam.lock().allocate(cidr, sandbox, reserved).ok_or(NetworkError::Exhausted(cidr))
+        Ok(self.ipam.lock().allocate(&[cidr.into()], sandbox, reserved)?)
     }
 
-    /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace.
+    /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace. `ips` are from
+    /// [`PodNetwork::allocate_ips`]; without any, the pod gets only its loopback interface.
     pub async fn add_pod(
         &self,
         sandbox: &str,
         netns: &Path,
         inside: &PodNetlink,
-        ip: Ipv4Addr,
+        ips: &[IpAddr],
     ) -> Result<(), NetworkError> {
+        let Some(ip) = ipv4::only(ips, ipv4::address)? else { return Ok(inside.0.up(1).await?) };
         let cidr = self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?;
         let link = link_name(sandbox);
         // The filter comes first: the pod must not send a single packet without it.
@@ -224,7 +189,7 @@ impl PodNetwork {
     async fn connect_node_end(&self, cidr: Ipv4Net, link: &str, ip: Ipv4Addr) -> Result<(), NetworkError> {
         let Some(index) = self.netlink.index_of(link).await? else { return Ok(()) };
         // All devices have the same address: it is the source of the node's own connections to its pods.
-        let node_ip = ipv4::nth(cidr, 1).ok_or(NetworkError::Exhausted(cidr))?;
+        let node_ip = ipv4::node_address(cidr)?;
         self.netlink.set_routed(index, GATEWAY_MAC).await?;
         route_loopback(self.netns.as_deref(), link);
         self.netlink.add_address(index, node_ip, 32).await?;
@@ -235,12 +200,13 @@ impl PodNetwork {
     /// Connects a pod of an earlier agent. Pods that are still ports of the former bridge become routed; their
     /// connections survive.
     async fn reconnect_pod(&self, cidr: Ipv4Net, pod: &ExistingPod) -> Result<(), NetworkError> {
+        let Some(ip) = ipv4::only(&pod.ips, ipv4::address)? else { return Ok(()) };
         let name = link_name(&pod.sandbox);
         let links = self.netlink.links().await?;
         let was_bridged = links.iter().any(|link| link.name == name && link.bridge.is_some());
-        self.connect_node_end(cidr, &name, pod.ip).await?;
+        self.connect_node_end(cidr, &name, ip).await?;
         if was_bridged {
-            connect_pod_end(&Netlink::open(Some(&pod.netns))?, pod.ip).await?;
+            connect_pod_end(&Netlink::open(Some(&pod.netns))?, ip).await?;
         }
         Ok(())
     }
@@ -259,25 +225,29 @@ impl PodNetwork {
         filter.replace(self.pod_addresses()).await
     }
 
+    /// Returns the IPv4 addresses of the pods. The source filter drops all other packets.
     fn pod_addresses(&self) -> Vec<PodAddress> {
-        self.ipam.lock().used.iter().map(|(ip, sandbox)| (link_name(sandbox), *ip)).collect()
+        let ipam = self.ipam.lock();
+        ipam.allocated()
+            .filter_map(|(ip, sandbox)| Some((link_name(sandbox), ipv4::address(ip).ok()?)))
+            .collect()
     }
 
-    /// Disconnects a pod and releases its IP.
+    /// Disconnects a pod and releases its IPs.
     pub async fn delete_pod(&self, sandbox: &str) -> Result<(), NetworkError> {
         let link = link_name(sandbox);
         self.netlink.delete_link(&link).await?;
         let mut filter = self.source_filter.lock().await;
         let ips = self.ipam.lock().release(sandbox);
-        for ip in ips {
+        for ip in ips.into_iter().filter_map(|ip| ipv4::address(ip).ok()) {
             filter.delete(&(link.clone(), ip)).await?;
         }
         Ok(())
     }
 
-    /// Sets the rules that other firewalls on this node need, so that they do not block the pods.
-    pub async fn set_firewall_exceptions(&self, rules: Vec<AcceptRule>) {
-        let exceptions = FirewallExceptions::new(self.netns.as_deref(), FIREWALL_OWNER, rules);
+    /// Makes the other firewalls on this node accept `traffic`.
+    pub async fn set_firewall_exceptions(&self, traffic: &[PodTraffic]) {
+        let exceptions = firewall::exceptions(self.netns.as_deref(), traffic);
         exceptions.restore().await;
         *self.firewall.write().await = Some(exceptions);
     }
@@ -303,31 +273,25 @@ impl PodNetwork {
         Ok(remove_former_bridge(&self.netlink).await?)
     }
 
-    /// Replaces the routes to other nodes' pods. `address` is the IP address of this node. A route that cannot be set
+    /// Replaces the routes to other nodes' pods. `node_ips` are the addresses of this node. A route that cannot be set
     /// does not affect the others.
-    pub async fn set_routes(&self, address: Ipv4Addr, wanted: &[PodRoute]) -> Result<(), NetworkError> {
-        let cidr = self.pod_cidr().await;
+    pub async fn set_routes(&self, node_ips: &[IpAddr], wanted: &[PodRoute]) -> Result<(), NetworkError> {
+        let (address, cidr) = (ipv4::only(node_ips, ipv4::address)?, self.pod_cidr().await);
         let mut tunnel = self.tunnel.lock().await;
-        let present = routes_to_nodes(&self.netlink).await?;
-        let peers = vxlan::peers(&self.netlink, wanted).await?;
-        let device = self.netlink.index_of(vxlan::DEVICE).await?;
+        let installed = routes::installed(&self.netlink).await?;
+        let plan = plan_routes(wanted, &routes::host_routes(&self.netlink, wanted).await?, &installed);
         let mut outcome = Ok(());
-        let mut neighbours: BTreeSet<&PodRoute> =
-            wanted.iter().filter(|route| !peers.contains_key(route)).collect();
-        for (route, link) in &present {
-            let is_current = match *link == device {
-                true => peers.contains_key(route),
-                false => neighbours.remove(route),
-            };
-            if !is_current {
-                outcome = outcome.and(self.netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
-            }
+        for route in plan.delete {
+            outcome = outcome.and(routes::delete(&self.netlink, route).await);
         }
-        for route in neighbours {
-            outcome = outcome.and(self.netlink.add_route(route.cidr, route.via, ROUTE_PROTOCOL).await);
+        for route in plan.add {
+            outcome = outcome.and(routes::add(&self.netlink, route).await);
         }
-        let config = cidr.and_then(|cidr| TunnelConfig::new(address, cidr, &peers));
-        Ok(outcome.and(tunnel.set(&self.netlink, config).await)?)
+        let config = match (address, cidr, plan.vxlan) {
+            (Some(address), Some(cidr), Some(vxlan)) => Some(TunnelConfig::new(address, cidr, &vxlan)?),
+            _ => None,
+        };
+        outcome.and(tunnel.set(&self.netlink, config).await.map_err(NetworkError::Kernel))
     }
 
     /// Removes everything but the pods' devices.
@@ -348,33 +312,6 @@ impl PodNetlink {
     pub fn open(runtime: &tokio::runtime::Handle) -> std::io::Result<PodNetlink> {
         Netlink::in_current_namespace(runtime).map(PodNetlink)
     }
-
-    /// Brings the loopback interface up.
-    pub async fn loopback_up(&self) -> Result<(), NetworkError> {
-        Ok(self.0.up(1).await?)
-    }
-}
-
-/// Returns the accept rules that other firewalls of a node need for the pods of a cluster: forwarded traffic from and to
-/// `pods`, and connections of pods to the DNS server and to `api_servers` on the node itself.
-pub fn firewall_exceptions(
-    pods: Ipv4Net,
-    dns: Ipv4Addr,
-    api_servers: impl IntoIterator<Item = SocketAddrV4>,
-) -> Vec<AcceptRule> {
-    let from_pods_to = |address: Ipv4Addr, transport, port| AcceptRule {
-        hook: FilterHook::Input,
-        matches: vec![Match::Source(pods), Match::Destination(address.into()), Match::Port(transport, port)],
-    };
-    let mut rules = vec![
-        AcceptRule { hook: FilterHook::Forward, matches: vec![Match::Source(pods)] },
-        AcceptRule { hook: FilterHook::Forward, matches: vec![Match::Destination(pods)] },
-        from_pods_to(dns, Transport::Udp, DNS_PORT),
-        from_pods_to(dns, Transport::Tcp, DNS_PORT),
-    ];
-    let servers = api_servers.into_iter();
-    rules.extend(servers.map(|server| from_pods_to(*server.ip(), Transport::Tcp, server.port())));
-    rules
 }
 
 /// Removes the pod interfaces, routes and rules that an earlier agent has left in the node's network namespace.
@@ -391,21 +328,13 @@ pub async fn remove_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> 
 }
 
 async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -> Result<(), NetworkError> {
-    for (route, _) in routes_to_nodes(netlink).await? {
-        netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await?;
+    for route in routes::installed(netlink).await?.into_keys() {
+        routes::delete(netlink, route).await?;
     }
     netlink.delete_link(FORMER_BRIDGE).await?;
-    let firewall = FirewallExceptions::new(netns, FIREWALL_OWNER, Vec::new());
+    let firewall = firewall::exceptions(netns, &[]);
     let removed = tokio::task::spawn_blocking(move || firewall.remove()).await;
     Ok(removed.map_err(NetError::of("remove the rules in other firewalls"))??)
-}
-
-/// Returns the routes to the pods of other nodes, each with the index of its link.
-async fn routes_to_nodes(netlink: &Netlink) -> Result<BTreeMap<PodRoute, Option<u32>>, NetError> {
-    let routes = netlink.routes(ROUTE_PROTOCOL).await?.into_iter();
-    Ok(routes
-        .filter_map(|route| Some((PodRoute { cidr: route.to, via: route.gateway? }, route.link)))
-        .collect())
 }
 
 /// Removes the bridge of earlier versions, unless pods are still connected to it.
@@ -472,31 +401,9 @@ fn mac(ip: Ipv4Addr) -> Mac {
     [0x0a, 0x58, a, b, c, d]
 }
 
-/// Returns an optional pod IP as a list.
-pub fn ips(ip: Option<Ipv4Addr>) -> Vec<IpAddr> {
-    ip.into_iter().map(IpAddr::V4).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn released_address_is_reused_last() {
-        let cidr: Ipv4Net = "10.244.1.0/29".parse().unwrap();
-        let mut ipam = HostLocalIpam::default();
-        let none = BTreeSet::new();
-        let taken: Vec<_> = (0..5).map(|i| ipam.allocate(cidr, &i.to_string(), &none).unwrap()).collect();
-        let expected: Vec<Ipv4Addr> = (2..=6).map(|d| Ipv4Addr::new(10, 244, 1, d)).collect();
-        assert_eq!(taken, expected);
-        assert_eq!(ipam.allocate(cidr, "x", &none), None);
-        for sandbox in ["3", "0", "1"] {
-            ipam.release(sandbox);
-        }
-        assert_eq!(ipam.allocate(cidr, "a", &none), Some(expected[3]));
-        assert_eq!(ipam.allocate(cidr, "b", &BTreeSet::from([expected[0]])), Some(expected[1]));
-        assert_eq!(ipam.allocate(cidr, "c", &none), Some(expected[0]));
-    }
 
     #[test]
     fn link_name_fits_limit_and_is_recognised() {

@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
 use hostnet::links::{Netlink, VethEnd};
-use hostnet::{Ipv4Net, NetError, ipv4, netns};
+use hostnet::{Ipv4Net, NetError, netns};
+use network_core::cidr::overlap;
 
 /// Blocks from which the subnet of a bridge is selected, in order of preference. They contain no default pod or service
 /// CIDR of Kubernetes distributions. The last two are not private networks, but no host on the Internet has an address
@@ -242,7 +243,7 @@ fn free_subnet(used: &[Ipv4Net]) -> Option<Ipv4Net> {
         let used: Vec<Ipv4Net> = used.iter().copied().filter(|used| used.prefix_len() >= shortest).collect();
         let blocks = SUBNET_BLOCKS.iter().filter_map(|block| block.parse::<Ipv4Net>().ok());
         let mut subnets = blocks.flat_map(|block| block.subnets(SUBNET_PREFIX).into_iter().flatten());
-        subnets.find(|subnet| !used.iter().any(|used| ipv4::overlap(*used, *subnet)))
+        subnets.find(|subnet| !used.iter().any(|used| overlap(*used, *subnet)))
     })
 }
 
@@ -252,14 +253,14 @@ fn plan(
     subnet: Ipv4Net,
 ) -> Result<LocalNetwork, LocalNetworkError> {
     let address =
-        |offset: u32| ipv4::nth(subnet, offset).ok_or(LocalNetworkError::TooMany(config.nodes.len()));
+        |number: usize| subnet.hosts().nth(number - 1).ok_or(LocalNetworkError::TooMany(config.nodes.len()));
     let bridge_number = bridge.trim_start_matches(BRIDGE_PREFIX).to_owned();
     let mut nodes = Vec::new();
     for (index, name) in config.nodes.iter().enumerate() {
         nodes.push(NodeNetns {
             name: name.clone(),
             netns: run_dir(&config.cluster).join("netns").join(name),
-            ip: address(11 + index as u32)?,
+            ip: address(11 + index)?,
             link: format!("orl{bridge_number}n{}", index + 1),
         });
     }

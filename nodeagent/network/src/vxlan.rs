@@ -1,13 +1,13 @@
-//! VXLAN tunnel to the nodes that are not neighbours, like Flannel's backend `vxlan` with `DirectRouting`.
+//! VXLAN tunnel to the nodes that are not neighbours. [`network_core::routes`] selects them.
 //!
-//! A route needs a next hop on the same Ethernet segment. For any other node, the route to its pods leads through the
-//! device `orlop-vxlan`, which sends each packet to that node in a UDP datagram. MAC addresses are derived from the
-//! addresses of the nodes, so nodes exchange nothing for this. The device exists only while there are such nodes.
+//! The route to the pods of such a node leads through the device `orlop-vxlan`, which sends each packet to that node in
+//! a UDP datagram. MAC addresses are derived from the addresses of the nodes, so nodes exchange nothing for this. The
+//! device exists only while there are such nodes.
 //!
 //! VXLAN has no authentication. The table `orlop-vxlan` accepts datagrams only from these nodes, and prevents that
 //! pods send any to them: masquerading would give those the address of the node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,9 +18,11 @@ use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
     self, ElementValue, FAMILY_IPV4, Hook, NftExpr, NftTransaction, REGISTER, match_network, match_ports,
 };
-use hostnet::{Ipv4Net, NetError, ipv4, netns};
+use hostnet::{Ipv4Net, NetError, netns};
+use network_core::routes::VxlanPlan;
 
-use crate::{PodRoute, ROUTE_PROTOCOL, mac};
+use crate::ipv4::{self, Ipv4Route};
+use crate::{NetworkError, ROUTE_PROTOCOL, mac};
 
 /// Name of the network device.
 pub const DEVICE: &str = "orlop-vxlan";
@@ -32,8 +34,6 @@ const FIREWALL_OWNER: &str = "vxlan";
 const PORT: u16 = 8472;
 /// VXLAN network identifier.
 const VNI: u32 = 79;
-/// Bytes that the tunnel adds to a packet: headers of IPv4 (20), UDP (8), VXLAN (8) and Ethernet (14).
-const OVERHEAD: u32 = 50;
 const UDP: u8 = 17;
 /// Offsets in the IPv4 header.
 const SOURCE: u32 = 12;
@@ -47,7 +47,7 @@ pub struct TunnelConfig {
     /// Pod CIDR of this node.
     cidr: Ipv4Net,
     /// Routes through the tunnel.
-    routes: BTreeSet<PodRoute>,
+    routes: BTreeSet<Ipv4Route>,
     /// Size in bytes of the largest packet that reaches all peers in one datagram.
     mtu: u32,
 }
@@ -60,29 +60,13 @@ pub struct Tunnel {
     current: Option<(TunnelConfig, FirewallExceptions)>,
 }
 
-/// Returns those of `routes` whose node is not a neighbour, each with the MTU of the path to it. A node to which there
-/// is no route at all is not included.
-pub async fn peers(netlink: &Netlink, routes: &[PodRoute]) -> Result<BTreeMap<PodRoute, u32>, NetError> {
-    let links = netlink.links().await?;
-    let mut peers = BTreeMap::new();
-    for route in routes {
-        let Some(path) = netlink.route_to(route.via).await? else { continue };
-        let Some(link) = links.iter().find(|link| Some(link.index) == path.link) else { continue };
-        // Links without MAC addresses, such as those of VPNs, ignore the next hop of a route.
-        if path.gateway.is_some() || link.mac.is_none() {
-            peers.insert(*route, path.mtu.map_or(link.mtu, |mtu| mtu.min(link.mtu)));
-        }
-    }
-    Ok(peers)
-}
-
 // === impl TunnelConfig ===
 
 impl TunnelConfig {
-    /// Returns the settings for the result of [`peers`]. `None` if no tunnel is needed.
-    pub fn new(address: Ipv4Addr, cidr: Ipv4Net, peers: &BTreeMap<PodRoute, u32>) -> Option<TunnelConfig> {
-        let mtu = peers.values().min()?.saturating_sub(OVERHEAD);
-        Some(TunnelConfig { address, cidr, routes: peers.keys().copied().collect(), mtu })
+    /// Returns the settings of the node with the IP address `address` and the pod CIDR `cidr`.
+    pub fn new(address: Ipv4Addr, cidr: Ipv4Net, plan: &VxlanPlan) -> Result<TunnelConfig, NetworkError> {
+        let routes = plan.routes.iter().map(|route| ipv4::route(*route)).collect::<Result<_, _>>()?;
+        Ok(TunnelConfig { address, cidr, routes, mtu: plan.mtu })
     }
 
     fn fill_table(&self, table: &mut NftTransaction) {
@@ -178,10 +162,10 @@ impl Tunnel {
         self.current = None;
         netlink.delete_link(DEVICE).await?;
         self.firewall(Vec::new()).restore().await;
-        match self.has_table().await? {
-            true => self.blocking(|socket| nftables::remove_table(socket, FAMILY_IPV4, TABLE)).await,
-            false => Ok(()),
+        if self.has_table().await? {
+            self.blocking(|socket| nftables::remove_table(socket, FAMILY_IPV4, TABLE)).await?;
         }
+        Ok(())
     }
 
     fn firewall(&self, rules: Vec<AcceptRule>) -> FirewallExceptions {
@@ -225,7 +209,7 @@ async fn ensure_device(netlink: &Netlink, config: &TunnelConfig) -> Result<u32, 
     netlink.set_mtu(device, config.mtu).await?;
     netlink.up(device).await?;
     // The source of the node's own connections through the tunnel, as on the devices of its pods.
-    if let Some(node_ip) = ipv4::nth(config.cidr, 1) {
+    if let Ok(node_ip) = ipv4::node_address(config.cidr) {
         netlink.set_only_address(device, node_ip, 32).await?;
     }
     Ok(device)

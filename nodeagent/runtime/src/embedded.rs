@@ -40,7 +40,7 @@ pub use cleanup::{PurgeError, purge};
 use image::{ImageError, ImageStore};
 use metadata::{ContainerPhase, ContainerRecord, RuntimePaths, SandboxRecord};
 use network::{ExistingPod, NetworkError, PodNetwork};
-pub use network_hook::NetworkHook;
+pub use network_hook::{NetworkHook, NetworkHookError};
 
 /// Configuration of a node's runtime.
 #[derive(Clone)]
@@ -159,15 +159,10 @@ impl EmbeddedRuntime {
         cgroups.create(&shims_cgroup, &CgroupResources::default()).map_err(io::Error::other)?;
         let default_pids_limit = cgroups.limit_processes(&config.cgroup_root);
         let alive = sandboxes.iter().filter(|sandbox| paths.is_alive(sandbox, &boot_id));
-        let pods = alive.flat_map(|sandbox| {
-            sandbox.ips.iter().filter_map(|ip| match ip {
-                std::net::IpAddr::V4(ip) => Some(ExistingPod {
-                    sandbox: sandbox.id.clone(),
-                    ip: *ip,
-                    netns: paths.namespaces_dir(&sandbox.id).join("net"),
-                }),
-                std::net::IpAddr::V6(_) => None,
-            })
+        let pods = alive.map(|sandbox| ExistingPod {
+            sandbox: sandbox.id.clone(),
+            ips: sandbox.ips.clone(),
+            netns: paths.namespaces_dir(&sandbox.id).join("net"),
         });
         let network = PodNetwork::open(config.netns.as_deref(), pods.collect()).await?;
         let runtime = Arc::new_cyclic(|weak_self| EmbeddedRuntime {
@@ -284,7 +279,7 @@ impl ContainerRuntime for EmbeddedRuntime {
 
     fn network_not_ready(&self) -> BoxFuture<'_, Option<String>> {
         async {
-            let missing = self.network.pod_cidr().await.is_none();
+            let missing = !self.network.is_ready().await;
             missing.then(|| {
                 format!(
                     "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:{}",

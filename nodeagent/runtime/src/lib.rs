@@ -8,8 +8,9 @@ mod embedded;
 mod error_chain;
 pub mod shim;
 
-pub use embedded::{EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, OpenError, PurgeError, purge};
-pub use {image as images, network as pod_network};
+pub use embedded::{
+    EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, NetworkHookError, OpenError, PurgeError, purge,
+};
 
 /// Environment variable and value that make jemalloc use little memory: one arena, small thread caches, and free pages
 /// returned to the kernel at once (see jemalloc(3)). For small processes such as shims.

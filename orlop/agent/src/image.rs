@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
-use runtime::images::{ImageRecord, ImageStore, ImageStoreConfig};
+use image::{ImageRecord, ImageStore, ImageStoreConfig};
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use config::data_dir::{self, DataDir};

@@ -23,12 +23,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ::image::{ImageStore, ImageStoreConfig, SelfImage};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::{Client, InformerFactory};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::lifecycle::NodeStopReason;
-use runtime::images::{ImageStore, ImageStoreConfig, SelfImage};
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -267,7 +267,7 @@ async fn open_images(content_dir: PathBuf, namespace: String) -> Result<Arc<Imag
                 .map_or(REGISTRIES_FILE.into(), PathBuf::from),
             parallel_layers: PARALLEL_LAYERS,
         })?;
-        Ok::<_, runtime::images::ImageError>(store)
+        Ok::<_, ::image::ImageError>(store)
     });
     let store = opened.await??;
     let demo = DEMO_RELEASES.map(|release| SelfImage {

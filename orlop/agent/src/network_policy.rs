@@ -10,13 +10,22 @@ use api_typed::object::ObjectKey;
 use client::InformerFactory;
 use cri::{ContainerRuntime, SandboxStatus};
 use futures::future::BoxFuture;
-use proxy::network_policy::{LocalPod, PolicyConfig, PolicyEnforcer, PolicyError};
-use runtime::{EmbeddedRuntime, NetworkHook};
+use proxy::network_policy::{LocalPod, PolicyConfig, PolicyEnforcer};
+use runtime::{EmbeddedRuntime, NetworkHook, NetworkHookError};
 
 use config::cluster_network::ClusterNetwork;
 
 /// The enforcer ends with its task, not with the runtime: nothing else can remove the rules while its socket is open.
 struct PolicyHook(Weak<PolicyEnforcer>);
+
+/// Reason why a sandbox cannot be passed to the enforcer.
+#[derive(Debug, thiserror::Error)]
+enum HookError {
+    #[error("cannot enforce NetworkPolicies: the agent is stopping")]
+    Stopping,
+    #[error("cannot enforce NetworkPolicies: the pod has no IPv4 address")]
+    NoIpv4Address,
+}
 
 /// Makes all later sandboxes of `runtime` wait for their policies. Returns the task that follows changes.
 ///
@@ -40,8 +49,8 @@ pub async fn enforce(
 }
 
 impl PolicyHook {
-    fn enforcer(&self) -> Result<Arc<PolicyEnforcer>, &'static str> {
-        self.0.upgrade().ok_or("cannot enforce NetworkPolicies: the agent is stopping")
+    fn enforcer(&self) -> Result<Arc<PolicyEnforcer>, NetworkHookError> {
+        self.0.upgrade().ok_or_else(|| NetworkHookError::new(HookError::Stopping))
     }
 }
 
@@ -49,15 +58,17 @@ impl NetworkHook for PolicyHook {
     fn prepare<'a>(
         &'a self,
         sandbox: &'a SandboxStatus,
-    ) -> BoxFuture<'a, Result<BTreeSet<Ipv4Addr>, String>> {
-        Box::pin(async { self.enforcer()?.prepare(&pod(sandbox)).await.map_err(message) })
+    ) -> BoxFuture<'a, Result<BTreeSet<IpAddr>, NetworkHookError>> {
+        Box::pin(async {
+            let reserved = self.enforcer()?.prepare(&pod(sandbox)).await.map_err(NetworkHookError::new)?;
+            Ok(reserved.into_iter().map(IpAddr::V4).collect())
+        })
     }
 
-    fn add<'a>(&'a self, sandbox: &'a SandboxStatus) -> BoxFuture<'a, Result<(), String>> {
+    fn add<'a>(&'a self, sandbox: &'a SandboxStatus) -> BoxFuture<'a, Result<(), NetworkHookError>> {
         Box::pin(async {
-            let address =
-                address(sandbox).ok_or("cannot enforce NetworkPolicies: the pod has no IPv4 address")?;
-            self.enforcer()?.add(&sandbox.id.0, address, pod(sandbox)).await.map_err(message)
+            let address = address(sandbox).ok_or_else(|| NetworkHookError::new(HookError::NoIpv4Address))?;
+            self.enforcer()?.add(&sandbox.id.0, address, pod(sandbox)).await.map_err(NetworkHookError::new)
         })
     }
 
@@ -80,8 +91,4 @@ fn address(sandbox: &SandboxStatus) -> Option<Ipv4Addr> {
         IpAddr::V4(ip) => Some(*ip),
         IpAddr::V6(_) => None,
     })
-}
-
-fn message(error: PolicyError) -> String {
-    format!("{:#}", anyhow::Error::from(error))
 }

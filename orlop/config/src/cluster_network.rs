@@ -3,7 +3,8 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, bail};
-use hostnet::{Ipv4Net, ipv4};
+use hostnet::Ipv4Net;
+use network_core::cidr::overlap;
 use serde::{Deserialize, Serialize};
 
 /// Network settings shared by all servers and nodes of a cluster.
@@ -35,7 +36,7 @@ impl Default for ClusterNetwork {
 }
 
 /// Position of the DNS address in the service CIDR.
-const DNS_OFFSET: u32 = 10;
+const DNS_OFFSET: usize = 10;
 
 /// Maximum number of nodes for which the default pod CIDR is large enough.
 const DEFAULT_CIDR_NODES_MAX: usize = 250;
@@ -47,7 +48,7 @@ impl ClusterNetwork {
     /// When `range` is not a CIDR, or has fewer than 256 addresses.
     pub fn set_service_cidr(&mut self, range: &str) -> Result<()> {
         let cidr = parse(range)?;
-        let dns = ipv4::nth(cidr, DNS_OFFSET).filter(|_| cidr.prefix_len() <= 24);
+        let dns = cidr.hosts().nth(DNS_OFFSET - 1).filter(|_| cidr.prefix_len() <= 24);
         self.cluster_dns =
             dns.with_context(|| format!("service CIDR {range} is too small: use a /24 or larger"))?;
         range.clone_into(&mut self.service_cidr);
@@ -63,7 +64,7 @@ impl ClusterNetwork {
         if pods.prefix_len() > 24 {
             bail!("pod CIDR {pods} is too small: each node gets a /24 of it");
         }
-        if ipv4::overlap(pods, services) {
+        if overlap(pods, services) {
             bail!("pod CIDR {pods} and service CIDR {services} overlap");
         }
         Ok(())

@@ -20,8 +20,8 @@ use hostnet::Ipv4Net;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
+use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use nodeagent_core::node_readiness::is_ready_since;
-use runtime::pod_network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 
 use crate::stop_signals::StopSignals;
 use crate::timeouts;

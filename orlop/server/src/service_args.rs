@@ -3,7 +3,8 @@
 use anyhow::{Result, ensure};
 use clap::Args;
 use controller::{AddressRange, LoadBalancerOptions};
-use hostnet::{Ipv4Net, ipv4};
+use hostnet::Ipv4Net;
+use network_core::cidr::overlap;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 
@@ -50,7 +51,7 @@ impl LoadBalancerArgs {
     pub fn options(&self, networks: &ClusterNetwork) -> Result<LoadBalancerOptions> {
         for (name, cidr) in [("pod", networks.pods()?), ("service", networks.services()?)] {
             ensure!(
-                !self.pool_networks().any(|pool| ipv4::overlap(pool, cidr)),
+                !self.pool_networks().any(|pool| overlap(pool, cidr)),
                 "--load-balancer-pool overlaps the {name} CIDR {cidr}; use addresses of the nodes' network"
             );
         }

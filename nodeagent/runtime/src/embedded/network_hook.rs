@@ -1,26 +1,48 @@
 //! Lets a packet filter take part in the creation and removal of sandboxes, like a chained CNI plugin.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::error::Error;
+use std::net::IpAddr;
 
 use cri::{RuntimeError, SandboxStatus};
 use futures::future::BoxFuture;
 
 use super::metadata::SandboxRecord;
 use super::{EmbeddedRuntime, network_error};
+use crate::error_chain::error_chain;
+
+/// Error of a [`NetworkHook`], with the type that its implementation has for it.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct NetworkHookError(Box<dyn Error + Send + Sync>);
 
 /// Packet filter for the sandboxes that have a pod IP. An error prevents the creation of the sandbox; it says what
 /// failed and why.
 pub trait NetworkHook: Send + Sync {
-    /// Called before the sandbox gets its pod IP. Returns the addresses that it must not get.
-    fn prepare<'a>(&'a self, sandbox: &'a SandboxStatus)
-    -> BoxFuture<'a, Result<BTreeSet<Ipv4Addr>, String>>;
+    /// Called before the sandbox gets its pod IPs. Returns the addresses that it must not get.
+    fn prepare<'a>(
+        &'a self,
+        sandbox: &'a SandboxStatus,
+    ) -> BoxFuture<'a, Result<BTreeSet<IpAddr>, NetworkHookError>>;
 
-    /// Called when the sandbox has its pod IP, but no network device yet.
-    fn add<'a>(&'a self, sandbox: &'a SandboxStatus) -> BoxFuture<'a, Result<(), String>>;
+    /// Called when the sandbox has its pod IPs, but no network device yet.
+    fn add<'a>(&'a self, sandbox: &'a SandboxStatus) -> BoxFuture<'a, Result<(), NetworkHookError>>;
 
     /// Called when the sandbox has no network device any more. Also for sandboxes that were never added.
     fn remove(&self, sandbox: &SandboxStatus);
+}
+
+impl NetworkHookError {
+    /// Wraps an error. The event of the pod shows it with its causes.
+    pub fn new(error: impl Error + Send + Sync + 'static) -> NetworkHookError {
+        NetworkHookError(Box::new(error))
+    }
+}
+
+impl From<NetworkHookError> for RuntimeError {
+    fn from(error: NetworkHookError) -> RuntimeError {
+        RuntimeError::Internal(error_chain(&error))
+    }
 }
 
 impl EmbeddedRuntime {
@@ -29,12 +51,12 @@ impl EmbeddedRuntime {
         self.network_hook.get_or_init(|| hook);
     }
 
-    /// Allocates the pod IP of a new sandbox.
-    pub(super) async fn allocate_ip(&self, record: &SandboxRecord) -> Result<Ipv4Addr, RuntimeError> {
+    /// Allocates the pod IPs of a new sandbox.
+    pub(super) async fn allocate_ips(&self, record: &SandboxRecord) -> Result<Vec<IpAddr>, RuntimeError> {
         let reserved = match self.network_hook.get() {
-            Some(hook) => hook.prepare(&record.into()).await.map_err(RuntimeError::Internal)?,
+            Some(hook) => hook.prepare(&record.into()).await?,
             None => BTreeSet::new(),
         };
-        self.network.allocate_ip(&record.id, &reserved).await.map_err(network_error)
+        self.network.allocate_ips(&record.id, &reserved).await.map_err(network_error)
     }
 }

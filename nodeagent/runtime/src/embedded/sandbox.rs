@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -51,7 +50,7 @@ impl EmbeddedRuntime {
         &self,
         config: SandboxConfig,
     ) -> Result<SandboxStatus, RuntimeError> {
-        if !config.host_network && self.network.pod_cidr().await.is_none() {
+        if !config.host_network && !self.network.is_ready().await {
             return Err(network_error(NetworkError::NoPodCidr));
         }
         let options = SandboxOptions { resources: config.resources.clone(), sysctls: config.sysctls.clone() };
@@ -60,8 +59,7 @@ impl EmbeddedRuntime {
         if record.host_network {
             record.netns = self.config.netns.clone();
         } else {
-            let ip = self.allocate_ip(&record).await?;
-            record.ips = vec![IpAddr::V4(ip)];
+            record.ips = self.allocate_ips(&record).await?;
         }
         match self.create_sandbox(record.clone(), options).await {
             Ok(record) => {
@@ -93,15 +91,11 @@ impl EmbeddedRuntime {
         let (socket, pause) = blocking(move || this.create_namespaces(&prepared, &options, &runtime)).await?;
         record.pause = pause;
         if let Some(socket) = socket {
-            if let Some(IpAddr::V4(ip)) = record.ips.first() {
-                if let Some(hook) = self.network_hook.get() {
-                    hook.add(&(&record).into()).await.map_err(RuntimeError::Internal)?;
-                }
-                let pin = self.paths.sandbox(&record.id).join("ns/net");
-                self.network.add_pod(&record.id, &pin, &socket, *ip).await.map_err(network_error)?;
-            } else {
-                socket.loopback_up().await.map_err(network_error)?;
+            if let Some(hook) = self.network_hook.get() {
+                hook.add(&(&record).into()).await?;
             }
+            let pin = self.paths.sandbox(&record.id).join("ns/net");
+            self.network.add_pod(&record.id, &pin, &socket, &record.ips).await.map_err(network_error)?;
         }
         record.ready = true;
         self.paths.save_sandbox(&record).map_err(internal("cannot save the sandbox"))?;

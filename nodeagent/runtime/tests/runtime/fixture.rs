@@ -12,8 +12,9 @@ use std::time::Duration;
 use cri::*;
 use futures::FutureExt;
 use image::{ImageStore, ImageStoreConfig, SelfImage};
-use network::PodRoute;
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
+use network_core::IpNet;
+use network_core::routes::PodRoute;
 use preconditions::{CONTAINERS, Need, harness};
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
 
@@ -181,14 +182,13 @@ impl RuntimeFixture {
         })
         .await
         .map_err(|error| text(&error))?;
-        let cidr =
-            |index: usize| format!("10.244.{index}.0/24").parse::<hostnet::Ipv4Net>().map_err(|e| text(&e));
-        runtime.network().set_pod_cidr(cidr(index)?).await.map_err(|error| text(&error))?;
+        let cidr = |index: usize| format!("10.244.{index}.0/24").parse::<IpNet>().map_err(|e| text(&e));
+        runtime.network().set_pod_cidrs(&[cidr(index)?]).await.map_err(|error| text(&error))?;
         let other = 1 - index;
-        let route = PodRoute { cidr: cidr(other)?, via: self.network.nodes[other].ip };
+        let route = PodRoute { cidr: cidr(other)?, via: self.network.nodes[other].ip.into() };
         runtime
             .network()
-            .set_routes(self.network.nodes[index].ip, &[route])
+            .set_routes(&[self.network.nodes[index].ip.into()], &[route])
             .await
             .map_err(|error| text(&error))?;
         Ok(runtime)

@@ -3,15 +3,15 @@
 
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use hostnet::{Ipv4Net, NetError};
+use network::{NetworkError, PodNetlink, PodNetwork};
 use nix::sched::{CloneFlags, setns};
 use proxy::{ClusterCidrs, Proxier};
-use runtime::pod_network::{NetworkError, PodNetlink, PodNetwork};
 
 use super::advice::HostKind;
 use super::{Problem, in_new_namespaces};
@@ -53,17 +53,17 @@ pub fn check_pod_network(host: HostKind) -> Result<String, Problem> {
 }
 
 /// Connects the network namespace `pod` with that of this thread. Returns the pod's address.
-async fn connect_pod(pod: &File) -> Result<Ipv4Addr, NetworkError> {
+async fn connect_pod(pod: &File) -> Result<IpAddr, NetworkError> {
     const SANDBOX: &str = "000000000000";
     let netns = PathBuf::from(format!("/proc/self/fd/{}", pod.as_raw_fd()));
     let network = PodNetwork::open(None, Vec::new()).await?;
-    network.set_pod_cidr(PODS).await?;
-    let ip = network.allocate_ip(SANDBOX, &Default::default()).await?;
+    network.set_pod_cidrs(&[PODS.into()]).await?;
+    let ips = network.allocate_ips(SANDBOX, &Default::default()).await?;
     let runtime = tokio::runtime::Handle::current();
     let inside = hostnet::netns::run_in(Some(&netns), || PodNetlink::open(&runtime)).flatten();
     let inside = inside.map_err(NetError::of("open a netlink socket"))?;
-    network.add_pod(SANDBOX, &netns, &inside, ip).await?;
-    Ok(ip)
+    network.add_pod(SANDBOX, &netns, &inside, &ips).await?;
+    ips.first().copied().ok_or(NetworkError::NoPodCidr)
 }
 
 /// Installs the service rules without services, and removes them.

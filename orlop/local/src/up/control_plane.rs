@@ -9,7 +9,7 @@ use apiserver::User;
 use apiserver::pki::CertificateAuthority;
 use client::Client;
 use controller::NodeLifecycleOptions;
-use runtime::pod_network::local_network::LocalNetwork;
+use network::local_network::LocalNetwork;
 use store::InitialCluster;
 
 use super::UpArgs;

@@ -1,9 +1,10 @@
 //! Makes the address pool of a local cluster reachable from the host.
 
 use anyhow::{Context, Result, bail, ensure};
+use hostnet::Ipv4Net;
 use hostnet::links::Netlink;
-use hostnet::{Ipv4Net, ipv4};
-use runtime::pod_network::local_network::LocalNetwork;
+use network::local_network::LocalNetwork;
+use network_core::cidr::overlap;
 
 use server::service_args::LoadBalancerArgs;
 
@@ -32,7 +33,7 @@ pub async fn add(network: &LocalNetwork, arguments: &LoadBalancerArgs) -> Result
         if subnet.contains(part) {
             continue;
         }
-        if let Some(route) = used.iter().find(|route| ipv4::overlap(**route, *part)) {
+        if let Some(route) = used.iter().find(|route| overlap(**route, *part)) {
             bail!(
                 "--load-balancer-pool overlaps {route}, which this host has a route to; choose other addresses"
             );

@@ -1,0 +1,97 @@
+//! IP families, and functions for networks that [`IpNet`] lacks.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+
+/// Version of the Internet Protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IpFamily {
+    /// IPv4.
+    V4,
+    /// IPv6.
+    V6,
+}
+
+impl IpFamily {
+    /// Returns the family of an address or a network.
+    pub fn of(network: impl Into<IpNet>) -> IpFamily {
+        match network.into() {
+            IpNet::V4(_) => IpFamily::V4,
+            IpNet::V6(_) => IpFamily::V6,
+        }
+    }
+
+    /// Returns the first address or network of this family.
+    pub fn first<T: Into<IpNet> + Copy>(self, list: &[T]) -> Option<T> {
+        list.iter().copied().find(|item| IpFamily::of(*item) == self)
+    }
+}
+
+/// Returns whether two networks have common addresses.
+pub fn overlap(one: impl Into<IpNet>, other: impl Into<IpNet>) -> bool {
+    let (one, other) = (one.into(), other.into());
+    one.contains(&other) || other.contains(&one)
+}
+
+/// Returns the address at an offset from the network address. `None` if the network is smaller.
+pub(crate) fn nth(network: IpNet, offset: u128) -> Option<IpAddr> {
+    let number = number(network.network()).checked_add(offset)?;
+    let ip = match network {
+        IpNet::V4(_) => IpAddr::V4(Ipv4Addr::from_bits(number.try_into().ok()?)),
+        IpNet::V6(_) => IpAddr::V6(Ipv6Addr::from_bits(number)),
+    };
+    network.contains(&ip).then_some(ip)
+}
+
+/// Returns an address's offset from the network address. `None` if it is not in the network.
+pub(crate) fn offset(network: IpNet, ip: IpAddr) -> Option<u128> {
+    network.contains(&ip).then(|| number(ip) - number(network.network()))
+}
+
+/// Returns the offset of a network's last address.
+pub(crate) fn last_offset(network: IpNet) -> u128 {
+    number(network.hostmask())
+}
+
+fn number(ip: IpAddr) -> u128 {
+    match ip {
+        IpAddr::V4(ip) => ip.to_bits().into(),
+        IpAddr::V6(ip) => ip.to_bits(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn net(text: &str) -> IpNet {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn offsets_end_with_the_network() {
+        for (network, last, last_ip) in [
+            ("10.244.1.0/24", 255, "10.244.1.255"),
+            ("0.0.0.0/0", u32::MAX.into(), "255.255.255.255"),
+            ("fd00:1::/64", u64::MAX.into(), "fd00:1::ffff:ffff:ffff:ffff"),
+        ] {
+            let (network, last_ip) = (net(network), last_ip.parse().unwrap());
+            assert_eq!((last_offset(network), offset(network, last_ip)), (last, Some(last)));
+            assert_eq!((nth(network, last), nth(network, last + 1)), (Some(last_ip), None));
+            assert_eq!(nth(network, u128::MAX), None);
+        }
+        assert_eq!(offset(net("10.244.1.0/24"), "10.244.0.7".parse().unwrap()), None);
+    }
+
+    #[test]
+    fn networks_overlap_only_within_a_family() {
+        for other in ["10.244.0.0/16", "10.244.1.128/25", "0.0.0.0/0"] {
+            assert!(overlap(net("10.244.1.0/24"), net(other)), "{other}");
+        }
+        for other in ["10.244.2.0/24", "::/0"] {
+            assert!(!overlap(net("10.244.1.0/24"), net(other)), "{other}");
+        }
+        assert!(overlap(net("fd00::/48"), net("fd00:0:0:1::/64")));
+    }
+}

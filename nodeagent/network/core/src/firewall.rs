@@ -1,0 +1,71 @@
+//! Traffic of pods that the other firewalls of a node must accept.
+
+use std::net::SocketAddr;
+
+use ipnet::IpNet;
+
+use crate::NetworkConfig;
+use crate::cidr::IpFamily;
+
+const DNS_PORT: u16 = 53;
+
+/// Packets that must be accepted. The network is a pod CIDR of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PodTraffic {
+    /// Packets from pods that the node forwards.
+    ForwardedFrom(IpNet),
+    /// Packets to pods that the node forwards.
+    ForwardedTo(IpNet),
+    /// UDP from pods to a server on the node.
+    UdpToNode(IpNet, SocketAddr),
+    /// TCP from pods to a server on the node.
+    TcpToNode(IpNet, SocketAddr),
+}
+
+/// Returns the traffic that pods need: forwarding, and connections to the DNS server and the API servers on their node.
+pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
+    let mut traffic = Vec::new();
+    for &pods in &config.cluster_cidrs {
+        let family = IpFamily::of(pods);
+        traffic.extend([PodTraffic::ForwardedFrom(pods), PodTraffic::ForwardedTo(pods)]);
+        if let Some(dns) = family.first(&config.cluster_dns).map(|ip| SocketAddr::new(ip, DNS_PORT)) {
+            traffic.extend([PodTraffic::UdpToNode(pods, dns), PodTraffic::TcpToNode(pods, dns)]);
+        }
+        let node_ip = family.first(&config.node_ips);
+        let on_this_node = config.api_servers.iter().filter(|server| Some(server.ip()) == node_ip);
+        traffic.extend(on_this_node.map(|server| PodTraffic::TcpToNode(pods, *server)));
+    }
+    traffic
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::list;
+
+    #[test]
+    fn pods_reach_dns_and_the_api_server_of_their_node() {
+        let config = NetworkConfig {
+            node_ips: list("10.89.0.11 2001:db8::11"),
+            cluster_cidrs: list("10.244.0.0/16 fd00::/48"),
+            cluster_dns: list("fd01::a 10.96.0.10"),
+            api_servers: list("10.89.0.12:6443 10.89.0.11:6443 [2001:db8::11]:6444"),
+            ..NetworkConfig::default()
+        };
+        let expected = [
+            ("10.244.0.0/16", "10.96.0.10:53", "10.89.0.11:6443"),
+            ("fd00::/48", "[fd01::a]:53", "[2001:db8::11]:6444"),
+        ];
+        let expected = expected.map(|(pods, dns, api_server)| {
+            let (pods, dns) = (pods.parse().unwrap(), dns.parse().unwrap());
+            [
+                PodTraffic::ForwardedFrom(pods),
+                PodTraffic::ForwardedTo(pods),
+                PodTraffic::UdpToNode(pods, dns),
+                PodTraffic::TcpToNode(pods, dns),
+                PodTraffic::TcpToNode(pods, api_server.parse().unwrap()),
+            ]
+        });
+        assert_eq!(pod_traffic(&config), expected.concat());
+    }
+}

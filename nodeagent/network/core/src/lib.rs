@@ -1,0 +1,42 @@
+//! Decisions of a node's pod network, for IPv4 and IPv6. The crate `network` executes them.
+//!
+//! - [`peers`]: from the nodes of the cluster to the node's own pod CIDRs, and a route to the pods of each peer.
+//! - [`routes`]: from these routes and the host's paths to the changes in the kernel: direct routes, or VXLAN.
+//! - [`ipam`]: the addresses of pods.
+//! - [`firewall`]: the traffic that other firewalls of the host must accept.
+//!
+//! It knows no objects of the Kubernetes API, because the container runtime depends on it.
+
+pub mod cidr;
+pub mod firewall;
+pub mod ipam;
+pub mod peers;
+pub mod routes;
+
+use std::net::{IpAddr, SocketAddr};
+
+pub use ipnet::IpNet;
+
+/// What the pod network knows of its node and of the cluster. Lists have at most one entry for each IP family, unless
+/// they say otherwise.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NetworkConfig {
+    /// Name of the node.
+    pub node_name: String,
+    /// IP addresses of the node.
+    pub node_ips: Vec<IpAddr>,
+    /// Pod CIDRs of the cluster. Pods have addresses of these families.
+    pub cluster_cidrs: Vec<IpNet>,
+    /// Service CIDRs of the cluster.
+    pub service_cidrs: Vec<IpNet>,
+    /// Service IPs of the cluster DNS, which each node serves itself.
+    pub cluster_dns: Vec<IpAddr>,
+    /// Addresses of all API servers.
+    pub api_servers: Vec<SocketAddr>,
+}
+
+/// Parses a list of addresses or networks that are separated by spaces.
+#[cfg(test)]
+fn list<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> Vec<T> {
+    text.split_whitespace().map(|word| word.parse().unwrap()).collect()
+}
