@@ -152,4 +152,13 @@ mod tests {
             assert!(Line::try_parse_from(["agent", "--pod-max-pids", invalid]).is_err(), "{invalid}");
         }
     }
+
+    #[test]
+    fn flags_set_the_critical_period_and_the_kubelet_port() {
+        let parse = |flag: &str| Line::parse_from(["agent", flag]).host;
+        let periods = parse("--shutdown-grace-period-critical-pods=3s").shutdown_grace_periods();
+        assert_eq!((periods.total.as_secs(), periods.critical.as_secs()), (30, 3));
+        assert_eq!(parse("--kubelet-port=10255").kubelet_port(), Some(10255));
+        assert_eq!(parse("--kubelet-port=0").kubelet_port(), None);
+    }
 }

@@ -68,3 +68,40 @@ impl AuditArgs {
         AuditArgs { audit_log_path: self.audit_log_path.as_ref().map(own_path), ..self.clone() }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        audit: AuditArgs,
+    }
+
+    #[test]
+    fn server_gets_policy_rotation_and_its_own_file() {
+        let policy = tempfile::NamedTempFile::new().expect("file");
+        let text = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
+        std::fs::write(policy.path(), text).expect("write");
+        let given = Line::parse_from([
+            "up",
+            "--audit-policy-file",
+            policy.path().to_str().expect("path"),
+            "--audit-log-path=/logs/audit.log",
+            "--audit-log-maxsize=2",
+            "--audit-log-maxbackup=3",
+            "--audit-log-maxage=4",
+        ]);
+        let audit = given.audit.for_server("a");
+        let options = audit.options().expect("options").expect("an audit log");
+        assert_eq!(options.path, Path::new("/logs/a-audit.log"));
+        let LogRotation { max_bytes, max_backups, max_age_days } = options.rotation;
+        assert_eq!((max_bytes, max_backups, max_age_days), (2 << 20, 3, 4));
+
+        std::fs::write(policy.path(), "kind: Pod").expect("write");
+        assert!(audit.options().is_err());
+    }
+}

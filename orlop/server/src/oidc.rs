@@ -102,4 +102,45 @@ mod tests {
         assert_eq!(issuers[0].required["c"], "d");
         assert_eq!(parsed.issuers().expect("issuers"), issuers);
     }
+
+    fn issuers_of(flags: &[&str]) -> Vec<OidcIssuer> {
+        Command::parse_from([&["x"], flags].concat()).oidc.issuers().expect("issuers")
+    }
+
+    #[test]
+    fn flags_set_claims_algorithms_and_ca() {
+        let file = tempfile::NamedTempFile::new().expect("file");
+        std::fs::write(file.path(), "certificates").expect("write");
+        let issuers = issuers_of(&[
+            "--oidc-issuer-url=https://login.example.com",
+            "--oidc-client-id=cluster",
+            "--oidc-username-claim=email",
+            "--oidc-groups-claim=teams",
+            "--oidc-groups-prefix=team:",
+            "--oidc-signing-algs=ES256,PS256",
+            "--oidc-ca-file",
+            file.path().to_str().expect("path"),
+        ]);
+        let groups = issuers[0].groups.as_ref().expect("groups");
+        assert_eq!(issuers[0].username.claim, "email");
+        assert_eq!((groups.claim.as_str(), groups.prefix.as_str()), ("teams", "team:"));
+        assert_eq!(format!("{:?}", issuers[0].algorithms), "[ES256, PS256]");
+        assert_eq!(issuers[0].authority.as_deref(), Some("certificates"));
+    }
+
+    #[test]
+    fn issuers_are_read_from_the_configuration_file() {
+        let text = r#"
+apiVersion: apiserver.config.k8s.io/v1
+kind: AuthenticationConfiguration
+jwt:
+  - issuer: {url: "https://login.example.com", audiences: [cluster]}
+    claimMappings: {username: {claim: sub, prefix: "login:"}}
+"#;
+        let file = tempfile::NamedTempFile::new().expect("file");
+        std::fs::write(file.path(), text).expect("write");
+        let issuers = issuers_of(&["--authentication-config", file.path().to_str().expect("path")]);
+        assert_eq!(issuers[0].url, "https://login.example.com");
+        assert_eq!(issuers[0].username.prefix, "login:");
+    }
 }

@@ -139,3 +139,45 @@ impl ScheduledBackups {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        scheduled: ScheduledBackupArgs,
+    }
+
+    #[test]
+    fn flags_give_the_schedule_and_the_command() {
+        let folder = tempfile::tempdir().expect("folder");
+        let key = folder.path().join("key");
+        backup_key::write(&key, [7; 32]).expect("key");
+        let key = key.to_str().expect("path");
+        let given = Line::parse_from([
+            "up",
+            "--backup-repository=/backups",
+            "--backup-key-file",
+            key,
+            "--backup-schedule=5 4 * * *",
+            "--backup-keep=3",
+            "--backup-freeze-timeout=2s",
+        ]);
+        let backups = given.scheduled.backups(Path::new("admin")).expect("valid flags").expect("backups");
+        assert_eq!(backups.schedule, Schedule::parse("5 4 * * *").expect("schedule"));
+        let expected = [
+            "--repository=/backups",
+            "--keep=3",
+            "--freeze-timeout=2000ms",
+            "--key-file",
+            key,
+            "--kubeconfig",
+            "admin",
+        ];
+        assert_eq!(backups.arguments, expected.map(OsString::from));
+    }
+}

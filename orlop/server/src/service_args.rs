@@ -59,3 +59,26 @@ impl LoadBalancerArgs {
         Ok(LoadBalancerOptions { pool, requires_class: self.disable_load_balancer })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        services: ServiceArgs,
+    }
+
+    #[test]
+    fn disabled_load_balancer_requires_a_class() {
+        let requires_class = |line: &[&str]| {
+            let flags = Line::parse_from(line).services.load_balancer;
+            flags.options(&ClusterNetwork::default()).expect("options").requires_class
+        };
+        assert!(!requires_class(&["up"]));
+        assert!(requires_class(&["up", "--disable-load-balancer"]));
+    }
+}
