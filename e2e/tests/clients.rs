@@ -72,6 +72,7 @@ static SHARED: OnceLock<Result<Shared, String>> = OnceLock::new();
 
 fn main() -> ExitCode {
     let mut tests = kubectl_tests();
+    tests.extend(orlop_tests());
     tests.extend(chart_tests());
     tests.extend(python_tests());
     tests.push(harness::test("node_client", &[KUBECTL, NODE, NODE_CLIENT], node_client));
@@ -118,6 +119,16 @@ fn kubectl_tests() -> Vec<Test> {
         }
     }
     tests
+}
+
+fn orlop_tests() -> Vec<Test> {
+    let test = |file: PathBuf| {
+        harness::test(&format!("orlop_{}", name_of(&file)), &[KUBECTL, BASH, CURL, OPENSSL], move || {
+            // These transcripts have no commands for certain versions of kubectl.
+            run_transcript(&file, (0, 0), &[("orlop", e2e::binary::path()?)])
+        })
+    };
+    transcripts("orlop").into_iter().map(test).collect()
 }
 
 fn chart_tests() -> Vec<Test> {
@@ -180,6 +191,7 @@ fn run_transcript(file: &Path, version: Version, programs: &[(&str, &Path)]) -> 
         ("HOME", folder.path().display().to_string()),
         ("KUBECONFIG", kubeconfig.display().to_string()),
         ("NAMESPACE", namespace.clone()),
+        ("DATA_DIR", shared.dir.data_dir().display().to_string()),
         ("LC_ALL", "C.UTF-8".to_owned()),
     ];
     let env =

@@ -113,11 +113,10 @@ async fn nodes(session: &CliSession, arguments: &TopNodeArgs) -> Result<()> {
     }
     let nodes = session.client.list_page(&node_resource(), None, &ListParams::all()).await;
     let nodes = nodes.map_err(|error| session.connection_error(error.into()))?;
-    let capacity_field = if arguments.show_capacity { "/status/capacity" } else { "/status/allocatable" };
     let capacity = |name: &str| {
         let nodes = nodes.get("items").and_then(Value::as_array);
         let node = nodes.into_iter().flatten().find(|node| text_at(node, "/metadata/name") == name);
-        node.and_then(|node| node.pointer(capacity_field)).map(Usage::parse)
+        node.and_then(|node| node_capacity(node, arguments))
     };
     let mut rows: Vec<(Usage, Vec<String>)> = metrics
         .iter()
@@ -129,6 +128,12 @@ async fn nodes(session: &CliSession, arguments: &TopNodeArgs) -> Result<()> {
         .collect();
     common.sort(&mut rows);
     common.print(&["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"], rows)
+}
+
+/// Returns the resources of a node that percentages refer to.
+fn node_capacity(node: &Value, arguments: &TopNodeArgs) -> Option<Usage> {
+    let field = if arguments.show_capacity { "/status/capacity" } else { "/status/allocatable" };
+    node.pointer(field).map(Usage::parse)
 }
 
 fn node_resource() -> client::core::object::RestMapping {
@@ -288,6 +293,7 @@ impl Usage {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
     use serde_json::json;
 
     use super::*;
@@ -310,5 +316,18 @@ mod tests {
         let usage = Usage { cpu: 500, memory: 1 << 30 };
         assert_eq!(node_row("n", usage, Some(capacity)), ["n", "500m", "25%", "1024Mi", "25%"]);
         assert_eq!(node_row("n", usage, None)[2], "<unknown>");
+    }
+
+    #[test]
+    fn capacity_replaces_allocatable_on_request() {
+        #[derive(Parser)]
+        struct Line {
+            #[command(flatten)]
+            node: TopNodeArgs,
+        }
+        let node = json!({"status": {"capacity": {"cpu": "4"}, "allocatable": {"cpu": "3"}}});
+        let cpu = |line: &[&str]| node_capacity(&node, &Line::parse_from(line).node).map(|usage| usage.cpu);
+        assert_eq!(cpu(&["node"]), Some(3000));
+        assert_eq!(cpu(&["node", "--show-capacity"]), Some(4000));
     }
 }
