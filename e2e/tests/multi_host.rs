@@ -25,6 +25,8 @@ use preconditions::KUBECTL;
 fn main() -> ExitCode {
     harness::run_sequentially(&[
         ("hosts_become_nodes", &[KUBECTL], join_nodes),
+        ("addresses_are_in_the_given_cidrs", &[KUBECTL], cidrs),
+        ("drain_without_eviction_ignores_the_budget", &[KUBECTL], drain_without_eviction),
         ("host_shutdown_ends_the_pods", &[KUBECTL], host_shutdown),
         ("network_policy_survives_the_agent", &[KUBECTL], network_policy),
         ("invalid_joins_are_rejected", &[], invalid_joins),
@@ -54,6 +56,45 @@ fn check_service(hosts: &TestHosts, host: usize, service: std::net::Ipv4Addr, po
         ensure!(names.len() == pods, "{names:?}");
         Ok(())
     })
+}
+
+fn cidrs() -> Result<()> {
+    let hosts = TestHosts::connect(2)?;
+    let flags = ["--cluster-cidr", "10.50.0.0/16", "--service-cidr", "10.60.0.0/24"];
+    let server = hosts.server_with(1, "s1", &flags)?;
+    let agent = hosts.agent(2, "n2", &server_address(&hosts, 1), &hosts.token(1, "s1", false)?)?;
+    let kubectl = hosts.kubectl(1, "s1")?;
+    kubectl.apply(&manifests::web("Deployment", Some(1)))?;
+    kubectl.until("deployment/web", "{.status.availableReplicas}", "1")?;
+    for (object, path, prefix) in [
+        ("node/n2", "{.spec.podCIDR}", "10.50."),
+        ("pods", "{.items[0].status.podIP}", "10.50."),
+        ("service/web", "{.spec.clusterIP}", "10.60.0."),
+    ] {
+        let found = kubectl.path(object, path)?;
+        ensure!(found.starts_with(prefix), "{object} has {found}");
+    }
+    check_service(&hosts, 2, kubectl.path("service/web", "{.spec.clusterIP}")?.parse()?, 1)?;
+    drop((agent, server));
+    Ok(())
+}
+
+fn drain_without_eviction() -> Result<()> {
+    let hosts = TestHosts::connect(2)?;
+    let server = hosts.server(1, "s1", None)?;
+    let agent = hosts.agent(2, "n2", &server_address(&hosts, 1), &hosts.token(1, "s1", false)?)?;
+    let kubectl = hosts.kubectl(1, "s1")?;
+    kubectl.apply(&manifests::web("Deployment", Some(1)))?;
+    kubectl.ok(&["create", "poddisruptionbudget", "web", "--selector=app=web", "--min-available=1"])?;
+    kubectl.until("poddisruptionbudget/web", "{.status.currentHealthy}", "1")?;
+    let kubeconfig = hosts.kubeconfig(1, "s1")?.to_string_lossy().into_owned();
+    let evicting = hosts.orlop(1, &["drain", "n2", "--kubeconfig", &kubeconfig, "--timeout=1s"])?;
+    let stderr = String::from_utf8_lossy(&evicting.stderr);
+    ensure!(!evicting.status.success() && stderr.contains("global timeout reached"), "{stderr}");
+    hosts
+        .orlop_ok(1, &["drain", "n2", "--kubeconfig", &kubeconfig, "--timeout=60s", "--disable-eviction"])?;
+    drop((agent, server));
+    Ok(())
 }
 
 fn join_nodes() -> Result<()> {

@@ -29,6 +29,13 @@ fn backup(dir: &ClusterDir, line: &str) -> Result<String> {
     orlop(dir, &format!("backup {line} --repository repository --key-file key"))
 }
 
+/// Checks that a backup command fails with this reason.
+fn backup_fails(dir: &ClusterDir, line: &str, reason: &str) -> Result<()> {
+    let result = backup(dir, line);
+    ensure!(result.as_ref().is_err_and(|error| error.to_string().contains(reason)), "{line}: {result:?}");
+    Ok(())
+}
+
 /// Checks that the database runs on a node and has this row, and then changes the row.
 fn expect(kubectl: &Kubectl, node: &str, row: &str) -> Result<()> {
     kubectl.until("pod/db-0", "{.spec.nodeName}", node)?;
@@ -42,6 +49,12 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     let (cluster, kubectl) = start(&dir)?;
     let shop = kubectl.create_namespace("shop")?;
     shop.apply(DATABASE)?;
+    exec(&shop, "db-0", &["write", "/data/row", "older"])?;
+    backup_fails(&dir, "create --require-repository", "it does not exist")?;
+    backup_fails(&dir, "create --freeze-timeout 0s", "within the freeze timeout")?;
+    let messages = backup(&dir, "create --require-repository")?;
+    let summary = messages.lines().find_map(|line| line.strip_prefix("backup ")?.split_once(':'));
+    let (older, _) = summary.context("the ID of the backup is not printed")?;
     exec(&shop, "db-0", &["write", "/data/row", "saved"])?;
     backup(&dir, "create")?;
     let first = shop.path("pod/db-0", "{.spec.nodeName}")?;
@@ -52,8 +65,8 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
         ensure!(kubectl.path("pv", "{.items}")? == "[]");
         Ok(())
     })?;
-    backup(&dir, "restore-namespace shop")?;
-    expect(&shop, &first, "saved").context("after the restore of the namespace")?;
+    backup(&dir, &format!("restore-namespace shop --backup {older}"))?;
+    expect(&shop, &first, "older").context("after the restore of the namespace")?;
 
     orlop(&dir, &format!("-n shop volume move data-db-0 --to-node {second}"))?;
     expect(&shop, second, "changed").context("after the move")?;
@@ -65,7 +78,7 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     let agent = Pid::from_raw(child_of(cluster.pid(), &agent_file.to_string_lossy())?);
     kill(agent, Signal::SIGSTOP)?;
     let restored = kubectl.ok(&["delete", "node", second]).and_then(|_| {
-        // The failed backup keeps the last data of the volume, although it deletes the only other backup.
+        // The failed backup keeps the last data of the volume, although it deletes all other backups.
         ensure!(backup(&dir, "create --keep 1").is_err(), "a volume of a lost node was backed up");
         backup(&dir, &lost_node)
     });
