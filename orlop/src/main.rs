@@ -25,6 +25,8 @@ mod cluster_commands;
 mod completion;
 #[cfg(runs_clusters)]
 mod container_init;
+#[cfg(test)]
+mod flag_coverage;
 mod help;
 #[cfg(runs_clusters)]
 mod memory;
