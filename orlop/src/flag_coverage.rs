@@ -11,9 +11,11 @@ const WORKSPACE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const OWN_FILE: &str = "orlop/src/flag_coverage.rs";
 
 /// Returns the part of a file that is test code. `path` is relative to the workspace.
+///
+/// The transcripts of other clients do not count: they run kubectl and helm, which have flags with the same names.
 fn test_part<'a>(path: &Path, text: &'a str) -> &'a str {
     let is_test_file = path.starts_with("e2e/src")
-        || path.starts_with("e2e/clients")
+        || path.starts_with("e2e/clients/orlop")
         || path.ends_with("tests.rs")
         || path.iter().any(|name| name == "tests");
     if is_test_file { text } else { text.split_once("mod tests {").map_or("", |(_, tests)| tests) }
@@ -78,11 +80,12 @@ fn only_whole_flags_in_test_code_count() {
     let serve = Command::new("serve").arg(Arg::new("port").long("port"));
     let command = Command::new("orlop").subcommand(serve);
     let counts = |path: &str, text: &str| untested(&command, &flags_in(Path::new(path), text)).is_empty();
-    assert!(counts("e2e/clients/a.txt", "$ orlop serve --port 1"));
+    assert!(counts("e2e/clients/orlop/a.txt", "$ orlop serve --port 1"));
     assert!(counts("a/tests/b.rs", r#"run("https://host", "--port=1")"#));
     assert!(counts("a/src/b.rs", r#"mod tests { run("--port") }"#));
     assert!(!counts("a/src/b.rs", r#"run("--port"); mod tests { }"#));
     assert!(!counts("a/tests/b.rs", "// --port\nrun(); // --port"));
-    assert!(!counts("e2e/clients/a.txt", "# --port\n$ orlop serve --port-name a"));
-    assert!(!counts("e2e/clients/README.md", "--port"));
+    assert!(!counts("e2e/clients/orlop/a.txt", "# --port\n$ orlop serve --port-name a"));
+    assert!(!counts("e2e/clients/orlop/README.md", "--port"));
+    assert!(!counts("e2e/clients/kubectl/a.txt", "$ kubectl proxy --port 1"));
 }
