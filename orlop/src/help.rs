@@ -12,7 +12,7 @@ use crate::cluster_commands::{ClusterCommand, ComponentCommand};
 type AddCommands = fn(Command) -> Command;
 
 /// Groups of `orlop --help` with their headings.
-const GROUPS: &[(&str, AddCommands)] = &[
+pub const GROUPS: &[(&str, AddCommands)] = &[
     #[cfg(runs_clusters)]
     ("Cluster", ClusterCommand::augment_subcommands),
     ("Administration", AdminCommand::augment_subcommands),
@@ -53,7 +53,8 @@ fn command_list() -> String {
     out
 }
 
-fn first_sentence(text: &str) -> &str {
+/// Returns a text up to the end of its first sentence.
+pub fn first_sentence(text: &str) -> &str {
     text.split_once(". ").map_or(text, |(first, _)| first)
 }
 

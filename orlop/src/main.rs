@@ -104,3 +104,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Internal(command) => command.run(),
     }
 }
+
+#[cfg(test)]
+#[cfg(runs_clusters)]
+mod reference;
