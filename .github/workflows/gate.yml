@@ -22,6 +22,11 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      # The runner has conda, which `.ci/run` also needs.
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
   client:

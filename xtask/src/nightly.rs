@@ -233,6 +233,14 @@ mod tests {
     }
 
     #[test]
+    fn workflow_runs_each_stage() {
+        let workflow =
+            std::fs::read_to_string(sources::root().join(".github/workflows/nightly.yml")).unwrap();
+        let names: Vec<&str> = STAGES.iter().map(|stage| stage.name).collect();
+        assert!(workflow.contains(&format!("stage: [{}]", names.join(", "))));
+    }
+
+    #[test]
     fn failed_step_fails_the_stage_but_later_steps_run() {
         let error = all(["false", "true", "no-such-program"].map(|name| execute(&mut Command::new(name))));
         let error = error.unwrap_err().to_string();
