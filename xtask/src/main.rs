@@ -1,8 +1,16 @@
 //! Project automation: `test` runs the tests, and `nightly` the long tier.
 //!
-//! `tidy`, `layers`, `licenses` and `unused-dependencies` check the code rules, `codegen` generates
-//! the type table of `api::schema`, `dist` makes the release packages, `release-data` keeps data of this version for the
-//! upgrade test, `sim-sweep` and `sim-mutants` run many simulations, and `fuzz` runs the fuzz targets.
+//! `tidy`, `layers`, `licenses`, `deny` and `unused-dependencies` check the code rules, `codegen` generates the type
+//! table of `api::schema`, `docs` builds the documentation, `dist`, `release-notes` and `release-files` make a release,
+//! `release-data` keeps data of this version for the upgrade test, `sim-sweep` and `sim-mutants` run many simulations,
+//! and `fuzz` runs the fuzz targets.
+//!
+//! `test` and `nightly` exist only on Linux. xtask also builds on macOS, where `dist` makes the client.
+
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, reason = "only `test` and `nightly` use some functions")
+)]
 
 mod cargo;
 mod codegen;
@@ -14,16 +22,16 @@ mod fuzz;
 mod import_cycles;
 mod kind_names;
 mod licenses;
+#[cfg(target_os = "linux")]
 mod nightly;
 mod release_data;
 mod shared_features;
 mod sim;
 mod sources;
+#[cfg(target_os = "linux")]
 mod test_runner;
 mod tidy;
 mod unused_dependencies;
-#[cfg(test)]
-mod workflows;
 
 use std::process::ExitCode;
 
@@ -48,7 +56,9 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let task = arguments.first().map(String::as_str).unwrap_or_default();
     let result = match task {
+        #[cfg(target_os = "linux")]
         "test" => return exit_code(task, test_runner::run(arguments.get(1..).unwrap_or_default())),
+        #[cfg(target_os = "linux")]
         "nightly" => return exit_code(task, nightly::run(arguments.get(1..).unwrap_or_default())),
         "shared-features" => shared_features::check(),
         "tidy" => tidy::check().and_then(|found| Ok([found, import_cycles::check()?].concat())),
@@ -88,3 +98,6 @@ fn exit_code(task: &str, result: anyhow::Result<bool>) -> ExitCode {
         }
     }
 }
+
+#[cfg(test)]
+mod workflows;

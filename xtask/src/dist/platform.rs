@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::sources;
+use crate::{cargo, sources};
 
 /// Operating system of a package. Only those for Linux can run a cluster; the others have the client commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,9 +144,7 @@ impl Platform {
 
     /// Builds the executable and returns its path.
     pub fn build(self, profile: &str) -> Result<PathBuf> {
-        let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
-        command.current_dir(sources::root());
-        command.args(["build", "--locked", "--package", "orlop", "--profile", profile]);
+        let mut command = cargo::command(&["build", "--locked", "--package", "orlop", "--profile", profile]);
         if self.system == System::Linux {
             command.args(["--features", "jemalloc"]);
         }
