@@ -3,7 +3,6 @@
 //! Devices are allocated when a container is created, not when its pod is admitted. So after a reboot, a pod waits for
 //! its plugin instead of failing.
 
-mod messages;
 mod registration;
 #[cfg(test)]
 mod tests;
@@ -12,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fs, io};
 
 use cri::SandboxStatus;
 use hostfile::{Access, Durability};
@@ -20,12 +19,17 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use nodeagent_core::devices::{
     self, Allocation, Candidates, DeviceCount, NodeFile, NotEnoughDevices, PodDevices,
 };
+use proto::device_plugin::device_plugin_client::DevicePluginClient;
+use proto::device_plugin::{
+    AllocateRequest, ContainerAllocateRequest, ContainerPreferredAllocationRequest, DevicePluginOptions,
+    PreStartContainerRequest, PreferredAllocationRequest,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, watch};
+use tonic::transport::Channel;
 
-use self::messages::{AllocateResponse, DeviceIds, Options, PerContainer, PreferredAllocationRequest};
-use crate::unix_grpc::{self, Empty};
+use crate::unix_grpc;
 
 /// File in the node's state directory with the names of all resources for which a plugin has ever registered. Other
 /// extended resources need no devices.
@@ -53,7 +57,7 @@ pub(crate) struct DeviceResource {
 
 struct Plugin {
     socket: PathBuf,
-    options: Options,
+    options: DevicePluginOptions,
 }
 
 /// Cause why a container does not get its devices.
@@ -159,9 +163,10 @@ impl DeviceManager {
             }
         };
         if plugin.options.pre_start_required {
-            let ids = DeviceIds { ids: allocation.ids.clone() };
-            let Empty {} =
-                unix_grpc::call(&plugin.socket, messages::PRE_START_CONTAINER, ids, CALL_TIMEOUT).await?;
+            let message = PreStartContainerRequest { devices_ids: allocation.ids.clone() };
+            plugin
+                .call(message, |mut client, request| async move { client.pre_start_container(request).await })
+                .await?;
         }
         Ok(allocation)
     }
@@ -202,18 +207,14 @@ impl DeviceManager {
 impl Plugin {
     /// Selects devices, and lets the plugin prepare them.
     async fn allocate(&self, candidates: Candidates) -> Result<Allocation, DeviceError> {
-        let mut preferred = DeviceIds::default();
-        if self.options.has_preferred_allocation {
-            let request = PreferredAllocationRequest {
-                available: [&candidates.reused[..], &candidates.free].concat(),
-                must_include: candidates.reused.clone(),
-                size: i32::try_from(candidates.count).unwrap_or(i32::MAX),
-            };
-            preferred = self.call(messages::GET_PREFERRED_ALLOCATION, request).await?.unwrap_or_default();
-        }
-        let ids = candidates.select(&preferred.ids);
-        let response: Option<AllocateResponse> =
-            self.call(messages::ALLOCATE, DeviceIds { ids: ids.clone() }).await?;
+        let preferred = self.preferred_devices(&candidates).await?;
+        let ids = candidates.select(&preferred);
+        let message = AllocateRequest {
+            container_requests: vec![ContainerAllocateRequest { devices_ids: ids.clone() }],
+        };
+        let response =
+            self.call(message, |mut client, request| async move { client.allocate(request).await });
+        let response = response.await?.container_responses.into_iter().next();
         let response = response.ok_or_else(|| tonic::Status::internal("Allocate returned no container"))?;
         if !response.cdi_devices.is_empty()
             || response.annotations.keys().any(|key| key.starts_with("cdi.k8s.io/"))
@@ -233,22 +234,40 @@ impl Plugin {
             .map(|it| file(it.host_path, it.container_path, !it.permissions.contains('w')));
         Ok(Allocation {
             ids,
-            env: response.env,
+            env: response.envs,
             mounts: mounts.collect(),
             devices: devices.collect(),
             ..Allocation::default()
         })
     }
 
-    /// Calls a method for one container.
-    async fn call<Q, R>(&self, method: &'static str, request: Q) -> Result<Option<R>, tonic::Status>
+    /// Returns the ids of the devices that the plugin would select; none if it has no preference.
+    async fn preferred_devices(&self, candidates: &Candidates) -> Result<Vec<String>, tonic::Status> {
+        if !self.options.get_preferred_allocation_available {
+            return Ok(Vec::new());
+        }
+        let container = ContainerPreferredAllocationRequest {
+            available_device_i_ds: [&candidates.reused[..], &candidates.free].concat(),
+            must_include_device_i_ds: candidates.reused.clone(),
+            allocation_size: i32::try_from(candidates.count).unwrap_or(i32::MAX),
+        };
+        let message = PreferredAllocationRequest { container_requests: vec![container] };
+        let response = self.call(message, |mut client, request| async move {
+            client.get_preferred_allocation(request).await
+        });
+        Ok(response.await?.container_responses.into_iter().next().unwrap_or_default().device_i_ds)
+    }
+
+    async fn call<Q, R, F>(
+        &self,
+        message: Q,
+        method: impl FnOnce(DevicePluginClient<Channel>, tonic::Request<Q>) -> F,
+    ) -> Result<R, tonic::Status>
     where
-        Q: prost::Message + Default + fmt::Debug + 'static,
-        R: prost::Message + Default + fmt::Debug + 'static,
+        F: Future<Output = Result<tonic::Response<R>, tonic::Status>>,
     {
-        let request = PerContainer { containers: vec![request] };
-        let response: PerContainer<R> = unix_grpc::call(&self.socket, method, request, CALL_TIMEOUT).await?;
-        Ok(response.containers.into_iter().next())
+        let method = |channel, request| method(DevicePluginClient::new(channel), request);
+        unix_grpc::call(&self.socket, message, CALL_TIMEOUT, method).await
     }
 }
 

@@ -5,30 +5,20 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 
-use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use rustix::fs::{Mode, OFlags};
 use tokio::net::UnixStream;
-use tonic::Status;
-use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
-use tonic_prost::ProstCodec;
+use tonic::{Request, Response, Status};
 
-/// Message without fields, or one whose fields are not needed.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Empty {}
-
-/// Returns a client that is ready for a call. It does not reconnect.
-pub(crate) async fn connect(socket: &Path) -> Result<Grpc<Channel>, Status> {
+/// Returns a connection for a generated client. It does not reconnect.
+pub(crate) async fn connect(socket: &Path) -> Result<Channel, Status> {
     let unavailable = |error| Status::unavailable(format!("cannot connect to {}: {error}", socket.display()));
     let mut stream = Some(TokioIo::new(dial(socket).await.map_err(unavailable)?));
     let connector = tower::service_fn(move |_: http::Uri| {
         std::future::ready(stream.take().ok_or_else(|| io::Error::other("the plugin closed the connection")))
     });
-    let mut client =
-        Grpc::new(Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector));
-    client.ready().await.map_err(|error| unavailable(io::Error::other(error)))?;
-    Ok(client)
+    Ok(Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector))
 }
 
 /// Connects through a descriptor, because the path may be longer than the 107 bytes of a socket address.
@@ -37,22 +27,20 @@ async fn dial(socket: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).await
 }
 
-/// Calls a unary method, such as `/csi.v1.Node/NodeGetInfo`, on a connection of its own.
-pub(crate) async fn call<Q, R>(
+/// Sends a message with `method`, a unary method of a generated client, on a connection of its own.
+pub(crate) async fn call<Q, R, F>(
     socket: &Path,
-    method: &'static str,
     message: Q,
     timeout: Duration,
+    method: impl FnOnce(Channel, Request<Q>) -> F,
 ) -> Result<R, Status>
 where
-    Q: prost::Message + 'static,
-    R: prost::Message + Default + 'static,
+    F: Future<Output = Result<Response<R>, Status>>,
 {
     let exchange = async {
-        let mut request = tonic::Request::new(message);
+        let mut request = Request::new(message);
         request.set_timeout(timeout);
-        let mut client = connect(socket).await?;
-        client.unary(request, PathAndQuery::from_static(method), ProstCodec::<Q, R>::default()).await
+        method(connect(socket).await?, request).await
     };
     match tokio::time::timeout(timeout, exchange).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
@@ -72,6 +60,7 @@ pub(crate) fn describe(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
+    use proto::health::{HealthCheckRequest, health_client::HealthClient};
     use tonic::Code;
 
     use super::*;
@@ -83,7 +72,8 @@ mod tests {
         let _listener = tokio::net::UnixListener::bind(&short).unwrap();
         std::fs::rename(short, &long).unwrap();
         connect(&long).await.unwrap();
-        let outcome = call::<_, Empty>(&long, "/a/b", Empty {}, Duration::from_millis(20)).await;
+        let check = |channel, request| async { HealthClient::new(channel).check(request).await };
+        let outcome = call(&long, HealthCheckRequest::default(), Duration::from_millis(20), check).await;
         assert!(matches!(
             outcome.err().map(|it| it.code()),
             Some(Code::DeadlineExceeded | Code::Unavailable)

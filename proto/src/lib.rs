@@ -9,3 +9,23 @@ pub mod tunnel;
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 #[rustfmt::skip]
 pub mod peer;
+
+/// Node service of CSI drivers.
+#[allow(missing_docs, clippy::all, clippy::pedantic)]
+#[rustfmt::skip]
+pub mod csi;
+
+/// Device plugins of the kubelet.
+#[allow(missing_docs, clippy::all, clippy::pedantic)]
+#[rustfmt::skip]
+pub mod device_plugin;
+
+/// Registration of CSI drivers with the kubelet.
+#[allow(missing_docs, clippy::all, clippy::pedantic)]
+#[rustfmt::skip]
+pub mod plugin_registration;
+
+/// Health checks of gRPC, for probes.
+#[allow(missing_docs, clippy::all, clippy::pedantic)]
+#[rustfmt::skip]
+pub mod health;

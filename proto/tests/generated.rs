@@ -14,6 +14,10 @@ fn check(proto: &str, package: &str, file: &str) {
     fs::create_dir_all(&out).expect("a directory");
     // Use `Bytes` for the data of snapshots and values, so that it is not copied.
     let builder = tonic_prost_build::configure().bytes(".orlop.peer.v1").bytes(".etcdserverpb");
+    // Orlop only calls these services.
+    let builder = builder.build_server(!["csi.v1", "pluginregistration"].contains(&package));
+    // The node agent's maps are ordered.
+    let builder = builder.btree_map(".csi.v1").btree_map(".v1beta1");
     builder.out_dir(&out).compile_fds(files).expect("generated code");
     let code = fs::read_to_string(out.join(format!("{package}.rs"))).expect("generated code");
     let expected = format!("//! Generated from `{name}`; `cargo test -p orlop-proto` updates it.\n\n{code}");
@@ -32,6 +36,26 @@ fn tunnel_is_current() {
 #[test]
 fn peer_is_current() {
     check("./proto/orlop/peer/v1/peer.proto", "orlop.peer.v1", "src/peer.rs");
+}
+
+#[test]
+fn csi_is_current() {
+    check("./proto/csi/v1/csi.proto", "csi.v1", "src/csi.rs");
+}
+
+#[test]
+fn device_plugin_is_current() {
+    check("./proto/kubelet/device_plugin.proto", "v1beta1", "src/device_plugin.rs");
+}
+
+#[test]
+fn plugin_registration_is_current() {
+    check("./proto/kubelet/plugin_registration.proto", "pluginregistration", "src/plugin_registration.rs");
+}
+
+#[test]
+fn health_is_current() {
+    check("./proto/grpc/health/v1/health.proto", "grpc.health.v1", "src/health.rs");
 }
 
 #[test]

@@ -9,19 +9,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::uri::PathAndQuery;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
+use proto::device_plugin::device_plugin_client::DevicePluginClient;
+use proto::device_plugin::registration_server::{Registration, RegistrationServer};
+use proto::device_plugin::{Empty, ListAndWatchResponse, RegisterRequest};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tonic::Status;
-use tonic_prost::ProstCodec;
+use tonic::{Request, Response, Status};
 
-use super::messages::{self, DeviceList, RegisterRequest, VERSION};
 use super::{CALL_TIMEOUT, DeviceManager, Plugin};
-use crate::unix_grpc::{self, Empty};
+use crate::unix_grpc;
 
+/// The only version of the API.
+const VERSION: &str = "v1beta1";
 const SOCKET: &str = "kubelet.sock";
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of attempts to reach a plugin that has registered. Some register before they listen.
@@ -37,6 +40,18 @@ enum InvalidRegistration {
     ResourceName(String),
     #[error("endpoint {0:?} must be the name of a socket next to {SOCKET}")]
     Endpoint(String),
+}
+
+/// Passes valid registrations on to [`serve`].
+struct RegistrationService(mpsc::UnboundedSender<RegisterRequest>);
+
+#[tonic::async_trait]
+impl Registration for RegistrationService {
+    async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
+        validate(request.get_ref()).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.0.send(request.into_inner()).map_err(|_| Status::unavailable("the agent is stopping"))?;
+        Ok(Response::new(Empty {}))
+    }
 }
 
 /// Accepts the registrations of plugins with sockets in `dir`, and follows their devices. Returns only with an error.
@@ -77,27 +92,7 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
 }
 
 async fn serve_connection(stream: UnixStream, registered: mpsc::UnboundedSender<RegisterRequest>) {
-    let register = tower::service_fn(move |request: tonic::Request<RegisterRequest>| {
-        let outcome = validate(request.get_ref())
-            .map_err(|error| Status::invalid_argument(error.to_string()))
-            .and_then(|()| {
-                registered
-                    .send(request.into_inner())
-                    .map_err(|_| Status::unavailable("the agent is stopping"))
-            });
-        std::future::ready(outcome.map(|()| tonic::Response::new(Empty {})))
-    });
-    let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
-        let register = register.clone();
-        async move {
-            Ok::<_, Infallible>(match request.uri().path() {
-                messages::REGISTER => {
-                    tonic::server::Grpc::new(ProstCodec::default()).unary(register, request).await
-                }
-                other => Status::unimplemented(other).into_http(),
-            })
-        }
-    });
+    let service = TowerToHyperService::new(RegistrationServer::new(RegistrationService(registered)));
     if let Err(error) =
         http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await
     {
@@ -135,11 +130,9 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
     };
     manager.connect(&resource, plugin.clone());
     let watch = async {
-        let (method, codec) = (PathAndQuery::from_static(messages::LIST_AND_WATCH), ProstCodec::default());
-        let mut client = unix_grpc::connect(&plugin.socket).await?;
-        let mut lists =
-            client.server_streaming(tonic::Request::new(Empty {}), method, codec).await?.into_inner();
-        while let Some(DeviceList { devices }) = lists.message().await? {
+        let mut client = DevicePluginClient::new(unix_grpc::connect(&plugin.socket).await?);
+        let mut lists = client.list_and_watch(Empty {}).await?.into_inner();
+        while let Some(ListAndWatchResponse { devices }) = lists.message().await? {
             let (healthy, unhealthy) =
                 devices.into_iter().partition::<Vec<_>, _>(|it| it.health == "Healthy");
             manager.update(&resource, &plugin, |known| {
@@ -157,7 +150,10 @@ async fn follow(manager: Arc<DeviceManager>, resource: String, socket: PathBuf) 
 async fn connect(socket: PathBuf) -> Result<Plugin, Status> {
     let mut attempts = 1;
     loop {
-        match unix_grpc::call(&socket, messages::GET_OPTIONS, Empty {}, CALL_TIMEOUT).await {
+        let method = |channel, request| async {
+            DevicePluginClient::new(channel).get_device_plugin_options(request).await
+        };
+        match unix_grpc::call(&socket, Empty {}, CALL_TIMEOUT, method).await {
             Ok(options) => return Ok(Plugin { socket, options }),
             Err(status) if status.code() == tonic::Code::Unavailable && attempts < CONNECT_ATTEMPTS => {
                 attempts += 1

@@ -1,68 +1,83 @@
 //! Tests with a device plugin on a real socket.
 
-use std::convert::Infallible;
-
 use futures::{StreamExt, stream};
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
+use proto::device_plugin::device_plugin_server::{DevicePlugin, DevicePluginServer};
+use proto::device_plugin::registration_client::RegistrationClient;
+use proto::device_plugin::{
+    AllocateResponse, ContainerAllocateResponse, Device, DeviceSpec, Empty, ListAndWatchResponse,
+    PreStartContainerResponse, PreferredAllocationResponse, RegisterRequest,
+};
 use serde_json::json;
 use tokio::net::UnixListener;
 use tokio::task::JoinSet;
-use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
 
-use super::messages::{Device, DeviceList, DeviceSpec, RegisterRequest};
 use super::*;
 
 const GPU: &str = "example.com/gpu";
 
-async fn options(_: Request<Empty>) -> Result<Response<Options>, Status> {
-    Ok(Options { pre_start_required: false, has_preferred_allocation: false }.into())
+/// Plugin with two healthy devices and an unhealthy one.
+struct FakePlugin;
+
+#[tonic::async_trait]
+impl DevicePlugin for FakePlugin {
+    type ListAndWatchStream = stream::BoxStream<'static, Result<ListAndWatchResponse, Status>>;
+
+    async fn get_device_plugin_options(
+        &self,
+        _: Request<Empty>,
+    ) -> Result<Response<DevicePluginOptions>, Status> {
+        Ok(DevicePluginOptions::default().into())
+    }
+
+    async fn list_and_watch(&self, _: Request<Empty>) -> Result<Response<Self::ListAndWatchStream>, Status> {
+        let devices = [("a", "Healthy"), ("b", "Unhealthy"), ("c", "Healthy")];
+        let devices = devices.map(|(id, health)| Device { id: id.into(), health: health.into() }).into();
+        Ok(stream::iter([Ok(ListAndWatchResponse { devices })]).chain(stream::pending()).boxed().into())
+    }
+
+    async fn get_preferred_allocation(
+        &self,
+        _: Request<PreferredAllocationRequest>,
+    ) -> Result<Response<PreferredAllocationResponse>, Status> {
+        Err(Status::unimplemented("not in the options"))
+    }
+
+    async fn allocate(
+        &self,
+        request: Request<AllocateRequest>,
+    ) -> Result<Response<AllocateResponse>, Status> {
+        let spec = |id| DeviceSpec {
+            container_path: "/dev/gpu".into(),
+            host_path: format!("/dev/{id}"),
+            permissions: "rw".into(),
+        };
+        let devices = request.get_ref().container_requests[0].devices_ids.iter().map(spec).collect();
+        let container = ContainerAllocateResponse { devices, ..ContainerAllocateResponse::default() };
+        Ok(AllocateResponse { container_responses: vec![container] }.into())
+    }
+
+    async fn pre_start_container(
+        &self,
+        _: Request<PreStartContainerRequest>,
+    ) -> Result<Response<PreStartContainerResponse>, Status> {
+        Err(Status::unimplemented("not in the options"))
+    }
 }
 
-async fn list(
-    _: Request<Empty>,
-) -> Result<Response<stream::BoxStream<'static, Result<DeviceList, Status>>>, Status> {
-    let devices = [("a", "Healthy"), ("b", "Unhealthy"), ("c", "Healthy")];
-    let devices = devices.map(|(id, health)| Device { id: id.into(), health: health.into() }).into();
-    Ok(stream::iter([Ok(DeviceList { devices })]).chain(stream::pending()).boxed().into())
-}
-
-async fn prepare(
-    request: Request<PerContainer<DeviceIds>>,
-) -> Result<Response<PerContainer<AllocateResponse>>, Status> {
-    let spec = |id| DeviceSpec {
-        container_path: "/dev/gpu".into(),
-        host_path: format!("/dev/{id}"),
-        permissions: "rw".into(),
-    };
-    let devices = request.get_ref().containers[0].ids.iter().map(spec).collect();
-    Ok(PerContainer { containers: vec![AllocateResponse { devices, ..AllocateResponse::default() }] }.into())
-}
-
-/// Registers a plugin with two healthy devices, and serves it until the task is dropped.
+/// Registers the plugin, and serves it until the task is dropped.
 async fn run_plugin(dir: PathBuf) {
     let listener = UnixListener::bind(dir.join("gpu.sock")).unwrap();
     let request =
         RegisterRequest { version: "v1beta1".into(), endpoint: "gpu.sock".into(), resource_name: GPU.into() };
-    let Empty {} =
-        unix_grpc::call(&dir.join("kubelet.sock"), messages::REGISTER, request, CALL_TIMEOUT).await.unwrap();
+    let channel = unix_grpc::connect(&dir.join("kubelet.sock")).await.unwrap();
+    RegistrationClient::new(channel).register(request).await.unwrap();
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
-        let service = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async {
-            Ok::<_, Infallible>(match request.uri().path() {
-                messages::GET_OPTIONS => {
-                    Grpc::new(ProstCodec::default()).unary(tower::service_fn(options), request).await
-                }
-                messages::ALLOCATE => {
-                    Grpc::new(ProstCodec::default()).unary(tower::service_fn(prepare), request).await
-                }
-                _ => {
-                    Grpc::new(ProstCodec::default()).server_streaming(tower::service_fn(list), request).await
-                }
-            })
-        });
+        let service = TowerToHyperService::new(DevicePluginServer::new(FakePlugin));
         connections
             .spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service));
     }

@@ -4,31 +4,17 @@ use std::io;
 use std::time::Duration;
 
 use futures::FutureExt;
-use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::GRPCAction;
+use proto::health::HealthCheckRequest;
+use proto::health::health_check_response::ServingStatus;
+use proto::health::health_client::HealthClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
-use tonic_prost::ProstCodec;
 
 use super::PROBE_USER_AGENT;
 use super::dialer::{Dialer, authority};
 use crate::unix_grpc;
-
-const CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckRequest {
-    #[prost(string, tag = "1")]
-    service: String,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct HealthCheckResponse {
-    /// `ServingStatus`.
-    #[prost(int32, tag = "1")]
-    status: i32,
-}
 
 /// Reason why a probe fails, with the messages of the kubelet.
 #[derive(Debug, thiserror::Error)]
@@ -41,8 +27,8 @@ pub(super) enum CheckError {
     Rpc(Status),
     #[error("timeout: health rpc did not complete within {0:?}")]
     Timeout(Duration),
-    #[error("service unhealthy (responded with {0:?})")]
-    Unhealthy(&'static str),
+    #[error("service unhealthy (responded with {:?})", .0.as_str_name())]
+    Unhealthy(ServingStatus),
 }
 
 /// Checks the health of a service.
@@ -56,22 +42,18 @@ pub(super) async fn check(
         let channel = connect(dialer, host, port, action.mode.as_deref() == Some("TLS"))
             .await
             .map_err(|cause| CheckError::Connect { address: authority(host, port), cause })?;
-        call(channel, action.service.clone().unwrap_or_default()).await.map_err(|status| {
-            match status.code() {
-                Code::Unimplemented => CheckError::Unimplemented(status),
-                _ => CheckError::Rpc(status),
-            }
+        let request = HealthCheckRequest { service: action.service.clone().unwrap_or_default() };
+        HealthClient::new(channel).check(request).await.map_err(|status| match status.code() {
+            Code::Unimplemented => CheckError::Unimplemented(status),
+            _ => CheckError::Rpc(status),
         })
     };
     let timed_out = |_| CheckError::Timeout(dialer.timeout);
-    let status =
-        match tokio::time::timeout(dialer.timeout, exchange.boxed()).await.map_err(timed_out)??.status {
-            1 => return Ok(()),
-            2 => "NOT_SERVING",
-            3 => "SERVICE_UNKNOWN",
-            _ => "UNKNOWN",
-        };
-    Err(CheckError::Unhealthy(status))
+    let response = tokio::time::timeout(dialer.timeout, exchange.boxed()).await.map_err(timed_out)??;
+    match response.get_ref().status() {
+        ServingStatus::Serving => Ok(()),
+        status => Err(CheckError::Unhealthy(status)),
+    }
 }
 
 async fn connect(dialer: Dialer<'_>, host: &str, port: u16, tls: bool) -> io::Result<Channel> {
@@ -86,30 +68,30 @@ async fn connect(dialer: Dialer<'_>, host: &str, port: u16, tls: bool) -> io::Re
     Ok(endpoint.map_err(io::Error::other)?.connect_with_connector_lazy(connector))
 }
 
-async fn call(channel: Channel, service: String) -> Result<HealthCheckResponse, Status> {
-    let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.map_err(|error| Status::from_error(error.into()))?;
-    let request = tonic::Request::new(HealthCheckRequest { service });
-    Ok(client
-        .unary(request, PathAndQuery::from_static(CHECK_PATH), ProstCodec::default())
-        .await?
-        .into_inner())
-}
-
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
     use hyper::server::conn::http2;
+    use hyper_util::service::TowerToHyperService;
+    use proto::health::HealthCheckResponse;
+    use proto::health::health_server::{Health, HealthServer};
+    use tonic::{Request, Response};
 
     use super::*;
     use crate::config::KubeletConfig;
 
-    async fn health(
-        request: tonic::Request<HealthCheckRequest>,
-    ) -> Result<tonic::Response<HealthCheckResponse>, Status> {
-        let status = request.get_ref().service.parse().map_err(|_| Status::not_found("unknown service"))?;
-        Ok(HealthCheckResponse { status }.into())
+    /// Responds with the status whose number is the name of the service.
+    struct FakeHealth;
+
+    #[tonic::async_trait]
+    impl Health for FakeHealth {
+        async fn check(
+            &self,
+            request: Request<HealthCheckRequest>,
+        ) -> Result<Response<HealthCheckResponse>, Status> {
+            let status =
+                request.get_ref().service.parse().map_err(|_| Status::not_found("unknown service"))?;
+            Ok(HealthCheckResponse { status }.into())
+        }
     }
 
     #[tokio::test]
@@ -118,11 +100,7 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let service =
-                    hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| async {
-                        let mut server = tonic::server::Grpc::new(ProstCodec::default());
-                        Ok::<_, Infallible>(server.unary(tower::service_fn(health), request).await)
-                    });
+                let service = TowerToHyperService::new(HealthServer::new(FakeHealth));
                 let builder = http2::Builder::new(hyper_util::rt::TokioExecutor::new());
                 tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
             }

@@ -1,6 +1,5 @@
 //! CSI drivers: external programs that register through a socket in `/var/lib/kubelet/plugins_registry`.
 
-pub(super) mod messages;
 mod node_info;
 mod node_service;
 mod registration;
@@ -20,7 +19,7 @@ pub(super) struct Plugin {
     pub(super) driver: Arc<dyn NodeDriver>,
     /// Socket through which it has registered.
     socket: PathBuf,
-    info: messages::NodeInfo,
+    info: proto::csi::NodeGetInfoResponse,
 }
 
 /// Reason why a plugin is not registered.

@@ -7,12 +7,13 @@ use client::InformerFactory;
 use client::event_recorder::EventRecorder;
 use k8s_openapi::api::core::v1::Pod;
 use nodeagent_core::volume::spec::VolumeSpec;
+use proto::csi::{NodeExpandVolumeRequest, NodePublishVolumeRequest, NodeStageVolumeRequest};
+use proto::plugin_registration::RegistrationStatus;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
 use self::fakes::{FakeApi, FakeDriver};
-use super::csi::messages;
 use super::*;
 
 const NODE: &str = "/api/v1/nodes/n";
@@ -118,8 +119,8 @@ async fn driver_is_listed_while_its_socket_exists() {
     let entry = json!({"name": FakeDriver::NAME, "nodeID": "id-1", "allocatable": {"count": 3}, "topologyKeys": ["rack"]});
     assert_eq!(node.api.get(CSI_NODE)["spec"]["drivers"], json!([entry]));
     assert_eq!(node.api.get(NODE)["metadata"]["labels"], json!({"rack": "7"}));
-    let status = || node.driver.last::<messages::RegistrationStatus>("NotifyRegistrationStatus");
-    until(|| status().is_some_and(|status| status.registered)).await;
+    let status = || node.driver.last::<RegistrationStatus>("NotifyRegistrationStatus");
+    until(|| status().is_some_and(|status| status.plugin_registered)).await;
     node.remove_driver().await;
     assert!(node.set_up("a").await.unwrap_err().contains("not found in the list of registered CSI drivers"));
     node.api.patch(NODE, &json!({"metadata": {"labels": {"rack": "8"}}}));
@@ -133,7 +134,7 @@ async fn pods_share_one_staging_also_after_a_restart() {
     for uid in ["a", "b", "a"] {
         node.set_up(uid).await.unwrap();
     }
-    let target = node.driver.last::<messages::Publish>(PUBLISH).unwrap().target;
+    let target = node.driver.last::<NodePublishVolumeRequest>(PUBLISH).unwrap().target_path;
     assert_eq!(target, "/var/lib/kubelet/pods/b/volumes/kubernetes.io~csi/pv/mount");
     assert_eq!(node.driver.take_log(), "Stage, Publish, Publish");
     assert!(node.manager.metrics().ends_with("persistentvolumeclaim=\"data\"} 90\n"));
@@ -160,7 +161,7 @@ async fn agent_that_is_killed_during_any_call_cleans_up_afterwards() {
         let life = async {
             node.set_up("a").await.and(node.manager.release("a").await.map_err(|error| error.to_string()))
         };
-        interrupt(life, || node.driver.last::<crate::unix_grpc::Empty>(method).is_some()).await;
+        interrupt(life, || node.driver.last::<()>(method).is_some()).await;
         node.driver.set_fault(None);
         node.driver.take_log();
         node.restart();
@@ -206,7 +207,10 @@ async fn volume_is_reported_as_in_use_and_attached_before_it_is_staged() {
     assert_eq!(node.driver.take_log(), "");
     node.api.patch(&attachment, &json!({"status": {"attached": true, "attachmentMetadata": {"lun": "4"}}}));
     node.set_up("a").await.unwrap();
-    assert_eq!(node.driver.last::<messages::Stage>("NodeStageVolume").unwrap().publish_context["lun"], "4");
+    assert_eq!(
+        node.driver.last::<NodeStageVolumeRequest>("NodeStageVolume").unwrap().publish_context["lun"],
+        "4"
+    );
     node.manager.release("a").await.unwrap();
     until(|| node.api.get(NODE)["status"]["volumesInUse"].is_null()).await;
 }
@@ -241,8 +245,8 @@ async fn expansion_is_reported_in_the_claim_and_never_fails_the_mount() {
         assert_eq!(status["capacity"]["storage"], size);
         assert_eq!(status["conditions"][0]["type"] == "NodeResizeError", code.is_some());
     }
-    let request = node.driver.last::<messages::Expand>("NodeExpandVolume").unwrap();
-    assert_eq!(request.capacity.unwrap().required_bytes, 2048);
+    let request = node.driver.last::<NodeExpandVolumeRequest>("NodeExpandVolume").unwrap();
+    assert_eq!(request.capacity_range.unwrap().required_bytes, 2048);
 }
 
 #[tokio::test]
@@ -263,7 +267,7 @@ async fn inline_volume_gets_its_secret_and_the_identity_of_its_pod_again_and_aga
     node.api.patch("/api/v1/namespaces/shop/serviceaccounts/default/token", &json!({"status": token}));
     for _ in 0..2 {
         node.set_up_volume("a", volume.clone()).await.unwrap();
-        let request = node.driver.last::<messages::Publish>(PUBLISH).unwrap();
+        let request = node.driver.last::<NodePublishVolumeRequest>(PUBLISH).unwrap();
         assert_eq!(request.volume_context["csi.storage.k8s.io/pod.uid"], "a");
         assert_eq!(request.secrets["password"], "open");
         assert_eq!(

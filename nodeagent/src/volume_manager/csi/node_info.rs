@@ -85,11 +85,11 @@ impl VolumeManager {
 
 impl Plugin {
     fn topology(&self) -> BTreeMap<String, String> {
-        self.info.topology.clone().unwrap_or_default().segments
+        self.info.accessible_topology.clone().unwrap_or_default().segments
     }
 
     fn entry(&self) -> CSINodeDriver {
-        let count = i32::try_from(self.info.max_volumes).unwrap_or(i32::MAX);
+        let count = i32::try_from(self.info.max_volumes_per_node).unwrap_or(i32::MAX);
         CSINodeDriver {
             name: self.name.clone(),
             node_id: self.info.node_id.clone(),

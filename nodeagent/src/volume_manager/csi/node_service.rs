@@ -3,14 +3,20 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 use nodeagent_core::volume::policy::DriverPolicy;
 use nodeagent_core::volume::usage::{Amount, VolumeUsage};
+use proto::csi::node_client::NodeClient;
+use proto::csi::node_service_capability::rpc::Type as Capability;
+use proto::csi::volume_capability::access_mode::Mode;
+use proto::csi::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
+use proto::csi::volume_usage::Unit;
+use proto::csi::{self, node_service_capability};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::messages::{self, NodeCapabilities, NodeInfo, access_mode, capability, unit};
 use crate::kubelet_dir::KubeletDir;
-use crate::unix_grpc::{self, Empty};
+use crate::unix_grpc;
 use crate::volume_manager::DRIVER_TIMEOUT;
 use crate::volume_manager::driver::{Capabilities, DriverError, DriverFuture, NodeDriver, Request};
 
@@ -18,7 +24,7 @@ use crate::volume_manager::driver::{Capabilities, DriverError, DriverFuture, Nod
 pub(super) struct NodeService {
     socket: PathBuf,
     dir: Arc<KubeletDir>,
-    capabilities: Vec<i32>,
+    capabilities: Vec<Capability>,
 }
 
 impl NodeService {
@@ -26,30 +32,39 @@ impl NodeService {
     pub(super) async fn connect(
         socket: PathBuf,
         dir: Arc<KubeletDir>,
-    ) -> Result<(Self, NodeInfo), DriverError> {
+    ) -> Result<(Self, csi::NodeGetInfoResponse), DriverError> {
         let mut service = Self { socket, dir, capabilities: Vec::new() };
-        let info = service.call("/csi.v1.Node/NodeGetInfo", Empty {}).await?;
-        let list: NodeCapabilities = service.call("/csi.v1.Node/NodeGetCapabilities", Empty {}).await?;
-        service.capabilities = list.capabilities.into_iter().filter_map(|it| Some(it.rpc?.kind)).collect();
+        let info = service
+            .call(
+                csi::NodeGetInfoRequest {},
+                |mut node, request| async move { node.node_get_info(request).await },
+            )
+            .await?;
+        let list = service
+            .call(csi::NodeGetCapabilitiesRequest {}, |mut node, request| async move {
+                node.node_get_capabilities(request).await
+            })
+            .await?;
+        let listed = list.capabilities.into_iter().filter_map(|it| it.r#type);
+        service.capabilities = listed.map(|node_service_capability::Type::Rpc(rpc)| rpc.r#type()).collect();
         Ok((service, info))
     }
 
-    async fn call<Q, R>(&self, method: &'static str, message: Q) -> Result<R, DriverError>
+    async fn call<Q, R, F>(
+        &self,
+        message: Q,
+        method: impl FnOnce(NodeClient<Channel>, tonic::Request<Q>) -> F,
+    ) -> Result<R, DriverError>
     where
-        Q: prost::Message + 'static,
-        R: prost::Message + Default + 'static,
+        F: Future<Output = Result<tonic::Response<R>, Status>>,
     {
-        unix_grpc::call(&self.socket, method, message, DRIVER_TIMEOUT)
+        let method = |channel, request| method(NodeClient::new(channel), request);
+        unix_grpc::call(&self.socket, message, DRIVER_TIMEOUT, method)
             .await
             .map_err(|status| classify(&status))
     }
 
-    /// Calls a method whose response is not needed.
-    fn execute(&self, method: &'static str, message: impl prost::Message + 'static) -> DriverFuture<'_, ()> {
-        self.call(method, message).map(|outcome| outcome.map(|Empty {}| ())).boxed()
-    }
-
-    fn has(&self, capability: i32) -> bool {
+    fn has(&self, capability: Capability) -> bool {
         self.capabilities.contains(&capability)
     }
 
@@ -62,24 +77,28 @@ impl NodeService {
         request.staging.as_deref().map(|path| self.path(path)).unwrap_or_default()
     }
 
-    fn volume_capability(&self, request: &Request) -> Option<messages::VolumeCapability> {
+    fn volume_capability(&self, request: &Request) -> Option<csi::VolumeCapability> {
         let volume = &request.volume;
         // As in the kubelet, only the first access mode counts.
         let mode = match volume.access_modes.first().map(String::as_str) {
-            Some("ReadOnlyMany") => access_mode::MULTI_NODE_READER_ONLY,
-            Some("ReadWriteMany") => access_mode::MULTI_NODE_MULTI_WRITER,
-            _ if !self.has(capability::SINGLE_NODE_MULTI_WRITER) => access_mode::SINGLE_NODE_WRITER,
-            Some("ReadWriteOncePod") => access_mode::SINGLE_NODE_SINGLE_WRITER,
-            _ => access_mode::SINGLE_NODE_MULTI_WRITER,
+            Some("ReadOnlyMany") => Mode::MultiNodeReaderOnly,
+            Some("ReadWriteMany") => Mode::MultiNodeMultiWriter,
+            _ if !self.has(Capability::SingleNodeMultiWriter) => Mode::SingleNodeWriter,
+            Some("ReadWriteOncePod") => Mode::SingleNodeSingleWriter,
+            _ => Mode::SingleNodeMultiWriter,
         };
-        Some(messages::VolumeCapability {
-            block: volume.is_block.then_some(Empty {}),
-            mount: (!volume.is_block).then(|| messages::MountVolume {
+        let access_type = if volume.is_block {
+            AccessType::Block(BlockVolume {})
+        } else {
+            AccessType::Mount(MountVolume {
                 fs_type: volume.fs_type.clone(),
-                flags: volume.mount_options.clone(),
-                group: request.fs_group.map(|group| group.to_string()).unwrap_or_default(),
-            }),
-            access_mode: Some(messages::AccessMode { mode }),
+                mount_flags: volume.mount_options.clone(),
+                volume_mount_group: request.fs_group.map(|group| group.to_string()).unwrap_or_default(),
+            })
+        };
+        Some(csi::VolumeCapability {
+            access_type: Some(access_type),
+            access_mode: Some(AccessMode { mode: mode.into() }),
         })
     }
 }
@@ -87,8 +106,8 @@ impl NodeService {
 impl NodeDriver for NodeService {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
-            stage: self.has(capability::STAGE_UNSTAGE_VOLUME),
-            mount_group: self.has(capability::VOLUME_MOUNT_GROUP),
+            stage: self.has(Capability::StageUnstageVolume),
+            mount_group: self.has(Capability::VolumeMountGroup),
         }
     }
 
@@ -97,74 +116,94 @@ impl NodeDriver for NodeService {
     }
 
     fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
-        let message = messages::Stage {
+        let message = csi::NodeStageVolumeRequest {
             volume_id: request.volume.handle.clone(),
             publish_context: request.publish_context.clone(),
-            staging: self.staging(request),
-            capability: self.volume_capability(request),
+            staging_target_path: self.staging(request),
+            volume_capability: self.volume_capability(request),
             secrets: request.secrets.clone(),
             volume_context: request.volume.attributes.clone(),
         };
-        self.execute("/csi.v1.Node/NodeStageVolume", message)
+        self.call(message, |mut node, request| async move { node.node_stage_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn unstage<'a>(&'a self, handle: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
-        let message = messages::Release { volume_id: handle.to_owned(), path: self.path(staging) };
-        self.execute("/csi.v1.Node/NodeUnstageVolume", message)
+        let message = csi::NodeUnstageVolumeRequest {
+            volume_id: handle.to_owned(),
+            staging_target_path: self.path(staging),
+        };
+        self.call(message, |mut node, request| async move { node.node_unstage_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn publish<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
-        let message = messages::Publish {
+        let message = csi::NodePublishVolumeRequest {
             volume_id: request.volume.handle.clone(),
             publish_context: request.publish_context.clone(),
-            staging: self.staging(request),
-            target: self.path(&request.target),
-            capability: self.volume_capability(request),
-            read_only: request.volume.read_only,
+            staging_target_path: self.staging(request),
+            target_path: self.path(&request.target),
+            volume_capability: self.volume_capability(request),
+            readonly: request.volume.read_only,
             secrets: request.secrets.clone(),
             volume_context: request.volume.attributes.clone(),
         };
-        self.execute("/csi.v1.Node/NodePublishVolume", message)
+        self.call(message, |mut node, request| async move { node.node_publish_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn unpublish<'a>(&'a self, handle: &'a str, target: &'a Path) -> DriverFuture<'a, ()> {
-        let message = messages::Release { volume_id: handle.to_owned(), path: self.path(target) };
-        self.execute("/csi.v1.Node/NodeUnpublishVolume", message)
+        let message =
+            csi::NodeUnpublishVolumeRequest { volume_id: handle.to_owned(), target_path: self.path(target) };
+        self.call(message, |mut node, request| async move { node.node_unpublish_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn expand<'a>(&'a self, request: &'a Request, bytes: i64) -> DriverFuture<'a, ()> {
-        if !self.has(capability::EXPAND_VOLUME) {
+        if !self.has(Capability::ExpandVolume) {
             return async {
                 Err(DriverError::Infeasible("the driver cannot expand volumes on a node".to_owned()))
             }
             .boxed();
         }
-        let message = messages::Expand {
+        let message = csi::NodeExpandVolumeRequest {
             volume_id: request.volume.handle.clone(),
-            path: self.path(&request.target),
-            capacity: Some(messages::CapacityRange { required_bytes: bytes }),
-            staging: self.staging(request),
-            capability: self.volume_capability(request),
+            volume_path: self.path(&request.target),
+            capacity_range: Some(csi::CapacityRange { required_bytes: bytes }),
+            staging_target_path: self.staging(request),
+            volume_capability: self.volume_capability(request),
             secrets: request.secrets.clone(),
         };
-        self.execute("/csi.v1.Node/NodeExpandVolume", message)
+        self.call(message, |mut node, request| async move { node.node_expand_volume(request).await })
+            .map_ok(drop)
+            .boxed()
     }
 
     fn usage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
         async {
-            if !self.has(capability::GET_VOLUME_STATS) {
+            if !self.has(Capability::GetVolumeStats) {
                 return Ok(None);
             }
-            let (volume_id, path) = (request.volume.handle.clone(), self.path(&request.target));
-            let message = messages::GetStats { volume_id, path, staging: self.staging(request) };
-            let stats: messages::Stats = self.call("/csi.v1.Node/NodeGetVolumeStats", message).await?;
-            let amount = |unit: i32| {
-                let usage = stats.usage.iter().find(|usage| usage.unit == unit)?;
+            let (volume_id, volume_path) = (request.volume.handle.clone(), self.path(&request.target));
+            let message = csi::NodeGetVolumeStatsRequest {
+                volume_id,
+                volume_path,
+                staging_target_path: self.staging(request),
+            };
+            let stats = self
+                .call(message, |mut node, request| async move { node.node_get_volume_stats(request).await })
+                .await?;
+            let amount = |unit: Unit| {
+                let usage = stats.usage.iter().find(|usage| usage.unit() == unit)?;
                 let [total, used, available] =
                     [usage.total, usage.used, usage.available].map(|it| u64::try_from(it).unwrap_or(0));
                 Some(Amount { total, used, available })
             };
-            Ok(Some(VolumeUsage { bytes: amount(unit::BYTES), inodes: amount(unit::INODES) }))
+            Ok(Some(VolumeUsage { bytes: amount(Unit::Bytes), inodes: amount(Unit::Inodes) }))
         }
         .boxed()
     }

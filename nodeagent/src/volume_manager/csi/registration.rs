@@ -13,15 +13,16 @@ use std::time::Duration;
 
 use futures::future::{AbortHandle, abortable};
 use futures::stream::{FuturesUnordered, StreamExt};
+use proto::plugin_registration::registration_client::RegistrationClient;
+use proto::plugin_registration::{InfoRequest, PluginInfo, RegistrationStatus};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::messages::{PluginInfo, RegistrationStatus};
 use super::node_service::NodeService;
 use super::{Plugin, RegisterError};
 use crate::kubelet_dir::PLUGINS_REGISTRY;
-use crate::unix_grpc::{self, Empty};
+use crate::unix_grpc;
 use crate::volume_manager::VolumeManager;
 
 /// Maximum duration of a call to a registration socket.
@@ -95,26 +96,32 @@ impl VolumeManager {
     }
 
     async fn register(&self, socket: &Path) -> Result<(), RegisterError> {
-        let method = "/pluginregistration.Registration/GetInfo";
-        let info: PluginInfo = unix_grpc::call(socket, method, Empty {}, CALL_TIMEOUT).await?;
+        let method = |channel, request| async { RegistrationClient::new(channel).get_info(request).await };
+        let info = unix_grpc::call(socket, InfoRequest {}, CALL_TIMEOUT, method).await?;
         let outcome = self.add_plugin(socket, info).await;
         if outcome.is_err() {
             self.state().plugins.retain(|plugin| plugin.socket != socket);
         }
         let error = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        let status = RegistrationStatus { registered: outcome.is_ok(), error };
-        let method = "/pluginregistration.Registration/NotifyRegistrationStatus";
-        let notified = unix_grpc::call(socket, method, status, CALL_TIMEOUT).await;
-        outcome.and(notified.map(|Empty {}| ()).map_err(RegisterError::Registrar))
+        let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
+        let method = |channel, request| async {
+            RegistrationClient::new(channel).notify_registration_status(request).await
+        };
+        let notified = unix_grpc::call(socket, status, CALL_TIMEOUT, method).await;
+        outcome.and(notified.map(drop).map_err(RegisterError::Registrar))
     }
 
     async fn add_plugin(&self, socket: &Path, plugin: PluginInfo) -> Result<(), RegisterError> {
         let name = plugin.name;
-        if plugin.kind != "CSIPlugin" {
-            return Err(RegisterError::UnsupportedType(plugin.kind));
+        if plugin.r#type != "CSIPlugin" {
+            return Err(RegisterError::UnsupportedType(plugin.r#type));
         }
-        if !plugin.versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
-            return Err(RegisterError::UnsupportedVersions { driver: name, versions: plugin.versions });
+        if !plugin.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1."))
+        {
+            return Err(RegisterError::UnsupportedVersions {
+                driver: name,
+                versions: plugin.supported_versions,
+            });
         }
         if self.state().built_in.contains_key(name.as_str()) {
             return Err(RegisterError::ReservedName(name));

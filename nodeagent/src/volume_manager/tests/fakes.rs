@@ -14,10 +14,11 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use prost::Message;
+use proto::csi;
+use proto::csi::node_service_capability::{Rpc, Type, rpc};
+use proto::plugin_registration::PluginInfo;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
-
-use crate::volume_manager::csi::messages::{self, capability, unit};
 
 /// Objects by URL path. It has no lists and no watches.
 #[derive(Clone, Default)]
@@ -136,27 +137,37 @@ impl FakeDriver {
 
 fn response(method: &str) -> Vec<u8> {
     match method {
-        "GetInfo" => messages::PluginInfo {
-            kind: "CSIPlugin".into(),
+        "GetInfo" => PluginInfo {
+            r#type: "CSIPlugin".into(),
             name: FakeDriver::NAME.into(),
             endpoint: "/var/lib/kubelet/plugins_registry/s".into(),
-            versions: vec!["1.0.0".into()],
+            supported_versions: vec!["1.0.0".into()],
         }
         .encode_to_vec(),
         "NodeGetInfo" => {
-            let topology = Some(messages::Topology { segments: [("rack".into(), "7".into())].into() });
-            messages::NodeInfo { node_id: "id-1".into(), max_volumes: 3, topology }.encode_to_vec()
+            let topology = Some(csi::Topology { segments: [("rack".into(), "7".into())].into() });
+            csi::NodeGetInfoResponse {
+                node_id: "id-1".into(),
+                max_volumes_per_node: 3,
+                accessible_topology: topology,
+            }
+            .encode_to_vec()
         }
         "NodeGetCapabilities" => {
-            let kinds =
-                [capability::STAGE_UNSTAGE_VOLUME, capability::GET_VOLUME_STATS, capability::EXPAND_VOLUME];
-            let capabilities =
-                kinds.map(|kind| messages::NodeCapability { rpc: Some(messages::Rpc { kind }) });
-            messages::NodeCapabilities { capabilities: capabilities.into() }.encode_to_vec()
+            let kinds = [rpc::Type::StageUnstageVolume, rpc::Type::GetVolumeStats, rpc::Type::ExpandVolume];
+            let capabilities = kinds.map(|kind| csi::NodeServiceCapability {
+                r#type: Some(Type::Rpc(Rpc { r#type: kind.into() })),
+            });
+            csi::NodeGetCapabilitiesResponse { capabilities: capabilities.into() }.encode_to_vec()
         }
         "NodeGetVolumeStats" => {
-            let usage = vec![messages::Usage { available: 10, total: 100, used: 90, unit: unit::BYTES }];
-            messages::Stats { usage }.encode_to_vec()
+            let usage = vec![csi::VolumeUsage {
+                available: 10,
+                total: 100,
+                used: 90,
+                unit: csi::volume_usage::Unit::Bytes.into(),
+            }];
+            csi::NodeGetVolumeStatsResponse { usage }.encode_to_vec()
         }
         _ => Vec::new(),
     }
