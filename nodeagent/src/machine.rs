@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 use nodeagent_core::eviction::{Observation, Signal};
-use nodeagent_core::node_status::{self, MachineInfo};
+use nodeagent_core::node_status::MachineInfo;
 
 use crate::config::KubeletConfig;
 
