@@ -5,33 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 
-use crate::sources::{self, Source, code_lines};
-
-/// Cycles that still exist, as (crate folder, modules). Remove an entry when its cycle is gone, and add none.
-const KNOWN: &[(&str, &[&str])] = &[
-    (
-        "api",
-        &[
-            "admission_policy",
-            "cel",
-            "crd",
-            "defaults",
-            "kind",
-            "kinds",
-            "printers",
-            "quota",
-            "registry",
-            "schema",
-            "strategy",
-            "validation",
-            "webhook_client",
-        ],
-    ),
-    ("e2e/sim", &["api_server", "cluster", "server", "watch_hub"]),
-    ("kubectl", &["apply", "delete"]),
-    ("kubectl", &["describe", "pod_lookup", "rollout"]),
-    ("scheduler/core", &["cache", "equivalence", "plugins", "pod", "score"]),
-];
+use crate::sources::{self, Source};
+use crate::syntax::{self, words};
 
 /// Imports between the top-level modules of a crate: which module uses which, and in which file.
 type Imports = BTreeMap<String, BTreeMap<String, String>>;
@@ -39,18 +14,12 @@ type Imports = BTreeMap<String, BTreeMap<String, String>>;
 /// Returns all violations, one line each.
 pub fn check() -> Result<Vec<String>> {
     let sources = sources::all(&["rs"])?;
+    let sources = sources::without_tests(&sources);
     let mut found = Vec::new();
     for root in sources.iter().filter(|source| is_root(&source.path)) {
         let (folder, _) = root.path.rsplit_once("/src/").unwrap_or_default();
         let imports = imports(folder, root, &sources);
-        for cycle in cycles(&imports) {
-            let is_known = |(known, modules): &&(&str, &[&str])| {
-                *known == folder && cycle.iter().all(|module| modules.contains(&module.as_str()))
-            };
-            if !KNOWN.iter().any(|known| is_known(&known)) {
-                found.push(describe(folder, &cycle, &imports));
-            }
-        }
+        found.extend(cycles(&imports).iter().map(|cycle| describe(folder, cycle, &imports)));
     }
     Ok(found)
 }
@@ -60,19 +29,16 @@ fn is_root(path: &str) -> bool {
 }
 
 /// Returns the imports of a crate whose root file is `root`.
-fn imports(folder: &str, root: &Source, sources: &[Source]) -> Imports {
-    let text: String = code_lines(root).map(|(_, line)| format!("{line}\n")).collect();
-    let modules: BTreeSet<&str> = text
-        .lines()
-        .filter_map(|line| line.trim_end().strip_suffix(';')?.rsplit_once("mod ").map(|(_, name)| name))
-        .collect();
-    // Names that the root exports again count as uses of their module.
+fn imports(folder: &str, root: &Source, sources: &[&Source]) -> Imports {
+    let root = syntax::code(&root.text);
+    let modules: BTreeSet<&str> = syntax::file_modules(&root).collect();
+    // Names that the root imports count as uses of their module.
     let mut exports = BTreeMap::new();
-    for statement in text.split("pub use ").skip(1) {
-        let statement = statement.split(';').next().unwrap_or_default();
-        let (module, names) = statement.split_once("::").unwrap_or((statement, ""));
-        if modules.contains(module) {
-            exports.extend(words(names).map(|name| (name.to_owned(), module.to_owned())));
+    for at in syntax::occurrences(&root, "use") {
+        let statement = &root[at..syntax::find_outside_brackets(&root, at, b";")];
+        let mut names = words(statement).filter(|word| !matches!(*word, "use" | "self" | "crate"));
+        if let Some(module) = names.next().filter(|module| modules.contains(module)) {
+            exports.extend(names.map(|name| (name, module)));
         }
     }
     let mut imports = Imports::new();
@@ -80,50 +46,46 @@ fn imports(folder: &str, root: &Source, sources: &[Source]) -> Imports {
     for source in sources {
         let Some(path) = source.path.strip_prefix(&prefix) else { continue };
         let module = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-        if !modules.contains(module) || path.ends_with("tests.rs") {
+        if !modules.contains(module) {
             continue;
         }
-        let text: String = code_lines(source).map(|(_, line)| format!("{line}\n")).collect();
-        for name in used_names(&text) {
-            let used = modules.get(name).copied().or_else(|| exports.get(name).map(String::as_str));
-            if let Some(used) = used.filter(|used| *used != module) {
+        let code = syntax::code(&source.text);
+        for name in used_names(&code, path.split('/').count()) {
+            let used = modules.get(name).or_else(|| exports.get(name));
+            if let Some(used) = used.filter(|used| **used != module) {
                 let files = imports.entry(module.to_owned()).or_default();
-                files.entry(used.to_owned()).or_insert_with(|| source.path.clone());
+                files.entry((*used).to_owned()).or_insert_with(|| source.path.clone());
             }
         }
     }
     imports
 }
 
-/// Returns the names after `crate::`, including those in braces.
-fn used_names(text: &str) -> Vec<&str> {
-    let mut names = Vec::new();
-    for rest in text.split("crate::").skip(1) {
-        let Some(list) = rest.strip_prefix('{') else {
-            names.extend(words(rest).next());
-            continue;
-        };
-        let (mut depth, mut start) = (0, 0);
-        for (at, letter) in list.char_indices() {
-            match letter {
-                '{' => depth += 1,
-                '}' if depth > 0 => depth -= 1,
-                ',' | '}' if depth == 0 => {
-                    names.extend(words(&list[start..at]).next());
-                    start = at + 1;
-                    if letter == '}' {
-                        break;
-                    }
-                }
-                _ => {}
-            }
-        }
-    }
-    names
+/// Returns the names of the crate's root that a file uses, through `crate::` or `super::`. `depth` is 1 for the file of
+/// a top-level module.
+fn used_names(code: &str, depth: usize) -> Vec<&str> {
+    let inline_modules = syntax::blocks(code, "mod");
+    let through_crate =
+        syntax::occurrences(code, "crate").filter_map(|at| code[at..].strip_prefix("crate::"));
+    let through_super = syntax::occurrences(code, "super").filter_map(|at| {
+        let depth = depth + inline_modules.iter().filter(|body| body.contains(&at)).count();
+        code[at..].strip_prefix(&"super::".repeat(depth))
+    });
+    through_crate.chain(through_super).flat_map(first_segments).collect()
 }
 
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|letter: char| !letter.is_alphanumeric() && letter != '_').filter(|word| !word.is_empty())
+/// Returns the first segment of the path at the start of a text, or that of each path in its braces.
+fn first_segments(text: &str) -> Vec<&str> {
+    if !text.starts_with('{') {
+        return words(text).next().filter(|word| text.starts_with(word)).into_iter().collect();
+    }
+    let (mut names, mut at) = (Vec::new(), 0);
+    while text[at..].starts_with(['{', ',']) {
+        let end = syntax::find_outside_brackets(text, at + 1, b",");
+        names.extend(words(&text[at..end]).next());
+        at = end;
+    }
+    names
 }
 
 /// Returns the sets of modules that all use each other, directly or through others.
@@ -180,6 +142,29 @@ mod tests {
     }
 
     #[test]
+    fn each_way_to_reach_another_module_is_found() {
+        let check = |path: &str, text: &str, expected: bool| {
+            let source =
+                |path: &str, text: &str| Source { path: format!("a/src/{path}"), text: text.to_owned() };
+            let root = source("lib.rs", "#[cfg(test)]\nmod fake;\nmod one;\nmod two;\nuse self::two::Two;\n");
+            assert_eq!(
+                imports("a", &root, &[&source(path, text)]).contains_key("one"),
+                expected,
+                "{path}: {text}"
+            );
+        };
+        check("one.rs", "use super::two::Two;", true);
+        check("one.rs", "fn f() { super::two::f() }", true);
+        check("one.rs", "use super::{other::{a, b}, Two};", true);
+        check("one.rs", "#[cfg(test)]\nmod tests;\nuse crate::two;", true);
+        check("one.rs", "mod inner { use super::super::two; }", true);
+        check("one.rs", "mod inner { use super::two; }", false);
+        check("one/part.rs", "use super::super::two;", true);
+        check("one/part.rs", "use super::two;", false);
+        check("one.rs", "const A: &str = \"crate::two\";", false);
+    }
+
+    #[test]
     fn cycle_is_described_with_its_files() {
         let source = |path: &str, text: &str| Source { path: format!("a/src/{path}"), text: text.to_owned() };
         let sources = [
@@ -188,7 +173,7 @@ mod tests {
             source("two/part.rs", "use crate::one::One;\n// use crate::three;\n"),
             source("three.rs", "fn f() {}\n#[cfg(test)]\nmod tests { use crate::one; }\n"),
         ];
-        let imports = imports("a", &sources[0], &sources);
+        let imports = imports("a", &sources[0], &sources::without_tests(&sources));
         let found = cycles(&imports);
         assert_eq!(found, [BTreeSet::from(["one".to_owned(), "two".to_owned()])]);
         let text = describe("a", &found[0], &imports);

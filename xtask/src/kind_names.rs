@@ -8,8 +8,8 @@ use crate::sources::{self, Source};
 /// Folder with one file per kind.
 const KINDS: &str = "api/src/kinds/";
 
-/// Parts of the paths of tests and tools, which are not checked.
-const TESTS: &[&str] = &["e2e/", "xtask/", "/tests/", "/tests.rs", "/fake_cluster"];
+/// Folders of end-to-end tests and tools, which are not checked.
+const TOOLS: &[&str] = &["e2e/", "xtask/"];
 
 /// Files and folders that may compare names, with the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
@@ -35,9 +35,9 @@ pub fn check(sources: &[Source]) -> Vec<String> {
     let names = names(sources);
     let is_checked = |path: &str| {
         let is_exception = EXCEPTIONS.iter().any(|(exception, _)| path.starts_with(exception));
-        !(path.starts_with(KINDS) || TESTS.iter().any(|part| path.contains(part)) || is_exception)
+        !(path.starts_with(KINDS) || TOOLS.iter().any(|folder| path.starts_with(folder)) || is_exception)
     };
-    let checked = sources.iter().filter(|source| is_checked(&source.path));
+    let checked = sources::without_tests(sources).into_iter().filter(|source| is_checked(&source.path));
     checked.flat_map(|source| violations(source, &names)).collect()
 }
 
@@ -120,6 +120,7 @@ if version == "v1" {}
         let sources = sources::all(&["rs"]).unwrap();
         let names = names(&sources);
         assert!(names.len() > 100, "{names:?}");
+        let sources = sources::without_tests(&sources);
         for (path, _) in EXCEPTIONS {
             let mut excepted = sources.iter().filter(|source| source.path.starts_with(path));
             assert!(

@@ -28,6 +28,7 @@ mod release_data;
 mod shared_features;
 mod sim;
 mod sources;
+mod syntax;
 #[cfg(target_os = "linux")]
 mod test_runner;
 mod tidy;

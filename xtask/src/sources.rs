@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use crate::syntax;
+
 /// Source file.
 pub struct Source {
     /// Path relative to the workspace, separated by `/`.
@@ -49,13 +51,52 @@ fn collect(root: &Path, folder: &Path, extensions: &[&str], found: &mut Vec<Sour
     Ok(())
 }
 
-/// Returns the lines of a file before its test module, without comments. Line numbers start at 1.
+/// Returns the lines of a file without comments and without the items for tests. Line numbers start at 1.
 pub fn code_lines(source: &Source) -> impl Iterator<Item = (usize, &str)> {
-    source
-        .text
-        .lines()
-        .enumerate()
-        .take_while(|(_, line)| line.trim() != "#[cfg(test)]")
-        .filter(|(_, line)| !line.trim_start().starts_with("//"))
-        .map(|(index, line)| (index + 1, line))
+    let tests = syntax::test_items(&syntax::without_literals(&source.text));
+    let mut end = 0;
+    source.text.split_inclusive('\n').zip(1..).filter_map(move |(line, number)| {
+        let start = end;
+        end += line.len();
+        let is_test = tests.iter().any(|item| item.start < end && start < item.end);
+        (!is_test && !line.trim_start().starts_with("//")).then(|| (number, line.trim_end()))
+    })
+}
+
+/// Returns the files that are not only for tests: not in a folder `tests`, and not in a module with `#[cfg(test)]`.
+pub fn without_tests(sources: &[Source]) -> Vec<&Source> {
+    let mut modules = Vec::new();
+    for source in sources {
+        let own = source.path.trim_end_matches(".rs");
+        let folder = own.strip_suffix("/lib").or_else(|| own.strip_suffix("/main")).unwrap_or(own);
+        let code = syntax::without_literals(&source.text);
+        for item in syntax::test_items(&code) {
+            modules.extend(syntax::file_modules(&code[item]).map(|name| format!("{folder}/{name}")));
+        }
+    }
+    let is_test = |path: &str| {
+        let mut rests = modules.iter().filter_map(|module| path.strip_prefix(module.as_str()));
+        path.contains("/tests/") || rests.any(|rest| rest == ".rs" || rest.starts_with('/'))
+    };
+    sources.iter().filter(|source| !is_test(&source.path)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_items_and_modules_for_tests_are_left_out() {
+        let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
+        let sources = [
+            source("a/src/lib.rs", "#[cfg(test)]\nmod fake;\n// Comment.\nmod faker;\n"),
+            source("a/src/fake.rs", ""),
+            source("a/src/fake/part.rs", ""),
+            source("a/src/faker.rs", ""),
+            source("a/tests/all.rs", ""),
+        ];
+        assert_eq!(code_lines(&sources[0]).collect::<Vec<_>>(), [(4, "mod faker;")]);
+        let paths: Vec<&str> = without_tests(&sources).iter().map(|source| source.path.as_str()).collect();
+        assert_eq!(paths, ["a/src/lib.rs", "a/src/faker.rs"]);
+    }
 }
