@@ -51,7 +51,7 @@ usage: cargo xtask test [--no-run] [--jobs N] [-p PACKAGE]... [--test NAME]... [
        cargo xtask sim-sweep [--minutes M] [--from SEED] [--jobs N] [--journal FILE]
        cargo xtask sim-mutants [--trials N] [--seeds N] [--minutes M] [--jobs N] [--only NAME,NAME] [--target DIR]
                                [--journal FILE]
-       cargo xtask fuzz [--minutes M] [--only NAME]";
+       cargo xtask fuzz [--minutes M] [--only NAME] [--add PATH]";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

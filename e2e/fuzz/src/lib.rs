@@ -2,10 +2,10 @@
 //!
 //! A target fails by a panic: of the code under test, or of an assertion in the target. There are two ways to run them:
 //!
-//! - `cargo test -p orlop-fuzz` runs the inputs in `corpus/`, and some mutations of them.
+//! - `cargo test -p orlop-fuzz` runs the inputs in `corpus/TARGET.tar.gz`, and some mutations of them.
 //! - `cargo xtask fuzz` runs libFuzzer (`libfuzzer/`), which is guided by coverage.
 //!
-//! When you fix a bug, add the input that found it to `corpus/TARGET`.
+//! When you fix a bug, add the input that found it: `cargo xtask fuzz --only TARGET --add FILE`.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a target fails by a panic")]
 
@@ -15,7 +15,7 @@ mod targets;
 /// Fuzz target.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// Name of the target and of its folder in `corpus/`.
+    /// Name of the target and of its archive in `corpus/`.
     pub name: &'static str,
     /// Runs one input. Panics if it finds a bug.
     pub run: fn(&[u8]),

@@ -2,9 +2,12 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "tests")]
 
+use std::fs::File;
+use std::io::Read as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
+use flate2::read::GzDecoder;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -55,14 +58,17 @@ const WORDS: &[&str] = &[
     "\n---\n",
 ];
 
+/// Returns the inputs in the archive of a target, with their names.
 fn corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name);
-    let mut files: Vec<PathBuf> = std::fs::read_dir(&folder)
-        .expect("corpus folder")
-        .map(|entry| entry.expect("corpus file").path())
-        .collect();
-    files.sort();
-    files.into_iter().map(|path| (path.clone(), std::fs::read(path).expect("readable file"))).collect()
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("corpus/{name}.tar.gz"));
+    let file = File::open(&path).unwrap_or_else(|error| panic!("cannot open {}: {error}", path.display()));
+    let mut archive = tar::Archive::new(GzDecoder::new(file));
+    let inputs = archive.entries().expect("archive").map(|entry| {
+        let (mut entry, mut input) = (entry.expect("entry of the archive"), Vec::new());
+        entry.read_to_end(&mut input).expect("content of the entry");
+        (entry.path().expect("name of the entry").into_owned(), input)
+    });
+    inputs.collect()
 }
 
 fn mutate(input: &mut Vec<u8>, others: &[(PathBuf, Vec<u8>)], rng: &mut StdRng) {
@@ -90,10 +96,10 @@ fn mutate(input: &mut Vec<u8>, others: &[(PathBuf, Vec<u8>)], rng: &mut StdRng) 
 
 fn check_target(name: &str) {
     let inputs = corpus(name);
-    assert!(!inputs.is_empty(), "corpus/{name} is empty");
+    assert!(!inputs.is_empty(), "corpus/{name}.tar.gz is empty");
     for (path, input) in &inputs {
         let run = catch_unwind(AssertUnwindSafe(|| fuzz::run(name, input)));
-        assert!(run.is_ok(), "{} fails", path.display());
+        assert!(run.is_ok(), "{} in corpus/{name}.tar.gz fails", path.display());
     }
     let mut rng = StdRng::seed_from_u64(1);
     for _ in 0..MUTATIONS {
