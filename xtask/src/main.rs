@@ -28,6 +28,7 @@ mod release_data;
 mod shared_features;
 mod sim;
 mod sources;
+mod string_errors;
 mod syntax;
 #[cfg(target_os = "linux")]
 mod test_runner;

@@ -4,7 +4,7 @@
 use anyhow::Result;
 
 use crate::sources::{self, Source};
-use crate::{conditions_and_finalizers, kind_names};
+use crate::{conditions_and_finalizers, kind_names, string_errors};
 
 /// Maximum number of lines per file.
 const MAX_LINES: usize = 700;
@@ -47,6 +47,7 @@ pub fn check() -> Result<Vec<String>> {
     let mut found: Vec<String> = sources.iter().flat_map(violations).collect();
     found.extend(kind_names::check(&sources));
     found.extend(conditions_and_finalizers::check(&sources));
+    found.extend(string_errors::check(&sources));
     Ok(found)
 }
 
