@@ -2,43 +2,10 @@
 
 use std::path::Path;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use serde_json::json;
+use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use crate::Client;
-
-/// Error while creating a client.
-#[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
-    /// The kubeconfig cannot be read, or refers to a missing entry.
-    #[error("kubeconfig: {0}")]
-    Kubeconfig(#[from] kube::config::KubeconfigError),
-    /// There is neither a kubeconfig nor a service account.
-    #[error("no kubeconfig found: {0}")]
-    Infer(#[from] kube::config::InferConfigError),
-    /// A certificate or key is invalid.
-    #[error("TLS: {0}")]
-    Tls(#[from] kube::Error),
-    /// The CA file contains no valid certificate.
-    #[error("CA certificate is not valid PEM: {0}")]
-    Authority(String),
-    /// In-process clients have a fixed identity.
-    #[error("in-process clients do not support token authentication")]
-    InProcess,
-    /// The list of servers is empty.
-    #[error("the server list is empty")]
-    NoServer,
-    /// The address is not a URL.
-    #[error("server address: {0}")]
-    Url(#[from] http::uri::InvalidUri),
-    /// The credentials are invalid.
-    #[error("credentials: {0}")]
-    Credentials(#[from] serde_json::Error),
-}
+use crate::credentials::{ConnectError, certificate_auth, install_crypto_provider, parse_ca_certificates};
 
 // === impl Client ===
 
@@ -91,34 +58,6 @@ impl Client {
 fn first_server<'a>(urls: &'a [String], cert_pem: &str) -> Option<&'a String> {
     let sum = cert_pem.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
     urls.get(sum.checked_rem(urls.len())?)
-}
-
-/// Installs `ring` as the process's crypto provider, unless there is one already.
-pub(crate) fn install_crypto_provider() {
-    // An error means that a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-}
-
-pub(crate) fn certificate_auth(cert_pem: &str, key_pem: &str) -> Result<AuthInfo, ConnectError> {
-    Ok(serde_json::from_value(json!({
-        "client-certificate-data": STANDARD.encode(cert_pem),
-        "client-key-data": STANDARD.encode(key_pem),
-    }))?)
-}
-
-pub(crate) fn token_auth(token: &str) -> Result<AuthInfo, ConnectError> {
-    Ok(serde_json::from_value(json!({"token": token}))?)
-}
-
-pub(crate) fn parse_ca_certificates(pem: &str) -> Result<Vec<Vec<u8>>, ConnectError> {
-    let certificates: Vec<Vec<u8>> = CertificateDer::pem_slice_iter(pem.as_bytes())
-        .map(|certificate| certificate.map(|certificate| certificate.to_vec()))
-        .collect::<Result<_, _>>()
-        .map_err(|error| ConnectError::Authority(error.to_string()))?;
-    if certificates.is_empty() {
-        return Err(ConnectError::Authority("no certificate found".to_owned()));
-    }
-    Ok(certificates)
 }
 
 #[cfg(test)]

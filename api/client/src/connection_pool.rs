@@ -97,7 +97,7 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().expect("address"));
         let mut config = kube::Config::new(url.parse().expect("a URL"));
         config.read_timeout = Some(Duration::from_millis(50));
-        crate::connect::install_crypto_provider();
+        crate::credentials::install_crypto_provider();
         let client = new_client(&config).expect("a client");
         let request = Request::get("/").body(Body::empty()).expect("a request");
         let response = tokio::time::timeout(Duration::from_secs(30), client.send(request)).await;

@@ -227,7 +227,7 @@ mod tests {
     }
 
     async fn pool(urls: &[String]) -> ServerPool {
-        crate::connect::install_crypto_provider();
+        crate::credentials::install_crypto_provider();
         let pool = ServerPool::new(kube::Config::new(urls[0].parse().expect("a URL"))).expect("made");
         pool.set_servers(urls).expect("set");
         pool

@@ -5,6 +5,7 @@
 
 mod connect;
 mod connection_pool;
+mod credentials;
 mod dynamic;
 mod failover;
 mod request_metrics;
@@ -22,6 +23,6 @@ pub use client_core as core;
 pub use client_core::error::ClientError;
 pub use kube;
 
-pub use self::connect::ConnectError;
+pub use self::credentials::ConnectError;
 pub use self::informer::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 pub use self::transport::{Client, ResponseBody};

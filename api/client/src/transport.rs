@@ -90,7 +90,7 @@ impl Client {
     /// # Errors
     /// If certificates or credentials in the configuration are invalid.
     pub fn from_config(config: kube::Config) -> Result<Self, crate::ConnectError> {
-        crate::connect::install_crypto_provider();
+        crate::credentials::install_crypto_provider();
         let namespace = config.default_namespace.clone();
         Ok(Self::from_transport(ClientTransport::Network(Arc::new(ServerPool::new(config)?)), namespace))
     }
@@ -145,8 +145,8 @@ impl Client {
     ) -> Result<(), crate::ConnectError> {
         match &self.inner.transport {
             ClientTransport::Network(network) => {
-                let identity = crate::connect::certificate_auth(cert_pem, key_pem)?;
-                network.replace_identity(identity, Some(crate::connect::parse_ca_certificates(ca_pem)?))
+                let identity = crate::credentials::certificate_auth(cert_pem, key_pem)?;
+                network.replace_identity(identity, Some(crate::credentials::parse_ca_certificates(ca_pem)?))
             }
             ClientTransport::InProcess(_) => Ok(()),
         }
@@ -161,7 +161,7 @@ impl Client {
         let ClientTransport::Network(network) = &self.inner.transport else {
             return Err(crate::ConnectError::InProcess);
         };
-        let network = network.with_identity(crate::connect::token_auth(token)?)?;
+        let network = network.with_identity(crate::credentials::token_auth(token)?)?;
         let mut inner = ClientInner::clone(&self.inner);
         inner.transport = ClientTransport::Network(Arc::new(network));
         Ok(Self { inner: Arc::new(inner) })
@@ -174,7 +174,7 @@ impl Client {
     pub fn replace_token(&self, token: &str) -> Result<(), crate::ConnectError> {
         match &self.inner.transport {
             ClientTransport::Network(network) => {
-                network.replace_identity(crate::connect::token_auth(token)?, None)
+                network.replace_identity(crate::credentials::token_auth(token)?, None)
             }
             ClientTransport::InProcess(_) => Err(crate::ConnectError::InProcess),
         }

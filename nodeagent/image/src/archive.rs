@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use crate::content_store::{ContentStore, EMPTY_LAYER, TempPath, digest_of};
-use crate::manifest::{self, Descriptor, MAX_DOCUMENT_BYTES, Manifest};
+use crate::content_store::{ContentStore, EMPTY_LAYER, TempPath};
+use crate::manifest::{self, Descriptor, MAX_DOCUMENT_BYTES, Manifest, digest_of};
 use crate::{ARCHITECTURE, ImageError, ImageRecord, ImageStore, reference, unpack};
 
 /// Image in the `index.json` of an OCI archive.

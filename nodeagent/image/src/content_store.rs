@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hostfile::{Access, AtomicFile, Durability};
-use sha2::{Digest, Sha256};
 
-use crate::manifest::digest_hex;
+use crate::manifest::{digest_hex, digest_of};
 use crate::{ImageError, ImageRecord, unpack};
 
 /// Maximum number of layers of an image: the limit of overlayfs.
@@ -329,9 +328,4 @@ impl ContentStore {
         };
         write().map_err(ImageError::io(format!("write {}", path.display())))
     }
-}
-
-/// Returns the digest `sha256:…` of `bytes`.
-pub fn digest_of(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
-use crate::content_store::digest_of;
 use crate::{ARCHITECTURE, ImageError};
 
 /// Maximum size of a manifest or image configuration in bytes. They are read into memory.
@@ -226,6 +226,11 @@ pub fn parse_configuration(bytes: &[u8]) -> Result<ConfigFile, ImageError> {
 pub fn select_platform(index: &Manifest) -> Result<&Descriptor, ImageError> {
     let fitting = index.manifests.iter().filter(|it| it.platform_rank().is_some());
     fitting.min_by_key(|it| it.platform_rank()).ok_or(ImageError::Platform { architecture: ARCHITECTURE })
+}
+
+/// Returns the digest `sha256:…` of `bytes`.
+pub fn digest_of(bytes: &[u8]) -> String {
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
 /// Returns the hexadecimal part of a sha256 digest. Rejects anything else, because it is used as a file name.

@@ -13,8 +13,8 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{SemaphorePermit, watch};
 
 use crate::archive::{self, ImageNames};
-use crate::content_store::{ContentStore, LayerLock, digest_of};
-use crate::manifest::{self, Descriptor, Manifest};
+use crate::content_store::{ContentStore, LayerLock};
+use crate::manifest::{self, Descriptor, Manifest, digest_of};
 use crate::registries::{self, Endpoint};
 use crate::registry_client::{Progress, RegistryClient, next_chunk, read_document};
 use crate::{ImageError, ImageRecord, ImageStore};
