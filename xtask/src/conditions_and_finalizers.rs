@@ -1,6 +1,6 @@
 //! Checks that transition times of conditions and patches of finalizers are only written by the shared functions.
 
-use crate::sources::Source;
+use crate::sources::{self, Source};
 
 /// Files and folders that are not checked, with the reason.
 const EXCEPTIONS: &[(&str, &str)] = &[
@@ -9,7 +9,6 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("api/typed/src/condition.rs", "sets typed conditions"),
     ("api/typed/src/finalizer.rs", "builds the patches"),
     ("cli/kubectl/src/describe/", "prints the time"),
-    ("controller/core/src/fake_cluster.rs", "plays the kubelet in tests"),
     ("e2e/", "plays other clients"),
     ("xtask/src/conditions_and_finalizers.rs", "has the list"),
 ];
@@ -29,17 +28,12 @@ const BANNED: &[(&str, &str)] = &[
 
 /// Returns all violations, one line each.
 pub fn check(sources: &[Source]) -> Vec<String> {
-    let is_checked = |source: &&Source| {
-        let is_test = source.path.ends_with("/tests.rs") || source.path.contains("/tests/");
-        !is_test && !EXCEPTIONS.iter().any(|(path, _)| source.path.starts_with(path))
-    };
-    sources.iter().filter(is_checked).flat_map(violations).collect()
+    let is_checked = |source: &&Source| !EXCEPTIONS.iter().any(|(path, _)| source.path.starts_with(path));
+    sources::without_tests(sources).into_iter().filter(is_checked).flat_map(violations).collect()
 }
 
 fn violations(source: &Source) -> Vec<String> {
-    let lines = source.text.lines().take_while(|line| *line != "mod tests {");
-    let lines = lines.filter(|line| !line.trim_start().starts_with("//"));
-    let code: String = lines.flat_map(str::split_whitespace).collect();
+    let code: String = sources::code_lines(source).flat_map(|(_, line)| line.split_whitespace()).collect();
     let found = BANNED.iter().filter(|(text, _)| code.contains(text));
     found.map(|(text, advice)| format!("{}: contains {text}: {advice}", source.path)).collect()
 }
@@ -50,6 +44,16 @@ mod tests {
 
     fn count(path: &str, text: &str) -> usize {
         check(&[Source { path: path.to_owned(), text: text.to_owned() }]).len()
+    }
+
+    #[test]
+    fn each_exception_is_needed() {
+        let sources = sources::all(&["rs"]).unwrap();
+        let sources = sources::without_tests(&sources);
+        for (path, _) in EXCEPTIONS {
+            let mut excepted = sources.iter().filter(|source| source.path.starts_with(path));
+            assert!(excepted.any(|source| !violations(source).is_empty()), "{path} needs no exception");
+        }
     }
 
     #[test]
