@@ -9,7 +9,6 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("api/typed/src/condition.rs", "sets typed conditions"),
     ("api/typed/src/finalizer.rs", "builds the patches"),
     ("cli/kubectl/src/describe/", "prints the time"),
-    ("e2e/", "plays other clients"),
     ("xtask/src/conditions_and_finalizers.rs", "has the list"),
 ];
 
