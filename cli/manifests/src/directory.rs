@@ -25,6 +25,20 @@ pub struct FileStamp {
     pub changed: (i64, i64),
 }
 
+/// Why a manifest cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The file is not accessible.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// The file has a length of 0.
+    #[error("the file is empty; to delete its objects, replace them with a comment")]
+    Empty,
+    /// The content is not a manifest.
+    #[error(transparent)]
+    Invalid(#[from] kubectl::error::Error),
+}
+
 #[cfg(unix)]
 fn stamp(file: &Metadata) -> FileStamp {
     use std::os::unix::fs::MetadataExt;
@@ -77,12 +91,12 @@ fn scan_into(directory: &Path, prefix: &str, depth: usize, files: &mut BTreeMap<
 /// # Errors
 /// When the file cannot be read or parsed, or has a length of 0. Such a file can result from a crash, and would delete
 /// all objects that it had.
-pub fn read(path: &Path) -> Result<Vec<Value>, String> {
-    let found = std::fs::metadata(path).map_err(|error| error.to_string())?;
+pub fn read(path: &Path) -> Result<Vec<Value>, ReadError> {
+    let found = std::fs::metadata(path)?;
     if found.len() == 0 {
-        return Err("the file is empty; to delete its objects, replace them with a comment".to_owned());
+        return Err(ReadError::Empty);
     }
-    let documents = manifest::read_file(path).map_err(|error| error.to_string())?;
+    let documents = manifest::read_file(path)?;
     Ok(documents.into_iter().map(|document| document.value).collect())
 }
 

@@ -157,7 +157,7 @@ impl ManifestApplier {
                     value,
                     error: String::new(),
                 })),
-                Ok(Err(error)) => errors.push(error),
+                Ok(Err(error)) => errors.push(error.to_string()),
                 Err(error) => errors.push(error.to_string()),
             }
         }
