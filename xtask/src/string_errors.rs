@@ -19,10 +19,10 @@ fn violations(source: &Source) -> Vec<String> {
     let code = syntax::code(&source.text);
     let traits = syntax::blocks(&code, "trait");
     let is_visible = |at: &usize| is_public(&code[..*at]) || traits.iter().any(|body| body.contains(at));
-    let results = syntax::occurrences(&code, "fn").filter(is_visible).filter_map(|at| {
+    let results = syntax::occurrences(&code, "fn").filter(is_visible).filter(|&at| {
         let signature = &code[at..syntax::find_outside_brackets(&code, at, b";{")];
         let arrow = syntax::find_outside_brackets(signature, 0, b"-");
-        has_string_error(&signature[arrow..]).then_some(at)
+        has_string_error(&signature[arrow..])
     });
     // An alias would hide the type from this check.
     let aliases = syntax::occurrences(&code, "type")

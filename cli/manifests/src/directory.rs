@@ -147,7 +147,7 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             match (read(&path), expected) {
                 (Ok(found), Ok(count)) => assert_eq!(found.len(), count, "{text}"),
-                (Err(error), Err(part)) => assert!(error.contains(part), "{error}"),
+                (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
                 (found, _) => panic!("{text}: {found:?}"),
             }
         };
