@@ -20,8 +20,14 @@ use crate::network::endpoint_slice::SERVICE_NAME;
 use crate::network::gateway::ingress::{PORTS as INGRESS_PORTS, is_served};
 
 /// Ports of the nodes that no Service gets, even while nothing listens on them.
-const RESERVED_PORTS: [(i32, &str); 4] =
-    [(22, "SSH"), (6443, "the API server"), (8472, "VXLAN"), (10250, "the kubelet")];
+const RESERVED_PORTS: [(i32, &str); 6] = [
+    (22, "SSH"),
+    (6443, "the API server"),
+    (8472, "VXLAN"),
+    (10250, "the kubelet"),
+    (10257, "the controller manager"),
+    (10259, "the scheduler"),
+];
 /// Range that the API server allocates node ports from.
 const NODE_PORTS: RangeInclusive<i32> = 30000..=32767;
 /// Maximum number of ports of a Service on the addresses of the nodes. Each needs a socket on every node.
