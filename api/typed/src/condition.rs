@@ -57,7 +57,7 @@ pub trait HasConditions {
 
     /// Returns the condition with this type, if its status is `True`.
     fn true_condition(&self, kind: &str) -> Option<&Self::Condition> {
-        self.condition(kind).filter(|condition| condition.is_true())
+        self.conditions().iter().find(|condition| condition.type_() == kind && condition.is_true())
     }
 }
 
@@ -189,6 +189,14 @@ mod tests {
         let times: Vec<_> = typed.iter().map(|it| (it.type_(), it.transition_time())).collect();
         assert_eq!(times, [("A", Some(at(1))), ("B", Some(at(4)))]);
         assert_eq!(json!(typed), Value::from(documents));
+    }
+
+    #[test]
+    fn true_condition_is_found_behind_a_false_one_of_its_type() {
+        let conditions = ["False", "True"].map(|status| json!({"type": "Complete", "status": status}));
+        let job: k8s_openapi::api::batch::v1::Job =
+            from_value(json!({"status": {"conditions": conditions}})).unwrap();
+        assert!(job.true_condition("Complete").is_some());
     }
 
     #[test]
