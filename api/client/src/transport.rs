@@ -202,10 +202,13 @@ impl Client {
         self.inner.field_manager.as_deref()
     }
 
-    /// Returns the URL of the current API server; `None` for in-process clients.
+    /// Returns the URL of the current API server, without credentials; `None` for in-process clients.
     pub fn server_url(&self) -> Option<String> {
         match &self.inner.transport {
-            ClientTransport::Network(network) => Some(network.current().0.to_string()),
+            ClientTransport::Network(network) => {
+                let url = network.current().0.to_string();
+                Some(without_credentials(url))
+            }
             ClientTransport::InProcess(_) => None,
         }
     }
@@ -344,4 +347,24 @@ async fn collect(mut body: ResponseBody) -> Result<Bytes, ClientError> {
         buffer.extend_from_slice(&data);
     }
     Ok(if buffer.is_empty() { first } else { buffer.freeze() })
+}
+
+/// Removes `USER:PASSWORD@` from a URL.
+fn without_credentials(mut url: String) -> String {
+    let start = url.find("://").map_or(0, |at| at + "://".len());
+    if let Some(at) = url[start..].split('/').next().and_then(|authority| authority.rfind('@')) {
+        url.drain(start..=start + at);
+    }
+    url
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_removed_from_urls() {
+        assert_eq!(without_credentials("https://user:s@cret@host:1/a@b".into()), "https://host:1/a@b");
+        assert_eq!(without_credentials("https://host/a@b".into()), "https://host/a@b");
+    }
 }
