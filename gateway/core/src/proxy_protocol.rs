@@ -41,6 +41,10 @@ fn parse_v1(bytes: &[u8]) -> Parsed {
             Parsed::Invalid
         };
     }
+    // The specification tells the receiver to ignore the rest of this line, but the library counts its fields.
+    if bytes.starts_with(b"PROXY UNKNOWN ") {
+        return Parsed::Complete(None);
+    }
     match v1::Header::try_from(bytes).map(|header| header.addresses) {
         Ok(v1::Addresses::Tcp4(addresses)) => Parsed::Complete(Some(addresses.source_address.into())),
         Ok(v1::Addresses::Tcp6(addresses)) => Parsed::Complete(Some(addresses.source_address.into())),
@@ -93,6 +97,7 @@ mod tests {
             (b"PROXY TCP4 192.0.2.1 10.0.0.1 50000 80\r\n".to_vec(), Some("192.0.2.1")),
             (b"PROXY TCP6 2001:db8::1 ::1 1 2\r\n".to_vec(), Some("2001:db8::1")),
             (b"PROXY UNKNOWN\r\n".to_vec(), None),
+            (b"PROXY UNKNOWN a b c d e\r\n".to_vec(), None),
             (b"PROXY UNKNOWN ::1 ::1 1 2\r\n".to_vec(), None),
             (v2(&[0x21, 0x11, 0, 15, 192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 2, 4, 0, 0]), Some("192.0.2.1")),
             (v2(&[0x20, 0, 0, 0]), None),
