@@ -90,6 +90,8 @@ pub(super) fn remove(path: &Path) -> Result<(), PkiError> {
 /// # Errors
 /// If the file cannot be written.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), PkiError> {
+    // A key that a killed process has left behind would outlast its rotation.
+    hostfile::remove_leftovers(path);
     hostfile::write(path, content, Access::Owner, Durability::Synced)
         .map_err(|source| file_error(path, "writing", source))
 }

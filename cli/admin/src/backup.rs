@@ -115,6 +115,7 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
         );
     }
     let Some(file) = &arguments.file else { return repository::create(&session, arguments).await };
+    hostfile::remove_leftovers(file);
     let mut partial = AtomicFile::create(file, Access::Umask)?;
     let path = partial.temporary_path().to_owned();
     let contents = download(&session, arguments, &path, &mut partial).await?;

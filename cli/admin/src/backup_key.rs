@@ -1,9 +1,10 @@
 //! File with the encryption key of backups.
 
+use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use hostfile::{Access, Durability};
+use hostfile::{Access, AtomicFile, Durability};
 
 /// Reads an encryption key from a file with 64 hexadecimal digits.
 ///
@@ -19,9 +20,12 @@ pub fn read(path: &Path) -> Result<[u8; 32]> {
 /// Writes a new key file that only its owner can read.
 ///
 /// # Errors
-/// When the file cannot be written.
+/// When the file cannot be written, or exists: backups may need the key that it has.
 pub fn write(path: &Path, key: [u8; 32]) -> Result<()> {
-    let text = format!("{}\n", hex::encode(key));
-    hostfile::write(path, text.as_bytes(), Access::Owner, Durability::Synced)
-        .with_context(|| format!("cannot write the key file {}", path.display()))
+    let write = || {
+        let mut file = AtomicFile::create(path, Access::Owner)?;
+        writeln!(file, "{}", hex::encode(key))?;
+        file.commit_new(Durability::Synced)
+    };
+    write().with_context(|| format!("cannot write the key file {}", path.display()))
 }

@@ -1,13 +1,16 @@
 //! Atomic replacement of files: a reader sees the previous content or all of the next, never a part.
 //!
 //! The content is written to a temporary file with a unique, hidden name, which is then renamed. The temporary file is
-//! removed after an error. It stays behind only if the process is killed.
+//! removed after an error. It stays behind only if the process is killed: see [`remove_leftovers`].
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, PersistError};
+
+/// Maximum number of characters of the target's name in that of a temporary file, which must fit into 255 bytes.
+const MAX_NAME_CHARS: usize = 56;
 
 /// Who may read a file. It applies from before the first byte is written. Windows uses the permissions of the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +47,18 @@ pub fn write(path: &Path, content: &[u8], access: Access, durability: Durability
     file.commit(durability)
 }
 
+/// Removes the temporary files that killed processes have left next to `target`. A write of `target` that is in progress
+/// then fails.
+pub fn remove_leftovers(target: &Path) {
+    let prefix = temporary_prefix(target);
+    // Errors are ignored: they only leave a file behind, and the next write reports a directory that cannot be used.
+    for entry in std::fs::read_dir(parent(target)).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(&prefix) {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+}
+
 /// Syncs the entries of a directory to the disk. Does nothing on Windows, which cannot sync a directory.
 ///
 /// # Errors
@@ -69,7 +84,9 @@ impl AtomicFile {
     /// If `dir` does not exist or is not writable.
     pub fn create_in(dir: &Path, target: &Path, access: Access) -> io::Result<Self> {
         // Unlike `tempfile_in`, this does not add the random name to the message of an error.
-        let temporary = tempfile::Builder::new().make_in(dir, |path| create_new(path, access))?;
+        let temporary = tempfile::Builder::new()
+            .prefix(&temporary_prefix(target))
+            .make_in(dir, |path| create_new(path, access))?;
         Ok(Self { temporary, target: target.to_owned() })
     }
 
@@ -83,10 +100,26 @@ impl AtomicFile {
     /// # Errors
     /// If the file cannot be synced or renamed. If only the sync of the directory fails, the target has been replaced.
     pub fn commit(self, durability: Durability) -> io::Result<()> {
+        self.rename(durability, |file, target| file.persist(target))
+    }
+
+    /// Like [`commit`](Self::commit), but never replaces a file or a symbolic link.
+    ///
+    /// # Errors
+    /// Also if the target exists.
+    pub fn commit_new(self, durability: Durability) -> io::Result<()> {
+        self.rename(durability, |file, target| file.persist_noclobber(target))
+    }
+
+    fn rename(
+        self,
+        durability: Durability,
+        persist: fn(NamedTempFile, &Path) -> Result<File, PersistError>,
+    ) -> io::Result<()> {
         if durability == Durability::Synced {
             self.temporary.as_file().sync_all()?;
         }
-        self.temporary.persist(&self.target)?;
+        persist(self.temporary, &self.target)?;
         match durability {
             Durability::Synced => sync_dir(parent(&self.target)),
             Durability::Unsynced => Ok(()),
@@ -102,6 +135,11 @@ impl Write for AtomicFile {
     fn flush(&mut self) -> io::Result<()> {
         self.temporary.as_file_mut().flush()
     }
+}
+
+fn temporary_prefix(target: &Path) -> String {
+    let name = target.file_name().unwrap_or_default().to_string_lossy();
+    format!(".{}.partial-", name.chars().take(MAX_NAME_CHARS).collect::<String>())
 }
 
 fn parent(path: &Path) -> &Path {
@@ -152,6 +190,24 @@ mod tests {
         fs::create_dir(&path).unwrap();
         write(&path, b"a", Access::Owner, Durability::Synced).unwrap_err();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn new_file_replaces_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
+        let [first, second] = [(); 2].map(|()| AtomicFile::create(&path, Access::Owner).unwrap());
+        first.commit_new(Durability::Synced).unwrap();
+        assert_eq!(second.commit_new(Durability::Synced).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+    }
+
+    #[test]
+    fn only_leftovers_of_the_target_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let files =
+            ["a", "a.b"].map(|name| AtomicFile::create(&dir.path().join(name), Access::Owner).unwrap());
+        remove_leftovers(&dir.path().join("a"));
+        assert_eq!(files.map(|file| file.temporary_path().exists()), [false, true]);
     }
 
     #[test]
