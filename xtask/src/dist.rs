@@ -37,6 +37,11 @@ struct Build {
 
 /// Builds `orlop` and packs it into `target/packages`, or the directory after `--out`.
 pub fn run(arguments: &[String]) -> Result<Vec<String>> {
+    run_at(arguments, commit_time()?)
+}
+
+/// Like [`run`]. `time` is the modification time of the packed files, in seconds since 1970.
+fn run_at(arguments: &[String], time: u64) -> Result<Vec<String>> {
     let architecture: Option<String> = option(arguments, "--arch")?;
     let client: Option<String> = option(arguments, "--client")?;
     let platforms = platform::select(architecture.as_deref(), client.as_deref())?;
@@ -51,7 +56,6 @@ pub fn run(arguments: &[String]) -> Result<Vec<String>> {
         platform.check_compilers()?;
     }
     fs::create_dir_all(&out).with_context(|| format!("creating {}", out.display()))?;
-    let time = commit_time()?;
     for platform in platforms {
         let path = match &binary {
             Some(path) => path.clone(),

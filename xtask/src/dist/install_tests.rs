@@ -27,7 +27,10 @@ impl Host {
         fs::write(host.path("bin/orlop"), OLD).unwrap();
         fs::write(host.path("executable"), executable).unwrap();
         host.set_platform("Darwin", "arm64");
-        host.task(run, &["--client", "darwin-arm64", "--binary", &host.path("executable")]);
+        host.task(
+            |arguments| run_at(arguments, 0),
+            &["--client", "darwin-arm64", "--binary", &host.path("executable")],
+        );
         host
     }
 
@@ -116,7 +119,7 @@ fn replaces_the_executable_with_a_new_file() {
 fn installs_the_units_on_linux() {
     let host = Host::new(NEW);
     host.set_platform("Linux", std::env::consts::ARCH);
-    host.task(run, &["--binary", "/bin/true"]);
+    host.task(|arguments| run_at(arguments, 0), &["--binary", "/bin/true"]);
     let output = host.install(&["--from", &host.path("release"), "--unit-dir", &host.path("units")]);
     assert!(output.status.success(), "{output:?}");
     assert!(fs::read(host.path("bin/orlop")).unwrap() == fs::read("/bin/true").unwrap());
