@@ -39,6 +39,7 @@ pub fn test() -> Result<()> {
     let page = std::fs::read_to_string(Path::new(WORKSPACE).join("docs/quick-start.md"))?;
     let folder = tempfile::Builder::new().prefix("orlop-e2e-").tempdir()?;
     let root = folder.path().to_owned();
+    let _locks = lock_default_cluster()?;
     create_files(&root)?;
     // Only this thread and its child processes are in the mount namespace.
     let thread = std::thread::spawn(move || {
@@ -46,6 +47,18 @@ pub fn test() -> Result<()> {
         follow(&page, &root)
     });
     thread.join().map_err(|_| anyhow!("the thread in the mount namespace panicked"))?
+}
+
+/// Takes locks that keep this test apart from a cluster in the host's `/var/lib/orlop`, and from itself. Their cgroups are
+/// named after that path, so each would kill the containers of the other when it stops.
+fn lock_default_cluster() -> Result<Vec<File>> {
+    let mut locks = vec![File::open("/var/lib")?];
+    locks[0].lock()?;
+    if let Ok(lock) = File::open("/var/lib/orlop/lock") {
+        lock.try_lock().context("a cluster is running in /var/lib/orlop; stop it before this test")?;
+        locks.push(lock);
+    }
+    Ok(locks)
 }
 
 /// Creates a home directory, a checkout with the binary, and a `sudo` that only runs its arguments.
