@@ -280,7 +280,12 @@ mod tests {
 
     #[test]
     fn fqdn_must_fit_and_is_replaced_by_an_override() {
-        let pod = |spec| serde_json::from_value::<Pod>(serde_json::json!({"spec": spec})).expect("a pod");
+        let pod = |spec| {
+            serde_json::from_value::<Pod>(
+                serde_json::json!({"metadata": {"namespace": "default"}, "spec": spec}),
+            )
+            .expect("a pod")
+        };
         let overridden = pod(serde_json::json!({"hostnameOverride": "a.example", "subdomain": "s"}));
         assert_eq!(fqdn(&overridden, "n", "cluster.local"), None);
         for (length, fits) in [(36, true), (37, false)] {
