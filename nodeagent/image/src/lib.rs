@@ -16,7 +16,7 @@ mod self_image;
 pub mod unpack;
 mod zstd;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use cri::{AuthConfig, Image, RuntimeError};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OnceCell, Semaphore, watch};
+use tokio::sync::{OnceCell, Semaphore};
 
 pub use content_store::ContentStore;
 pub use manifest::ImageConfig;
@@ -158,8 +158,10 @@ pub struct ImageStore {
     content: ContentStore,
     records: Mutex<ImageIndex>,
     pulls: Mutex<BTreeMap<(String, Option<AuthConfig>), Pull>>,
-    /// Whether images are being built from this executable in the background.
-    packing: watch::Sender<bool>,
+    /// Images that are built from this executable when they are first needed, by their canonical name.
+    self_images: Mutex<BTreeMap<String, SelfImage>>,
+    /// Names of those that this process has built. A stored one may be that of a previous executable.
+    packed: Arc<tokio::sync::Mutex<BTreeSet<String>>>,
     layer_slots: Semaphore,
 }
 
@@ -173,7 +175,8 @@ impl ImageStore {
         Ok(Arc::new(ImageStore {
             records: Mutex::default(),
             pulls: Mutex::default(),
-            packing: watch::Sender::new(false),
+            self_images: Mutex::default(),
+            packed: Arc::default(),
             content,
             config,
             layer_slots,
@@ -219,6 +222,9 @@ impl ImageStore {
         auth: Option<AuthConfig>,
     ) -> Result<Arc<ImageRecord>, ImageError> {
         let name = reference::parse(reference_text)?;
+        if let Some(record) = self.pack_on_demand(&name.whole()).await? {
+            return Ok(record);
+        }
         // Pulls with different credentials are separate, because the registry may respond differently.
         let key = (name.whole(), auth.clone());
         let cell = {
@@ -262,29 +268,44 @@ impl ImageStore {
         self_image::pack_self(self, image)
     }
 
-    /// Builds images from this executable in the background. [`ImageStore::find_or_wait`] waits for them.
-    pub fn pack_in_background(self: &Arc<Self>, images: Vec<SelfImage>) {
-        self.packing.send_replace(true);
-        let store = Arc::clone(self);
-        tokio::task::spawn_blocking(move || {
-            for image in &images {
-                if let Err(error) = store.build_self_image(image) {
-                    tracing::error!(image = image.reference, %error, "cannot build an image from this executable");
-                }
-            }
-            store.packing.send_replace(false);
-        });
+    /// Registers an image that is built from this executable when [`find_or_pack`](Self::find_or_pack) or
+    /// [`pull`](Self::pull) first needs it.
+    ///
+    /// # Errors
+    /// If its name is invalid.
+    pub fn register_self_image(&self, image: SelfImage) -> Result<(), ImageError> {
+        let name = reference::parse(&image.reference)?.whole();
+        self.self_images.lock().insert(name, image);
+        Ok(())
     }
 
-    /// Like [`ImageStore::find`], but waits for a missing image while images are being built in the background.
-    pub async fn find_or_wait(&self, reference_text: &str) -> Result<Option<Arc<ImageRecord>>, ImageError> {
-        let found = self.find(reference_text)?;
-        if found.is_some() || !*self.packing.borrow() {
-            return Ok(found);
+    /// Like [`ImageStore::find`], but first builds the image if it is a registered one of this executable.
+    pub async fn find_or_pack(
+        self: &Arc<Self>,
+        reference_text: &str,
+    ) -> Result<Option<Arc<ImageRecord>>, ImageError> {
+        if let Ok(name) = reference::parse(reference_text) {
+            self.pack_on_demand(&name.whole()).await?;
         }
-        // The sender lives as long as `self`.
-        let _ = self.packing.subscribe().wait_for(|packing| !*packing).await;
         self.find(reference_text)
+    }
+
+    /// Returns the registered image of this executable with a canonical name, and builds it if necessary. `None` if there is
+    /// no such image.
+    async fn pack_on_demand(self: &Arc<Self>, name: &str) -> Result<Option<Arc<ImageRecord>>, ImageError> {
+        let Some(image) = self.self_images.lock().get(name).cloned() else { return Ok(None) };
+        let mut packed = Arc::clone(&self.packed).lock_owned().await;
+        if let Some(record) = self.find(name)?.filter(|_| packed.contains(name)) {
+            return Ok(Some(record));
+        }
+        let (store, name) = (Arc::clone(self), name.to_owned());
+        // The thread holds the lock, so that a caller who stops waiting does not allow a second build.
+        let built = tokio::task::spawn_blocking(move || {
+            let record = store.build_self_image(&image)?;
+            packed.insert(name);
+            Ok(Some(record))
+        });
+        built.await.map_err(std::io::Error::other).map_err(ImageError::io("pack this executable"))?
     }
 
     /// Removes an image from this node, and content that no node uses any more. Blocks.

@@ -37,6 +37,7 @@ const TESTS: &[(&str, fn())] = &[
     ("shared_content_is_kept_while_any_node_uses_it", shared_content_is_kept_while_any_node_uses_it),
     ("layer_with_wrong_digest_is_rejected", layer_with_wrong_digest_is_rejected),
     ("self_image_is_reproducible", self_image_is_reproducible),
+    ("self_image_is_packed_when_it_is_needed", self_image_is_packed_when_it_is_needed),
     ("images_added_by_other_processes_are_found", images_added_by_other_processes_are_found),
     ("gc_removes_local_images_last", gc_removes_local_images_last),
     ("layer_inherits_from_lower_layers", layer_inherits_from_lower_layers),
@@ -349,6 +350,26 @@ fn self_image_is_reproducible() {
     assert_ne!(first.id, second.id);
     assert_eq!(first.layers, second.layers);
     assert!(one.layers_dir().join(&first.layers[0]).join("orlop").exists());
+}
+
+fn self_image_is_packed_when_it_is_needed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, name) = (store(dir.path(), "n"), "orlop.dev/demo:v1");
+    let image = |release: &str| SelfImage {
+        reference: name.to_owned(),
+        arguments: vec![release.to_owned()],
+        ..SelfImage::default()
+    };
+    store.register_self_image(image("current")).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    assert!(runtime.block_on(store.find_or_pack("orlop.dev/demo:other")).unwrap().is_none());
+    assert!(store.find(name).unwrap().is_none());
+
+    let previous = store.build_self_image(&image("previous")).unwrap();
+    let current = runtime.block_on(store.find_or_pack(name)).unwrap().unwrap();
+    assert_ne!(current.id, previous.id);
+    store.remove(name).unwrap();
+    assert_eq!(runtime.block_on(store.pull(name, None)).unwrap().id, current.id);
 }
 
 fn layer_inherits_from_lower_layers() {

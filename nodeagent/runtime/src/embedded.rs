@@ -452,7 +452,7 @@ impl ContainerRuntime for EmbeddedRuntime {
 
     fn image_status<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>, RuntimeError>> {
         async move {
-            let found = self.config.images.find_or_wait(reference).await;
+            let found = self.config.images.find_or_pack(reference).await;
             found
                 .map(|record| record.map(|record| record.status(reference)))
                 .map_err(|error| error.into_runtime(reference))

@@ -257,7 +257,7 @@ impl NodeProcess {
     }
 }
 
-/// Opens the node's image store. The demo images are packed in the background.
+/// Opens the node's image store. The demo images are packed when a pod needs them.
 async fn open_images(content_dir: PathBuf, namespace: String) -> Result<Arc<ImageStore>> {
     let opened = tokio::task::spawn_blocking(move || {
         let store = ImageStore::open(ImageStoreConfig {
@@ -276,7 +276,7 @@ async fn open_images(content_dir: PathBuf, namespace: String) -> Result<Arc<Imag
         env: vec![("RELEASE".to_owned(), release.to_owned())],
         labels: Default::default(),
     });
-    store.pack_in_background(demo.into());
+    demo.into_iter().try_for_each(|image| store.register_self_image(image))?;
     Ok(store)
 }
 
