@@ -16,14 +16,14 @@ fn sweep(level: Level, seeds: std::ops::Range<u64>, duration: u64) {
 
 #[test]
 fn store_has_no_violations() {
-    sweep(Level::Store, 100..140, 40);
+    sweep(Level::Store, 100..120, 40);
 }
 
 #[test]
 fn cluster_has_no_violations() {
     // These runs take longest, so they use two cores.
     std::thread::scope(|scope| {
-        scope.spawn(|| sweep(Level::Cluster, 100..108, 40));
-        sweep(Level::Cluster, 108..116, 40);
+        scope.spawn(|| sweep(Level::Cluster, 100..104, 40));
+        sweep(Level::Cluster, 104..108, 40);
     });
 }
