@@ -13,14 +13,37 @@ pub fn check() -> Result<Vec<String>> {
     Ok(violations(&binary, &tree(&["--workspace", "--edges=normal,build,dev"])?))
 }
 
-/// Returns a line `PACKAGE|FEATURE,FEATURE` for each compiled package. Build scripts and procedural macros have their
-/// own copies of dependencies, so a package can have two different lines.
+/// Returns a line `PACKAGE|FEATURE,FEATURE` for each compiled package.
 fn tree(flags: &[&str]) -> Result<String> {
-    let mut command =
-        cargo::command(&["tree", "--locked", "--color=never", "--prefix=none", "--format={p}|{f}"]);
-    let output = command.args(flags).output().context("cannot start cargo")?;
+    // Without a target, cargo shows the copy of a package for build scripts only if its own features differ.
+    let format = ["--color=never", "--charset=ascii", "--format={p}|{f}", "--target=host-tuple"];
+    let mut command = cargo::command(&["tree", "--locked"]);
+    let output = command.args(format).args(flags).output().context("cannot start cargo")?;
     ensure!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8_lossy(&output.stdout).replace(" (*)", ""))
+    Ok(flatten(&String::from_utf8_lossy(&output.stdout).replace(" (*)", "")))
+}
+
+/// Removes the indentation of `cargo tree`. Build scripts and procedural macros have their own copies of dependencies,
+/// with features of their own; these get the prefix `build-time`.
+fn flatten(tree: &str) -> String {
+    // For each package above the current line: whether the dependencies that follow are used at build time.
+    let mut parents: Vec<bool> = Vec::new();
+    let (mut flat, mut is_build_time) = (String::new(), Vec::new());
+    for line in tree.lines().filter(|line| !line.is_empty()) {
+        let text = line.trim_start_matches(['|', '`', '-', ' ']);
+        let depth = (line.len() - text.len()) / 4;
+        parents.truncate(depth);
+        if text.starts_with('[') {
+            parents.push(text == "[build-dependencies]" || is_build_time.get(depth) == Some(&true));
+            continue;
+        }
+        let own = parents.last() == Some(&true) || text.contains("(proc-macro)");
+        is_build_time.truncate(depth);
+        is_build_time.push(own);
+        parents.push(own);
+        flat.push_str(&format!("{}{text}\n", if own { "build-time " } else { "" }));
+    }
+    flat
 }
 
 fn violations(binary: &str, tests: &str) -> Vec<String> {
@@ -50,6 +73,12 @@ mod tests {
     fn binary_and_tests_use_the_same_features() {
         let violations = check().unwrap();
         assert!(violations.is_empty(), "{}", violations.join("\n"));
+    }
+
+    #[test]
+    fn copies_for_build_scripts_and_macros_are_packages_of_their_own() {
+        let tree = "a|\n|-- m (proc-macro)|\n|   `-- b|x\n`-- b|\n[build-dependencies]\n`-- c|\n[dev-dependencies]\n`-- c|\n";
+        assert_eq!(flatten(tree), "a|\nbuild-time m (proc-macro)|\nbuild-time b|x\nb|\nbuild-time c|\nc|\n");
     }
 
     #[test]
