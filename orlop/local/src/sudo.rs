@@ -20,7 +20,8 @@ pub fn continue_as_root() -> Result<()> {
         return Ok(());
     }
     eprintln!(
-        "Containers need root, for their namespaces, mounts, cgroups and network rules. Continuing with sudo."
+        "Containers and --servers need root, for namespaces, mounts, cgroups and network rules. Continuing with sudo.\n\
+         Without root, `orlop up --runtime hollow` runs one server with simulated nodes."
     );
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let names: Vec<String> =

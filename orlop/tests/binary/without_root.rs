@@ -44,7 +44,9 @@ fn demo_and_up_say_why_they_need_root_and_continue_through_sudo() {
         let expected =
             format!("--preserve-env=ORLOP_TOKEN -- {} {}\n", program.display(), arguments.join(" "));
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
-        assert!(String::from_utf8_lossy(&output.stderr).starts_with("Containers need root, for"));
+        assert!(
+            String::from_utf8_lossy(&output.stderr).starts_with("Containers and --servers need root, for")
+        );
     }
 }
 
