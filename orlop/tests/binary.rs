@@ -41,6 +41,13 @@ fn version_names_profile_commit_and_platform() {
 }
 
 #[test]
+fn version_of_the_client_is_printed_without_a_cluster() {
+    let output = orlop(&["version", "--kubeconfig", "/nonexistent"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(text(&output.stdout).starts_with("Client Version: "));
+}
+
+#[test]
 fn unknown_command_is_reported_on_stderr() {
     let output = orlop(&["nonsense"]);
     assert_eq!(output.status.code(), Some(2));

@@ -41,12 +41,14 @@ pub struct VersionArgs {
 /// Runs `version`.
 pub async fn run(arguments: &VersionArgs) -> Result<()> {
     let client_version = concat!("v", env!("CARGO_PKG_VERSION"));
-    let server: Option<Value> = if arguments.client {
-        None
+    // Like kubectl, print the version of the client also if there is no server, and then fail.
+    let (server, result) = if arguments.client {
+        (None, Ok(()))
     } else {
-        let session = CliSession::open(&arguments.connection, "kubectl").await?;
-        let response = session.client.get_path("/version").await;
-        Some(response.map_err(|error| session.connection_error(error.into()))?)
+        match server_version(&arguments.connection).await {
+            Ok(server) => (Some(server), Ok(())),
+            Err(error) => (None, Err(error)),
+        }
     };
     let Build { profile, is_optimised, commit } =
         BUILD.get().copied().unwrap_or(Build { profile: "unknown", is_optimised: true, commit: "unknown" });
@@ -57,7 +59,7 @@ pub async fn run(arguments: &VersionArgs) -> Result<()> {
     if let Some(server) = &server {
         versions["serverVersion"] = server.clone();
     }
-    match arguments.output.as_deref() {
+    let printed = match arguments.output.as_deref() {
         Some("json") => write_json(&versions, &mut std::io::stdout().lock()),
         Some("yaml") => print_line(yaml::to_string(&versions).trim_end()),
         Some(_) => message("--output must be 'yaml' or 'json'"),
@@ -70,5 +72,11 @@ pub async fn run(arguments: &VersionArgs) -> Result<()> {
                 None => Ok(()),
             }
         }
-    }
+    };
+    printed.and(result)
+}
+
+async fn server_version(connection: &GlobalArgs) -> Result<Value> {
+    let session = CliSession::open(connection, "kubectl").await?;
+    session.client.get_path("/version").await.map_err(|error| session.connection_error(error.into()))
 }
