@@ -118,8 +118,10 @@ struct HostSnapshot {
 
 impl HostSnapshot {
     fn now() -> Result<HostSnapshot> {
-        let links = std::fs::read_dir("/sys/class/net")?.flatten();
-        let links = links.map(|link| link.file_name().to_string_lossy().into_owned()).collect();
+        // Not `/sys/class/net`, which has the links of the network namespace in which it was mounted.
+        let devices = std::fs::read_to_string("/proc/net/dev")?;
+        let links =
+            devices.lines().filter_map(|line| Some(line.split_once(':')?.0.trim().to_owned())).collect();
         Ok(HostSnapshot { links, routes: std::fs::read_to_string("/proc/net/route")? })
     }
 
