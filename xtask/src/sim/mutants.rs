@@ -297,6 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs git"]
     fn patches_apply_and_list_documented_checkers() {
         let docs = std::fs::read_to_string(sources::root().join("docs/contributing/simulator.md")).unwrap();
         let mutants = all().unwrap();
