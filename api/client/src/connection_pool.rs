@@ -69,7 +69,11 @@ fn tcp(probes: u32, user_timeout: Option<Duration>) -> HttpConnector {
     tcp.set_keepalive(Some(PROBE_DELAY));
     tcp.set_keepalive_interval(Some(PROBE_INTERVAL));
     tcp.set_keepalive_retries(Some(probes));
+    #[cfg(target_os = "linux")]
     tcp.set_tcp_user_timeout(user_timeout);
+    // Only Linux has this option. Elsewhere, the keepalive probes and the timeouts of requests remain.
+    #[cfg(not(target_os = "linux"))]
+    let _ = user_timeout;
     tcp
 }
 
