@@ -406,7 +406,8 @@ fn not_root() -> Result<()> {
     std::fs::copy(e2e::binary::path()?, &program)?;
     std::os::unix::fs::chown(dir.folder(), Some(65534), Some(65534))?;
     let mut command = dir.up_with(&program);
-    command.uid(65534).gid(65534);
+    // Without a directory on `PATH` that has `sudo`, through which it would continue.
+    command.uid(65534).gid(65534).env("PATH", dir.folder());
     let refused = dir.expect_failure(command)?;
     check_error(&refused, &["root", "sudo"])?;
     ensure!(!dir.data_dir().exists(), "the data directory was created");
