@@ -12,7 +12,7 @@ use tempfile::{NamedTempFile, PersistError};
 /// Maximum number of characters of the target's name in that of a temporary file, which must fit into 255 bytes.
 const MAX_NAME_CHARS: usize = 56;
 
-/// Who may read a file. It applies from before the first byte is written. Windows uses the permissions of the directory.
+/// Permissions of a file, set before its first byte is written. Windows uses the permissions of the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Only the owner: mode 0600.

@@ -24,7 +24,7 @@ pub(super) struct UrlError {
     reason: Malformed,
 }
 
-/// What is wrong with a URL.
+/// Reason why a URL is invalid.
 #[derive(Debug, thiserror::Error)]
 enum Malformed {
     #[error("empty url")]

@@ -85,7 +85,7 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// What is wrong with a rule of a policy.
+/// Reason why a rule of a policy is invalid.
 #[derive(Debug, thiserror::Error)]
 enum RuleError {
     #[error("level: must be one of None, Metadata, Request, RequestResponse")]

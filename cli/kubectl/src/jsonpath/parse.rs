@@ -6,7 +6,7 @@ use super::{Comparison, Operand, PathSegment, TemplateNode};
 
 type Parsed<T> = Result<T, SyntaxError>;
 
-/// What is wrong with the text of a template.
+/// Reason why the text of a template is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SyntaxError {
     #[error("unclosed action")]

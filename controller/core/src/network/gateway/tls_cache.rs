@@ -34,7 +34,7 @@ pub enum TlsError {
     Unusable { kind: Cow<'static, str>, key: Key, problem: ContentError },
 }
 
-/// What is wrong with a Secret or ConfigMap. The message follows the name of the object.
+/// Reason why a Secret or ConfigMap cannot be used. The message follows the name of the object.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub enum ContentError {
     #[error("does not exist")]
