@@ -203,11 +203,13 @@ const steps = {
     async metrics() {
         const metrics = new k8s.Metrics(config);
         await eventually(async () => (await metrics.getNodeMetrics()).items.length > 0);
-        await eventually(async () => (await metrics.getPodMetrics(namespace)).items.length > 0);
         const nodes = await k8s.topNodes(core);
         assert(nodes.length > 0 && nodes[0].CPU.Capacity > 0);
-        const pods = await k8s.topPods(core, metrics, namespace);
-        assert(pods.length > 0 && pods[0].Containers.length === 1);
+        // Each node measures at its own times, so the pods get their first metrics one after the other.
+        await eventually(async () => {
+            const pods = await k8s.topPods(core, metrics, namespace);
+            return pods.length > 0 && pods.every((pod) => pod.Containers.length === 1);
+        });
     },
 };
 
