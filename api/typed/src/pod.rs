@@ -2,7 +2,7 @@
 
 use api::component::pod_status::{self, ReadyCondition};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, Volume};
 
 use crate::condition::{Condition as _, HasConditions as _};
 use crate::object::Object as _;
@@ -39,6 +39,29 @@ pub fn phase(pod: &Pod) -> &str {
 /// Returns whether the pod counts as a replica of its owner.
 pub fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && !pod.is_terminating()
+}
+
+/// Returns whether a pod may run at the same time as its replacement: a ReplicaSet or a ReplicationController controls
+/// it, and none of its volumes holds state.
+pub fn is_stateless(pod: &Pod) -> bool {
+    let is_replica = pod.controller().is_some_and(|owner| {
+        matches!(
+            (owner.api_version.as_str(), owner.kind.as_str()),
+            ("apps/v1", "ReplicaSet") | ("v1", "ReplicationController")
+        )
+    });
+    is_replica && !pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(holds_state)
+}
+
+/// Returns whether a volume can hold data that its pod needs to keep, or shares with others. A type that is not listed
+/// here does.
+fn holds_state(volume: &Volume) -> bool {
+    volume.config_map.is_none()
+        && volume.secret.is_none()
+        && volume.downward_api.is_none()
+        && volume.projected.is_none()
+        && volume.empty_dir.is_none()
+        && volume.image.is_none()
 }
 
 /// Returns whether the pod is ready.
@@ -79,4 +102,37 @@ pub fn addresses(pod: &Pod) -> Vec<&str> {
     }
     all.retain(|ip| !ip.is_empty());
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// `owner` is `apiVersion kind`, and `volume` a field of a volume.
+    fn check(owner: &str, volume: &str, expected: bool) {
+        let owners = owner.split_once(' ').map(|(version, kind)| {
+            json!([{"apiVersion": version, "kind": kind, "name": "o", "uid": "o", "controller": true}])
+        });
+        let source = json!({"claimName": "c", "path": "/p", "server": "s", "driver": "d"});
+        let volumes = json!([{"name": "token", "projected": {}}, {"name": "v", volume: source}]);
+        let pod =
+            json!({"metadata": {"ownerReferences": owners}, "spec": {"containers": [], "volumes": volumes}});
+        assert_eq!(is_stateless(&serde_json::from_value(pod).unwrap()), expected, "{owner}, {volume}");
+    }
+
+    #[test]
+    fn only_replicas_without_state_are_stateless() {
+        for volume in ["configMap", "secret", "downwardAPI", "emptyDir", "image"] {
+            check("apps/v1 ReplicaSet", volume, true);
+        }
+        for volume in ["persistentVolumeClaim", "hostPath", "nfs", "csi", "ephemeral", "unknown"] {
+            check("apps/v1 ReplicaSet", volume, false);
+        }
+        check("v1 ReplicationController", "emptyDir", true);
+        for owner in ["", "apps/v1 StatefulSet", "apps/v1 DaemonSet", "batch/v1 Job", "a.io/v1 ReplicaSet"] {
+            check(owner, "emptyDir", false);
+        }
+    }
 }
