@@ -1,10 +1,11 @@
 //! Configuration of a node agent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api_typed::heartbeat::NodeUsage;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Taint;
 use nodeagent_core::eviction::EvictionConfig;
@@ -60,6 +61,10 @@ pub struct KubeletConfig {
     pub shutdown_grace_periods: ShutdownGracePeriods,
     /// Servers to which the agent keeps a tunnel. Without one, exec, attach and logs do not work.
     pub tunnels: watch::Receiver<Vec<TunnelConfig>>,
+    /// Measured usage of the node, which each heartbeat carries.
+    pub usage: watch::Receiver<Option<NodeUsage>>,
+    /// Nodes that have stopped answering the probes of this node, which each heartbeat carries.
+    pub unreachable_nodes: watch::Receiver<BTreeSet<String>>,
     /// Source of `/metrics/gateway`.
     pub gateway_metrics: MetricsSource,
 }
@@ -106,6 +111,8 @@ impl KubeletConfig {
             stop: watch::Sender::default().subscribe(),
             shutdown_grace_periods: ShutdownGracePeriods::default(),
             tunnels: watch::Sender::default().subscribe(),
+            usage: watch::Sender::default().subscribe(),
+            unreachable_nodes: watch::Sender::default().subscribe(),
             gateway_metrics: |_| Box::pin(async { String::new() }),
         }
     }

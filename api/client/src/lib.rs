@@ -8,6 +8,7 @@ mod connection_pool;
 mod credentials;
 mod dynamic;
 mod failover;
+mod heartbeats;
 mod request_metrics;
 mod transport;
 mod typed;

@@ -11,6 +11,7 @@ pub mod component;
 pub mod condition;
 pub mod finalizer;
 pub mod gateway_api;
+pub mod heartbeat;
 pub mod json;
 pub mod load_balancer;
 pub mod local_volume;
