@@ -1,0 +1,176 @@
+//! Tests of leader election, in virtual time.
+
+use rand::SeedableRng;
+use rand_chacha::ChaCha8Rng;
+
+use super::*;
+
+/// One Lease and its candidates, in virtual time.
+struct Simulation {
+    lease: Option<Lease>,
+    version: u64,
+    now: MonotonicTime,
+    rng: ChaCha8Rng,
+}
+
+impl Simulation {
+    fn new() -> Self {
+        Self { lease: None, version: 0, now: MonotonicTime::ZERO, rng: ChaCha8Rng::seed_from_u64(5) }
+    }
+
+    fn now(&self) -> ClockReading {
+        let wall = Timestamp::UNIX_EPOCH + jiff::SignedDuration::try_from(self.now).expect("short");
+        ClockReading { moment: self.now, wall }
+    }
+
+    fn serve(&mut self, action: ElectionAction) -> ElectionEvent {
+        let write = match action {
+            ElectionAction::Read => return ElectionEvent::Read(self.lease.clone().map(Box::new)),
+            ElectionAction::Create(_) if self.lease.is_some() => return ElectionEvent::Failed,
+            ElectionAction::Create(lease) => lease,
+            ElectionAction::Update(lease) => {
+                let current = self.lease.as_ref().and_then(|lease| lease.metadata.resource_version.clone());
+                if current != lease.metadata.resource_version {
+                    return ElectionEvent::Failed;
+                }
+                lease
+            }
+        };
+        self.version += 1;
+        let mut lease = *write;
+        lease.metadata.resource_version = Some(self.version.to_string());
+        self.lease = Some(lease.clone());
+        ElectionEvent::Written(Box::new(lease))
+    }
+
+    /// Runs a candidate for one step. Its requests fail if it is not `reachable`.
+    fn step(&mut self, candidate: &mut LeaderElector, reachable: bool) {
+        let now = self.now();
+        candidate.handle(ElectionEvent::Timeout, now, &mut self.rng);
+        while let Some(action) = candidate.poll_action(now) {
+            let response = if reachable { self.serve(action) } else { ElectionEvent::Failed };
+            candidate.handle(response, now, &mut self.rng);
+        }
+    }
+
+    fn advance(&mut self, seconds: u64) {
+        self.now += Duration::from_secs(seconds);
+    }
+}
+
+fn candidate(identity: &str) -> LeaderElector {
+    LeaderElector::new(LeaderElectionConfig::new(ObjectKey::new("kube-system", "x"), identity))
+}
+
+fn leads(candidate: &LeaderElector) -> bool {
+    matches!(candidate.role(), LeaderRole::Leader { .. })
+}
+
+#[test]
+fn first_candidate_stays_leader_while_it_renews() {
+    let (mut simulation, mut a, mut b) = (Simulation::new(), candidate("a"), candidate("b"));
+    for _ in 0..100 {
+        simulation.step(&mut a, true);
+        simulation.step(&mut b, true);
+        assert_eq!(a.role(), &LeaderRole::Leader { transitions: 0 });
+        assert!(!leads(&b));
+        simulation.advance(1);
+    }
+    assert_eq!(b.role(), &LeaderRole::Follower { leader: Some("a".into()) });
+}
+
+#[test]
+fn disconnected_leader_steps_down_before_another_takes_over() {
+    let (mut simulation, mut a, mut b) = (Simulation::new(), candidate("a"), candidate("b"));
+    let mut taken_over = None;
+    for second in 0..60 {
+        simulation.step(&mut a, second < 5);
+        simulation.step(&mut b, true);
+        assert!(!(leads(&a) && leads(&b)), "two leaders at {second}");
+        if leads(&b) && taken_over.is_none() {
+            taken_over = Some(second);
+        }
+        simulation.advance(1);
+    }
+    let taken_over = taken_over.expect("b takes over");
+    assert!((19..=26).contains(&taken_over), "{taken_over}");
+    assert_eq!(b.role(), &LeaderRole::Leader { transitions: 1 });
+    for _ in 0..10 {
+        simulation.step(&mut a, true);
+        simulation.step(&mut b, true);
+        simulation.advance(1);
+    }
+    assert_eq!(a.role(), &LeaderRole::Follower { leader: Some("b".into()) });
+}
+
+#[test]
+fn released_lease_can_be_acquired_immediately() {
+    let (mut simulation, mut a, mut b) = (Simulation::new(), candidate("a"), candidate("b"));
+    simulation.step(&mut a, true);
+    simulation.step(&mut b, true);
+    let now = simulation.now();
+    a.handle(ElectionEvent::Release, now, &mut simulation.rng);
+    assert!(!leads(&a));
+    simulation.step(&mut a, true);
+    assert!(a.is_stopped());
+    assert_eq!(a.poll_action(now), None);
+    simulation.advance(5);
+    simulation.step(&mut b, true);
+    assert_eq!(b.role(), &LeaderRole::Leader { transitions: 1 });
+}
+
+/// Releases a leader while it renews the Lease. The response of the renewal arrives only if `responded`.
+fn released_while_renewing(simulation: &mut Simulation, responded: bool) -> LeaderElector {
+    let mut leader = candidate("a");
+    simulation.step(&mut leader, true);
+    simulation.advance(2);
+    let now = simulation.now();
+    leader.handle(ElectionEvent::Timeout, now, &mut simulation.rng);
+    let read = leader.poll_action(now).expect("a read");
+    let lease = simulation.serve(read);
+    leader.handle(lease, now, &mut simulation.rng);
+    let renewal = leader.poll_action(now).expect("a renewal");
+    leader.handle(ElectionEvent::Release, now, &mut simulation.rng);
+    assert_eq!(leader.poll_action(now), None, "the next action depends on the response");
+    let written = simulation.serve(renewal);
+    leader.handle(if responded { written } else { ElectionEvent::Failed }, now, &mut simulation.rng);
+    leader
+}
+
+#[test]
+fn lease_is_released_after_a_pending_renewal() {
+    for responded in [true, false] {
+        let mut simulation = Simulation::new();
+        let mut leader = released_while_renewing(&mut simulation, responded);
+        simulation.advance(1);
+        simulation.step(&mut leader, true);
+        assert!(leader.is_stopped());
+        let is_released = simulation.lease.as_ref().is_some_and(|lease| holder(lease).is_none());
+        assert!(is_released, "responded: {responded}");
+    }
+}
+
+#[test]
+fn release_gives_up_after_one_retry_period() {
+    let mut simulation = Simulation::new();
+    let mut leader = released_while_renewing(&mut simulation, false);
+    let start = simulation.now;
+    while !leader.is_stopped() {
+        simulation.now = leader.poll_timeout().expect("a timeout");
+        simulation.step(&mut leader, false);
+    }
+    assert_eq!(simulation.now - start, leader.config.retry_period);
+}
+
+#[test]
+fn only_one_of_two_concurrent_candidates_becomes_leader() {
+    let (mut simulation, mut a, mut b) = (Simulation::new(), candidate("a"), candidate("b"));
+    let now = simulation.now();
+    for candidate in [&mut a, &mut b] {
+        assert_eq!(candidate.poll_action(now), Some(ElectionAction::Read));
+        candidate.handle(ElectionEvent::Read(None), now, &mut simulation.rng);
+    }
+    simulation.step(&mut a, true);
+    simulation.step(&mut b, true);
+    assert!(leads(&a) && !leads(&b));
+}
