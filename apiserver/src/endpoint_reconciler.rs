@@ -35,11 +35,11 @@ pub(crate) async fn run(state: Arc<ServerState>) {
             () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
         }
         let leads = leadership.borrow().leads();
-        let members = state.store.members().await;
         if !leads {
             missed.clear();
             continue;
         }
+        let members = state.store.members().await;
         let addresses = reachable_servers(&state.config.load().advertise, &members, &mut missed);
         if let Err(error) = write_endpoints(&state, &addresses).await {
             tracing::debug!(%error, "cannot update the endpoints of default/kubernetes, will retry");
