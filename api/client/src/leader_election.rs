@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use client_core::leader_election::{
     ElectionAction, ElectionEvent, LeaderElectionConfig, LeaderElector, LeaderRole,
 };
+use futures::stream::{BoxStream, StreamExt as _};
 use k8s_openapi::api::coordination::v1::Lease;
 use metrics::{Gauges, Labels};
 use rand::SeedableRng;
@@ -19,23 +20,27 @@ static MASTER_STATUS: LazyLock<Gauges> = LazyLock::new(|| {
 });
 
 /// Starts a candidate and returns a channel with its role. On shutdown the candidate releases its Lease; the channel
-/// closes when it has stopped.
+/// closes when it has stopped. `raft_leader` tells whether this process is the Raft leader of the store; it is empty
+/// outside a server.
 pub fn run_for_leader(
     client: Client,
     config: LeaderElectionConfig,
+    raft_leader: BoxStream<'static, bool>,
     shutdown: CancellationToken,
 ) -> watch::Receiver<LeaderRole> {
     let (role, receiver) = watch::channel(LeaderRole::Follower { leader: None });
-    tokio::spawn(run(client, config, shutdown, role));
+    tokio::spawn(run(client, config, raft_leader, shutdown, role));
     receiver
 }
 
 async fn run(
     client: Client,
     config: LeaderElectionConfig,
+    raft_leader: BoxStream<'static, bool>,
     shutdown: CancellationToken,
     role: watch::Sender<LeaderRole>,
 ) {
+    let mut raft_leader = raft_leader.fuse();
     let mut rng = StdRng::from_os_rng();
     let lease = config.lease.clone();
     let status = MASTER_STATUS.get_or_create_owned(&Labels::new([("name", &lease.name)]));
@@ -56,6 +61,7 @@ async fn run(
                 event
             }
             () = crate::clock::sleep_until(elector.poll_timeout()) => ElectionEvent::Timeout,
+            Some(leads) = raft_leader.next() => ElectionEvent::RaftLeader(leads),
             () = shutdown.cancelled(), if !stopping => {
                 stopping = true;
                 ElectionEvent::Release

@@ -130,6 +130,7 @@ impl ControlPlane {
             node_lifecycle,
             load_balancer,
             identity,
+            raft_leader: store.leadership(),
             disabled,
             manifests,
             backups,

@@ -20,6 +20,7 @@ use controller::{
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
@@ -67,6 +68,8 @@ pub struct LeaderComponents {
     pub load_balancer: LoadBalancerOptions,
     /// Holder identity of this server in the Lease. Must be unique, even among servers with the same name.
     pub identity: String,
+    /// Raft leader of the store.
+    pub raft_leader: watch::Receiver<store::LeaderStatus>,
     /// Components that run as separate processes.
     pub disabled: DisabledComponents,
     /// Directory with manifests to apply.
@@ -108,6 +111,7 @@ impl LeaderComponents {
             client: self.client(User::authenticated(MANAGER, &[])),
             lease: LEASE,
             identity: self.identity.clone(),
+            raft_leader: Some(self.raft_leader.clone()),
             // The controllers publish the CA bundle that they were started with.
             outdated: Some(self.ca.changes()),
         };

@@ -8,18 +8,21 @@ use std::time::Duration;
 use anyhow::Result;
 use api_typed::object::ObjectKey;
 use client::Client;
-use client::core::leader_election::{self, LeaderTerm};
+use client::core::leader_election::{self, LeaderElectionConfig, LeaderTerm, RaftLeaderOptions};
+use futures::stream::{self, Stream, StreamExt as _};
+use store::LeaderStatus;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// Time after the last renewal until another candidate may take over.
+/// Among servers: time after the last renewal until the Raft leader takes over.
 const LEASE_DURATION: Duration = Duration::from_secs(8);
-/// Time after which a holder that cannot renew the Lease stops its components.
-const RENEW_DEADLINE: Duration = Duration::from_secs(5);
-/// How often the holder renews the Lease, and the other candidates check it.
-const RETRY_PERIOD: Duration = Duration::from_secs(2);
+/// Among servers: time after which a holder on a Raft follower that cannot renew the Lease stops its components.
+const RENEW_DEADLINE: Duration = Duration::from_secs(6);
+/// Among servers: behavior of the Raft leader.
+const RAFT_LEADER: RaftLeaderOptions =
+    RaftLeaderOptions { renew_period: Duration::from_secs(60), takeover_after: Duration::from_secs(300) };
 
 /// Candidate for leader election.
 pub struct ElectedRunner {
@@ -29,6 +32,8 @@ pub struct ElectedRunner {
     pub lease: &'static str,
     /// Unique holder identity of this candidate.
     pub identity: String,
+    /// Raft leader of the store, if this process is a server. Other processes use the periods of Kubernetes.
+    pub raft_leader: Option<watch::Receiver<LeaderStatus>>,
     /// Signals that the components' configuration (for example the CA bundle) changed; they are restarted without
     /// giving up leadership.
     pub outdated: Option<watch::Receiver<()>>,
@@ -57,21 +62,20 @@ impl ElectedRunner {
         stopping: CancellationToken,
         start: impl Fn(&LeaderTerm, &CancellationToken) -> Result<JoinSet<()>>,
     ) -> Result<ElectionExit> {
-        let ElectedRunner { client, lease, identity, mut outdated } = self;
-        let config = leader_election::LeaderElectionConfig {
-            lease_duration: LEASE_DURATION,
-            renew_deadline: RENEW_DEADLINE,
-            retry_period: RETRY_PERIOD,
-            ..leader_election::LeaderElectionConfig::new(
-                ObjectKey::new("kube-system", lease),
-                identity.clone(),
-            )
-        };
+        let ElectedRunner { client, lease, identity, raft_leader, mut outdated } = self;
+        let mut config = LeaderElectionConfig::new(ObjectKey::new("kube-system", lease), identity.clone());
+        if raft_leader.is_some() {
+            config.lease_duration = LEASE_DURATION;
+            config.renew_deadline = RENEW_DEADLINE;
+            config.raft_leader = Some(RAFT_LEADER);
+        }
+        let raft_leader = stream::iter(raft_leader).flat_map(raft_leadership);
         let lease = config.lease.clone();
         // Release the Lease only after the components have stopped, so that they never run in two processes.
         let release = CancellationToken::new();
         let _release_on_drop = release.clone().drop_guard();
-        let mut role = client::leader_election::run_for_leader(client, config, release.clone());
+        let mut role =
+            client::leader_election::run_for_leader(client, config, raft_leader.boxed(), release.clone());
         let mut exit = ElectionExit::Stopped;
         loop {
             let transitions = tokio::select! {
@@ -83,8 +87,8 @@ impl ElectedRunner {
             let shutdown = CancellationToken::new();
             let mut running = start(&term, &shutdown)?;
             tokio::select! {
-            () = stopping.cancelled() => {}
-            () = wait_for_term_end(&mut role, transitions) => warn!(lease = %lease, "lost leadership"),
+                () = stopping.cancelled() => {}
+                () = wait_for_term_end(&mut role, transitions) => warn!(lease = %lease, "lost leadership"),
                 () = wait_until_outdated(&mut outdated) => {}
                 _ = running.join_next() => exit = ElectionExit::Failed,
             }
@@ -99,6 +103,16 @@ impl ElectedRunner {
         while role.changed().await.is_ok() {}
         Ok(exit)
     }
+}
+
+/// Returns whether this server is the Raft leader: at once, and after each change.
+fn raft_leadership(mut status: watch::Receiver<LeaderStatus>) -> impl Stream<Item = bool> {
+    status.mark_changed();
+    stream::unfold(status, |mut status| async move {
+        status.changed().await.ok()?;
+        let leads = status.borrow_and_update().leads();
+        Some((leads, status))
+    })
 }
 
 /// Waits until this candidate is elected. Returns the number of leader transitions, or `None` if the election has

@@ -139,7 +139,7 @@ async fn run_elected(
     stop_on_signal(stopping.clone())?;
     // A restarted process must not continue the leader term of its predecessor, so each start has its own identity.
     let identity = format!("{}_{:016x}", host::hostname()?, rand::rng().next_u64());
-    let candidate = ElectedRunner { client, lease, identity, outdated: None };
+    let candidate = ElectedRunner { client, lease, identity, raft_leader: None, outdated: None };
     match candidate.run(stopping, start).await? {
         ElectionExit::Stopped => Ok(()),
         ElectionExit::Failed => bail!("{component} exited unexpectedly; see the log"),

@@ -2,6 +2,9 @@
 //!
 //! Clocks of different machines are never compared: each candidate measures with its own clock how long the Lease has
 //! been unchanged.
+//!
+//! Candidates that run inside the servers know whether their server is the Raft leader. They use this instead of most
+//! renewals, so that an idle cluster hardly writes: see [`RaftLeaderOptions`].
 
 use std::time::Duration;
 
@@ -26,6 +29,20 @@ pub struct LeaderElectionConfig {
     pub renew_deadline: Duration,
     /// Interval between attempts to acquire or renew the Lease.
     pub retry_period: Duration,
+    /// Set for candidates that get [`ElectionEvent::RaftLeader`].
+    pub raft_leader: Option<RaftLeaderOptions>,
+}
+
+/// Options of an election among the members of the store (ADR 035).
+///
+/// Only the candidate on the Raft leader acquires the Lease. While it stays there, no other one competes, so it rarely
+/// renews the Lease and has no renew deadline. A holder on a Raft follower renews it as usual.
+#[derive(Clone, Copy, Debug)]
+pub struct RaftLeaderOptions {
+    /// Interval between the renewals of a holder on the Raft leader. The Lease states twice this duration.
+    pub renew_period: Duration,
+    /// Time as Raft leader after which a candidate takes the Lease although its holder renews it.
+    pub takeover_after: Duration,
 }
 
 /// Input of a [`LeaderElector`].
@@ -39,6 +56,8 @@ pub enum ElectionEvent {
     Failed,
     /// The time of [`LeaderElector::poll_timeout`] has come.
     Timeout,
+    /// Whether this candidate's server is the Raft leader.
+    RaftLeader(bool),
     /// The process stops: step down and release the Lease. A pending request continues, because its response shows
     /// whether there is something to release.
     Release,
@@ -106,9 +125,11 @@ pub struct LeaderElector {
     role: LeaderRole,
     /// Last known Lease, and when it was first seen in this state, by the local clock.
     seen: Option<(Lease, MonotonicTime)>,
-    /// When the last successful renewal was sent.
+    /// When the last successful renewal was sent, or this candidate's server stopped being the Raft leader.
     renewed_at: MonotonicTime,
     sent_at: MonotonicTime,
+    /// Since when this candidate's server is the Raft leader.
+    raft_leader_since: Option<MonotonicTime>,
     /// Set when the process stops: when to give up releasing the Lease.
     release_deadline: Option<MonotonicTime>,
 }
@@ -124,6 +145,7 @@ impl LeaderElectionConfig {
             lease_duration: Duration::from_secs(15),
             renew_deadline: Duration::from_secs(10),
             retry_period: Duration::from_secs(2),
+            raft_leader: None,
         }
     }
 }
@@ -149,6 +171,7 @@ impl LeaderElector {
             seen: None,
             renewed_at: MonotonicTime::ZERO,
             sent_at: MonotonicTime::ZERO,
+            raft_leader_since: None,
             release_deadline: None,
         }
     }
@@ -182,6 +205,7 @@ impl LeaderElector {
                     self.state = ElectionState::Start;
                 }
             }
+            ElectionEvent::RaftLeader(leads) => self.set_raft_leader(leads, now.moment),
             ElectionEvent::Release => self.release(now.moment),
         }
         self.check_deadlines(now.moment);
@@ -208,16 +232,59 @@ impl LeaderElector {
 
     /// Returns when to send [`ElectionEvent::Timeout`].
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
-        let deadline = match self.role {
-            LeaderRole::Leader { .. } => Some(self.renewed_at.saturating_add(self.config.renew_deadline)),
-            LeaderRole::Follower { .. } => None,
-        };
         let retry = match self.state {
             ElectionState::Waiting { until } => Some(until),
             _ => None,
         };
         let release_deadline = self.release_deadline.filter(|_| !self.is_stopped());
-        [deadline, retry, release_deadline].into_iter().flatten().min()
+        [self.renew_deadline(), retry, release_deadline].into_iter().flatten().min()
+    }
+
+    /// Returns when a leader steps down without another renewal.
+    fn renew_deadline(&self) -> Option<MonotonicTime> {
+        let must_renew = matches!(self.role, LeaderRole::Leader { .. }) && self.on_raft_leader().is_none();
+        must_renew.then(|| self.renewed_at.saturating_add(self.config.renew_deadline))
+    }
+
+    /// Returns the options that apply on the Raft leader, and since when they apply.
+    fn on_raft_leader(&self) -> Option<(RaftLeaderOptions, MonotonicTime)> {
+        self.config.raft_leader.zip(self.raft_leader_since)
+    }
+
+    fn set_raft_leader(&mut self, leads: bool, now: MonotonicTime) {
+        if leads == self.raft_leader_since.is_some() {
+            return;
+        }
+        self.raft_leader_since = leads.then_some(now);
+        if !leads {
+            self.renewed_at = now;
+        }
+        if matches!(self.state, ElectionState::Waiting { .. }) {
+            self.state = ElectionState::Start;
+        }
+    }
+
+    /// Returns when this candidate may take a Lease of another holder that is unchanged since `since`, or that has no
+    /// holder. `None` if it may not take it.
+    fn takeover_time(&self, lease: Option<&Lease>, since: MonotonicTime) -> Option<MonotonicTime> {
+        if self.config.raft_leader.is_some() && self.raft_leader_since.is_none() {
+            return None;
+        }
+        let Some(lease) = lease.filter(|lease| holder(lease).is_some()) else { return Some(since) };
+        let Some((options, leader_since)) = self.on_raft_leader() else {
+            return Some(since.saturating_add(lease_duration(lease).unwrap_or(self.config.lease_duration)));
+        };
+        // The holder may have been the Raft leader before, and need not have renewed the Lease then.
+        let expiry = since.max(leader_since).saturating_add(self.config.lease_duration);
+        Some(expiry.min(leader_since.saturating_add(options.takeover_after)))
+    }
+
+    /// Whether the holder must write its Lease now.
+    fn needs_renewal(&self, lease: &Lease, now: MonotonicTime) -> bool {
+        let Some((options, _)) = self.on_raft_leader() else { return true };
+        self.role != (LeaderRole::Leader { transitions: transitions(lease) })
+            || lease_duration(lease) != Some(self.stated_duration())
+            || now.saturating_sub(self.renewed_at) >= options.renew_period
     }
 
     fn read(&mut self, lease: Option<Lease>, now: ClockReading, rng: &mut impl Rng) {
@@ -227,30 +294,37 @@ impl LeaderElector {
         if self.release_deadline.is_some() {
             return self.release_lease(lease, now.wall);
         }
-        let Some(lease) = lease else {
-            self.seen = None;
-            self.state =
-                ElectionState::Write(Box::new(ElectionAction::Create(Box::new(self.new_lease(now.wall)))));
-            return;
-        };
-        let since = match &self.seen {
-            Some((seen, since)) if seen.spec == lease.spec => *since,
+        let since = match (&self.seen, &lease) {
+            (Some((seen, since)), Some(lease)) if seen.spec == lease.spec => *since,
             _ => now.moment,
         };
-        let holder = holder(&lease).map(str::to_owned);
-        let duration = lease_duration(&lease).unwrap_or(self.config.lease_duration);
-        let is_renewal = self.is_held_by_us(&lease);
-        self.seen = Some((lease.clone(), since));
-        let expired = now.moment.saturating_sub(since) >= duration;
-        if !is_renewal {
-            self.role = LeaderRole::Follower { leader: holder.clone() };
+        self.seen = lease.clone().map(|lease| (lease, since));
+        if let Some(own) = lease.as_ref().filter(|lease| self.is_held_by_us(lease)) {
+            if self.needs_renewal(own, now.moment) {
+                let renewed = self.claimed_lease(own.clone(), true, now.wall);
+                self.state = ElectionState::Write(Box::new(ElectionAction::Update(Box::new(renewed))));
+            } else {
+                self.wait(now.moment, rng);
+            }
+            return;
         }
-        if is_renewal || holder.is_none() || expired {
-            self.state = ElectionState::Write(Box::new(ElectionAction::Update(Box::new(
-                self.claimed_lease(lease, is_renewal, now.wall),
-            ))));
-        } else {
-            self.wait(now.moment, rng);
+        // The Lease was deleted or has another holder, so the API server rejects the writes of this term.
+        self.role = LeaderRole::Follower { leader: lease.as_ref().and_then(holder).map(str::to_owned) };
+        match self.takeover_time(lease.as_ref(), since) {
+            Some(at) if at <= now.moment => {
+                self.state = ElectionState::Write(Box::new(match lease {
+                    Some(lease) => {
+                        ElectionAction::Update(Box::new(self.claimed_lease(lease, false, now.wall)))
+                    }
+                    None => ElectionAction::Create(Box::new(self.new_lease(now.wall))),
+                }));
+            }
+            // Only the Raft leader competes, so its attempts need no jitter.
+            Some(at) if self.raft_leader_since.is_some() => {
+                let until = at.min(now.moment.saturating_add(self.config.retry_period));
+                self.state = ElectionState::Waiting { until };
+            }
+            _ => self.wait(now.moment, rng),
         }
     }
 
@@ -261,9 +335,8 @@ impl LeaderElector {
         if self.release_deadline.is_some() {
             return self.release_lease(Some(lease), now.wall);
         }
-        let transitions = lease.spec.as_ref().and_then(|spec| spec.lease_transitions).unwrap_or(0);
-        self.renewed_at = self.sent_at;
-        self.role = LeaderRole::Leader { transitions };
+        self.renewed_at = self.renewed_at.max(self.sent_at);
+        self.role = LeaderRole::Leader { transitions: transitions(&lease) };
         self.seen = Some((lease, now.moment));
         self.wait(now.moment, rng);
     }
@@ -303,9 +376,7 @@ impl LeaderElector {
     }
 
     fn check_deadlines(&mut self, now: MonotonicTime) {
-        if matches!(self.role, LeaderRole::Leader { .. })
-            && now.saturating_sub(self.renewed_at) >= self.config.renew_deadline
-        {
+        if self.renew_deadline().is_some_and(|deadline| deadline <= now) {
             self.role = LeaderRole::Follower { leader: None };
         }
         if self.release_deadline.is_some_and(|until| until <= now) {
@@ -354,9 +425,18 @@ impl LeaderElector {
         lease
     }
 
-    fn duration_seconds(&self) -> i32 {
-        i32::try_from(self.config.lease_duration.as_secs()).unwrap_or(i32::MAX)
+    /// Returns the duration that this candidate writes into the Lease.
+    fn stated_duration(&self) -> Duration {
+        self.on_raft_leader().map_or(self.config.lease_duration, |(options, _)| options.renew_period * 2)
     }
+
+    fn duration_seconds(&self) -> i32 {
+        i32::try_from(self.stated_duration().as_secs()).unwrap_or(i32::MAX)
+    }
+}
+
+fn transitions(lease: &Lease) -> i32 {
+    lease.spec.as_ref().and_then(|spec| spec.lease_transitions).unwrap_or(0)
 }
 
 fn holder(lease: &Lease) -> Option<&str> {

@@ -174,3 +174,99 @@ fn only_one_of_two_concurrent_candidates_becomes_leader() {
     simulation.step(&mut b, true);
     assert!(leads(&a) && !leads(&b));
 }
+
+const RAFT_LEADER: RaftLeaderOptions =
+    RaftLeaderOptions { renew_period: Duration::from_secs(60), takeover_after: Duration::from_secs(300) };
+
+/// Three servers. The first is the Raft leader, and holds the Lease.
+struct Servers {
+    simulation: Simulation,
+    candidates: [LeaderElector; 3],
+}
+
+impl Servers {
+    fn new() -> Self {
+        let candidates = ["a", "b", "c"].map(|name| {
+            LeaderElector::new(LeaderElectionConfig {
+                raft_leader: Some(RAFT_LEADER),
+                ..candidate(name).config
+            })
+        });
+        let mut servers = Self { simulation: Simulation::new(), candidates };
+        assert!(servers.run(10, &[0, 1, 2]).is_empty(), "no server is the Raft leader");
+        servers.elect(0);
+        assert_eq!(servers.run(1, &[0, 1, 2]), [0]);
+        servers
+    }
+
+    fn elect(&mut self, leader: usize) {
+        let now = self.simulation.now();
+        for (index, candidate) in self.candidates.iter_mut().enumerate() {
+            candidate.handle(ElectionEvent::RaftLeader(index == leader), now, &mut self.simulation.rng);
+        }
+    }
+
+    /// Lets time pass, in which only the requests of `reachable` succeed. Returns the leaders at its end.
+    fn run(&mut self, seconds: u64, reachable: &[usize]) -> Vec<usize> {
+        for _ in 0..seconds {
+            for (index, candidate) in self.candidates.iter_mut().enumerate() {
+                self.simulation.step(candidate, reachable.contains(&index));
+            }
+            self.simulation.advance(1);
+        }
+        (0..3).filter(|index| leads(&self.candidates[*index])).collect()
+    }
+
+    /// Returns the number of writes in an hour without faults.
+    fn writes_per_hour(&mut self) -> u64 {
+        let before = self.simulation.version;
+        self.run(3600, &[0, 1, 2]);
+        self.simulation.version - before
+    }
+}
+
+#[test]
+fn holder_on_the_raft_leader_renews_once_a_minute() {
+    let mut servers = Servers::new();
+    assert_eq!(servers.writes_per_hour(), 60);
+    assert_eq!(servers.candidates[0].role(), &LeaderRole::Leader { transitions: 0 });
+    assert_eq!(servers.simulation.lease.as_ref().and_then(lease_duration), Some(Duration::from_secs(120)));
+}
+
+#[test]
+fn holder_on_the_raft_leader_outlasts_a_stalled_disk() {
+    let mut servers = Servers::new();
+    for _ in 0..600 {
+        assert_eq!(servers.run(1, &[]), [0]);
+    }
+}
+
+#[test]
+fn next_raft_leader_replaces_a_dead_holder_after_the_short_duration() {
+    let mut servers = Servers::new();
+    servers.run(45, &[0, 1, 2]);
+    servers.elect(1);
+    assert!(servers.run(14, &[1, 2]).is_empty());
+    assert_eq!(servers.run(2, &[1, 2]), [1]);
+}
+
+#[test]
+fn holder_keeps_the_lease_until_another_raft_leader_has_lasted() {
+    let mut servers = Servers::new();
+    for leader in [1, 2, 0, 1] {
+        servers.elect(leader);
+        for _ in 0..290 {
+            assert_eq!(servers.run(1, &[0, 1, 2]), [0]);
+        }
+    }
+    assert_eq!(servers.run(15, &[0, 1, 2]), [1]);
+    assert!(servers.writes_per_hour() <= 60);
+}
+
+#[test]
+fn deleted_lease_ends_the_term() {
+    let mut servers = Servers::new();
+    servers.elect(1);
+    servers.simulation.lease = None;
+    assert_eq!(servers.run(3, &[0, 1, 2]), [1]);
+}
