@@ -8,6 +8,13 @@ pub const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
 /// Effect: pods that do not tolerate the taint are evicted from the node.
 pub const NO_EXECUTE: &str = "NoExecute";
 
+/// Key of the taints of a node whose condition `Ready` is `False`.
+pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
+/// Key of the taints of a node whose condition `Ready` is `Unknown`.
+pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+/// Default time for which a pod tolerates [`NOT_READY`] and [`UNREACHABLE`], in seconds.
+pub const DEFAULT_TOLERATION_SECONDS: i64 = 300;
+
 /// Taint of a node. `S` is `&str` or `String`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Taint<S> {

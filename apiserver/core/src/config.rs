@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use api::component::taints::DEFAULT_TOLERATION_SECONDS;
 use api::rbac::ComponentRole;
 use ipnet::Ipv4Net;
 
@@ -16,6 +17,10 @@ pub struct ApiServerConfig {
     pub node_ports: (u16, u16),
     /// Networks that Services may use in `spec.externalIPs`.
     pub allowed_external_ips: Vec<Ipv4Net>,
+    /// `tolerationSeconds` for pods without a toleration of the taint `node.kubernetes.io/not-ready`.
+    pub default_not_ready_toleration_seconds: i64,
+    /// `tolerationSeconds` for pods without a toleration of the taint `node.kubernetes.io/unreachable`.
+    pub default_unreachable_toleration_seconds: i64,
     /// The DNS domain of the cluster.
     pub cluster_domain: String,
     /// `iss` claim of service account tokens, and their default audience.
@@ -49,6 +54,8 @@ impl ApiServerConfig {
             service_cidr: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16),
             node_ports: (30000, 32767),
             allowed_external_ips: Vec::new(),
+            default_not_ready_toleration_seconds: DEFAULT_TOLERATION_SECONDS,
+            default_unreachable_toleration_seconds: DEFAULT_TOLERATION_SECONDS,
             cluster_domain: "cluster.local".into(),
             audiences: vec![issuer.clone()],
             issuer,

@@ -1,14 +1,18 @@
-//! DefaultTolerationSeconds: keeps pods on a node for five minutes after it becomes not ready or unreachable.
+//! DefaultTolerationSeconds: keeps pods on a node for some time after it becomes not ready or unreachable.
+
+use api::component::taints::{NOT_READY, UNREACHABLE};
 
 use super::plugin::prelude::*;
 
 pub const PLUGIN: Plugin =
     Plugin { handles: |admission| admission.writes(kinds::POD), mutate, ..Plugin::NO_OP };
 
-const TOLERATION_SECONDS: i64 = 300;
-
-fn mutate(_: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
-    for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+fn mutate(admission: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
+    let config = &admission.call.state.config;
+    for (key, seconds) in [
+        (NOT_READY, config.default_not_ready_toleration_seconds),
+        (UNREACHABLE, config.default_unreachable_toleration_seconds),
+    ] {
         let tolerated = items(&pod["spec"]["tolerations"]).iter().any(|toleration| {
             let matches_key =
                 matches!(toleration["key"].as_str(), None | Some("")) || toleration["key"] == key;
@@ -21,7 +25,7 @@ fn mutate(_: &mut Admission<'_>, pod: &mut Value) -> PlanResult<()> {
             object::object_field_mut(pod, "spec").entry("tolerations").or_insert_with(|| json!([]));
         if let Value::Array(tolerations) = tolerations {
             tolerations.push(json!({"key": key, "operator": "Exists", "effect": "NoExecute",
-                "tolerationSeconds": TOLERATION_SECONDS}));
+                "tolerationSeconds": seconds}));
         }
     }
     Ok(())
