@@ -24,6 +24,7 @@ use server::audit::AuditArgs;
 use server::oidc::OidcArgs;
 use server::scheduled_backups::ScheduledBackupArgs;
 use server::service_args::ServiceArgs;
+use server::toleration_args::TolerationArgs;
 
 /// Number of nodes.
 const NODES: usize = 3;
@@ -45,6 +46,7 @@ pub async fn run() -> Result<bool> {
         runtime: RuntimeKind::Embedded,
         host: HostArgs::default(),
         services: ServiceArgs::default(),
+        tolerations: TolerationArgs::default(),
         oidc: OidcArgs::default(),
         audit: AuditArgs::default(),
         backups: ScheduledBackupArgs::default(),

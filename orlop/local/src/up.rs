@@ -36,6 +36,7 @@ use server::audit::AuditArgs;
 use server::oidc::OidcArgs;
 use server::scheduled_backups::ScheduledBackupArgs;
 use server::service_args::ServiceArgs;
+use server::toleration_args::TolerationArgs;
 use servers::ServerSupervisor;
 
 /// Time to wait for processes of a killed `orlop up` to exit. Longer than their own stop timeout.
@@ -78,6 +79,9 @@ pub struct UpArgs {
     /// OpenID Connect flags.
     #[command(flatten)]
     pub oidc: OidcArgs,
+    /// Flags for the default tolerations of pods.
+    #[command(flatten)]
+    pub tolerations: TolerationArgs,
     /// Audit log flags.
     #[command(flatten)]
     pub audit: AuditArgs,

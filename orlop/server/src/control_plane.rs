@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::leader_components::{DisabledComponents, LeaderComponents, controller_roles, in_process_client};
 use crate::scheduled_backups::ScheduledBackupArgs;
 use crate::service_args::ServiceArgs;
+use crate::toleration_args::TolerationArgs;
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::DataDir;
 
@@ -43,6 +44,8 @@ pub struct ControlPlaneConfig {
     pub networks: ClusterNetwork,
     /// Addresses that Services can have outside the cluster.
     pub services: ServiceArgs,
+    /// Tolerations that pods get by default.
+    pub tolerations: TolerationArgs,
     /// OpenID Connect issuers whose ID tokens are accepted.
     pub issuers: Vec<OidcIssuer>,
     /// Audit log; `None` if there is none.
@@ -81,6 +84,7 @@ impl ControlPlane {
             url,
             networks,
             services,
+            tolerations,
             issuers,
             audit,
             node_lifecycle,
@@ -116,6 +120,7 @@ impl ControlPlane {
         server_options.config.allowed_external_ips = services.allow_external_ips;
         server_options.config.cluster_domain = networks.cluster_domain.clone();
         server_options.config.component_roles = controller_roles();
+        tolerations.apply(&mut server_options.config);
         server_options.issuers = issuers;
         server_options.audit = audit;
         let server = Server::start(server_options).await?;

@@ -14,6 +14,7 @@ pub mod scheduled_backups;
 pub mod server_config;
 pub mod service_args;
 pub mod standalone;
+pub mod toleration_args;
 
 use shared_features as _;
 
@@ -42,6 +43,7 @@ use crate::oidc::OidcArgs;
 use crate::scheduled_backups::ScheduledBackupArgs;
 use crate::server_config::ServerConfig;
 use crate::service_args::ServiceArgs;
+use crate::toleration_args::TolerationArgs;
 use admin::join::{BootstrapClient, JoinToken};
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::{self, DataDir};
@@ -93,6 +95,9 @@ pub struct ServerArgs {
     /// OpenID Connect flags.
     #[command(flatten)]
     pub oidc: OidcArgs,
+    /// Flags for the default tolerations of pods.
+    #[command(flatten)]
+    pub tolerations: TolerationArgs,
     /// Audit log flags.
     #[command(flatten)]
     pub audit: AuditArgs,
@@ -210,6 +215,7 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         url,
         networks: file.networks.clone(),
         services: arguments.services.clone(),
+        tolerations: arguments.tolerations,
         issuers: arguments.oidc.issuers()?,
         audit: arguments.audit.options()?,
         node_lifecycle: NodeLifecycleOptions::default(),

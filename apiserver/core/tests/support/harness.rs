@@ -67,6 +67,7 @@ impl Cluster {
         let key = SigningKey::from_seed(&[7; 32]).expect("key");
         let mut config = ApiServerConfig::new(vec![key]);
         config.advertise = vec![("10.89.0.1".parse().expect("address"), 6443)];
+        config.default_unreachable_toleration_seconds = 240;
         let rules = &[Rule { group: "apps", resources: &["deployments"], verbs: READ }];
         config.component_roles = vec![ComponentRole { service_account: "deployment-controller", rules }];
         let mut cluster = Cluster {

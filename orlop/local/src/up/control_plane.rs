@@ -59,6 +59,7 @@ impl LocalControlPlane {
             url: localhost,
             networks: networks.clone(),
             services: arguments.services.clone(),
+            tolerations: arguments.tolerations,
             issuers: arguments.oidc.issuers()?,
             audit,
             node_lifecycle,

@@ -148,6 +148,7 @@ impl ServerProcess {
             netns: Some(netns.netns.clone()),
             manifests: Some(layout.manifests()),
             services: cluster.services.clone(),
+            tolerations: cluster.tolerations,
             oidc: cluster.oidc.clone(),
             audit: cluster.audit.for_server(&name),
             backups: cluster.backups.clone(),
