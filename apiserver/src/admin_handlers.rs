@@ -292,7 +292,7 @@ fn to_member_info(member: MemberStatus) -> MemberInfo {
             Role::Learner => "learner".to_owned(),
         },
         leader: member.is_leader,
-        applied_index: member.applied.or(member.match_index),
+        applied_index: member.applied,
     }
 }
 
@@ -336,6 +336,12 @@ fn membership_error(error: MembershipError) -> ApiError {
 mod tests {
     use super::*;
     use crate::endpoint_reconciler;
+
+    #[test]
+    fn match_index_of_the_leader_does_not_make_a_member_reachable() {
+        let dead = MemberStatus { match_index: Some(7), ..endpoint_reconciler::tests::member(2, None) };
+        assert_eq!(to_member_info(dead).applied_index, None);
+    }
 
     #[test]
     fn only_the_later_member_with_the_same_name_is_a_duplicate() {

@@ -130,7 +130,7 @@ pub struct MemberInfo {
     pub role: String,
     /// Whether this member is the Raft leader.
     pub leader: bool,
-    /// Log index that the member has applied or stored, as far as the responding member knows.
+    /// Log index that the member has applied. `None` if it did not answer the responding member during this request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_index: Option<u64>,
 }
