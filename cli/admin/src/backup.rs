@@ -9,6 +9,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api_typed::size::human_size;
 use apiserver_core::admin_api::{BACKUP, BackupRequest};
 use backup::{Backup, Location, Repository};
 use clap::{Args, Subcommand};
@@ -165,9 +166,9 @@ pub fn open(source: &SourceArgs) -> anyhow::Result<(BackupContents, Option<(Repo
 pub fn summary(contents: &BackupContents) -> String {
     let snapshot = &contents.state.snapshot;
     format!(
-        "{} objects, {} MiB, revision {}, created {}",
+        "{} objects, {}, revision {}, created {}",
         snapshot.len(),
-        snapshot.data_bytes().div_ceil(1 << 20),
+        human_size(snapshot.data_bytes()),
         snapshot.revision(),
         contents.metadata.created
     )

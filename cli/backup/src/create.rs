@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
+use api_typed::size::human_size;
 use backup_core::manifest::{Manifest, VolumeBackup};
 use backup_core::selection::{Group, groups};
 use bytes::Bytes;
@@ -57,8 +58,8 @@ pub fn create(
             Ok(read) => {
                 for (index, (volume, data)) in group.volumes.iter().zip(read).enumerate() {
                     let own = attempts.iter().skip(index).step_by(group.volumes.len());
-                    let added = own.map(Archived::added_bytes).sum::<u64>().div_ceil(1 << 20);
-                    (cluster.report)(&format!("backed up {}: {added} MiB added", data.claim));
+                    let added = human_size(own.map(Archived::added_bytes).sum());
+                    (cluster.report)(&format!("backed up {}: {added} added", data.claim));
                     manifest.volumes.insert(volume.name().to_owned(), data);
                 }
             }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use api::time::human_duration;
+use api_typed::size::human_size;
 use backup::{Backup, Location, Repository, Restore};
 use backup_core::namespace::StoredObject;
 use backup_core::selection::EXCLUDE;
@@ -125,7 +126,7 @@ pub(super) fn list(arguments: RepositoryArgs) -> anyhow::Result<()> {
 pub(super) fn volume_table(backup: &Backup) -> String {
     let mut text = "\nVOLUME\tCLAIM\tCAPACITY\tAGE\n".to_owned();
     for (name, data) in &backup.manifest.volumes {
-        text.push_str(&format!("{name}\t{}\t{}Mi\t{}\n", data.claim, data.bytes >> 20, age(data.time)));
+        text.push_str(&format!("{name}\t{}\t{}\t{}\n", data.claim, human_size(data.bytes), age(data.time)));
     }
     for (name, why) in &backup.manifest.failed {
         text.push_str(&format!("volume {name} could not be read: {why}\n"));
