@@ -110,7 +110,7 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
         repository::require_new(arguments).await?;
         let key: [u8; 32] = rand::rng().random();
         backup_key::write(&arguments.key_file, key).map_err(local_error)?;
-        eprintln!(
+        kubectl::report!(
             "created key file {}. Store it separately: backups cannot be read without it",
             arguments.key_file.display()
         );
@@ -121,7 +121,7 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
     let path = partial.temporary_path().to_owned();
     let contents = download(&session, arguments, &path, &mut partial).await?;
     partial.commit(Durability::Synced)?;
-    eprintln!("{}: {}", file.display(), summary(&contents));
+    kubectl::report!("{}: {}", file.display(), summary(&contents));
     Ok(())
 }
 
@@ -192,14 +192,14 @@ fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
         text.push_str(&repository::volume_table(&backup));
         name = format!("backup {}", backup.id);
     }
-    eprintln!("{name}: valid; {}", summary(&contents));
+    kubectl::report!("{name}: valid; {}", summary(&contents));
     // The previous backup format has no names.
     let name = |(id, member): (u64, &Member)| match member.name.is_empty() {
         true => id.to_string(),
         false => member.name.clone(),
     };
     let members: Vec<String> = contents.state.members.iter().map(name).collect();
-    eprintln!("servers: {}", members.join(", "));
+    kubectl::report!("servers: {}", members.join(", "));
     std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
     Ok(())
 }

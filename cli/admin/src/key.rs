@@ -135,7 +135,7 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
     let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
     post(&session, &format!("{KEYRING}/{name}/rotate"), body).await?;
     if !arguments.wait {
-        eprintln!("rotation of the {name} key started; `orlop key list` shows its progress");
+        kubectl::report!("rotation of the {name} key started; `orlop key list` shows its progress");
         return Ok(());
     }
     let old_key = &key.rotation_status(&before).current;
@@ -145,12 +145,12 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
         if let Ok(status) = status(&session).await {
             let rotation = key.rotation_status(&status);
             if rotation.current != *old_key && rotation.next.is_none() && rotation.blocked_by.is_empty() {
-                eprintln!("the {name} key was rotated; the current key is {}", rotation.current);
+                kubectl::report!("the {name} key was rotated; the current key is {}", rotation.current);
                 return Ok(());
             }
             let blocked_by = rotation.blocked_by.join(", ");
             if !blocked_by.is_empty() && blocked_by != last_printed {
-                eprintln!("waiting for {blocked_by}");
+                kubectl::report!("waiting for {blocked_by}");
                 last_printed = blocked_by;
             }
         }
@@ -166,7 +166,7 @@ async fn prune(arguments: &KeyPruneArgs) -> Result<()> {
         return Err(Error::Message(message.to_owned()));
     }
     post(&session, &format!("{KEYRING}/{name}/prune"), Vec::new()).await?;
-    eprintln!("previous {name} keys will be removed as soon as no certificate depends on them");
+    kubectl::report!("previous {name} keys will be removed as soon as no certificate depends on them");
     Ok(())
 }
 

@@ -3,6 +3,9 @@
 //! They are clients of the API, and build for any operating system. To add one, copy the file of a similar one and register
 //! it in `orlop/src/admin_commands.rs`.
 
+// These macros do not escape control characters. Use `print_line` and `report!`.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod backup;
 pub mod backup_key;
 pub mod join;
@@ -31,5 +34,5 @@ pub async fn blocking<A: Clone + Send + 'static>(
 
 /// Returns the cluster of a session, for work on its volumes.
 fn cluster_of(session: &CliSession) -> ::backup::Cluster {
-    ::backup::Cluster::new(session.client.clone(), |line| eprintln!("{line}"))
+    ::backup::Cluster::new(session.client.clone(), |line| kubectl::report!("{line}"))
 }

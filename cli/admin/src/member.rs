@@ -103,6 +103,6 @@ async fn change(arguments: &MemberIdArgs, method: Method, action: &str, done: &s
         "",
     )?;
     let _: Value = session.client.request(request).await?;
-    eprintln!("server {} (id {}) {done}", member.name, member.id);
+    kubectl::report!("server {} (id {}) {done}", member.name, member.id);
     Ok(())
 }

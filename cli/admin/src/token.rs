@@ -190,7 +190,7 @@ async fn delete(arguments: &TokenDeleteArgs) -> Result<()> {
         // Accept complete tokens (`ID.SECRET.HASH`), too.
         let id = id.split('.').next().unwrap_or_default();
         let _: Value = session.client.delete_object(&target(id), &DeleteOptions::default()).await?;
-        eprintln!("token {id} revoked");
+        kubectl::report!("token {id} revoked");
     }
     Ok(())
 }

@@ -158,9 +158,10 @@ impl Applier<'_> {
                 .and_then(|annotations| annotations.get(LAST_APPLIED))
                 .is_none()
             {
-                eprintln!(
+                report!(
                     "Warning: resource {}/{} is missing the {LAST_APPLIED} annotation which is required by orlop apply. orlop apply should only be used on resources created declaratively by either orlop create --save-config or orlop apply. The missing annotation will be patched automatically.",
-                    resolved.api.resource.plural, resolved.target.key.name
+                    resolved.api.resource.plural,
+                    resolved.target.key.name
                 );
             }
             let Some((kind, body)) = patch(resolved, &modified, &live) else {

@@ -113,7 +113,7 @@ async fn review_spec(
             match session.discovery().await.map_err(|error| session.connection_error(error))?.find(word) {
                 Ok(api) => (api.resource.group.to_string(), api.resource.plural.to_string()),
                 Err(_) => {
-                    eprintln!("Warning: the server doesn't have a resource type '{word}'\n");
+                    report!("Warning: the server doesn't have a resource type '{word}'\n");
                     let (plural, group) = word.split_once('.').unwrap_or((word, ""));
                     (group.to_owned(), plural.to_owned())
                 }

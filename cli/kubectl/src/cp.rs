@@ -15,6 +15,7 @@ use super::client_config::{CliSession, GlobalArgs};
 use super::error::{Result, message};
 use super::{exec, flag_help, pod_lookup};
 use crate::help::examples;
+use crate::terminal_text::StreamFilter;
 
 mod archive;
 
@@ -99,7 +100,7 @@ async fn upload(container: &Container, source: &str, destination: &str, no_prese
         tokio::io::copy(&mut reader, &mut stdin).await?;
         stdin.shutdown().await
     });
-    let status = wait(process, tokio::io::stdout(), tokio::io::stderr(), &mut 0).await;
+    let status = wait(process, tokio::io::sink(), &mut 0).await;
     // Writes to a process that has exited block for ever.
     sending.abort();
     match packing.await.map_err(io::Error::from)? {
@@ -114,7 +115,7 @@ async fn download(container: &Container, source: &str, destination: &str, retrie
     let (prefix, destination) = (source.to_owned(), PathBuf::from(destination));
     let mut reader = SyncIoBridge::new(reader);
     let unpacking = tokio::task::spawn_blocking(move || {
-        archive::unpack(&mut reader, &prefix, &destination, |warning| eprintln!("warning: {warning}"))?;
+        archive::unpack(&mut reader, &prefix, &destination, |warning| report!("warning: {warning}"))?;
         // tar pads the archive, and can only exit after it has written that.
         io::copy(&mut reader, &mut io::sink()).map(drop)
     });
@@ -138,13 +139,22 @@ async fn receive(
         let script = format!("tar cf - \"$0\" | tail -c+{}", received + 1);
         let command = if received == 0 { ["tar", "cf", "-", path] } else { ["sh", "-c", &script, path] };
         let process = container.start(&command, false).await?;
-        let status = wait(process, &mut output, tokio::io::stderr(), &mut received).await?;
+        let status = wait(process, &mut output, &mut received).await?;
         if status.is_some() || attempt == retries {
             return check_status(status);
         }
         attempt += 1;
-        eprintln!("Resuming copy at {received} bytes, retry {attempt}/{retries}");
+        report!("Resuming copy at {received} bytes, retry {attempt}/{retries}");
     }
+}
+
+/// Prints the stderr of a process in the container, with control characters escaped.
+async fn print_errors(mut from: impl tokio::io::AsyncRead + Unpin) -> io::Result<()> {
+    let (mut filter, mut chunk) = (StreamFilter::enabled(), [0; 1024]);
+    while let count @ 1.. = tokio::io::AsyncReadExt::read(&mut from, &mut chunk).await? {
+        io::Write::write_all(&mut io::stderr(), &filter.push(&chunk[..count]))?;
+    }
+    io::Write::write_all(&mut io::stderr(), &filter.finish(&[]))
 }
 
 /// Copies the output of a process until it has exited, and adds the bytes of stdout to `count`. Returns its status, or
@@ -152,7 +162,6 @@ async fn receive(
 async fn wait(
     mut process: AttachedProcess,
     mut stdout: impl AsyncWrite + Unpin,
-    stderr: impl AsyncWrite + Unpin,
     count: &mut u64,
 ) -> Result<Option<Status>> {
     let (Some(status), Some(from), Some(errors)) =
@@ -170,7 +179,7 @@ async fn wait(
         }
         stdout.flush().await
     };
-    let copying = async { tokio::try_join!(output, exec::copy(errors, stderr)) };
+    let copying = async { tokio::try_join!(output, print_errors(errors)) };
     let status = status.shared();
     tokio::select! {
         copied = copying => copied?,
@@ -232,7 +241,7 @@ impl Container {
     async fn is_directory(&self, path: &str) -> bool {
         let status = async {
             let process = self.start(&["test", "-d", path], false).await?;
-            wait(process, tokio::io::sink(), tokio::io::sink(), &mut 0).await
+            wait(process, tokio::io::sink(), &mut 0).await
         };
         matches!(status.await, Ok(Some(status)) if status.status.as_deref() == Some("Success"))
     }

@@ -207,7 +207,7 @@ async fn attach(session: &CliSession, arguments: &DebugArgs, pod: &Value, contai
         let state = container_state(pod, &container);
         let warning = text_at(state, "/waiting/message");
         if !arguments.quiet && !warning.is_empty() && warning != last_warning {
-            eprintln!("Warning: container {container}: {warning}");
+            report!("Warning: container {container}: {warning}");
             last_warning = warning.to_owned();
         }
         match (state["running"].is_object(), state["terminated"].is_object()) {
@@ -222,7 +222,7 @@ async fn attach(session: &CliSession, arguments: &DebugArgs, pod: &Value, contai
         let DebugArgs { stdin, tty, quiet, .. } = *arguments;
         let streams = StreamArgs { container: Some(container.clone()), stdin, tty, quiet };
         match exec::attach_to(session, pod, &streams).await {
-            Err(Error::Stream(error)) => eprintln!(
+            Err(Error::Stream(error)) => report!(
                 "warning: couldn't attach to pod/{}, falling back to streaming logs: {error}",
                 text_at(pod, "/metadata/name")
             ),
@@ -243,7 +243,7 @@ fn warn_about_non_root_user(pod: &Value, container: &Value) {
     let (user, context) = (&pod["spec"]["securityContext"]["runAsUser"], &container["securityContext"]);
     let has_privileges = context["privileged"] == true || !context["capabilities"]["add"][0].is_null();
     if has_privileges && user.as_i64().is_some_and(|user| user != 0) && context["runAsUser"] != 0 {
-        eprintln!(
+        report!(
             "Warning: the pod runs as a non-root user, so the capabilities of the profile may have no effect. Set securityContext.runAsUser to 0 with --custom."
         );
     }

@@ -61,7 +61,7 @@ pub async fn run(arguments: &DeleteArgs) -> Result<()> {
     }
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     if arguments.force {
-        eprintln!(
+        report!(
             "Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. The resource may continue to run on the cluster indefinitely."
         );
     }

@@ -119,8 +119,8 @@ async fn find(
             }
             if found.is_empty() {
                 match &scope {
-                    Some(namespace) => eprintln!("No resources found in {namespace} namespace."),
-                    None => eprintln!("No resources found"),
+                    Some(namespace) => report!("No resources found in {namespace} namespace."),
+                    None => report!("No resources found"),
                 }
             }
         }

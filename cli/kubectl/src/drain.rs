@@ -224,7 +224,7 @@ impl DrainArgs {
             ));
         }
         if !warnings.is_empty() {
-            eprintln!("Warning: {}", by_reason(&warnings));
+            report!("Warning: {}", by_reason(&warnings));
         }
         Ok(to_evict)
     }
@@ -315,7 +315,7 @@ impl DrainArgs {
                     if deadline.is_some_and(|deadline| Instant::now() + EVICTION_RETRY_INTERVAL > deadline) {
                         return message(format!("global timeout reached: {:?}", self.timeout));
                     }
-                    eprintln!(
+                    report!(
                         "error when evicting pods/\"{}\" (will retry after 5s): {error}",
                         target.key.name
                     );

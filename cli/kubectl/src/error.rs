@@ -1,7 +1,5 @@
 //! Errors of client commands, printed with kubectl's wording.
 
-use std::io::Write as _;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 
 /// Error of a client command.
@@ -83,10 +81,8 @@ impl Error {
 
     /// Prints the error to stderr.
     pub fn print(&self) {
-        let mut stderr = std::io::stderr().lock();
         for line in self.lines() {
-            // Nothing can be done if stderr is closed.
-            let _ = writeln!(stderr, "{line}");
+            report!("{line}");
         }
     }
 

@@ -67,8 +67,8 @@ pub async fn run(arguments: &EventsArgs) -> Result<()> {
     }
     if events.is_empty() && !arguments.watch {
         match scope {
-            Some(namespace) => eprintln!("No events found in {namespace} namespace."),
-            None => eprintln!("No events found."),
+            Some(namespace) => report!("No events found in {namespace} namespace."),
+            None => report!("No events found."),
         }
         return Ok(());
     }

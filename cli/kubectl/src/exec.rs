@@ -109,7 +109,7 @@ pub async fn attach(arguments: &AttachArgs) -> Result<()> {
 /// Attaches to a container of a pod, until its process exits.
 pub async fn attach_to(session: &CliSession, pod: &Value, streams: &StreamArgs) -> Result<()> {
     if streams.stdin && !streams.quiet {
-        eprintln!("If you don't see a command prompt, try pressing enter.");
+        report!("If you don't see a command prompt, try pressing enter.");
     }
     connect(session, pod, streams, None).await
 }
@@ -123,7 +123,7 @@ async fn connect(
     let container = pod_lookup::container(pod, streams.container.as_deref())?;
     let mut tty = streams.tty;
     if tty && !std::io::stdin().is_terminal() {
-        eprintln!("Unable to use a TTY - input is not a terminal or the right kind of file");
+        report!("Unable to use a TTY - input is not a terminal or the right kind of file");
         tty = false;
     }
     let process = open(session, pod, &container, command, streams.stdin, tty).await?;
@@ -215,7 +215,7 @@ async fn stream(mut process: AttachedProcess, stdin: bool, tty: bool) -> Result<
 }
 
 /// Copies a stream until it ends, without buffering.
-pub async fn copy(
+async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl tokio::io::AsyncWrite + Unpin,
 ) -> std::io::Result<()> {
@@ -235,7 +235,7 @@ pub fn check_exit_status(status: Option<Status>) -> Result<()> {
         return Ok(());
     }
     if let Some(code) = exit_code(&status) {
-        eprintln!("command terminated with exit code {code}");
+        report!("command terminated with exit code {code}");
         return Err(Error::Exit(u8::try_from(code.clamp(1, MAX_EXIT_STATUS)).unwrap_or(1)));
     }
     message(status.message.unwrap_or_else(|| "connection to the container closed unexpectedly".to_owned()))

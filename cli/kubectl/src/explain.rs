@@ -50,7 +50,8 @@ pub async fn run(arguments: &ExplainArgs) -> Result<()> {
     let root = if api.resource.group.is_empty() { "api" } else { "apis" };
     let document: Value = session.client.get_path(&format!("/openapi/v3/{root}/{group_version}")).await?;
     let fields: Vec<&str> = words.collect();
-    print!("{}", explanation(&document, &api, &fields, arguments.recursive)?);
+    let text = explanation(&document, &api, &fields, arguments.recursive)?;
+    crate::printers::print_line(text.strip_suffix('\n').unwrap_or(&text))?;
     Ok(())
 }
 

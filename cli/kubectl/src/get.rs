@@ -17,6 +17,7 @@ use super::jsonpath::Template;
 use super::printers::{OutputFormat, in_columns, list_of, without_managed_fields, write_json};
 use super::resource_builder::{self, PAGE_SIZE, ParsedResources, ResourceArgs};
 use super::table::{self, PrintOptions, Table, TablePrinter};
+use super::terminal_text::StreamFilter;
 use super::{flag_help, manifest, yaml};
 use crate::help::examples;
 
@@ -86,7 +87,8 @@ pub async fn run(arguments: &GetArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "kubectl").await?;
     if let Some(path) = &arguments.raw {
         let text = session.client.request_bytes(Client::new_request(Method::GET, path)?).await;
-        std::io::stdout().write_all(&text.map_err(|error| session.connection_error(error.into()))?)?;
+        let text = text.map_err(|error| session.connection_error(error.into()))?;
+        std::io::stdout().write_all(&StreamFilter::for_stdout().finish(&text))?;
         return Ok(());
     }
     let output = OutputFormat::parse(arguments.output.as_deref())?;
@@ -199,9 +201,9 @@ impl GetOperation<'_> {
     fn print_no_resources(&self, targets: &[GetTarget]) {
         let namespaced = targets.iter().any(|target| target.api.resource.namespaced);
         if namespaced && !self.arguments.selection.selectors.all_namespaces {
-            eprintln!("No resources found in {} namespace.", self.session.namespace);
+            report!("No resources found in {} namespace.", self.session.namespace);
         } else {
-            eprintln!("No resources found");
+            report!("No resources found");
         }
     }
 

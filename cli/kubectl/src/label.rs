@@ -165,7 +165,7 @@ async fn change(
         .iter()
         .filter(|(key, value)| value.is_none() && !current.is_some_and(|map| map.contains_key(key)))
     {
-        eprintln!("{} \"{key}\" not found.", kind.field.trim_end_matches('s'));
+        report!("{} \"{key}\" not found.", kind.field.trim_end_matches('s'));
     }
     print_line(&format!("{name} {result}{}", arguments.dry_run.suffix()))
 }

@@ -4,8 +4,13 @@
 //!
 //! Data is printed to stdout, messages and errors to stderr.
 
+// These macros do not escape control characters. Use `print_line` and `report!`.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
 #[macro_use]
 mod commands;
+#[macro_use]
+pub mod terminal_text;
 
 mod api_resources;
 mod apply;
@@ -105,7 +110,7 @@ pub fn block_on(command: RunningCommand<'_>) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("error: {error}");
+            report!("error: {error}");
             return ExitCode::FAILURE;
         }
     };

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::client_config::{CliSession, GlobalArgs, text_at};
 use super::error::{Error, Result, message};
+use super::terminal_text::StreamFilter;
 use super::{flag_help, pod_lookup};
 use crate::duration::parse_duration;
 use crate::help::examples;
@@ -134,7 +135,7 @@ impl LogsArgs {
             let params = ListParams::all().labels(selector.as_str());
             let found = pod_lookup::list(session, Some(&session.namespace), params).await?;
             if found.is_empty() {
-                eprintln!("No resources found in {} namespace.", session.namespace);
+                report!("No resources found in {} namespace.", session.namespace);
             }
             return Ok(found);
         }
@@ -173,7 +174,7 @@ impl LogsArgs {
             pod => pod?,
         };
         if word.contains('/') && !word.starts_with("po") {
-            eprintln!("Using pod/{}", text_at(&pod, "/metadata/name"));
+            report!("Using pod/{}", text_at(&pod, "/metadata/name"));
         }
         if let Some(container) = container {
             pod_lookup::container(&pod, Some(container))?;
@@ -237,9 +238,11 @@ async fn print(session: &CliSession, log: &ContainerLog) -> Result<()> {
     let mut body = response.into_body();
     // With a prefix, only complete lines are printed. The incomplete one waits here.
     let mut incomplete: Vec<u8> = Vec::new();
+    let mut filter = StreamFilter::for_stdout();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Error::Server(client::ClientError::Transport(error)))?;
         let Ok(data) = frame.into_data() else { continue };
+        let data = filter.push(&data);
         let mut out = std::io::stdout().lock();
         if log.prefix.is_empty() {
             out.write_all(&data)?;
@@ -254,6 +257,7 @@ async fn print(session: &CliSession, log: &ContainerLog) -> Result<()> {
         }
         out.flush()?;
     }
+    incomplete.extend_from_slice(&filter.finish(&[]));
     if !incomplete.is_empty() {
         let mut out = std::io::stdout().lock();
         out.write_all(log.prefix.as_bytes())?;

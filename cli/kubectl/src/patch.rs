@@ -214,7 +214,7 @@ pub async fn edit(arguments: &EditArgs) -> Result<()> {
         let original_text = yaml::to_string(&original);
         let edited_text = edit_text(&original_text)?;
         if edited_text == original_text || edited_text.trim().is_empty() {
-            eprintln!("Edit cancelled, no changes made.");
+            report!("Edit cancelled, no changes made.");
             continue;
         }
         let mut documents = yaml::parse(edited_text.as_bytes())
@@ -234,7 +234,7 @@ pub async fn edit(arguments: &EditArgs) -> Result<()> {
             _ => super::three_way_merge::json_merge(documents),
         };
         let Some(mut body) = body else {
-            eprintln!("Edit cancelled, no changes made.");
+            report!("Edit cancelled, no changes made.");
             continue;
         };
         // Fail with a conflict if the object was changed while it was being edited.

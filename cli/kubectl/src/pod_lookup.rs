@@ -125,7 +125,7 @@ pub fn container(pod: &Value, requested: Option<&str>) -> Result<String> {
     let Some((first, _)) = all.first() else { return message(format!("pod {pod_name} has no containers")) };
     if all.len() > 1 {
         let names: Vec<String> = all.iter().map(|(name, suffix)| format!("{name}{suffix}")).collect();
-        eprintln!("Defaulted container \"{first}\" out of: {}", names.join(", "));
+        report!("Defaulted container \"{first}\" out of: {}", names.join(", "));
     }
     Ok((*first).to_owned())
 }

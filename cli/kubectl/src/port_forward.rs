@@ -146,7 +146,7 @@ async fn accept(listener: TcpListener, target: ForwardTarget) -> Result<()> {
         let target = target.clone();
         connections.spawn(async move {
             if let Err(error) = forward(stream, &target).await {
-                eprintln!("error: an error occurred forwarding {local} -> {}: {error}", target.remote);
+                report!("error: an error occurred forwarding {local} -> {}: {error}", target.remote);
             }
         });
     }

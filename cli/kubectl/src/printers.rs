@@ -11,6 +11,7 @@ use super::discovery::qualified;
 use super::error::{Error, Result, message};
 use super::jsonpath::{self, Template};
 use super::{tabwriter, yaml};
+use crate::terminal_text::{StreamFilter, escape};
 
 /// Output format.
 #[derive(Clone, Debug)]
@@ -78,13 +79,13 @@ impl OutputFormat {
         match self {
             Self::Table { .. } | Self::Name => {
                 for item in items(value) {
-                    writeln!(out, "{}", name_of(item))?;
+                    writeln!(out, "{}", escape(&name_of(item)))?;
                 }
             }
             Self::Json => write_json(value, out)?,
             Self::Yaml => out.write_all(yaml::to_string(value).as_bytes())?,
             Self::JsonPath { template, as_json: false } => {
-                out.write_all(template.render(value)?.as_bytes())?
+                out.write_all(&StreamFilter::for_stdout().finish(template.render(value)?.as_bytes()))?;
             }
             Self::JsonPath { template, as_json: true } => {
                 write_json(&json!(template.find(value)?), out)?;
@@ -95,9 +96,9 @@ impl OutputFormat {
     }
 }
 
-/// Prints a line to stdout.
+/// Prints a line to stdout, with control characters escaped.
 pub fn print_line(line: &str) -> Result<()> {
-    writeln!(std::io::stdout(), "{line}")?;
+    writeln!(std::io::stdout(), "{}", escape(line))?;
     Ok(())
 }
 
@@ -221,7 +222,7 @@ pub fn write_json(value: &Value, out: &mut impl Write) -> Result<()> {
     Ok(())
 }
 
-/// JSON formatter that escapes HTML characters.
+/// JSON formatter that escapes HTML characters, and the control characters that JSON allows in strings.
 struct HtmlEscapingFormatter<'a>(PrettyFormatter<'a>);
 
 // === impl HtmlEscapingFormatter ===
@@ -229,7 +230,9 @@ struct HtmlEscapingFormatter<'a>(PrettyFormatter<'a>);
 impl Formatter for HtmlEscapingFormatter<'_> {
     fn write_string_fragment<W: ?Sized + Write>(&mut self, out: &mut W, text: &str) -> std::io::Result<()> {
         let mut rest = text;
-        while let Some(at) = rest.find(['<', '>', '&', '\u{2028}', '\u{2029}']) {
+        while let Some(at) =
+            rest.find(|c: char| c.is_control() || matches!(c, '<' | '>' | '&' | '\u{2028}' | '\u{2029}'))
+        {
             let (before, from) = rest.split_at(at);
             out.write_all(before.as_bytes())?;
             let mut more = from.chars();
@@ -303,6 +306,8 @@ mod tests {
             &json!({"a": "<b>&", "n": [], "o": {}, "l": [1]}),
             "{\n    \"a\": \"\\u003cb\\u003e\\u0026\",\n    \"l\": [\n        1\n    ],\n    \"n\": [],\n    \"o\": {}\n}\n",
         );
+        check("json", &json!("\u{1b}\u{7f}\u{9b}"), "\"\\u001b\\u007f\\u009b\"\n");
+        check("custom-columns=A:.a", &json!({"a": "\u{1b}[2J"}), "A\n^[[2J\n");
         let list = list_of(vec![object.clone(), object]);
         check("name", &list, "deployment.apps/web\ndeployment.apps/web\n");
         check("jsonpath={.items[*].metadata.name}", &list, "web web");

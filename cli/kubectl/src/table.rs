@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::jsonpath::{self, Template};
 use super::tabwriter;
+use crate::terminal_text::escape_cell;
 
 /// `Table` of meta.k8s.io/v1.
 #[derive(Debug, Deserialize)]
@@ -107,6 +108,7 @@ impl TablePrinter {
         if std::mem::take(&mut self.titles_pending) {
             rows.insert(0, self.titles.clone());
         }
+        rows.iter_mut().flatten().for_each(|cell| *cell = escape_cell(cell));
         for row in &rows {
             for (at, cell) in row.iter().enumerate() {
                 let cell_width =
@@ -251,6 +253,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn titles_and_cells_are_escaped() {
+        let table = json!({"columnDefinitions": [{"name": "a\u{7}"}], "rows": [{"cells": ["\u{1b}[2J"]}]});
+        let mut printer = TablePrinter::default();
+        printer.add(serde_json::from_value(table).expect("a table"), &PrintOptions::default());
+        assert_eq!(printer.take(), "A^G\n^[[2J\n");
+    }
 
     fn table() -> Table {
         serde_json::from_value(json!({

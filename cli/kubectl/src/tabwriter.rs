@@ -1,6 +1,8 @@
 //! Aligns columns like Go's `text/tabwriter`: cells end with a tab, and a column is a block of consecutive lines with
 //! such a cell.
 
+use crate::terminal_text::escape;
+
 /// Widths of columns.
 #[derive(Clone, Copy, Debug)]
 pub struct TabwriterOptions {
@@ -15,8 +17,10 @@ pub const TABLE: TabwriterOptions = TabwriterOptions { minimum: 6, padding: 3 };
 /// Options for `describe`.
 pub const DESCRIPTION: TabwriterOptions = TabwriterOptions { minimum: 0, padding: 2 };
 
-/// Aligns lines whose cells are separated by tabs.
+/// Aligns lines whose cells are separated by tabs. Other control characters are escaped.
 pub fn align(text: &str, options: TabwriterOptions) -> String {
+    let text = text.replace("\r\n", "\n");
+    let text = escape(&text);
     let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split('\t').collect()).collect();
     let mut out = String::with_capacity(text.len() * 2);
     align_block(&lines, options, &mut Vec::new(), &mut out);
@@ -73,5 +77,10 @@ mod tests {
         assert_eq!(align(text, DESCRIPTION), expected);
         assert_eq!(align("A\tB\n\nx\tyy\n", TABLE), "A     B\n\nx     yy\n");
         assert_eq!(align("", TABLE), "");
+    }
+
+    #[test]
+    fn control_characters_are_escaped_before_widths_are_measured() {
+        assert_eq!(align("\x1b[2J\ta\r\u{9b}\nb\tc\n", TABLE), "^[[2J   a\\r\\u009b\nb       c\n");
     }
 }

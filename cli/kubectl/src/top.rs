@@ -167,7 +167,7 @@ async fn pods(session: &CliSession, arguments: &TopPodArgs) -> Result<()> {
     if metrics.is_empty() {
         let scope =
             if all_namespaces { "cluster".to_owned() } else { format!("{} namespace", session.namespace) };
-        eprintln!("No resources found in {scope}.");
+        report!("No resources found in {scope}.");
         return Ok(());
     }
     let mut rows: Vec<(Usage, Vec<String>)> =

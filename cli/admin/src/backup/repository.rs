@@ -84,10 +84,10 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         let mut repository = target.open(may_create)?;
         let Backup { id, manifest, .. } =
             backup::create(&cluster, &mut repository, (state.into(), time), freeze_timeout)?;
-        eprintln!("backup {id}: {} volumes, {summary}", manifest.volumes.len());
+        kubectl::report!("backup {id}: {} volumes, {summary}", manifest.volumes.len());
         if let Some(keep) = keep {
             let deleted = repository.keep_newest(keep.get()).context("cannot delete old backups")?;
-            eprintln!("deleted {deleted} old backups");
+            kubectl::report!("deleted {deleted} old backups");
         }
         let Some((volume, why)) = manifest.failed.first_key_value() else { return Ok(()) };
         anyhow::bail!(
@@ -200,7 +200,7 @@ impl CommonRestoreArgs {
         blocking(self, move |Self { source, backup, to_node, overwrite, .. }| {
             let repository = source.open(false)?;
             let backup = repository.find(backup.as_deref())?;
-            eprintln!("using backup {} of {:.0}, {} old", backup.id, backup.time, age(backup.time));
+            kubectl::report!("using backup {} of {:.0}, {} old", backup.id, backup.time, age(backup.time));
             let to_node = to_node.as_deref();
             work(&Restore { cluster: &cluster, repository: &repository, backup: &backup, to_node, overwrite })
         })
