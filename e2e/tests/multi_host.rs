@@ -88,6 +88,9 @@ fn drain_without_eviction() -> Result<()> {
     kubectl.ok(&["create", "poddisruptionbudget", "web", "--selector=app=web", "--min-available=1"])?;
     kubectl.until("poddisruptionbudget/web", "{.status.currentHealthy}", "1")?;
     let kubeconfig = hosts.kubeconfig(1, "s1")?.to_string_lossy().into_owned();
+    let dry_run = hosts.orlop(1, &["drain", "n2", "--kubeconfig", &kubeconfig, "--dry-run=server"])?;
+    let stderr = String::from_utf8_lossy(&dry_run.stderr);
+    ensure!(!dry_run.status.success() && stderr.contains("disruption budget"), "{stderr}");
     let evicting = hosts.orlop(1, &["drain", "n2", "--kubeconfig", &kubeconfig, "--timeout=1s"])?;
     let stderr = String::from_utf8_lossy(&evicting.stderr);
     ensure!(!evicting.status.success() && stderr.contains("global timeout reached"), "{stderr}");

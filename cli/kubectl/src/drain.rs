@@ -140,6 +140,9 @@ pub async fn drain(arguments: &DrainArgs) -> Result<()> {
                 print_line(&format!("evicting pod {}{}", namespaced_name(pod), dry_run.suffix()))?;
             }
         }
+        if dry_run == DryRun::Server {
+            arguments.check_evictions(&session, &pods).await?;
+        }
         print_line(&format!("node/{name} drained{}", dry_run.suffix()))?;
     }
     Ok(())
@@ -280,37 +283,60 @@ impl DrainArgs {
         Ok(())
     }
 
+    /// Sends each eviction as a dry run. Fails with the pods that cannot be evicted now.
+    async fn check_evictions(&self, session: &CliSession, pods: &[Value]) -> Result<()> {
+        let mut errors = Vec::new();
+        for pod in pods {
+            if let Err(error) = self.request_eviction(session, pod).await {
+                errors
+                    .push(Error::Message(format!("cannot evict pod {} now: {error}", namespaced_name(pod))));
+            }
+        }
+        Error::all(errors)
+    }
+
+    /// Sends one request to evict or delete a pod. A pod that is deleted anyway is no error.
+    async fn request_eviction(&self, session: &CliSession, pod: &Value) -> Result<(), client::ClientError> {
+        let target = pod_lookup::target(pod);
+        let grace_period_seconds = (self.grace_period >= 0).then_some(self.grace_period);
+        let dry_run = self.nodes.dry_run == DryRun::Server;
+        let result = if self.disable_eviction {
+            let options = DeleteOptions {
+                precondition: Precondition::none(),
+                grace_period_seconds,
+                dry_run,
+                ..DeleteOptions::default()
+            };
+            session.client.delete_object(&target, &options).await.map(drop)
+        } else {
+            let mut eviction = json!({
+                "apiVersion": "policy/v1",
+                "kind": "Eviction",
+                "metadata": {"name": &*target.key.name, "namespace": &*target.key.namespace},
+            });
+            if let Some(seconds) = grace_period_seconds {
+                eviction["deleteOptions"]["gracePeriodSeconds"] = json!(seconds);
+            }
+            if dry_run {
+                eviction["deleteOptions"]["dryRun"] = json!(["All"]);
+            }
+            let (path, body) = (target.path(Some("eviction")), eviction.to_string());
+            let request = Client::new_request_with_body(Method::POST, &path, "application/json", body)?;
+            session.client.request_bytes(request).await.map(drop)
+        };
+        match result {
+            // The namespace controller deletes the pods of a terminating namespace.
+            Err(error) if error.is_not_found() || error.has_cause("NamespaceTerminating") => Ok(()),
+            result => result,
+        }
+    }
+
     /// Requests the eviction of a pod, and retries while a PodDisruptionBudget does not allow it.
     async fn evict(&self, session: &CliSession, pod: &Value, deadline: Option<Instant>) -> Result<()> {
         let target = pod_lookup::target(pod);
-        let grace_period_seconds = (self.grace_period >= 0).then_some(self.grace_period);
         loop {
-            let result = if self.disable_eviction {
-                let options = DeleteOptions {
-                    precondition: Precondition::none(),
-                    grace_period_seconds,
-                    ..DeleteOptions::default()
-                };
-                session.client.delete_object(&target, &options).await.map(drop)
-            } else {
-                let mut eviction = json!({
-                    "apiVersion": "policy/v1",
-                    "kind": "Eviction",
-                    "metadata": {"name": &*target.key.name, "namespace": &*target.key.namespace},
-                });
-                if let Some(seconds) = grace_period_seconds {
-                    eviction["deleteOptions"] = json!({"gracePeriodSeconds": seconds});
-                }
-                let body = serde_json::to_vec(&eviction).map_err(std::io::Error::from)?;
-                let path = target.path(Some("eviction"));
-                let request = Client::new_request_with_body(Method::POST, &path, "application/json", body)?;
-                session.client.request_bytes(request).await.map(drop)
-            };
-            match result {
+            match self.request_eviction(session, pod).await {
                 Ok(()) => return Ok(()),
-                Err(error) if error.is_not_found() => return Ok(()),
-                // The namespace controller deletes the pod, and the caller waits for that.
-                Err(error) if error.has_cause("NamespaceTerminating") => return Ok(()),
                 Err(error) if error.code() == Some(429) => {
                     if deadline.is_some_and(|deadline| Instant::now() + EVICTION_RETRY_INTERVAL > deadline) {
                         return message(format!("global timeout reached: {:?}", self.timeout));
