@@ -51,6 +51,7 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     shop.apply(DATABASE)?;
     exec(&shop, "db-0", &["write", "/data/row", "older"])?;
     backup_fails(&dir, "create --require-repository", "it does not exist")?;
+    ensure!(!dir.folder().join("key").exists(), "a key was created for no repository");
     backup_fails(&dir, "create --freeze-timeout 0s", "within the freeze timeout")?;
     let messages = backup(&dir, "create --require-repository")?;
     let summary = messages.lines().find_map(|line| line.strip_prefix("backup ")?.split_once(':'));

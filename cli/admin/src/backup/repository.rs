@@ -98,14 +98,19 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     .await
 }
 
-/// Fails if `orlop backup create` would use a repository that exists, and so has a key already.
+/// Fails unless `orlop backup create` would create its repository. One that exists has a key already.
 pub(super) async fn require_new(arguments: &BackupCreateArgs) -> Result<()> {
     let Some(location) = &arguments.repository else { return Ok(()) };
     let key_file = arguments.key_file.display().to_string();
+    let may_create = !arguments.require_repository;
     blocking(location, move |location| {
         anyhow::ensure!(
             !Repository::exists(&location)?,
             "key file {key_file} does not exist; use that of repository {location}"
+        );
+        anyhow::ensure!(
+            may_create,
+            "cannot open repository {location}: it does not exist; omit --require-repository to create it"
         );
         Ok(())
     })
