@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use super::discovery::{ApiResource, Discovery};
-use super::error::{Error, Result, message};
+use super::error::{Error, Result};
 use crate::duration::parse_duration;
 
 /// Environment variable with the path of the data directory of servers and nodes.
@@ -81,8 +81,7 @@ impl GlobalArgs {
             return from_env;
         }
         let home = std::env::home_dir().map(|home| home.join(".kube/config"));
-        let data_dir = std::env::var_os(DATA_DIR_VARIABLE).unwrap_or_else(|| DATA_DIR.into());
-        let admin = PathBuf::from(data_dir).join(ADMIN_KUBECONFIG);
+        let admin = admin_kubeconfig();
         match home {
             Some(home) if home.exists() || !admin.exists() => vec![home],
             _ => vec![admin],
@@ -93,7 +92,7 @@ impl GlobalArgs {
     pub fn read(&self) -> Result<Option<Kubeconfig>> {
         let mut merged: Option<Kubeconfig> = None;
         for path in self.files() {
-            if self.kubeconfig.is_none() && !path.exists() {
+            if self.kubeconfig.is_none() && !path.exists() && !is_denied(path.try_exists()) {
                 continue;
             }
             let next = Kubeconfig::read_from(&path).map_err(|error| read_error(&path, error))?;
@@ -116,7 +115,7 @@ impl GlobalArgs {
             None => match (&self.server, kube::Config::incluster()) {
                 (_, Ok(config)) => config,
                 (Some(server), Err(_)) => kube::Config::new(parse_url(server)?),
-                (None, Err(_)) => return message(NO_KUBECONFIG_MESSAGE),
+                (None, Err(_)) => return Err(no_kubeconfig_error()),
             },
         };
         if let Some(server) = &self.server {
@@ -167,6 +166,29 @@ impl GlobalArgs {
 
 const NO_KUBECONFIG_MESSAGE: &str =
     "no kubeconfig found. Start a cluster with `orlop up`, or set --kubeconfig or $KUBECONFIG";
+
+/// Returns the path of the administrator's kubeconfig on a server.
+fn admin_kubeconfig() -> PathBuf {
+    let data_dir = std::env::var_os(DATA_DIR_VARIABLE).unwrap_or_else(|| DATA_DIR.into());
+    PathBuf::from(data_dir).join(ADMIN_KUBECONFIG)
+}
+
+/// Whether a file may exist in a directory that the user cannot access. Takes the result of [`Path::try_exists`].
+fn is_denied(exists: std::io::Result<bool>) -> bool {
+    exists.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
+fn no_kubeconfig_error() -> Error {
+    let admin = admin_kubeconfig();
+    Error::Message(if is_denied(admin.try_exists()) {
+        format!(
+            "cannot read {}: permission denied. Run the command with sudo, or set --kubeconfig or $KUBECONFIG",
+            admin.display()
+        )
+    } else {
+        NO_KUBECONFIG_MESSAGE.to_owned()
+    })
+}
 
 fn read_error(path: &Path, error: kube::config::KubeconfigError) -> Error {
     Error::Message(format!("error loading config file \"{}\": {error}", path.display()))
