@@ -13,14 +13,14 @@ use tower::{BoxError, ServiceBuilder};
 
 use crate::ConnectError;
 
-/// Idle time before the first probe.
-const PROBE_DELAY: Duration = Duration::from_secs(6);
+/// Idle time before the first probe. A host that has restarted answers a probe by closing the connection.
+const PROBE_DELAY: Duration = Duration::from_secs(2);
 /// Interval between probes.
-const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of unanswered probes after which a connection is closed.
-const MAX_PROBES: u32 = 3;
+const MAX_PROBES: u32 = 13;
 /// The same for streams to containers. They get more time, because no other server could continue them.
-const MAX_STREAM_PROBES: u32 = 10;
+const MAX_STREAM_PROBES: u32 = 34;
 /// How long sent data may stay unacknowledged. At least as long as all probes, because Linux applies this timeout to
 /// idle connections too.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(15);

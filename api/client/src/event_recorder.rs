@@ -210,14 +210,14 @@ impl EventWriter {
         F: Future<Output = Result<T, ClientError>>,
     {
         let mut delay = Duration::from_millis(250);
-        let mut attempts = 1;
+        let (mut attempts, mut server_returns) = (1, self.client.server_returns());
         loop {
             match request().await {
                 Ok(_) => return Ok(()),
                 // A previous attempt has succeeded.
                 Err(error) if attempts > 1 && error.is_already_exists() => return Ok(()),
                 Err(error) if attempts < MAX_ATTEMPTS && error.is_transient() => {
-                    tokio::time::sleep(delay).await;
+                    server_returns.sleep(delay).await;
                     delay *= 4;
                     attempts += 1;
                 }

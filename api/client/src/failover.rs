@@ -6,11 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use http::{Request, Response, StatusCode, Uri};
 use kube::client::Body;
 use kube::config::AuthInfo;
 use parking_lot::Mutex;
 
+use crate::availability::Availability;
 use crate::{ConnectError, request_metrics};
 
 /// Timeout for connecting to a server, if there are several.
@@ -19,6 +22,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// If a caller cancels a request after waiting this long without a response, the server counts as faulty and the next
 /// server is used. An earlier cancellation does not count against the server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time that a request from before the return of a server has left. It may wait for a connection that is lost, or for the
+/// kernel's next attempt to connect.
+const TIMEOUT_AFTER_RETURN: Duration = Duration::from_secs(1);
+
+/// Object that probes read. Unlike a health check, a read succeeds only if the servers have a quorum.
+const PROBE_PATH: &str = "/api/v1/namespaces/default/services/kubernetes";
 
 /// Connection pools, one for each server.
 pub(crate) struct ServerPool {
@@ -29,6 +39,7 @@ pub(crate) struct ServerPool {
     current: AtomicUsize,
     /// Value of [`RESPONSE_TIMEOUT`], which tests change.
     response_timeout: Duration,
+    pub(crate) availability: Availability,
 }
 
 /// Request to a server. If it fails, later requests go to the next server.
@@ -52,6 +63,7 @@ impl ServerPool {
             servers: ArcSwap::from_pointee(servers),
             current: AtomicUsize::new(0),
             response_timeout: RESPONSE_TIMEOUT,
+            availability: Availability::default(),
         })
     }
 
@@ -68,7 +80,13 @@ impl ServerPool {
         let urls: Vec<Uri> = self.servers.load().iter().map(|(url, _)| url.clone()).collect();
         let servers = ArcSwap::from_pointee(connect(&config, &urls)?);
         let current = AtomicUsize::new(self.current.load(Ordering::Relaxed));
-        Ok(Self { config: Mutex::new(config), servers, current, response_timeout: self.response_timeout })
+        Ok(Self {
+            config: Mutex::new(config),
+            servers,
+            current,
+            response_timeout: self.response_timeout,
+            availability: Availability::default(),
+        })
     }
 
     /// Replaces the identity for new requests, and the trusted CAs if given. New connections are used for this.
@@ -113,8 +131,39 @@ impl ServerPool {
         Ok(())
     }
 
+    /// Probes all servers at once, and returns whether one is available. After an outage, that one becomes the current
+    /// server.
+    pub(crate) async fn probe(&self) -> bool {
+        let servers = self.servers.load_full();
+        let mut probes = FuturesUnordered::new();
+        for (index, (_, client)) in servers.iter().enumerate() {
+            probes.push(is_available(index, client.clone()));
+        }
+        while let Some(available) = probes.next().await {
+            let Some(index) = available else { continue };
+            if self.availability.is_unavailable() {
+                self.current.store(index, Ordering::Relaxed);
+            }
+            return true;
+        }
+        false
+    }
+
     /// Sends a request to the current server. If that server is unreachable, tries the others.
     pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
+        let mut returns = self.availability.returns();
+        let outdated = async {
+            returns.next().await;
+            tokio::time::sleep(TIMEOUT_AFTER_RETURN).await;
+        };
+        tokio::select! {
+            biased;
+            response = self.send_with_failover(request) => response,
+            () = outdated => Err(kube::Error::Service("no response after the API server has returned".into())),
+        }
+    }
+
+    async fn send_with_failover(&self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let servers = self.servers.load_full();
         let (parts, mut body) = request.into_parts();
         let mut attempts_left = servers.len();
@@ -126,6 +175,9 @@ impl ServerPool {
             let response = client.send(Request::from_parts(parts.clone(), body)).await;
             let status = response.as_ref().ok().map(Response::status);
             request_metrics::record(&parts.method, url.authority(), status, attempt.sent_at);
+            if status.is_none_or(|status| status.is_server_error()) {
+                self.availability.report_failure();
+            }
             attempt.served = Some(match &response {
                 Ok(response) => response.status() != StatusCode::SERVICE_UNAVAILABLE,
                 Err(_) => false,
@@ -153,6 +205,7 @@ impl Drop for RequestAttempt<'_> {
         if self.served.unwrap_or_else(|| self.sent_at.elapsed() < self.pool.response_timeout) {
             return;
         }
+        self.pool.availability.report_failure();
         // Only the first of several failed requests switches to the next server.
         let _ = self.pool.current.compare_exchange(
             self.server,
@@ -161,6 +214,13 @@ impl Drop for RequestAttempt<'_> {
             Ordering::Relaxed,
         );
     }
+}
+
+/// Returns `index` if the server answers a read.
+async fn is_available(index: usize, client: kube::Client) -> Option<usize> {
+    let request = Request::get(PROBE_PATH).body(Body::empty()).ok()?;
+    let status = client.send(request).await.ok()?.status();
+    (!status.is_server_error() && status != StatusCode::UNAUTHORIZED).then_some(index)
 }
 
 fn connect(config: &kube::Config, urls: &[Uri]) -> Result<Vec<(Uri, kube::Client)>, ConnectError> {
@@ -252,6 +312,14 @@ mod tests {
         let urls = [unreachable_server().await, unreachable_server().await];
         let pool = pool(&urls).await;
         assert!(pool.send(request()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn probe_needs_one_server_that_answers_reads() {
+        let urls =
+            [unreachable_server().await, server("503 Service Unavailable").await, server("200 OK").await];
+        assert!(!pool(&urls[..2]).await.probe().await);
+        assert!(pool(&urls).await.probe().await);
     }
 
     #[tokio::test]

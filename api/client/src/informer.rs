@@ -315,6 +315,9 @@ trait ListWatchCache: Send + Sync {
     /// Handles the timeout of [`NextStep::Wait`].
     fn handle_timeout(&self, rng: &mut StdRng) -> NextStep;
 
+    /// Handles the return of a server, which interrupts a wait or a watch.
+    fn handle_return(&self, rng: &mut StdRng) -> NextStep;
+
     /// Handles a failed list, or a failed or closed watch.
     fn handle_failure(&self, error: ReflectorError, rng: &mut StdRng) -> NextStep;
 
@@ -337,6 +340,10 @@ impl<T: CacheObject> ListWatchCache for InformerInner<T> {
 
     fn handle_timeout(&self, rng: &mut StdRng) -> NextStep {
         self.advance([ReflectorEvent::Timeout], rng)
+    }
+
+    fn handle_return(&self, rng: &mut StdRng) -> NextStep {
+        self.advance([ReflectorEvent::ServerReturned], rng)
     }
 
     fn handle_failure(&self, error: ReflectorError, rng: &mut StdRng) -> NextStep {
@@ -427,6 +434,7 @@ impl ListWatcher {
     /// Executes the actions of the reflector until the task is dropped.
     async fn run(&self) {
         let mut rng = StdRng::from_os_rng();
+        let mut returns = self.client.server_returns();
         let mut next = self.cache.start(&mut rng);
         loop {
             next = match next {
@@ -437,12 +445,17 @@ impl ListWatcher {
                     }
                 }
                 NextStep::Do(ReflectorAction::Watch { resource_version, timeout }) => {
-                    self.watch(resource_version, timeout, &mut rng).await
+                    let next = tokio::select! {
+                        biased;
+                        () = returns.next() => None,
+                        next = self.watch(resource_version, timeout, &mut rng) => Some(next),
+                    };
+                    next.unwrap_or_else(|| self.cache.handle_return(&mut rng))
                 }
-                NextStep::Wait(until) => {
-                    crate::clock::sleep_until(until).await;
-                    self.cache.handle_timeout(&mut rng)
-                }
+                NextStep::Wait(until) => tokio::select! {
+                    () = returns.next() => self.cache.handle_return(&mut rng),
+                    () = crate::clock::sleep_until(until) => self.cache.handle_timeout(&mut rng),
+                },
             };
         }
     }
@@ -503,6 +516,9 @@ impl ListWatcher {
         if error.is_expired() {
             tracing::debug!(resource = %self.resource, verb, "resourceVersion expired, relisting");
             return ReflectorError::Expired;
+        }
+        if let (ClientError::Transport(_), Some(availability)) = (error, self.client.availability()) {
+            availability.report_failure();
         }
         tracing::warn!(resource = %self.resource, verb, %error, "list or watch failed, cache may be stale");
         ReflectorError::Other(error.to_string())

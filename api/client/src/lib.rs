@@ -3,6 +3,7 @@
 //! Components send requests with a [`Client`], and use an [`InformerFactory`] for objects that they read often. The
 //! logic of both is in `client-core`.
 
+mod availability;
 mod connect;
 mod connection_pool;
 mod credentials;
@@ -24,6 +25,7 @@ pub use client_core as core;
 pub use client_core::error::ClientError;
 pub use kube;
 
+pub use self::availability::ServerReturns;
 pub use self::credentials::ConnectError;
 pub use self::informer::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 pub use self::transport::{Client, ResponseBody};

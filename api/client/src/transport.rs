@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tower::{BoxError, Service, ServiceExt};
 
 use crate::ClientError;
+use crate::availability::{Availability, ServerReturns};
 use crate::failover::ServerPool;
 use crate::request_metrics;
 
@@ -189,6 +190,39 @@ impl Client {
         match &self.inner.transport {
             ClientTransport::Network(network) => network.set_servers(urls),
             ClientTransport::InProcess(_) => Ok(()),
+        }
+    }
+
+    /// Observes whether a server is available, until the future is dropped. Without it, and for in-process clients, the
+    /// servers always count as available.
+    pub async fn monitor_servers(self) {
+        if let ClientTransport::Network(network) = &self.inner.transport {
+            network.availability.monitor(|| network.probe()).await;
+        }
+    }
+
+    /// Whether no server is available. See [`Client::monitor_servers`].
+    pub fn servers_are_unavailable(&self) -> bool {
+        self.availability().is_some_and(Availability::is_unavailable)
+    }
+
+    /// Waits until no server is available. See [`Client::monitor_servers`].
+    pub async fn servers_unavailable(&self) {
+        match self.availability() {
+            Some(availability) => availability.unavailable().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns notifications about the end of each later outage. See [`Client::monitor_servers`].
+    pub fn server_returns(&self) -> ServerReturns {
+        self.availability().map_or_else(|| Availability::default().returns(), Availability::returns)
+    }
+
+    pub(crate) fn availability(&self) -> Option<&Availability> {
+        match &self.inner.transport {
+            ClientTransport::Network(network) => Some(&network.availability),
+            ClientTransport::InProcess(_) => None,
         }
     }
 

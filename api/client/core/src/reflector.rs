@@ -52,6 +52,8 @@ pub enum ReflectorEvent<T> {
     Failed(ReflectorError),
     /// The time of [`Reflector::poll_timeout`] has come.
     Timeout,
+    /// A server is available after an outage. Ends the backoff, and abandons a watch, whose connection may be lost.
+    ServerReturned,
 }
 
 /// Page of a list.
@@ -274,12 +276,10 @@ impl<T: CacheObject> Reflector<T> {
                 let (since, events) = (*since, *events);
                 self.watch_failed(&error, since, events, now, rng);
             }
-            (ReflectorEvent::Timeout, ReflectorState::Waiting { until, relist }) if *until <= now => {
-                self.state = if *relist {
-                    ReflectorState::NeedPage { continue_token: None }
-                } else {
-                    ReflectorState::NeedWatch
-                };
+            (ReflectorEvent::Timeout, ReflectorState::Waiting { until, .. }) if *until <= now => self.retry(),
+            (ReflectorEvent::ServerReturned, _) => {
+                self.backoff.reset();
+                self.retry();
             }
             // Ignore late events of an abandoned request.
             _ => {}
@@ -317,6 +317,19 @@ impl<T: CacheObject> Reflector<T> {
         match self.state {
             ReflectorState::Waiting { until, .. } => Some(until),
             _ => None,
+        }
+    }
+
+    /// Ends a delay or a watch. A watch continues at its last version, so that no list is needed.
+    fn retry(&mut self) {
+        match self.state {
+            ReflectorState::Waiting { relist: true, .. } => {
+                self.state = ReflectorState::NeedPage { continue_token: None };
+            }
+            ReflectorState::Waiting { relist: false, .. } | ReflectorState::Watching { .. } => {
+                self.state = ReflectorState::NeedWatch;
+            }
+            ReflectorState::NeedPage { .. } | ReflectorState::Listing { .. } | ReflectorState::NeedWatch => {}
         }
     }
 

@@ -55,7 +55,7 @@ impl Harness {
 
     /// Executes one line of a script:
     /// `page VERSION [>TOKEN] objects…`, `applied a@1`, `deleted a@1`, `bookmark 9`, `ended`, `expired`, `error`,
-    /// `lost NAME` (a page with an object that cannot be decoded), `after MS`.
+    /// `lost NAME` (a page with an object that cannot be decoded), `returned`, `after MS`.
     fn line(&mut self, line: &str) {
         let (word, rest) = line.trim().split_once(' ').unwrap_or((line.trim(), ""));
         let event = match word {
@@ -83,6 +83,7 @@ impl Harness {
             "ended" => ReflectorEvent::Failed(ReflectorError::Ended),
             "expired" => ReflectorEvent::Failed(ReflectorError::Expired),
             "error" => ReflectorEvent::Failed(ReflectorError::Other("connection reset".into())),
+            "returned" => ReflectorEvent::ServerReturned,
             "after" => {
                 self.now += Duration::from_millis(rest.parse().expect("milliseconds"));
                 ReflectorEvent::Timeout
@@ -281,6 +282,33 @@ fn failed_watches_resume_after_growing_delays() {
          wait 2000
          WATCH 11
          + a 11->15
+         wait 1000",
+    );
+}
+
+#[test]
+fn returned_server_ends_the_backoff_and_causes_no_relist() {
+    check(
+        "error
+         returned
+         page 10 a@1
+         returned
+         error
+         after 1000
+         error
+         returned
+         error",
+        "LIST
+         wait 1000
+         LIST
+         + a ->1
+         synced
+         WATCH 10
+         WATCH 10
+         wait 1000
+         WATCH 10
+         wait 2000
+         WATCH 10
          wait 1000",
     );
 }
