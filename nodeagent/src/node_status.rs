@@ -166,13 +166,13 @@ pub(crate) async fn register(
     health: &NodeHealth,
     images: &[Image],
 ) -> core::Node {
-    let mut poll_interval = RETRY_INTERVAL;
+    let (mut poll_interval, mut server_returns) = (RETRY_INTERVAL, client.server_returns());
     loop {
         match try_register(client, machine, config, health, images).await {
             Ok(node) => return node,
             Err(error) => {
                 tracing::warn!(node = config.node_name, %error, "cannot register the node, will retry");
-                tokio::time::sleep(poll_interval).await;
+                server_returns.sleep(poll_interval).await;
                 poll_interval = (poll_interval * 2).min(Duration::from_secs(7));
             }
         }

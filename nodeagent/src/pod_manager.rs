@@ -78,6 +78,7 @@ impl PodManager {
         let mut changes = self.node.informers.get::<Pod>(ListScope::fields(selector)).subscribe();
         let mut runtime_events = self.node.runtime.events();
         let mut sandbox_uids = self.sandbox_uids().await;
+        let mut server_returns = self.node.client.server_returns();
         let mut synced = false;
         let mut relist_timer = tokio::time::interval(RELIST_INTERVAL);
         relist_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -105,6 +106,9 @@ impl PodManager {
                         changed_uids.insert(event.pod_uid);
                     }
                     self.relist(Some(changed_uids), synced).await;
+                }
+                () = server_returns.next() => {
+                    self.workers().values().for_each(|handle| handle.send(PodEvent::ServerReturned));
                 }
                 _ = relist_timer.tick() => sandbox_uids = self.relist(None, synced).await,
             }

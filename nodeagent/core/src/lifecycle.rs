@@ -323,6 +323,7 @@ impl PodStateMachine {
             PodEvent::StatusPatched(outcome) => self.status_patched(outcome, now),
             PodEvent::Deleted(outcome) => self.delete.complete(outcome.is_ok(), now),
             PodEvent::NodeStopping { reason, grace } => self.node_stopping(reason, grace, now),
+            PodEvent::ServerReturned => self.server_returned(),
             PodEvent::Tick => {}
             event => self.container_event(event, now),
         }
@@ -348,6 +349,13 @@ impl PodStateMachine {
                 || old.generation != new.generation);
         self.terminal_phase = self.terminal_phase.take().or_else(|| TerminalPhase::of(&pod));
         self.pod = pod;
+    }
+
+    fn server_returned(&mut self) {
+        self.volumes_outdated = true;
+        let of_pod = [&mut self.volumes, &mut self.run_sandbox, &mut self.patch, &mut self.delete];
+        let of_containers = self.containers.iter_mut().map(|managed| &mut managed.create);
+        of_pod.into_iter().chain(of_containers).for_each(RetryState::end_backoff);
     }
 
     fn reject(&mut self, reason: String, message: String) {

@@ -56,6 +56,7 @@ pub async fn run(arguments: ProxyArgs) -> Result<()> {
         None => host::hostname()?,
     };
     let client = connect(&arguments.kubeconfig).await?.with_user_agent("kube-proxy");
+    tokio::spawn(client.clone().monitor_servers());
     let stopping = CancellationToken::new();
     stop_on_signal(stopping.clone())?;
     let dns = host_dns::follow(arguments.resolv_conf.clone(), networks.cluster_dns);

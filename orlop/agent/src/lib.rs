@@ -83,6 +83,7 @@ async fn serve(
 ) -> Result<()> {
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
+    tokio::spawn(client.clone().monitor_servers());
     tokio::spawn(cert_reload::follow(file.clone(), client.clone(), shutdown.clone()));
     if matches!(requests, StopRequests::Signals { .. }) {
         tokio::spawn(join::renew(file.clone(), client.clone(), shutdown.clone()));

@@ -158,6 +158,8 @@ pub enum PodEvent {
         /// Maximum time for the containers to exit, if the pod's own grace period is not shorter.
         grace: Duration,
     },
+    /// An API server is available after an outage. Failed actions are retried at once, and the volumes are updated.
+    ServerReturned,
     /// The time of [`PodStateMachine::poll_timeout`](super::PodStateMachine::poll_timeout) has come.
     Tick,
 }

@@ -78,6 +78,14 @@ impl RetryState {
         self.phase = Phase::Pending;
     }
 
+    /// Lets a failed action start again immediately, and after a short delay if it fails again.
+    pub(super) fn end_backoff(&mut self) {
+        self.failures = self.failures.min(1);
+        if matches!(self.phase, Phase::RetryAt(_)) {
+            self.phase = Phase::Pending;
+        }
+    }
+
     /// Resets the action, so that it can start again immediately.
     pub(super) fn reset(&mut self) {
         *self = Self::default();

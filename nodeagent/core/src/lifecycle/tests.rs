@@ -2,6 +2,7 @@
 
 mod eviction;
 mod logs;
+mod offline;
 mod restart_rules;
 mod terminal_phase;
 mod volumes;
