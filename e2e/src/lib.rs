@@ -10,6 +10,7 @@ pub mod history;
 pub mod image;
 pub mod kubectl;
 pub mod leak_check;
+pub mod machine;
 pub mod manifests;
 pub mod multi_host;
 pub mod netns;

@@ -32,6 +32,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "vm", needs: &[&[ROOT, QEMU, DEBOOTSTRAP, E2FSCK]], run: vm },
     Stage { name: "simulator", needs: &[&[GIT]], run: simulator },
     Stage { name: "load", needs: &[CONTAINERS, &[KUBECTL]], run: load },
+    Stage { name: "operations", needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK]], run: operations },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
 ];
@@ -169,6 +170,15 @@ fn load() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "under_load"]);
     execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", orlop))
+}
+
+/// Runs one test at a time, because each measures time or CPU usage.
+fn operations() -> Result<()> {
+    let orlop = cargo::build_orlop("release")?;
+    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "operations"]);
+    execute(
+        tests.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).env("ORLOP_TEST_BINARY", orlop),
+    )
 }
 
 fn fuzz() -> Result<()> {

@@ -77,8 +77,12 @@ needs! {
     IP = "ip", programs::is_installed, "apt-get install iproute2";
     /// iptables with both of its backends.
     IPTABLES = "iptables-nft", programs::is_installed, "apt-get install iptables";
+    /// Library that shifts the wall clock of a process.
+    LIBFAKETIME = "libfaketime", |_| programs::libfaketime().is_some(), "apt-get install libfaketime";
     /// Command for loop devices.
     LOSETUP = "losetup", programs::is_installed, "apt-get install mount";
+    /// Formatter of ext4 file systems.
+    MKFS_EXT4 = "mkfs.ext4", programs::is_installed, "apt-get install e2fsprogs";
     /// Command for mounts.
     MOUNT = "mount", programs::is_installed, "apt-get install mount";
     /// Command for nf_tables.

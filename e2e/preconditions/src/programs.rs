@@ -31,6 +31,12 @@ pub fn kubectl() -> Option<PathBuf> {
     env::var_os(KUBECTL_VARIABLE).map(PathBuf::from).or_else(|| find("kubectl")).or_else(downloaded)
 }
 
+/// Returns the path of libfaketime's library for programs with threads, as Debian or Fedora install it.
+pub fn libfaketime() -> Option<PathBuf> {
+    let directories = [format!("/usr/lib/{}-linux-gnu", env::consts::ARCH), "/usr/lib64".to_owned()];
+    directories.iter().map(|it| Path::new(it).join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file())
+}
+
 pub(crate) fn is_installed(name: &str) -> bool {
     find(name).is_some()
 }

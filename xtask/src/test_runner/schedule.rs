@@ -19,6 +19,7 @@ const EXCLUSIVE: &[&str] = &["e2e/high_availability"];
 const LONGEST: &[&str] = &[
     "e2e/lifecycle",
     "e2e/clients",
+    "e2e/operations",
     "e2e/multi_host",
     "e2e/cluster",
     "runtime/runtime",

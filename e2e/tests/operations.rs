@@ -1,0 +1,49 @@
+//! Clusters on hosts that lose power, reboot, change their address, and have wrong clocks and disks that stall.
+//!
+//! The long tests measure the figures that the guides state; see `docs/contributing/setup-and-tests.md`.
+
+#[path = "operations/addresses.rs"]
+mod addresses;
+#[path = "operations/clocks.rs"]
+mod clocks;
+#[path = "operations/installation.rs"]
+mod installation;
+#[path = "operations/lost_node.rs"]
+mod lost_node;
+#[path = "operations/requests.rs"]
+mod requests;
+#[path = "operations/resources.rs"]
+mod resources;
+#[path = "operations/restarts.rs"]
+mod restarts;
+#[path = "operations/status.rs"]
+mod status;
+
+use std::process::ExitCode;
+
+use e2e::harness::{self, Case, Threads};
+use e2e::machine;
+use preconditions::{LIBFAKETIME, NFT};
+
+const TESTS: &[Case] = &[
+    ("node_outlasts_its_server", &[], restarts::without_server),
+    ("host_outlasts_clock_steps", &[LIBFAKETIME], clocks::steps),
+    ("lost_node_is_replaced", &[], lost_node::one_power_cut),
+    ("hosts_get_other_addresses", &[], addresses::changed),
+    ("status_shows_what_is_wrong", &[], status::failures),
+    ("one_host_outlasts_a_stalled_disk", &[NFT], restarts::stalled_disk),
+];
+
+const LONG_TESTS: &[Case] = &[
+    ("twenty_power_cuts_cost_seconds", &[], lost_node::twenty_power_cuts),
+    ("hour_of_overload_evicts_no_pod", &[], lost_node::hour_of_overload),
+    ("nodes_follow_a_late_server", &[], restarts::late_server),
+    ("idle_servers_hardly_work", &[], resources::idle),
+];
+
+fn main() -> ExitCode {
+    let test = |(name, needs, run): &Case| harness::test(name, &[machine::NEEDS, needs].concat(), *run);
+    let long =
+        LONG_TESTS.iter().map(|case| test(case).ignored("long tier: cargo xtask nightly --only operations"));
+    harness::run(Threads::Default(3), TESTS.iter().map(test).chain(long))
+}

@@ -1,0 +1,49 @@
+//! Servers and nodes work with another address than at their first start, and servers have further names.
+
+use anyhow::{Context, Result, ensure};
+use e2e::machine::{self, Machine};
+use e2e::wait::eventually;
+
+use crate::installation::{self, on_machines, wait_until_served};
+
+pub fn changed() -> Result<()> {
+    on_machines(|[server, node], image| {
+        installation::start_server(server, "")?;
+        installation::prepare_node(server, server, "server", image)?;
+        installation::install_agent(server, node, image)?;
+        installation::deploy_web(server, 2, server)?;
+
+        reboot_with_address(node, 102)?;
+        node.start("agent", "")?;
+        wait_for_node_address(server, node)?;
+        wait_until_served(server, 2).context("after the node has got another address")?;
+
+        // The address of a load balancer in front of the server.
+        let balancer = machine::address(200);
+        reboot_with_address(server, 101)?;
+        installation::start_server(server, &format!("--tls-san {balancer}"))?;
+        wait_for_node_address(server, server)?;
+        wait_for_field(server, "endpoints/kubernetes", ".subsets[0].addresses[0].ip", server)?;
+        server.shell(&format!("ip address add {balancer}/32 dev lo"))?;
+        server.orlop_ok(&format!("get --raw /readyz --server https://{balancer}:6443")).map(drop)
+    })
+}
+
+fn reboot_with_address(machine: &mut Machine, last: u8) -> Result<()> {
+    machine.cut_power()?;
+    machine.address = machine::address(last);
+    machine.boot()
+}
+
+fn wait_for_node_address(server: &Machine, node: &Machine) -> Result<()> {
+    wait_for_field(server, &format!("node/{}", node.name), ".status.addresses[0].address", node)
+}
+
+/// Waits until a field of an object has the address of `machine`.
+fn wait_for_field(server: &Machine, object: &str, path: &str, machine: &Machine) -> Result<()> {
+    eventually(&format!("{object} has the address {}", machine.address), || {
+        let found = server.orlop_ok(&format!("get {object} -o 'jsonpath={{{path}}}'"))?;
+        ensure!(found == machine.address.to_string(), "it has {found}");
+        Ok(())
+    })
+}
