@@ -226,12 +226,16 @@ fn has_domain(resource: &str) -> bool {
     resource.contains('/')
 }
 
-/// Returns whether two statuses differ in more than their heartbeat times and extended resources.
+/// Returns whether the status `b` differs from the stored status `a` in more than heartbeat times, extended resources,
+/// and conditions that others write.
 pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
     let without_heartbeats = |status: &NodeStatus| {
         let mut status = status.clone();
-        for condition in status.conditions.iter_mut().flatten() {
-            condition.last_heartbeat_time = None;
+        if let Some(conditions) = &mut status.conditions {
+            let own = b.conditions.as_deref().unwrap_or_default();
+            conditions.retain(|it| condition::find(own, &it.type_).is_some());
+            conditions.sort_by(|one, other| one.type_.cmp(&other.type_));
+            conditions.iter_mut().for_each(|it| it.last_heartbeat_time = None);
         }
         for list in status.capacity.iter_mut().chain(&mut status.allocatable) {
             list.retain(|name, _| !has_domain(name));
@@ -261,5 +265,17 @@ mod tests {
         assert!(!status_changed(&stored, &own));
         stored.capacity = own.capacity;
         assert_eq!(patch(&stored), Some(json!({"allocatable": {name: null}})));
+    }
+
+    #[test]
+    fn conditions_of_others_are_no_change() {
+        let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
+        let mut stored = own.clone();
+        let conditions = stored.conditions.as_mut().unwrap();
+        conditions.push(NodeCondition { type_: "KernelDeadlock".into(), ..NodeCondition::default() });
+        conditions.reverse();
+        assert!(!status_changed(&stored, &own));
+        stored.conditions.as_mut().unwrap().pop();
+        assert!(status_changed(&stored, &own));
     }
 }
