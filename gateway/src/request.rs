@@ -19,7 +19,7 @@ use tokio::time::{Instant, Sleep};
 use tracing::debug;
 
 use crate::exchange::{Exchange, ResponseBody, Source};
-use crate::request_body::RequestBody;
+use crate::request_body::{BackendBody, RequestBody};
 use crate::snapshot::Snapshot;
 use crate::state::Client;
 use crate::upstream::{Lease, SendError, Upstream};
@@ -157,9 +157,13 @@ impl Forward<'_> {
         loop {
             exchange.endpoint = Some(endpoint.address);
             let deadline = self.route.timeouts.backend_request.and_then(|it| Instant::now().checked_add(it));
+            let worker = self.client.guard.worker;
+            // Any other request keeps waiting, because the node may return.
+            let may_repeat = retries.allows_lost_connection() && matches!(body, BackendBody::Empty);
             let result = tokio::select! {
                 biased;
-                result = endpoint.send(self.client.guard.worker, self.head.clone(), body, may_reuse) => result,
+                result = endpoint.send(worker, self.head.clone(), body, may_reuse) => result,
+                error = endpoint.abandoned(worker), if may_repeat => Err(error),
                 () = expired(deadline) => Err(SendError::timeout()),
             };
             exchange.error = result.as_ref().err().map(|error| error_chain(&*error.cause));

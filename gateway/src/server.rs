@@ -195,7 +195,8 @@ impl Server {
             Command::Configure(config) => {
                 let mut listeners = self.listeners.lock().await;
                 let snapshot = Snapshot::new(config, &self.state.snapshot.load(), self.workers.len());
-                self.state.snapshot.store(Arc::new(snapshot));
+                let previous = self.state.snapshot.swap(Arc::new(snapshot));
+                self.state.snapshot.load().abandon_endpoints_of(&previous);
                 *listeners =
                     sockets.into_iter().map(|socket| self.listen(socket)).collect::<Result<_, _>>()?;
                 String::new()

@@ -124,6 +124,15 @@ impl Snapshot {
         self.metrics_by_name.values().map(Arc::as_ref)
     }
 
+    /// Abandons the endpoints of `previous` that this snapshot lacks because their nodes are unreachable.
+    pub(crate) fn abandon_endpoints_of(&self, previous: &Snapshot) {
+        for (name, upstream) in &self.upstreams {
+            if let Some(previous) = previous.upstream(name) {
+                previous.abandon(&self.config.unreachable_addresses, upstream);
+            }
+        }
+    }
+
     /// Calls [`Upstream::sweep`] for all services.
     pub(crate) fn sweep(&self) {
         self.upstreams.values().for_each(Upstream::sweep);

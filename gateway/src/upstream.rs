@@ -1,9 +1,9 @@
 //! Services as the gateway sees them: selection of an endpoint, and the pools of connections to it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::error::Error as _;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::BoxError;
@@ -55,6 +56,9 @@ pub(crate) struct Endpoint {
     avoided: AtomicU8,
     /// One for each worker.
     pools: Box<[Mutex<Vec<Pooled>>]>,
+    /// Cancelled when the endpoint is removed because its node is unreachable. One for each worker, because waiting
+    /// takes a lock.
+    abandoned: Box<[CancellationToken]>,
 }
 
 struct Pooled {
@@ -106,7 +110,9 @@ impl Upstream {
             Some(known) => Arc::clone(known),
             None => {
                 let pools = (0..workers).map(|_| Mutex::default()).collect();
-                Arc::new(Endpoint { address, protocol, tls: tls.clone(), avoided: AtomicU8::new(0), pools })
+                let abandoned = (0..workers).map(|_| CancellationToken::new()).collect();
+                let avoided = AtomicU8::new(0);
+                Arc::new(Endpoint { address, protocol, tls: tls.clone(), avoided, pools, abandoned })
             }
         };
         let endpoints = service.endpoints.iter().map(endpoint).collect();
@@ -125,6 +131,15 @@ impl Upstream {
         let mut others = after.iter().chain(before).filter(|endpoint| Some(endpoint.address) != failed);
         let reachable = others.clone().find(|endpoint| endpoint.avoided.load(Ordering::Relaxed) == 0);
         reachable.or_else(|| others.next()).or(after.first()).cloned()
+    }
+
+    /// Abandons the endpoints that have one of the `unreachable` addresses, unless `successor` still uses them.
+    pub(crate) fn abandon(&self, unreachable: &BTreeSet<IpAddr>, successor: &Upstream) {
+        for endpoint in self.endpoints.iter().filter(|it| unreachable.contains(&it.address.ip())) {
+            if successor.endpoints.iter().all(|other| other.address != endpoint.address) {
+                endpoint.abandoned.iter().for_each(CancellationToken::cancel);
+            }
+        }
     }
 
     /// Closes idle connections, and counts down the time for which endpoints are avoided.
@@ -168,6 +183,13 @@ impl Endpoint {
         };
         let response = result.map_err(|error| SendError::from_hyper(error, is_reused))?;
         Ok((response, Lease { endpoint: self.clone(), worker, sender: Some(sender) }))
+    }
+
+    /// Waits until the endpoint is abandoned. Without this, a request would wait for the timeout of its connection.
+    pub(crate) async fn abandoned(&self, worker: usize) -> SendError {
+        self.abandoned[worker].cancelled().await;
+        let (outcome, failure) = (Outcome::ReusedConnectionLost, Failure::BackendUnavailable);
+        SendError { outcome, failure, cause: "the node of the endpoint is unreachable".into() }
     }
 
     /// Gives a request the form of this endpoint's version of HTTP.

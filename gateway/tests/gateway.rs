@@ -57,6 +57,7 @@ fn main() -> ExitCode {
         lifecycle::port_in_use_is_reported_and_retried,
         lifecycle::wildcard_and_specific_address_share_a_port,
         lifecycle::rollouts_drop_no_request_and_no_websocket,
+        lifecycle::waiting_request_leaves_an_unreachable_endpoint,
         lifecycle::crash_refuses_no_connection,
         lifecycle::next_agent_adopts_or_replaces_the_process,
         overload::connections_are_refused_near_the_memory_limit,

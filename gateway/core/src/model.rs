@@ -8,7 +8,7 @@
 
 mod route;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
@@ -35,6 +35,9 @@ pub struct Config {
     pub route_tables: BTreeMap<String, Vec<Route>>,
     /// Services by a name such as `NAMESPACE/NAME:PORT`.
     pub services: BTreeMap<String, Service>,
+    /// Addresses of endpoints on unreachable nodes. When a service loses such an endpoint, requests that wait for it
+    /// are sent to another one, if that is safe.
+    pub unreachable_addresses: BTreeSet<IpAddr>,
     /// Certificates by a name such as `NAMESPACE/SECRET`.
     pub certificates: BTreeMap<String, Certificate>,
     /// Responses to pending ACME challenges.

@@ -42,12 +42,17 @@ impl<'a> Retries<'a> {
         Retries { policy, is_idempotent: method.is_idempotent(), by_policy: 0, by_default: 0 }
     }
 
+    /// Returns whether an attempt that fails with [`Outcome::ReusedConnectionLost`] would be followed by another.
+    pub fn allows_lost_connection(&self) -> bool {
+        self.is_idempotent && self.policy.is_none() && self.by_default < DEFAULT_DELAYS.len()
+    }
+
     /// Returns the delay before the next attempt. `None`: the outcome is final.
     pub fn after(&mut self, outcome: Outcome) -> Option<Duration> {
         let is_harmless = match outcome {
             Outcome::NotProcessed => true,
             // With a policy, the backend sees no more attempts than it allows.
-            Outcome::ReusedConnectionLost => self.is_idempotent && self.policy.is_none(),
+            Outcome::ReusedConnectionLost => self.allows_lost_connection(),
             Outcome::Failed | Outcome::Response(_) => false,
         };
         if is_harmless && let Some(delay) = DEFAULT_DELAYS.get(self.by_default) {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use gateway_core::model::{Config, Protocol};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::backend::Backend;
 use crate::fixture::*;
@@ -61,6 +61,19 @@ pub async fn port_in_use_is_reported_and_retried() {
     until(async || !gateway.processes().is_empty()).await;
     assert!(is_served().await);
     assert_eq!(gateway.errors.lock().len(), 1);
+}
+
+pub async fn waiting_request_leaves_an_unreachable_endpoint() {
+    let (backend, silent) = (Backend::start().await, TcpListener::bind("127.0.0.2:0").await.unwrap());
+    let lost = silent.local_addr().unwrap();
+    let gateway = Gateway::start(http_config(route("web"), &[lost])).await;
+    let lose_node = async {
+        let connection = silent.accept().await.unwrap();
+        let config = http_config(route("web"), &[backend.address]);
+        gateway.configure(Config { unreachable_addresses: [lost.ip()].into(), ..config });
+        connection
+    };
+    assert!(tokio::join!(is_served(), lose_node).0);
 }
 
 pub async fn wildcard_and_specific_address_share_a_port() {
