@@ -23,6 +23,7 @@ const OWN_TABLES: &str = "orlop";
 const SOURCE: u32 = 12;
 const DESTINATION: u32 = 16;
 const NFPROTO_IPV4: u8 = 2;
+const ICMP: u8 = 1;
 
 /// Chain that a packet must pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub enum Match {
     Destination(Ipv4Net),
     /// The packet goes to this port.
     Port(Transport, u16),
+    /// The packet is ICMP.
+    Icmp,
 }
 
 /// Rule that accepts packets which meet all conditions.
@@ -220,6 +223,9 @@ fn expressions(rule: &AcceptRule, family: u8) -> Vec<NftExpr> {
             Match::OutputLink(name) => list.extend([NftExpr::OutputLink { register }, link_name(name)]),
             Match::Source(network) => list.extend(match_network(*network, register, SOURCE, true)),
             Match::Destination(network) => list.extend(match_network(*network, register, DESTINATION, true)),
+            Match::Icmp => {
+                list.extend([NftExpr::Protocol { register }, NftExpr::Equal { register, value: vec![ICMP] }]);
+            }
             Match::Port(transport, port) => list.extend([
                 NftExpr::Protocol { register },
                 NftExpr::Equal { register, value: vec![transport.number()] },

@@ -5,6 +5,7 @@
 
 pub mod arp;
 pub mod firewall;
+pub mod icmp;
 pub mod ipv4;
 pub mod links;
 pub mod netns;

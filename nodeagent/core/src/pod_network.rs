@@ -1,5 +1,7 @@
 //! Reads from Node objects what the pod network needs. Its core decides which of these claims count.
 
+pub mod probes;
+
 use k8s_openapi::api::core::v1::Node;
 use network_core::peers::NodeClaim;
 

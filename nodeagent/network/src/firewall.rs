@@ -25,6 +25,11 @@ fn accept_rule(traffic: PodTraffic) -> Result<AcceptRule, NetworkError> {
         PodTraffic::ForwardedTo(pods) => Ok(forward(Match::Destination(ipv4::network(pods)?))),
         PodTraffic::UdpToNode(pods, server) => input_rule(pods, Transport::Udp, server),
         PodTraffic::TcpToNode(pods, server) => input_rule(pods, Transport::Tcp, server),
+        PodTraffic::Probes(pods) => {
+            let pods = ipv4::network(pods)?;
+            let matches = vec![Match::Source(pods), Match::Destination(pods), Match::Icmp];
+            Ok(AcceptRule { hook: FilterHook::Input, matches })
+        }
     }
 }
 

@@ -13,15 +13,17 @@
 mod firewall;
 mod ipv4;
 pub mod local_network;
+mod probes;
 mod routes;
 mod source_filter;
 mod vxlan;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use hostnet::firewall::FirewallExceptions;
 use hostnet::links::{Mac, Netlink, VethEnd};
@@ -29,8 +31,9 @@ use hostnet::{Ipv4Net, NetError};
 use network_core::IpNet;
 use network_core::firewall::PodTraffic;
 use network_core::ipam::{Exhausted, HostLocalIpam};
+use network_core::probes::{Peer, ProbeReport};
 use network_core::routes::{PodRoute, plan_routes};
-use tokio::sync::{Mutex, RwLock};
+use tokio::sync::{Mutex, RwLock, watch};
 
 use source_filter::{PodAddress, SourceFilter};
 use vxlan::{Tunnel, TunnelConfig};
@@ -92,6 +95,8 @@ pub struct PodNetwork {
     firewall: RwLock<Option<FirewallExceptions>>,
     /// Locked while the routes to other nodes change.
     tunnel: Mutex<Tunnel>,
+    /// Whether [`PodNetwork::answer_probes`] was called.
+    answers_probes: AtomicBool,
 }
 
 // === impl PodNetwork ===
@@ -110,6 +115,7 @@ impl PodNetwork {
             source_filter: Mutex::new(SourceFilter::open(netns)?),
             firewall: RwLock::new(None),
             tunnel: Mutex::new(Tunnel::open(netns)?),
+            answers_probes: AtomicBool::new(false),
         })
     }
 
@@ -130,6 +136,7 @@ impl PodNetwork {
             }
         }
         remove_former_bridge(&self.netlink).await?;
+        self.ensure_probe_device(cidr).await?;
         *current = Some(cidr);
         Ok(())
     }
@@ -270,7 +277,26 @@ impl PodNetwork {
                 self.connect_node_end(cidr, &link, ip).await?;
             }
         }
+        self.ensure_probe_device(cidr).await?;
         Ok(remove_former_bridge(&self.netlink).await?)
+    }
+
+    /// Probes `peers` until their sender is dropped. Returns the results.
+    pub async fn start_probes(
+        &self,
+        peers: watch::Receiver<BTreeMap<String, Peer>>,
+    ) -> Result<watch::Receiver<ProbeReport>, NetworkError> {
+        probes::start(self.netns.as_deref(), self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?, peers)
+    }
+
+    /// Lets the kernel answer the probes of other nodes, also without an agent, until the host reboots.
+    pub async fn answer_probes(&self) -> Result<(), NetworkError> {
+        self.answers_probes.store(true, Ordering::Relaxed);
+        self.ensure_probe_device(self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?).await
+    }
+
+    async fn ensure_probe_device(&self, cidr: Ipv4Net) -> Result<(), NetworkError> {
+        probes::ensure_device(&self.netlink, cidr, self.answers_probes.load(Ordering::Relaxed)).await
     }
 
     /// Replaces the routes to other nodes' pods. `node_ips` are the addresses of this node. A route that cannot be set
@@ -332,6 +358,7 @@ async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -
         routes::delete(netlink, route).await?;
     }
     netlink.delete_link(FORMER_BRIDGE).await?;
+    netlink.delete_link(probes::DEVICE).await?;
     let firewall = firewall::exceptions(netns, &[]);
     let removed = tokio::task::spawn_blocking(move || firewall.remove()).await;
     Ok(removed.map_err(NetError::of("remove the rules in other firewalls"))??)

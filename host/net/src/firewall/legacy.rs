@@ -78,6 +78,7 @@ fn arguments(rule: &AcceptRule) -> Vec<String> {
             Match::OutputLink(name) => arguments.extend(["-o".to_owned(), name.clone()]),
             Match::Source(network) => arguments.extend(["-s".to_owned(), network.to_string()]),
             Match::Destination(network) => arguments.extend(["-d".to_owned(), network.to_string()]),
+            Match::Icmp => arguments.extend(["-p", "icmp"].map(str::to_owned)),
             Match::Port(transport, port) => {
                 let transport = match transport {
                     Transport::Tcp => "tcp",

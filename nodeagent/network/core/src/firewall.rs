@@ -20,9 +20,12 @@ pub enum PodTraffic {
     UdpToNode(IpNet, SocketAddr),
     /// TCP from pods to a server on the node.
     TcpToNode(IpNet, SocketAddr),
+    /// ICMP from the pod network to the node's own addresses in it: the probes of other nodes, and their answers.
+    Probes(IpNet),
 }
 
-/// Returns the traffic that pods need: forwarding, and connections to the DNS server and the API servers on their node.
+/// Returns the traffic that pods need: forwarding, connections to the DNS server and the API servers on their node, and
+/// probes.
 pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
     let mut traffic = Vec::new();
     for &pods in &config.cluster_cidrs {
@@ -34,6 +37,7 @@ pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
         let node_ip = family.first(&config.node_ips);
         let on_this_node = config.api_servers.iter().filter(|server| Some(server.ip()) == node_ip);
         traffic.extend(on_this_node.map(|server| PodTraffic::TcpToNode(pods, *server)));
+        traffic.push(PodTraffic::Probes(pods));
     }
     traffic
 }
@@ -64,6 +68,7 @@ mod tests {
                 PodTraffic::UdpToNode(pods, dns),
                 PodTraffic::TcpToNode(pods, dns),
                 PodTraffic::TcpToNode(pods, api_server.parse().unwrap()),
+                PodTraffic::Probes(pods),
             ]
         });
         assert_eq!(pod_traffic(&config), expected.concat());

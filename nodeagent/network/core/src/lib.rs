@@ -3,6 +3,7 @@
 //! - [`peers`]: from the nodes of the cluster to the node's own pod CIDRs, and a route to the pods of each peer.
 //! - [`routes`]: from these routes and the host's paths to the changes in the kernel: direct routes, or VXLAN.
 //! - [`ipam`]: the addresses of pods.
+//! - [`probes`]: from the answers of other nodes to those that are unreachable.
 //! - [`firewall`]: the traffic that other firewalls of the host must accept.
 //!
 //! It knows no objects of the Kubernetes API, because the container runtime depends on it.
@@ -11,6 +12,7 @@ pub mod cidr;
 pub mod firewall;
 pub mod ipam;
 pub mod peers;
+pub mod probes;
 pub mod routes;
 
 use std::net::{IpAddr, SocketAddr};

@@ -2,7 +2,7 @@
 //!
 //! Each node can write its own Node object, so a pod CIDR is only a claim: it must not redirect traffic of others.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -32,6 +32,8 @@ pub struct PeerPlan {
     pub own_cidrs: Vec<IpNet>,
     /// Routes to the pods of the other nodes.
     pub routes: Vec<PodRoute>,
+    /// First pod CIDR with a route of each other node, by its name.
+    pub peer_cidrs: BTreeMap<String, IpNet>,
     /// Names of the nodes with a pod CIDR that gets no route, and why.
     pub rejected: BTreeSet<(String, Rejection)>,
 }
@@ -93,6 +95,7 @@ impl PeerPlan {
                 Rejection::OverlapsNode(cidr)
             } else {
                 self.routes.push(PodRoute { cidr, via });
+                self.peer_cidrs.entry(node.name.clone()).or_insert(cidr);
                 used.push(cidr);
                 continue;
             };

@@ -1,0 +1,117 @@
+//! Sends ICMP echo requests (RFC 792), and collects the replies.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn, bind, recv, sendto, setsockopt,
+    socket, sockopt,
+};
+
+use crate::netns;
+
+const ECHO_REPLY: u32 = 0;
+const ECHO_REQUEST: u8 = 8;
+/// Offsets in a reply, which begins with an IP header without options.
+const SOURCE: usize = 12;
+const TYPE: u32 = 20;
+const DATA: u32 = 28;
+/// Size of the send buffer in bytes. Requests to hosts that are off stay in it until ARP gives up.
+const SEND_BUFFER: usize = 1 << 20;
+/// Maximum number of replies that one call reads.
+const MAX_REPLIES: usize = 4096;
+
+/// Raw socket that receives only the replies to its own requests. No method blocks.
+pub struct EchoSocket {
+    socket: OwnedFd,
+    /// Random data of each request.
+    token: u32,
+    sequence: u16,
+}
+
+impl EchoSocket {
+    /// Opens a socket with the address `source` in the network namespace at `netns` (`None`: the current one).
+    pub fn open(netns: Option<&Path>, source: Ipv4Addr) -> io::Result<EchoSocket> {
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let open = || socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp);
+        let socket = netns::run_in(netns, open)??;
+        let token = RandomState::new().hash_one(source) as u32;
+        attach_filter(&socket, token)?;
+        // The first option is not permitted in a user namespace.
+        setsockopt(&socket, sockopt::SndBufForce, &SEND_BUFFER)
+            .or_else(|_| setsockopt(&socket, sockopt::SndBuf, &SEND_BUFFER))?;
+        bind(socket.as_raw_fd(), &address(source))?;
+        Ok(EchoSocket { socket, token, sequence: 0 })
+    }
+
+    /// Sends a request.
+    pub fn send(&mut self, to: Ipv4Addr) -> io::Result<()> {
+        self.sequence = self.sequence.wrapping_add(1);
+        let request = request(self.token, self.sequence);
+        sendto(self.socket.as_raw_fd(), &request, &address(to), MsgFlags::empty())?;
+        Ok(())
+    }
+
+    /// Returns the senders of the replies that have arrived since the last call.
+    pub fn take_replies(&self) -> BTreeSet<Ipv4Addr> {
+        let mut header = [0; TYPE as usize];
+        let next = || {
+            recv(self.socket.as_raw_fd(), &mut header, MsgFlags::empty()).ok()?;
+            header.get(SOURCE..)?.first_chunk::<4>().copied().map(Ipv4Addr::from)
+        };
+        std::iter::from_fn(next).take(MAX_REPLIES).collect()
+    }
+}
+
+fn address(ip: Ipv4Addr) -> SockaddrIn {
+    SocketAddrV4::new(ip, 0).into()
+}
+
+/// Encodes a request. The identifier is a part of the token, so that all requests to a host share a conntrack entry.
+fn request(token: u32, sequence: u16) -> Vec<u8> {
+    let (high, low) = ((token >> 16) as u16, token as u16);
+    let mut words = [u16::from_be_bytes([ECHO_REQUEST, 0]), 0, low, sequence, high, low];
+    let add = |sum: u16, word: &u16| {
+        let (sum, carry) = sum.overflowing_add(*word);
+        sum + u16::from(carry)
+    };
+    words[1] = !words.iter().fold(0, add);
+    words.iter().flat_map(|word| word.to_be_bytes()).collect()
+}
+
+/// Lets the kernel drop all packets but the replies with `token`. Otherwise, other ICMP traffic could fill the receive
+/// buffer and displace them.
+fn attach_filter(socket: &OwnedFd, token: u32) -> Result<(), Errno> {
+    use libc::{BPF_ABS, BPF_B, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
+    let instruction = |code: u32, k, jf| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+    let mut instructions = [
+        instruction(BPF_LD | BPF_B | BPF_ABS, TYPE, 0),
+        instruction(BPF_JMP | BPF_JEQ | BPF_K, ECHO_REPLY, 3),
+        instruction(BPF_LD | BPF_W | BPF_ABS, DATA, 0),
+        instruction(BPF_JMP | BPF_JEQ | BPF_K, token, 1),
+        instruction(BPF_RET | BPF_K, u32::MAX, 0),
+        instruction(BPF_RET | BPF_K, 0, 0),
+    ];
+    let program = libc::sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
+    let (value, length) = ((&raw const program).cast(), size_of_val(&program) as libc::socklen_t);
+    // SAFETY: `value` points to `length` bytes of a program whose instructions outlive the call, which copies them.
+    let result = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, length)
+    };
+    Errno::result(result).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checksum_includes_the_carries() {
+        assert_eq!(request(0xffff_fffe, 2), [8, 0, 0xf7, 0xff, 0xff, 0xfe, 0, 2, 0xff, 0xff, 0xff, 0xfe]);
+    }
+}
