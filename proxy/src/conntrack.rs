@@ -1,12 +1,14 @@
 //! Deletes conntrack entries: of UDP flows whose backend was removed, because the kernel would keep sending packets
-//! there, and of addresses that go to another pod.
+//! there, of connection attempts to unreachable backends, and of addresses that go to another pod.
 //!
 //! Constants are from the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use hostnet::nfnetlink::{NLM_F_ACK, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute};
+use hostnet::nfnetlink::{
+    NLM_F_ACK, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute, number,
+};
 use proxy_core::services::{Backend, Frontend, Protocol};
 
 const SUBSYSTEM: u16 = 1;
@@ -15,6 +17,10 @@ const DELETE: u16 = 2;
 const FAMILY_IPV4: u8 = 2;
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
+const STATUS: u16 = 3;
+/// Bits of [`STATUS`] (`IPS_SEEN_REPLY`, `IPS_DST_NAT`).
+const SEEN_REPLY: u32 = 1 << 1;
+const DESTINATION_NAT: u32 = 1 << 5;
 
 /// One direction of a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,10 +37,18 @@ pub fn delete_stale_udp_entries(
     stale: &BTreeSet<Frontend>,
     backends: &BTreeMap<Frontend, Vec<Backend>>,
 ) -> Result<(), NetlinkError> {
-    delete_entries(socket, |original, reply| {
+    delete_entries(socket, |original, reply, _| {
         tuple(original)
             .zip(tuple(reply))
             .is_some_and(|(original, reply)| is_stale(stale, backends, &original, &reply))
+    })
+}
+
+/// Deletes the entries of flows that were translated to one of `backends`, and have had no reply.
+pub fn delete_unanswered_entries(socket: &Socket, backends: &BTreeSet<Ipv4Addr>) -> Result<(), NetlinkError> {
+    delete_entries(socket, |_, reply, status| {
+        status & (SEEN_REPLY | DESTINATION_NAT) == DESTINATION_NAT
+            && tuple(reply).is_some_and(|reply| backends.contains(&reply.source.0))
     })
 }
 
@@ -46,11 +60,11 @@ pub fn delete_entries_of(socket: &Socket, addresses: &BTreeSet<Ipv4Addr>) -> Res
             attribute(tuple, 1).and_then(|addresses| <[u8; 4]>::try_from(attribute(addresses, 1)?).ok());
         source.is_some_and(|source| addresses.contains(&source.into()))
     };
-    delete_entries(socket, |original, reply| is_listed(original) || is_listed(reply))
+    delete_entries(socket, |original, reply, _| is_listed(original) || is_listed(reply))
 }
 
-/// Deletes the entries for which `select` returns true. It gets the encoded tuples of both directions.
-fn delete_entries(socket: &Socket, select: impl Fn(&[u8], &[u8]) -> bool) -> Result<(), NetlinkError> {
+/// Deletes the entries for which `select` returns true. It gets the encoded tuples of both directions, and the status.
+fn delete_entries(socket: &Socket, select: impl Fn(&[u8], &[u8], u32) -> bool) -> Result<(), NetlinkError> {
     let mut request = NlBatch::default();
     let description = "listing of conntrack entries".to_owned();
     request.message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, FAMILY_IPV4, 0, &NlAttributes::default(), description);
@@ -58,7 +72,7 @@ fn delete_entries(socket: &Socket, select: impl Fn(&[u8], &[u8]) -> bool) -> Res
     socket.dump(&request, |payload| {
         if let Some((original, reply)) =
             attribute(payload, TUPLE_ORIGINAL).zip(attribute(payload, TUPLE_REPLY))
-            && select(original, reply)
+            && select(original, reply, number(payload, STATUS).unwrap_or_default())
         {
             entries.push(original.to_vec());
         }

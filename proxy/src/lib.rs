@@ -39,7 +39,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use proxy_core::changes::{BY_SERVICE, affected_objects, service_of, slice_key};
 use proxy_core::host_ports::build_host_port_rules;
-use proxy_core::services::{LocalNode, build_service_rules};
+use proxy_core::services::{LocalNode, addresses_on, build_service_rules};
 use proxy_core::zone::ClusterZone;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -77,6 +77,8 @@ pub struct ProxyConfig {
     pub gateway_revision: tokio::sync::watch::Receiver<u64>,
     /// Addresses on which the node's gateway listens.
     pub gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
+    /// Nodes that have stopped answering the probes of this node.
+    pub unreachable_nodes: tokio::sync::watch::Receiver<BTreeSet<String>>,
 }
 
 /// Addresses on which a gateway listens. `None` until it has started, and if it belongs to another process.
@@ -136,6 +138,7 @@ pub async fn run(
         nodes: informers.get(ListScope::all()),
         node: LocalNode::new(&config.node_name, None),
         gateway_sockets: config.gateway_sockets,
+        unreachable_nodes: config.unreachable_nodes,
         load_balancers: LoadBalancers::new(config.node_name, config.netns, events),
         data_plane,
         ruleset_monitor,
@@ -189,6 +192,7 @@ struct ProxyServer {
     nodes: SharedInformer<Node>,
     node: LocalNode,
     gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
+    unreachable_nodes: tokio::sync::watch::Receiver<BTreeSet<String>>,
     load_balancers: LoadBalancers,
     data_plane: Proxier,
     ruleset_monitor: RulesetMonitor,
@@ -225,6 +229,7 @@ impl ProxyServer {
             }
             while nodes.try_next().is_some() {}
             changes.services.extend(self.update_node());
+            changes.services.extend(self.update_unreachable_nodes());
             if std::mem::take(&mut changes.host_ports) {
                 changes.services.extend(self.load_balancers.services());
             }
@@ -246,6 +251,7 @@ impl ProxyServer {
                 change = pods.next() => change.map(|change| changes.pod(&change)),
                 change = nodes.next() => change.map(drop),
                 Ok(()) = self.gateway_sockets.changed() => Some(()),
+                Ok(()) = self.unreachable_nodes.changed() => Some(()),
                 waiting = self.load_balancers.retry_due() => {
                     changes.services.extend(waiting);
                     Some(())
@@ -271,6 +277,7 @@ impl ProxyServer {
         let name = &self.node.name;
         let node = LocalNode::new(name, self.nodes.store().get_by_name("", name).map(AsRef::as_ref));
         let mut previous = std::mem::replace(&mut self.node, node);
+        self.node.unreachable_nodes.clone_from(&previous.unreachable_nodes);
         let previous_sockets = previous.gateway_sockets.take();
         let affects_all = previous != self.node;
         self.node.gateway_sockets = self.gateway_sockets.borrow_and_update().clone();
@@ -280,6 +287,19 @@ impl ProxyServer {
         let services = self.services.store();
         let affected = services.iter().filter(|service| affects_all || is_gateway(service));
         affected.map(|service| key(service.as_ref())).collect()
+    }
+
+    /// Reads the results of the probes. Returns the Services with endpoints on a node whose state has changed.
+    fn update_unreachable_nodes(&mut self) -> Vec<Key> {
+        let current = self.unreachable_nodes.borrow_and_update().clone();
+        let previous = std::mem::replace(&mut self.node.unreachable_nodes, current.clone());
+        if previous == current {
+            return Vec::new();
+        }
+        let (lost, changed, slices) = (&current - &previous, &current ^ &previous, self.slices.store());
+        self.data_plane.redirect_connection_attempts(slices.iter().flat_map(|it| addresses_on(it, &lost)));
+        let affected = slices.iter().filter(|slice| !addresses_on(slice, &changed).is_empty());
+        affected.filter_map(|slice| slice_key(slice)).collect()
     }
 
     /// Checks that the kernel still has the service rules. If not, the next [`ProxyServer::sync_proxy_rules`] restores

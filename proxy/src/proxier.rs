@@ -1,6 +1,7 @@
 //! Keeps the service rules of the kernel in sync with the desired rules.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ pub struct Proxier {
     in_sync: bool,
     /// UDP frontends whose stale conntrack entries still have to be deleted.
     stale_udp_frontends: BTreeSet<Frontend>,
+    /// Backends whose unanswered conntrack entries still have to be deleted.
+    unreachable_backends: BTreeSet<Ipv4Addr>,
 }
 
 /// Removes the service rules in the network namespace at `netns`.
@@ -45,12 +48,19 @@ impl Proxier {
             ruleset: Ruleset::default(),
             in_sync: false,
             stale_udp_frontends: BTreeSet::new(),
+            unreachable_backends: BTreeSet::new(),
         })
     }
 
     /// Returns whether all rules are applied and all stale conntrack entries deleted.
     pub fn is_synced(&self) -> bool {
-        self.in_sync && self.stale_udp_frontends.is_empty()
+        self.in_sync && self.stale_udp_frontends.is_empty() && self.unreachable_backends.is_empty()
+    }
+
+    /// Makes the next [`Proxier::apply`] forget the connection attempts that `backends` have not answered, so that a
+    /// retransmitted SYN goes to a current backend. Established connections stay: they survive a short outage.
+    pub fn redirect_connection_attempts(&mut self, backends: impl Iterator<Item = Ipv4Addr>) {
+        self.unreachable_backends.extend(backends);
     }
 
     /// Checks that the kernel supports everything that the service rules use.
@@ -99,6 +109,11 @@ impl Proxier {
     }
 
     async fn delete_stale_entries(&mut self) -> Result<(), nfnetlink::NetlinkError> {
+        if !self.unreachable_backends.is_empty() {
+            let backends = self.unreachable_backends.clone();
+            self.blocking(move |socket| conntrack::delete_unanswered_entries(socket, &backends)).await?;
+            self.unreachable_backends.clear();
+        }
         if self.stale_udp_frontends.is_empty() {
             return Ok(());
         }

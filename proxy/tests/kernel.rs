@@ -47,6 +47,7 @@ fn main() -> ExitCode {
         trial("udp_backend_removed_during_restart_gets_no_more_packets", |node| {
             udp_backend_change(node, true)
         }),
+        trial("connection_attempt_to_unreachable_backend_is_redirected", redirects_connection_attempt),
         trial("lost_table_is_rebuilt_after_failed_change", rebuilds_lost_table),
         Test::new("nft_lists_the_rules", &[ROOT, NF_TABLES, NFT], || run_in_namespace(nft_lists_rules)),
         trial("check_detects_lost_table", check_detects_lost_table),
@@ -244,6 +245,27 @@ fn udp_backend_change(mut node: Node, restart: bool) -> Result<(), Failed> {
     assert!(received(&pods[1], Duration::from_secs(10)), "the flow must move to the new backend");
     assert!(!received(&pods[0], Duration::from_millis(200)));
     Ok(())
+}
+
+fn redirects_connection_attempt(mut node: Node) -> Result<(), Failed> {
+    serve(POD_A);
+    // The service device drops all packets.
+    let lost = Ipv4Addr::new(10, 244, 1, 2);
+    node.apply(rules(Protocol::Tcp, SERVICE_IP, &[lost], SessionAffinity::None));
+    let Node { runtime, data_plane } = &mut node;
+    runtime.block_on(async {
+        let links = Netlink::open(None)?;
+        let device = links.index_of("orlop-services").await?.unwrap();
+        links.set_link_route(device, lost.into(), Some(NODE)).await?;
+        links.set_neighbour(device, lost, [2, 0, 0, 0, 0, 1]).await?;
+        let mut connect = std::pin::pin!(tokio::net::TcpStream::connect((SERVICE_IP, 80)));
+        assert!(tokio::time::timeout(Duration::from_millis(10), &mut connect).await.is_err());
+        data_plane.redirect_connection_attempts([lost].into_iter());
+        let rules = rules(Protocol::Tcp, SERVICE_IP, &[POD_A], SessionAffinity::None);
+        data_plane.apply(vec![("default/web".to_owned(), rules)]).await?;
+        tokio::time::timeout(Duration::from_secs(60), connect).await??;
+        Ok(())
+    })
 }
 
 /// Administrators and other firewalls run `nft list ruleset`, which aborts on some valid rules.

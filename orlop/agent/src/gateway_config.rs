@@ -1,5 +1,6 @@
 //! Keeps the configuration of the node's gateway up to date, from the published fragments and the EndpointSlices.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ pub struct NodeGateway {
     node_name: String,
     address: IpAddr,
     settings: gateway::Settings,
+    unreachable_nodes: watch::Receiver<BTreeSet<String>>,
 }
 
 /// Informers that feed the [`GatewayInputs`].
@@ -34,15 +36,21 @@ struct Inputs {
     slices: SharedInformer<EndpointSlice>,
     secret_changes: ChangeStream<Secret>,
     slice_changes: ChangeStream<EndpointSlice>,
+    unreachable_nodes: watch::Receiver<BTreeSet<String>>,
     state: GatewayInputs,
 }
 
 // === impl NodeGateway ===
 
 impl NodeGateway {
-    /// Describes the gateway of the node with this name and main address.
-    pub fn new(node_name: &str, address: impl Into<IpAddr>, settings: gateway::Settings) -> Self {
-        Self { node_name: node_name.to_owned(), address: address.into(), settings }
+    /// Describes the gateway of the node with this name and main address. It avoids endpoints on `unreachable_nodes`.
+    pub fn new(
+        node_name: &str,
+        address: impl Into<IpAddr>,
+        settings: gateway::Settings,
+        unreachable_nodes: watch::Receiver<BTreeSet<String>>,
+    ) -> Self {
+        Self { node_name: node_name.to_owned(), address: address.into(), settings, unreachable_nodes }
     }
 
     /// Runs the gateway until `shutdown`. Its process exists only while a fragment has a virtual host. `synced_revision`
@@ -55,10 +63,10 @@ impl NodeGateway {
         sockets: watch::Sender<proxy::GatewaySockets>,
         shutdown: CancellationToken,
     ) {
-        let Self { node_name, address, settings } = self;
+        let Self { node_name, address, settings, unreachable_nodes } = self;
         let events = EventRecorder::new(informers.client(), "gateway", Some(&node_name));
         // Until then, the process of the previous agent goes on with its configuration.
-        let mut inputs = Inputs::synced(node_name.clone(), address, &informers).await;
+        let mut inputs = Inputs::synced(node_name.clone(), address, &informers, unreachable_nodes).await;
         let (desired, config) = watch::channel(inputs.build());
         let sources = watch::Sender::new(inputs.state.sources());
         let (applied, mut in_effect) = watch::channel(Arc::<Config>::default());
@@ -114,7 +122,12 @@ fn listen_event(source: &Source, message: String) -> EventInfo {
 
 impl Inputs {
     /// Waits until the informers have listed all objects.
-    async fn synced(node_name: String, address: IpAddr, informers: &InformerFactory) -> Self {
+    async fn synced(
+        node_name: String,
+        address: IpAddr,
+        informers: &InformerFactory,
+        unreachable_nodes: watch::Receiver<BTreeSet<String>>,
+    ) -> Self {
         let secrets = informers.get::<Secret>(ListScope {
             field_selector: Some(format!("type={}", fragment::SECRET_TYPE)),
             ..ListScope::namespace(fragment::NAMESPACE)
@@ -129,6 +142,7 @@ impl Inputs {
             slice_changes: slices.subscribe(),
             nodes,
             slices,
+            unreachable_nodes,
             state: GatewayInputs::new(address),
         };
         inputs.apply_waiting();
@@ -140,6 +154,7 @@ impl Inputs {
         tokio::select! {
             change = self.secret_changes.next() => self.apply_secret(change?),
             change = self.slice_changes.next() => self.state.apply_slice(&change?),
+            Ok(()) = self.unreachable_nodes.changed() => self.state.mark_outdated(),
         }
         self.apply_waiting();
         Some(())
@@ -162,7 +177,9 @@ impl Inputs {
 
     fn build(&mut self) -> Arc<Config> {
         let node = self.nodes.find(&ObjectKey::cluster(self.node_name.as_str()));
-        let (node, slices) = (LocalNode::new(&self.node_name, node.as_deref()), self.slices.store());
+        let unreachable_nodes = self.unreachable_nodes.borrow_and_update().clone();
+        let node = LocalNode { unreachable_nodes, ..LocalNode::new(&self.node_name, node.as_deref()) };
+        let slices = self.slices.store();
         Arc::new(self.state.build(&node, |service| slices.by_index(BY_SERVICE, service).cloned().collect()))
     }
 }

@@ -90,5 +90,6 @@ pub fn config(
         upstream,
         gateway_revision: watch::channel(u64::MAX).1,
         gateway_sockets: watch::channel(None).1,
+        unreachable_nodes: watch::Sender::default().subscribe(),
     })
 }

@@ -14,11 +14,13 @@ pub mod image;
 mod join;
 pub mod kube_proxy;
 mod network_policy;
+mod pod_probes;
 mod pod_routes;
 pub mod reset;
 mod server_list;
 pub mod stop;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -163,20 +165,23 @@ impl NodeProcess {
         };
         let network =
             pod_routes::NodeNetwork::new(name, *address, netns.clone(), &file.networks, &file.servers)?;
-        let nodes = informers.get(client::ListScope::all());
-        node.spawn("pod network", pod_routes::follow(network, nodes, node.runtime.clone()));
+        let unreachable_nodes = node.spawn_pod_network(name, network, &informers);
         let policies =
             network_policy::enforce(name.clone(), netns.clone(), &file.networks, &informers, &node.runtime);
         let policies = policies.await?;
         node.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
-        let (gateway_revision, gateway_sockets) =
-            node.spawn_gateway(NodeGateway::new(name, *address, settings), informers.clone());
+        let (gateway_revision, gateway_sockets) = node.spawn_gateway(
+            NodeGateway::new(name, *address, settings, unreachable_nodes.clone()),
+            informers.clone(),
+        );
         if !disable_proxy {
             let (name, upstream) = (name.clone(), dns.upstream);
             let config = kube_proxy::config(name, &file.networks, Some(*address), netns.clone(), upstream)?;
-            let config = proxy::ProxyConfig { gateway_revision, gateway_sockets, ..config };
+            let unreachable_nodes = unreachable_nodes.clone();
+            let config =
+                proxy::ProxyConfig { gateway_revision, gateway_sockets, unreachable_nodes, ..config };
             let client = client.with_user_agent("kube-proxy");
             let proxy = proxy::run(config, client, informers.clone(), node.shutdown.clone());
             node.spawn("service proxy", async move { Ok(proxy.await?) });
@@ -194,6 +199,7 @@ impl NodeProcess {
         config.pod_pids_limit = host.pod_pids_limit(node.runtime.default_pids_limit());
         config.eviction = host.eviction();
         config.port = host.kubelet_port();
+        config.unreachable_nodes = unreachable_nodes;
         config.stop = node.stop_pods.subscribe();
         let agent = nodeagent::run(config, client, informers, node.runtime.clone(), node.shutdown.clone());
         let exited = node.pods_stopped.clone().drop_guard();
@@ -204,6 +210,25 @@ impl NodeProcess {
         let (version, servers) = (env!("CARGO_PKG_VERSION"), &file.servers);
         tracing::info!(target: "orlop::process", version, node = name, %address, ?servers, "agent started");
         Ok(node)
+    }
+
+    /// Starts the routes to other nodes, and the probes of them. Returns the nodes that have stopped answering.
+    fn spawn_pod_network(
+        &mut self,
+        name: &str,
+        network: pod_routes::NodeNetwork,
+        informers: &InformerFactory,
+    ) -> watch::Receiver<BTreeSet<String>> {
+        let (applied, plan) = watch::channel(Default::default());
+        let (unreachable, receiver) = watch::channel(BTreeSet::new());
+        let (nodes, runtime) = (informers.get(client::ListScope::all()), self.runtime.clone());
+        self.spawn("pod network", pod_routes::follow(network, nodes, runtime.clone(), applied));
+        let (name, informers) = (name.to_owned(), informers.clone());
+        self.spawn(
+            "node probes",
+            pod_probes::PodProbes { name, informers, runtime, plan, unreachable }.run(),
+        );
+        receiver
     }
 
     /// Starts the gateway. Returns the resource version of EndpointSlices that is in effect in it, and its sockets.

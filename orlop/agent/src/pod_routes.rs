@@ -12,9 +12,10 @@ use hostnet::ruleset_monitor::RulesetMonitor;
 use k8s_openapi::api::core::v1::Node;
 use network_core::NetworkConfig;
 use network_core::firewall::pod_traffic;
-use network_core::peers::plan_peers;
+use network_core::peers::{PeerPlan, plan_peers};
 use nodeagent_core::pod_network::node_claim;
 use runtime::EmbeddedRuntime;
+use tokio::sync::watch;
 use tracing::warn;
 
 use config::cluster_network::ClusterNetwork;
@@ -59,7 +60,7 @@ impl NodeNetwork {
     }
 }
 
-/// Watches the Nodes and updates the pod network, until the informer stops.
+/// Watches the Nodes and updates the pod network, until the informer stops. `plan` receives what is set up.
 ///
 /// # Errors
 /// When changes of the node's rules cannot be observed.
@@ -67,11 +68,12 @@ pub async fn follow(
     network: NodeNetwork,
     nodes: SharedInformer<Node>,
     runtime: Arc<EmbeddedRuntime>,
+    plan: watch::Sender<PeerPlan>,
 ) -> Result<()> {
     let monitor = RulesetMonitor::open(network.netns.as_deref()).context("observing the nf_tables rules")?;
     runtime.network().set_firewall_exceptions(&pod_traffic(&network.config)).await;
     tokio::select! {
-        () = follow_nodes(&network.config, nodes, &runtime) => {}
+        () = follow_nodes(&network.config, nodes, &runtime, &plan) => {}
         () = keep_rules(monitor, &runtime) => {}
     }
     Ok(())
@@ -91,7 +93,12 @@ async fn keep_rules(mut monitor: RulesetMonitor, runtime: &EmbeddedRuntime) {
     }
 }
 
-async fn follow_nodes(config: &NetworkConfig, nodes: SharedInformer<Node>, runtime: &EmbeddedRuntime) {
+async fn follow_nodes(
+    config: &NetworkConfig,
+    nodes: SharedInformer<Node>,
+    runtime: &EmbeddedRuntime,
+    plan: &watch::Sender<PeerPlan>,
+) {
     // With an incomplete cache, routes to existing nodes would be removed.
     nodes.synced().await;
     let mut changes = nodes.subscribe();
@@ -119,7 +126,10 @@ async fn follow_nodes(config: &NetworkConfig, nodes: SharedInformer<Node>, runti
             warn!(%error, "cannot set up the pod network, will retry");
             continue;
         }
-        match runtime.network().set_routes(&config.node_ips, &desired.routes).await {
+        let outcome = runtime.network().set_routes(&config.node_ips, &desired.routes).await;
+        // Also after a failure: a peer without a route is then reported as unreachable.
+        plan.send_replace(desired.clone());
+        match outcome {
             Ok(()) => applied = Some(desired),
             Err(error) => warn!(%error, "cannot set the routes to the pods of other nodes, will retry"),
         }

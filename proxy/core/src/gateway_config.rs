@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::changes::{affected_objects, service_of};
-use crate::services::{LocalNode, cluster_backends};
+use crate::services::{LocalNode, addresses_on, cluster_backends};
 
 /// What the configuration of a node's gateway is made of.
 pub struct GatewayInputs {
@@ -56,6 +56,11 @@ impl GatewayInputs {
         self.is_outdated
     }
 
+    /// Records a change of the [`LocalNode`].
+    pub fn mark_outdated(&mut self) {
+        self.is_outdated = true;
+    }
+
     /// Applies a change of a Secret with a fragment.
     ///
     /// # Errors
@@ -88,12 +93,15 @@ impl GatewayInputs {
         let ports = self.fragments.values().flat_map(|fragment| fragment.services.values());
         self.services = ports.map(|port| key(port).into()).collect();
         self.is_outdated = false;
-        fragment::combine(self.fragments.values(), self.address, |port| {
+        let config = fragment::combine(self.fragments.values(), self.address, |port| {
             let slices = slices_of(&key(port));
             let slices: Vec<&EndpointSlice> = slices.iter().map(AsRef::as_ref).collect();
             let backends = cluster_backends(&port.port_name, &slices, node);
             backends.iter().map(|backend| SocketAddr::from((backend.address, backend.port))).collect()
-        })
+        });
+        let slices = self.services.iter().flat_map(|service| slices_of(service));
+        let unreachable = slices.flat_map(|slice| addresses_on(&slice, &node.unreachable_nodes));
+        Config { unreachable_addresses: unreachable.map(IpAddr::V4).collect(), ..config }
     }
 
     /// Returns the objects that need each socket.

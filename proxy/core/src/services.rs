@@ -14,7 +14,7 @@ use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use self::backends::PortEndpoints;
+use self::backends::{PortEndpoints, is_on_any};
 
 /// Label with the zone of a node.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
@@ -137,6 +137,8 @@ pub struct LocalNode {
     pub load_balancer_address: Option<Ipv4Addr>,
     /// Addresses on which the node's gateway listens. `None` if they are unknown.
     pub gateway_sockets: Option<BTreeSet<SocketAddr>>,
+    /// Nodes that have stopped answering the probes of this one. Their endpoints are used only if there is no other.
+    pub unreachable_nodes: BTreeSet<String>,
 }
 
 impl LocalNode {
@@ -147,6 +149,7 @@ impl LocalNode {
             zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
             load_balancer_address: node.filter(|node| !is_excluded(node)).and_then(node_address),
             gateway_sockets: None,
+            unreachable_nodes: BTreeSet::new(),
         }
     }
 }
@@ -154,6 +157,12 @@ impl LocalNode {
 /// Returns the backends of a Service's port on a node, for the traffic policy `Cluster`.
 pub fn cluster_backends(port_name: &str, slices: &[&EndpointSlice], node: &LocalNode) -> Vec<Backend> {
     PortEndpoints::new(port_name, slices, node).all()
+}
+
+/// Returns the addresses of the endpoints that are on one of `nodes`.
+pub fn addresses_on(slice: &EndpointSlice, nodes: &BTreeSet<String>) -> Vec<Ipv4Addr> {
+    let endpoints = slice.endpoints.iter().flatten().filter(|endpoint| is_on_any(endpoint, nodes));
+    addresses(endpoints.flat_map(|endpoint| &endpoint.addresses)).collect()
 }
 
 /// Computes the frontends of a Service on a node.

@@ -1,6 +1,6 @@
 //! Selects the backends of a Service port from its EndpointSlices.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 
@@ -33,9 +33,17 @@ impl<'a> PortEndpoints<'a> {
         self.select(|endpoint| is_on(endpoint, self.node) && is_serving_while_terminating(endpoint))
     }
 
-    /// Returns the backends for the traffic policy `Cluster`: those with a hint for this node, otherwise those with a
-    /// hint for its zone, otherwise all.
+    /// Returns the backends for the traffic policy `Cluster`. Endpoints on unreachable nodes count only if no other is
+    /// usable: the probes can be wrong, and refusing a connection is never better than trying.
     pub fn all(&self) -> Vec<Backend> {
+        let mut endpoints = self.endpoints.clone();
+        endpoints.retain(|(endpoint, _)| !is_on_any(endpoint, &self.node.unreachable_nodes));
+        let reachable = PortEndpoints { endpoints, node: self.node }.preferred();
+        if reachable.is_empty() { self.preferred() } else { reachable }
+    }
+
+    /// Returns the backends with a hint for this node, otherwise those with a hint for its zone, otherwise all.
+    fn preferred(&self) -> Vec<Backend> {
         let for_node = |hints: &EndpointHints| {
             let nodes = hints.for_nodes.as_ref().filter(|nodes| !nodes.is_empty())?;
             Some(nodes.iter().any(|node| node.name == self.node.name))
@@ -84,6 +92,11 @@ fn target_port(port_name: &str, slice: &EndpointSlice) -> Option<u16> {
 /// Returns whether an endpoint is on a node.
 pub fn is_on(endpoint: &Endpoint, node: &LocalNode) -> bool {
     endpoint.node_name.as_ref() == Some(&node.name)
+}
+
+/// Returns whether an endpoint is on one of `nodes`.
+pub fn is_on_any(endpoint: &Endpoint, nodes: &BTreeSet<String>) -> bool {
+    endpoint.node_name.as_ref().is_some_and(|name| nodes.contains(name))
 }
 
 /// Returns whether an endpoint is ready.

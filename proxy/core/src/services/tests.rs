@@ -5,13 +5,14 @@ use serde_json::{Value, json};
 use super::load_balancer::{announceable_address, bound_frontends, local_endpoints};
 use super::*;
 
-/// The node `a` in the zone `x`, whose gateway listens on 192.0.2.7:80.
+/// The node `a` in the zone `x`, whose gateway listens on 192.0.2.7:80. It cannot reach the node `lost`.
 fn node() -> LocalNode {
     LocalNode {
         name: "a".into(),
         zone: Some("x".into()),
         load_balancer_address: Some([10, 0, 0, 1].into()),
         gateway_sockets: Some([([192, 0, 2, 7], 80).into()].into()),
+        unreachable_nodes: ["lost".to_owned()].into(),
     }
 }
 
@@ -83,6 +84,15 @@ fn ready_endpoints_get_traffic_otherwise_serving_ones() {
     check(&web, &["3 b ready", "2 a ready", "4 a unready", "5 a serving"], &["10.96.0.7:80 [2, 3]"]);
     check(&web, &["5 a serving", "6 a terminating"], &["10.96.0.7:80 [5]"]);
     check(&web, &["4 a unready"], &["10.96.0.7:80 []"]);
+}
+
+#[test]
+fn endpoints_on_unreachable_nodes_get_traffic_only_if_no_other_is_usable() {
+    let web = service(json!({}));
+    check(&web, &["2 lost ready", "3 b ready"], &["10.96.0.7:80 [3]"]);
+    check(&web, &["2 lost ready x", "3 b ready y"], &["10.96.0.7:80 [3]"]);
+    check(&web, &["2 lost ready", "3 b serving"], &["10.96.0.7:80 [3]"]);
+    check(&web, &["2 lost ready", "3 b unready"], &["10.96.0.7:80 [2]"]);
 }
 
 #[test]
