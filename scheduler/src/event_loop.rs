@@ -30,6 +30,7 @@ use tracing::{Instrument as _, Span};
 
 use crate::scheduling_metrics::{AttemptResult, SchedulerMetrics};
 use crate::storage_changes::StorageChanges;
+use crate::usage_reader::UsageReader;
 use crate::{Config, Error};
 
 /// Number of decisions between two checks for new events.
@@ -58,6 +59,7 @@ pub(crate) struct Scheduler {
     recorder: EventRecorder,
     cluster: SchedulerCache,
     queue: SchedulingQueue,
+    usage: UsageReader,
     rng: StdRng,
     max_in_flight: usize,
     in_flight: usize,
@@ -87,6 +89,7 @@ impl Scheduler {
         let (binding_sender, binding_results) = mpsc::unbounded_channel();
         Self {
             name: config.name.clone(),
+            usage: UsageReader::new(client.clone()),
             client,
             recorder,
             cluster: SchedulerCache::new(),
@@ -109,6 +112,11 @@ impl Scheduler {
     ) -> Result<(), Error> {
         while !shutdown.is_cancelled() {
             self.process_pending_events(&mut sources);
+            let now = clock::monotonic_now();
+            if self.queue.has_ready() || self.queue.poll_timeout().is_some_and(|at| at <= now) {
+                self.usage.refresh(&mut self.cluster).await;
+            }
+            self.cluster.expire_usage(now);
             self.schedule_batch(&sources);
             self.metrics.set_pending_pods(&self.queue);
             if self.can_schedule() {

@@ -3,6 +3,7 @@
 mod event_loop;
 mod scheduling_metrics;
 mod storage_changes;
+mod usage_reader;
 
 use std::time::Duration;
 

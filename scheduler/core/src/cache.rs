@@ -7,7 +7,9 @@ mod volume_waits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api_typed::heartbeat::NodeHeartbeat;
 use api_typed::object::ObjectKey;
+use client_core::clock::MonotonicTime;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use self::node_fits::EquivalenceCache;
@@ -81,6 +83,17 @@ impl SchedulerCache {
         self.cluster.remove_node(name)
     }
 
+    /// Replaces the measured usage of all nodes by that in heartbeats, which were read at `read_at`.
+    pub fn set_usage(&mut self, heartbeats: &[NodeHeartbeat], read_at: MonotonicTime) {
+        self.cluster.set_usage(heartbeats, read_at);
+    }
+
+    /// Drops stale measurements, and the estimates for pods that the measurements include by now. Call it after changes
+    /// of pods, and before decisions.
+    pub fn expire_usage(&mut self, now: MonotonicTime) {
+        self.cluster.expire_usage(now);
+    }
+
     /// Adds or updates a namespace. Affinity terms can select namespaces by label.
     pub fn set_namespace(&mut self, name: &str, labels: Labels) -> ClusterEvents {
         self.cluster.set_namespace(name, labels)
@@ -131,6 +144,9 @@ impl SchedulerCache {
         if let Some(placed) = self.cluster.pods.get_mut(&info.key) {
             if placed.node == node && has_same_effect(&placed.info, &info) {
                 placed.assumed = false;
+                if !info.starting {
+                    self.cluster.set_started(&info.key);
+                }
                 return ClusterEvents::none();
             }
             changes = changes.with(ClusterEvents::POD_REMOVED);

@@ -3,17 +3,21 @@
 mod pod_counts;
 mod storage;
 mod topology;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::component::host_ports::HostPort;
+use api_typed::heartbeat::NodeUsage;
 use api_typed::object::ObjectKey;
 
 pub(crate) use self::pod_counts::{PodCounts, TermEffect};
 pub(crate) use self::storage::{Capacity, StorageCache, VolumeInfo};
 pub use self::storage::{StorageChange, StorageObject};
 pub(crate) use self::topology::{NO_DOMAIN, TopologyCache, TopologyDomains, domain_of};
+pub(crate) use self::usage::Utilization;
+use self::usage::{MeasurementState, UnmeasuredPods, UsageDeadlines};
 use crate::diagnosis::ClusterEvents;
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
@@ -36,6 +40,7 @@ pub(crate) struct ClusterState {
     pub(crate) topologies: TopologyCache,
     pub(crate) images: ImageStates,
     pub(crate) storage: StorageCache,
+    usage_deadlines: UsageDeadlines,
     /// Incremented with each change of a node.
     pub(crate) version: u64,
 }
@@ -56,6 +61,9 @@ pub(crate) struct NodeState {
     pub(crate) scored_memory: i64,
     pub(crate) pods: Vec<Arc<PodInfo>>,
     pub(crate) ports: Vec<HostPort>,
+    /// Usage in the node's last heartbeat, if that is fresh. It does not change `version`.
+    pub(crate) measured: Option<NodeUsage>,
+    unmeasured: UnmeasuredPods,
 }
 
 /// Pod that uses resources of a node.
@@ -66,6 +74,7 @@ pub(crate) struct PlacedPod {
     pub(crate) slot: Option<usize>,
     /// Assumed: scheduled, but not yet seen as bound.
     pub(crate) assumed: bool,
+    measurement: MeasurementState,
 }
 
 /// Images on the nodes, for the ImageLocality score.
@@ -180,7 +189,8 @@ impl ClusterState {
         if index.is_none() {
             self.pods_without_node.entry(Arc::clone(&node)).or_default().insert(key.clone());
         }
-        self.pods.insert(key.clone(), PlacedPod { info, node, slot: None, assumed });
+        let measurement = if info.starting { MeasurementState::Starting } else { MeasurementState::Measured };
+        self.pods.insert(key.clone(), PlacedPod { info, node, slot: None, assumed, measurement });
         if let Some(index) = index {
             self.attach(&key, index);
         }
@@ -189,6 +199,7 @@ impl ClusterState {
     /// Removes a placed pod.
     pub(crate) fn remove_pod(&mut self, key: &ObjectKey) {
         self.detach(key);
+        self.usage_deadlines.just_started.remove(key);
         if let Some(placed) = self.pods.remove(key)
             && let Some(others) = self.pods_without_node.get_mut(&placed.node)
         {
@@ -203,6 +214,9 @@ impl ClusterState {
         let Some(placed) = self.pods.get_mut(key) else { return };
         placed.slot = Some(index);
         let pod = Arc::clone(&placed.info);
+        if placed.measurement != MeasurementState::Measured {
+            self.slots[index].unmeasured.update(&pod, 1);
+        }
         self.add_usage(&pod, index);
     }
 
@@ -210,6 +224,9 @@ impl ClusterState {
         let Some(placed) = self.pods.get_mut(key) else { return };
         let Some(index) = placed.slot.take() else { return };
         let pod = Arc::clone(&placed.info);
+        if placed.measurement != MeasurementState::Measured {
+            self.slots[index].unmeasured.update(&pod, -1);
+        }
         self.subtract_usage(&pod, index);
     }
 

@@ -24,6 +24,10 @@ pub struct NodeInfo {
     pub unschedulable: bool,
     /// Allocatable resources.
     pub allocatable: Resources,
+    /// CPU capacity in millicores. Measured usage is relative to it, because it includes the system's.
+    pub cpu_capacity: i64,
+    /// Memory capacity in bytes.
+    pub memory_capacity: i64,
     /// Maximum number of pods.
     pub max_pods: i64,
     /// Sizes of the images on the node, by name.
@@ -39,6 +43,8 @@ impl NodeInfo {
         let status = node.status.as_ref();
         let allocatable = status.and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref()));
         let allocatable = component::amounts(allocatable);
+        let capacity = status.and_then(|status| status.capacity.as_ref().or(status.allocatable.as_ref()));
+        let capacity = Resources::read(&component::amounts(capacity));
         let taints = spec.and_then(|spec| spec.taints.as_ref()).into_iter().flatten();
         let images = status.and_then(|status| status.images.as_ref()).into_iter().flatten();
         Self {
@@ -54,6 +60,8 @@ impl NodeInfo {
             unschedulable: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
             max_pods: allocatable.get("pods").map_or(0, |quantity| quantity.value()),
             allocatable: Resources::read(&allocatable),
+            cpu_capacity: capacity.cpu,
+            memory_capacity: capacity.memory,
             images: images
                 .flat_map(|image| {
                     let size = image.size_bytes.unwrap_or(0);

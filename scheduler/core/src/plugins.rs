@@ -170,6 +170,7 @@ plugins! {
     volume_binding::VolumeBinding,
     volume_zone::VolumeZone,
     node_resources_balanced_allocation::NodeResourcesBalancedAllocation,
+    node_usage::NodeUsage,
     image_locality::ImageLocality,
     pod_topology_spread::PodTopologySpread,
     inter_pod_affinity::InterPodAffinity,

@@ -10,7 +10,7 @@ use api::component::node_affinity::{NodeSelectorTerm, RequiredNodeAffinity};
 use api::component::taints::Taint;
 use api_typed::component;
 use api_typed::object::{Object, ObjectKey};
-use api_typed::pod::{is_terminal, node_name};
+use api_typed::pod::{is_terminal, node_name, phase};
 use api_typed::storage::pod_claims;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 
@@ -40,6 +40,8 @@ pub struct PodInfo {
     pub node: Option<Arc<str>>,
     /// Whether the pod is being deleted.
     pub terminating: bool,
+    /// Whether the pod has the phase Pending: its containers have not all started.
+    pub starting: bool,
     /// Whether the pod has the phase Succeeded or Failed. It uses no resources any more.
     pub finished: bool,
     /// Whether the pod has scheduling gates.
@@ -103,6 +105,7 @@ impl PodInfo {
             created: pod.creation_timestamp().as_second(),
             node,
             terminating: pod.is_terminating(),
+            starting: phase(pod) == "Pending",
             finished: is_terminal(pod),
             gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
             scheduler: spec.scheduler_name.clone().unwrap_or_else(|| "default-scheduler".to_owned()),

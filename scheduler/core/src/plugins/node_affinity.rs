@@ -23,7 +23,7 @@ pub(crate) struct NodeMatch {
     /// Whether it matches the node selector and the required node affinity.
     pub(crate) is_selected: bool,
     /// Sum of the weights of the preferred terms that match.
-    preference: i64,
+    pub(crate) preference: i64,
 }
 
 impl Plugin for NodeAffinity {

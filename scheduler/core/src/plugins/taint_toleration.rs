@@ -25,7 +25,7 @@ pub(crate) struct UntoleratedTaints {
     /// Whether there is one with the effect NoSchedule or NoExecute.
     pub(crate) forbid: bool,
     /// Number of those with the effect PreferNoSchedule.
-    discourage: i64,
+    pub(crate) discourage: i64,
 }
 
 impl Plugin for TaintToleration {

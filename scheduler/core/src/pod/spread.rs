@@ -32,6 +32,8 @@ pub struct SpreadConstraint {
     pub honor_taints: bool,
     /// Whether the pod itself matches the selector.
     pub matches_self: bool,
+    /// Whether this is the default constraint of a pod that specifies none.
+    pub is_default: bool,
 }
 
 // === impl SpreadConstraint ===
@@ -64,6 +66,7 @@ impl SpreadConstraint {
             honor_affinity: true,
             honor_taints: false,
             matches_self: true,
+            is_default: true,
         })
     }
 
@@ -78,6 +81,7 @@ impl SpreadConstraint {
             required: constraint.when_unsatisfiable != "ScheduleAnyway",
             honor_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
             honor_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
+            is_default: false,
         }
     }
 }

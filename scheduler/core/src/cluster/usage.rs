@@ -1,0 +1,143 @@
+//! Measured usage of nodes, and the pods that a measurement does not include yet.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use api_typed::heartbeat::{NodeHeartbeat, NodeUsage};
+use api_typed::object::ObjectKey;
+use client_core::clock::MonotonicTime;
+
+use super::{ClusterState, NodeState};
+use crate::pod::PodInfo;
+use crate::score::percent;
+
+/// Maximum age of a heartbeat when it is read, and maximum time for which it is used afterwards.
+const MAX_AGE: Duration = Duration::from_secs(5);
+/// Time from the start of a pod's containers until the smoothed usage of its node includes them.
+const MEASUREMENT_DELAY: Duration = Duration::from_secs(10);
+/// Share of a node that is assumed for each pod in addition to its requests, in percent. It is small because most pods
+/// without requests are nearly idle.
+const PERCENT_PER_POD: i64 = 1;
+
+/// Usage of a node in percent of its capacity. An estimate can exceed 100.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Utilization {
+    pub(crate) cpu: i64,
+    pub(crate) memory: i64,
+}
+
+/// Whether the measured usage of a node includes a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MeasurementState {
+    /// The containers do not run yet, for example because their images are being pulled.
+    Starting,
+    /// The containers started less than [`MEASUREMENT_DELAY`] ago.
+    Started,
+    Measured,
+}
+
+/// Sums over the pods of a node that its measured usage does not include.
+#[derive(Debug, Default)]
+pub(crate) struct UnmeasuredPods {
+    count: i64,
+    cpu_requests: i64,
+    memory_requests: i64,
+}
+
+/// Deadlines of measurements and estimates.
+#[derive(Debug, Default)]
+pub(crate) struct UsageDeadlines {
+    /// Time at which the measurements become stale. `None` if there are none.
+    stale_at: Option<MonotonicTime>,
+    /// Pods that have started since the last call of [`ClusterState::expire_usage`].
+    pub(super) just_started: BTreeSet<ObjectKey>,
+    /// Started pods with the time from which they count as measured, earliest first.
+    started: VecDeque<(MonotonicTime, ObjectKey)>,
+}
+
+// === impl ClusterState ===
+
+impl ClusterState {
+    /// Replaces all measurements by those in heartbeats that were read at `read_at`.
+    pub(crate) fn set_usage(&mut self, heartbeats: &[NodeHeartbeat], read_at: MonotonicTime) {
+        self.slots.iter_mut().for_each(|slot| slot.measured = None);
+        self.usage_deadlines.stale_at = Some(read_at.saturating_add(MAX_AGE));
+        for heartbeat in heartbeats.iter().filter(|it| Duration::from_millis(it.age_millis) <= MAX_AGE) {
+            if let Some(&index) = self.names.get(heartbeat.node.as_str()) {
+                self.slots[index].measured = heartbeat.usage;
+            }
+        }
+    }
+
+    /// Drops stale measurements, and the estimates for pods that the measurements include by now.
+    pub(crate) fn expire_usage(&mut self, now: MonotonicTime) {
+        let deadlines = &mut self.usage_deadlines;
+        if deadlines.stale_at.take_if(|at| *at <= now).is_some() {
+            self.slots.iter_mut().for_each(|slot| slot.measured = None);
+        }
+        let just_started = std::mem::take(&mut deadlines.just_started);
+        let measured_at = now.saturating_add(MEASUREMENT_DELAY);
+        deadlines.started.extend(just_started.into_iter().map(|key| (measured_at, key)));
+        let due = deadlines.started.partition_point(|(at, _)| *at <= now);
+        for (_, key) in deadlines.started.drain(..due) {
+            let Some(placed) = self.pods.get_mut(&key) else { continue };
+            if placed.measurement == MeasurementState::Started {
+                placed.measurement = MeasurementState::Measured;
+                if let Some(index) = placed.slot {
+                    self.slots[index].unmeasured.update(&placed.info, -1);
+                }
+            }
+        }
+    }
+
+    /// Records that the containers of a placed pod run.
+    pub(crate) fn set_started(&mut self, key: &ObjectKey) {
+        if let Some(placed) = self.pods.get_mut(key)
+            && placed.measurement == MeasurementState::Starting
+        {
+            placed.measurement = MeasurementState::Started;
+            self.usage_deadlines.just_started.insert(key.clone());
+        }
+    }
+}
+
+// === impl NodeState ===
+
+impl NodeState {
+    /// Returns the measured utilization plus an estimate for the pods that it does not include. `None` without a fresh
+    /// measurement.
+    pub(crate) fn estimated_utilization(&self) -> Option<Utilization> {
+        let (measured, pods) = (self.measured?, &self.unmeasured);
+        let plus = |used: u64, requests: i64| used.saturating_add(requests.max(0).unsigned_abs());
+        let Utilization { cpu, memory } = self.utilization(NodeUsage {
+            cpu_millis: plus(measured.cpu_millis, pods.cpu_requests),
+            memory_bytes: plus(measured.memory_bytes, pods.memory_requests),
+        });
+        let extra = pods.count * PERCENT_PER_POD;
+        Some(Utilization { cpu: cpu + extra, memory: memory + extra })
+    }
+
+    /// Converts an amount of CPU and memory to shares of this node, each at most 1000%.
+    pub(crate) fn utilization(&self, usage: NodeUsage) -> Utilization {
+        let share = |used: u64, capacity: i64| {
+            let used = i64::try_from(used).unwrap_or(i64::MAX);
+            if capacity > 0 { percent(used, capacity).min(1000) } else { 0 }
+        };
+        Utilization {
+            cpu: share(usage.cpu_millis, self.info.cpu_capacity),
+            memory: share(usage.memory_bytes, self.info.memory_capacity),
+        }
+    }
+}
+
+// === impl UnmeasuredPods ===
+
+impl UnmeasuredPods {
+    /// Adds (`delta` 1) or subtracts (-1) a pod.
+    pub(super) fn update(&mut self, pod: &PodInfo, delta: i64) {
+        let requests = &pod.requests.exact;
+        self.count += delta;
+        self.cpu_requests = self.cpu_requests.saturating_add(requests.cpu.saturating_mul(delta));
+        self.memory_requests = self.memory_requests.saturating_add(requests.memory.saturating_mul(delta));
+    }
+}

@@ -1,0 +1,64 @@
+//! Reads the measured usage of the nodes from their heartbeats, only while it is needed.
+
+use std::time::Duration;
+
+use api_typed::heartbeat::NodeHeartbeat;
+use client::core::clock::MonotonicTime;
+use client::{Client, clock};
+use scheduler_core::SchedulerCache;
+use tokio::task::JoinSet;
+
+/// Minimum time between two requests. Nodes send one heartbeat per second.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// Time since the last request from which the scheduler waits for the next one. Before that, it continues with the
+/// previous result.
+const WAIT_AFTER: Duration = Duration::from_secs(3);
+/// Maximum time for which a request delays scheduling. A later response is used for later pods.
+const MAX_WAIT: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reader of the heartbeats.
+pub(crate) struct UsageReader {
+    client: Client,
+    /// Request in flight; at most one.
+    request: JoinSet<Vec<NodeHeartbeat>>,
+    requested_at: Option<MonotonicTime>,
+}
+
+// === impl UsageReader ===
+
+impl UsageReader {
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client, request: JoinSet::new(), requested_at: None }
+    }
+
+    /// Updates the measurements in the cache. Waits for at most [`MAX_WAIT`].
+    pub(crate) async fn refresh(&mut self, cache: &mut SchedulerCache) {
+        if let (Some(result), Some(requested_at)) = (self.request.try_join_next(), self.requested_at) {
+            cache.set_usage(&result.unwrap_or_default(), requested_at);
+        }
+        let now = clock::monotonic_now();
+        let elapsed = self.requested_at.map_or(Duration::MAX, |at| now.saturating_sub(at));
+        if elapsed < MIN_INTERVAL || !self.request.is_empty() {
+            return;
+        }
+        self.requested_at = Some(now);
+        self.request.spawn(read(self.client.clone()));
+        if elapsed >= WAIT_AFTER
+            && let Ok(Some(result)) = tokio::time::timeout(MAX_WAIT, self.request.join_next()).await
+        {
+            cache.set_usage(&result.unwrap_or_default(), now);
+        }
+    }
+}
+
+/// Returns the heartbeats; none after an error, so that pods are placed by their requests alone.
+async fn read(client: Client) -> Vec<NodeHeartbeat> {
+    let error = match tokio::time::timeout(REQUEST_TIMEOUT, client.node_heartbeats()).await {
+        Ok(Ok(heartbeats)) => return heartbeats,
+        Ok(Err(error)) => error.to_string(),
+        Err(timeout) => timeout.to_string(),
+    };
+    tracing::info!(error, "cannot read the usage of nodes; scoring by requests only");
+    Vec::new()
+}
