@@ -119,7 +119,7 @@ impl Workers {
             // One object must not stop the controller: a panic is retried like a failure.
             let next = catch_unwind(AssertUnwindSafe(|| {
                 let mut rng = StdRng::from_os_rng();
-                std::iter::from_fn(|| attempt.next_request(Timestamp::now(), &mut rng)).collect::<Vec<_>>()
+                std::iter::from_fn(|| attempt.next_request(clock::now(), &mut rng)).collect::<Vec<_>>()
             }));
             let Ok(requests) = next else {
                 tracing::error!("controller panicked, will retry");

@@ -48,6 +48,8 @@ pub struct FakeCluster {
     pub controllers: Vec<&'static str>,
     settings: ControllerSettings,
     revision: u64,
+    /// Sum of the steps of the wall clock, in seconds.
+    wall_offset: i64,
 }
 
 impl FakeCluster {
@@ -76,6 +78,7 @@ impl FakeCluster {
             server_available: true,
             controllers: controllers.to_vec(),
             revision: 0,
+            wall_offset: 0,
         }
     }
 
@@ -226,7 +229,7 @@ impl FakeCluster {
     }
 
     fn clock(&self) -> ClockReading {
-        let elapsed = self.now.as_second() - START;
+        let elapsed = self.now.as_second() - START - self.wall_offset;
         ClockReading { moment: Duration::from_secs(elapsed.try_into().unwrap()), wall: self.now }
     }
 
@@ -297,8 +300,13 @@ impl FakeCluster {
     fn plan_at(&mut self, index: ControllerIndex, key: &Key) -> Plan {
         let mut live_reads = LiveReadResults::new();
         loop {
-            let mut cx =
-                Context { now: self.now, rng: &mut self.rng, live_reads: &live_reads, failure: None };
+            let mut cx = Context {
+                now: self.now,
+                moment: self.clock().moment,
+                rng: &mut self.rng,
+                live_reads: &live_reads,
+                failure: None,
+            };
             let plan = self.manager.plan(index, key, &mut cx);
             if plan.live_reads.is_empty() {
                 self.events
@@ -407,6 +415,12 @@ impl FakeCluster {
 
     pub fn advance(&mut self, seconds: i64) {
         self.now = self.now.checked_add(SignedDuration::from_secs(seconds)).unwrap();
+    }
+
+    /// Sets the wall clock forward or back. The monotonic clock does not change.
+    pub fn step_wall_clock(&mut self, seconds: i64) {
+        self.advance(seconds);
+        self.wall_offset += seconds;
     }
 
     pub fn list(&self, plural: &str) -> Vec<Value> {

@@ -207,7 +207,7 @@ impl SimControllerManager {
         let mut attempt = Attempt::new(&self.manager, controller, key);
         let mut responses = FuturesUnordered::new();
         loop {
-            let now = self.clock.wall();
+            let now = self.clock.now();
             while let Some(request) = self.sim.rng(|rng| attempt.next_request(now, rng)) {
                 responses.push(self.send(context, request));
             }

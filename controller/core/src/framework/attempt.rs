@@ -125,7 +125,7 @@ impl<'m> Attempt<'m> {
     }
 
     /// Returns the next request that can be sent now. `None` if a response must come first, or the attempt is over.
-    pub fn next_request(&mut self, now: Timestamp, rng: &mut dyn RngCore) -> Option<ApiRequest> {
+    pub fn next_request(&mut self, now: ClockReading, rng: &mut dyn RngCore) -> Option<ApiRequest> {
         loop {
             if self.in_flight < MAX_CONCURRENT_REQUESTS
                 && let Some(request) = self.requests.pop_front()
@@ -203,9 +203,9 @@ impl<'m> Attempt<'m> {
         self.manager.release(self.controller, &self.key, &result, self.requeue_at, now);
     }
 
-    fn plan(&mut self, now: Timestamp, rng: &mut dyn RngCore) {
+    fn plan(&mut self, now: ClockReading, rng: &mut dyn RngCore) {
         let (live_reads, failure) = (&self.live_reads, self.failure.as_ref());
-        let mut cx = Context { now, rng, live_reads, failure };
+        let mut cx = Context { now: now.wall, moment: now.moment, rng, live_reads, failure };
         let mut plan = self.manager.plan(self.controller, &self.key, &mut cx);
         if let Some(live_reads) = self.rounds.next_live_reads(&mut plan) {
             live_reads.into_iter().for_each(|read| self.send_live_read(read, Vec::new(), None));

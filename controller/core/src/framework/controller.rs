@@ -1,6 +1,7 @@
 //! A controller: its name, its permissions, the changes that concern it, and how it reconciles a key.
 
 use api::rbac::Rule;
+use client_core::clock::MonotonicTime;
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngCore;
@@ -48,6 +49,8 @@ pub(crate) trait ControllerList {
 pub struct Context<'a> {
     /// Current time.
     pub now: Timestamp,
+    /// Monotonic time, for durations that must not change when the wall clock is set.
+    pub moment: MonotonicTime,
     /// Random number generator, for names.
     pub rng: &'a mut dyn RngCore,
     /// Results of the live reads that the previous plan requested.

@@ -1,6 +1,6 @@
 //! Tests the requests of attempts, and what their responses change.
 
-use client_core::clock::MonotonicTime;
+use client_core::clock::{ClockReading, MonotonicTime};
 use http::StatusCode;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -35,8 +35,9 @@ fn attempt<C: Controller>(
     let mut attempt = Attempt::new(manager, index, key);
     let (mut sizes, mut messages) = (Vec::new(), Vec::new());
     let mut rng = StdRng::seed_from_u64(1);
+    let now = ClockReading { moment: MonotonicTime::ZERO, wall: NOW };
     loop {
-        let requests: Vec<ApiRequest> = std::iter::from_fn(|| attempt.next_request(NOW, &mut rng)).collect();
+        let requests: Vec<ApiRequest> = std::iter::from_fn(|| attempt.next_request(now, &mut rng)).collect();
         if requests.is_empty() {
             break;
         }

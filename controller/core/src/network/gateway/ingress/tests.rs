@@ -145,7 +145,13 @@ fn failed_reads_withdraw_nothing() {
         (secret.clone(), LiveReadResult::Failed("timeout".into())),
     ]
     .into();
-    let mut cx = Context { now: cluster.now, rng: &mut cluster.rng, live_reads: &live_reads, failure: None };
+    let mut cx = Context {
+        now: cluster.now,
+        moment: std::time::Duration::ZERO,
+        rng: &mut cluster.rng,
+        live_reads: &live_reads,
+        failure: None,
+    };
     let index =
         cluster.manager.controllers().iter().position(|each| each.name == IngressController::NAME).unwrap();
     for _round in 0..2 {
