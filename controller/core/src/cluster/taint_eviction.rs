@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::component::disruption::disruption_target;
 use api::rbac::{READ, Rule};
@@ -10,6 +11,7 @@ use api_typed::component::{self, toleration};
 use api_typed::node::taints;
 use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name};
+use client_core::clock::MonotonicTime;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use serde_json::json;
@@ -17,19 +19,33 @@ use serde_json::json;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, PlannedWrite, delete, patch_with_uid};
-use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::framework::write::PatchType;
 
+/// Interval at which a node is reconciled while one of its pods waits for its eviction.
+const TICK: Duration = Duration::from_secs(5);
+/// Maximum time between two reconciles that counts as toleration time. A longer one means that the server was paused,
+/// or could not write.
+const MAX_STEP: Duration = Duration::from_secs(15);
+
 /// Taint eviction controller. Its keys are nodes.
+///
+/// As in Kubernetes, a toleration time starts when this controller first sees the pod under the taint. `timeAdded` is
+/// not used: since then, the wall clock may have been set, or no server may have been there to remove the taint.
 #[derive(Default)]
 pub struct TaintEvictionController {
-    /// Pods of each node with a NoExecute taint. Taints of `kubectl taint` have no `timeAdded` to count from.
-    first_seen: ControllerState<BTreeMap<Key, FirstSeen>>,
+    /// Timers of each node with a NoExecute taint.
+    timers: ControllerState<BTreeMap<Key, NodeTimers>>,
 }
 
-/// Time at which a pod was first seen under a taint, by the uid of the pod and the key of the taint.
-type FirstSeen = BTreeMap<(String, String), Timestamp>;
+/// Timers of the pods of one node.
+#[derive(Default)]
+struct NodeTimers {
+    /// Time of the last reconcile.
+    updated: MonotonicTime,
+    /// Time that each pod has spent under each taint, by the uid of the pod and the key of the taint.
+    elapsed: BTreeMap<(String, String), Duration>,
+}
 
 impl Controller for TaintEvictionController {
     const NAME: &'static str = "taint-eviction-controller";
@@ -56,32 +72,22 @@ impl Controller for TaintEvictionController {
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
-        let previous = self.first_seen.lock().remove(key).unwrap_or_default();
+        let previous = self.timers.lock().remove(key).unwrap_or_default();
         let Some(node) = cache.get::<Node>(key) else { return Plan::default() };
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
-        let mut current = FirstSeen::new();
+        let step = cx.moment.saturating_sub(previous.updated).min(MAX_STEP);
+        let mut current = NodeTimers { updated: cx.moment, elapsed: BTreeMap::new() };
         let plan = reconcile(node, &pods, cx.now, |pod, taint| {
             let id = (pod.uid().to_owned(), taint.key.clone());
-            let since = previous.get(&id).copied().unwrap_or(cx.now);
-            current.insert(id, since);
-            since
+            let elapsed = previous.elapsed.get(&id).map_or(Duration::ZERO, |elapsed| *elapsed + step);
+            current.elapsed.insert(id, elapsed);
+            elapsed
         });
-        if !current.is_empty() {
-            self.first_seen.lock().insert(key.clone(), current);
+        if !current.elapsed.is_empty() {
+            self.timers.lock().insert(key.clone(), current);
         }
         plan
     }
-}
-
-/// How long a pod tolerates the taints of its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TolerationTime {
-    /// Forever.
-    Tolerated,
-    /// Until this time.
-    Until(Timestamp),
-    /// Not at all.
-    Intolerable,
 }
 
 /// Returns whether the node has a NoExecute taint.
@@ -93,12 +99,12 @@ fn tolerations(pod: &Pod) -> &[Toleration] {
     pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default()
 }
 
-/// Reconciles a node.
+/// Reconciles a node. `elapsed` returns the time that a pod has spent under a taint.
 fn reconcile(
     node: &Node,
     pods: &[Arc<Pod>],
     now: Timestamp,
-    mut first_seen: impl FnMut(&Pod, &Taint) -> Timestamp,
+    mut elapsed: impl FnMut(&Pod, &Taint) -> Duration,
 ) -> Plan {
     let mut plan = Plan::default();
     let taints_to_check: Vec<&Taint> =
@@ -108,10 +114,12 @@ fn reconcile(
     }
     let (mut conditions, mut deletions) = (Vec::new(), Vec::new());
     for pod in pods.iter().filter(|pod| !pod.is_terminating() && !is_terminal(pod)) {
-        match toleration_time(pod, &taints_to_check, |taint| first_seen(pod, taint)) {
-            TolerationTime::Tolerated => {}
-            TolerationTime::Until(at) if at > now => plan.requeue_at(at),
-            TolerationTime::Until(_) | TolerationTime::Intolerable => {
+        match remaining_toleration(pod, &taints_to_check, |taint| elapsed(pod, taint)) {
+            None => {}
+            Some(remaining) if !remaining.is_zero() => {
+                plan.requeue_at(now.saturating_add(remaining.min(TICK)).unwrap_or(now));
+            }
+            Some(_) => {
                 conditions.push(add_disruption_target(
                     pod,
                     "DeletionByTaintManager",
@@ -144,49 +152,37 @@ pub(crate) fn add_disruption_target(pod: &Pod, reason: &str, message: &str, now:
         .ignore_missing_or_existing()
 }
 
-/// Returns how long the pod tolerates all taints in `taints_to_check`. The time starts when the taint was added, or
-/// else when it was first seen.
-fn toleration_time(
+/// Returns how much longer the pod tolerates all taints in `taints_to_check`, or `None` if it does so forever.
+fn remaining_toleration(
     pod: &Pod,
     taints_to_check: &[&Taint],
-    mut first_seen: impl FnMut(&Taint) -> Timestamp,
-) -> TolerationTime {
-    let mut until: Option<Timestamp> = None;
-    for taint in taints_to_check {
-        let mut tolerated = false;
-        for toleration in
-            tolerations(pod).iter().filter(|one| toleration(one).tolerates(&component::taint(taint)))
-        {
-            tolerated = true;
-            if let Some(seconds) = toleration.toleration_seconds {
-                let since = taint.time_added.as_ref().map_or_else(|| first_seen(taint), |time| time.0);
-                let at = after(since, seconds.max(0));
-                until = Some(until.map_or(at, |earlier| earlier.min(at)));
-            }
+    mut elapsed: impl FnMut(&Taint) -> Duration,
+) -> Option<Duration> {
+    let remaining = taints_to_check.iter().filter_map(|taint| {
+        let mut matching = tolerations(pod)
+            .iter()
+            .filter(|one| toleration(one).tolerates(&component::taint(taint)))
+            .peekable();
+        if matching.peek().is_none() {
+            return Some(Duration::ZERO);
         }
-        if !tolerated {
-            return TolerationTime::Intolerable;
-        }
-    }
-    until.map_or(TolerationTime::Tolerated, TolerationTime::Until)
+        let seconds = matching.filter_map(|toleration| toleration.toleration_seconds).min()?;
+        Some(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)).saturating_sub(elapsed(taint)))
+    });
+    remaining.min()
 }
 
 #[cfg(test)]
 mod tests {
     use k8s_openapi::api::core::v1::PodSpec;
-    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use serde_json::Value;
 
     use super::*;
     use crate::fake_cluster::FakeCluster;
 
-    /// The taint was added at second 100. Tolerations are `key[=seconds]`.
-    fn check(tolerations: &[&str], expected: TolerationTime) {
-        let taint = Taint {
-            key: "gone".into(),
-            effect: "NoExecute".into(),
-            value: None,
-            time_added: Some(Time(Timestamp::from_second(100).unwrap())),
-        };
+    /// The pod has been under the taint for 10 seconds. Tolerations are `key[=seconds]`.
+    fn check(tolerations: &[&str], expected: Option<u64>) {
+        let taint = Taint { key: "gone".into(), effect: "NoExecute".into(), ..Taint::default() };
         let parse = |text: &&str| {
             let (key, seconds) =
                 text.split_once('=').map_or((*text, None), |(key, rest)| (key, rest.parse().ok()));
@@ -200,39 +196,80 @@ mod tests {
         let spec =
             PodSpec { tolerations: Some(tolerations.iter().map(parse).collect()), ..PodSpec::default() };
         let pod = Pod { spec: Some(spec), ..Pod::default() };
-        assert_eq!(
-            toleration_time(&pod, &[&taint], |_| Timestamp::from_second(200).unwrap()),
-            expected,
-            "{tolerations:?}"
-        );
+        let remaining = remaining_toleration(&pod, &[&taint], |_| Duration::from_secs(10));
+        assert_eq!(remaining, expected.map(Duration::from_secs), "{tolerations:?}");
+    }
+
+    /// Returns a cluster with a pod that tolerates the taint of its node for 60 seconds.
+    fn cluster(time_added: &str) -> FakeCluster {
+        let mut cluster = FakeCluster::new(1, &[TaintEvictionController::NAME]);
+        let tolerations = json!([{"key": "k", "operator": "Exists", "tolerationSeconds": 60}]);
+        let spec = json!({"nodeName": "n", "containers": [], "tolerations": tolerations});
+        cluster.put("pods", json!({"metadata": {"name": "p"}, "spec": spec}));
+        set_taints(&mut cluster, &json!([{"key": "k", "effect": "NoExecute", "timeAdded": time_added}]));
+        cluster
+    }
+
+    fn set_taints(cluster: &mut FakeCluster, taints: &Value) {
+        cluster.put("nodes", json!({"metadata": {"name": "n", "uid": "n"}, "spec": {"taints": taints}}));
+        cluster.settle();
+    }
+
+    /// Returns the seconds until the pod is evicted, or `None` if that takes more than `limit`.
+    fn evicted_after(cluster: &mut FakeCluster, limit: u32) -> Option<u32> {
+        (1..=limit).find(|_| {
+            cluster.advance(1);
+            cluster.settle();
+            cluster.list("pods")[0]["metadata"]["deletionTimestamp"].is_string()
+        })
     }
 
     #[test]
-    fn taint_without_time_counts_from_when_it_was_seen() {
-        let mut cluster = FakeCluster::new(1, &[TaintEvictionController::NAME]);
-        let tolerations = json!([{"key": "k", "operator": "Exists", "tolerationSeconds": 10}]);
-        let spec = json!({"nodeName": "n", "containers": [], "tolerations": tolerations});
-        cluster.put("pods", json!({"metadata": {"name": "p"}, "spec": spec}));
-        let tainted = json!([{"key": "k", "effect": "NoExecute"}]);
-        // Removing the taint resets the time.
-        for (taints, seconds, is_evicted) in
-            [(&tainted, 9, false), (&json!([]), 9, false), (&tainted, 9, false), (&tainted, 1, true)]
-        {
-            cluster.put("nodes", json!({"metadata": {"name": "n", "uid": "n"}, "spec": {"taints": taints}}));
-            cluster.settle();
-            cluster.advance(seconds);
-            cluster.settle();
-            assert_eq!(cluster.list("pods")[0]["metadata"]["deletionTimestamp"].is_string(), is_evicted);
+    fn time_counts_from_when_the_taint_was_seen() {
+        for time_added in ["2001-01-01T00:00:00Z", "2099-01-01T00:00:00Z"] {
+            assert_eq!(evicted_after(&mut cluster(time_added), 100), Some(60));
         }
     }
 
     #[test]
+    fn removing_the_taint_resets_the_time() {
+        let mut cluster = cluster("2001-01-01T00:00:00Z");
+        assert_eq!(evicted_after(&mut cluster, 59), None);
+        set_taints(&mut cluster, &json!([]));
+        set_taints(&mut cluster, &json!([{"key": "k", "effect": "NoExecute"}]));
+        assert_eq!(evicted_after(&mut cluster, 100), Some(60));
+    }
+
+    #[test]
+    fn wall_clock_steps_do_not_change_the_time() {
+        for step in [86_400, -86_400] {
+            let mut cluster = cluster("2001-01-01T00:00:00Z");
+            assert_eq!(evicted_after(&mut cluster, 22), None);
+            cluster.step_wall_clock(step);
+            assert_eq!(evicted_after(&mut cluster, 100), Some(38));
+        }
+    }
+
+    #[test]
+    fn time_without_a_server_does_not_count() {
+        let mut cluster = cluster("2001-01-01T00:00:00Z");
+        // The server is paused.
+        cluster.advance(3600);
+        assert_eq!(evicted_after(&mut cluster, 40), None);
+        // The server is switched off.
+        cluster.advance(3600);
+        cluster.restart();
+        cluster.settle();
+        assert_eq!(evicted_after(&mut cluster, 100), Some(60));
+    }
+
+    #[test]
     fn shortest_toleration_applies() {
-        check(&[], TolerationTime::Intolerable);
-        check(&["other"], TolerationTime::Intolerable);
-        check(&["gone"], TolerationTime::Tolerated);
-        check(&["gone=300"], TolerationTime::Until(Timestamp::from_second(400).unwrap()));
-        check(&["gone=300", "gone=30"], TolerationTime::Until(Timestamp::from_second(130).unwrap()));
-        check(&["gone=0"], TolerationTime::Until(Timestamp::from_second(100).unwrap()));
+        check(&[], Some(0));
+        check(&["other"], Some(0));
+        check(&["gone"], None);
+        check(&["gone=300"], Some(290));
+        check(&["gone=300", "gone", "gone=30"], Some(20));
+        check(&["gone=-1"], Some(0));
     }
 }
