@@ -11,8 +11,8 @@ use crate::{cluster, network, storage, workloads};
 /// Registers all controllers.
 pub fn register(registry: &mut impl Registry) {
     registry.add(|_| workloads::deployment::DeploymentController);
-    registry.add(|_| workloads::replica_set::ReplicaSetController);
-    registry.add(|_| workloads::replication_controller::ReplicationManager);
+    registry.add(|_| workloads::replica_set::ReplicaSetController::default());
+    registry.add(|_| workloads::replication_controller::ReplicationManager::default());
     registry.add(|_| storage::persistent_volume::PersistentVolumeBinder);
     registry.add(|_| storage::attach_detach::AttachDetachController::default());
     registry.add(|_| storage::ephemeral_volume::EphemeralVolumeController);

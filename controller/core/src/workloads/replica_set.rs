@@ -1,23 +1,26 @@
 //! ReplicaSet controller: creates missing pods and deletes surplus pods.
 
+pub(crate) mod lost_nodes;
 pub(crate) mod rank;
+mod scaling;
 mod status;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
-use api::component::disruption::SURGE_UNTIL;
 use api::generate_name;
 use api::rbac::{READ, Rule};
 use api_typed::object::{Object as _, TypedObject, controller_reference};
-use api_typed::pod::{is_active, is_terminal};
+use api_typed::pod::{is_active, is_terminal, node_name};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
 use rand::RngCore;
 use serde_json::Value;
 
+use self::lost_nodes::{LostNodeTracker, LostNodes, REPLACES};
+use self::scaling::{Scaling, ScalingInput};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::to_json;
@@ -28,13 +31,15 @@ use crate::framework::pod::next_available;
 use crate::framework::selector::matches;
 use crate::framework::watches::Watches;
 use crate::workloads::controller_ref::{affects_owner, claim};
-use crate::workloads::deployment::annotations::max_surge;
 
 /// Maximum number of pods to create or delete in one plan.
 const BURST_REPLICAS: usize = 500;
 
 /// ReplicaSet controller.
-pub struct ReplicaSetController;
+#[derive(Default)]
+pub struct ReplicaSetController {
+    nodes: LostNodeTracker,
+}
 
 /// Input of [`reconcile`].
 pub struct ReplicaSetInput<'a, O> {
@@ -49,6 +54,8 @@ pub struct ReplicaSetInput<'a, O> {
     /// Pods of all ReplicaSets with the same owner, including this one. Pods on nodes with many of them are deleted
     /// first.
     pub related: Vec<Arc<Pod>>,
+    /// Lost nodes of its pods.
+    pub lost_nodes: LostNodes,
     /// Failure of the previous attempt.
     pub failure: Option<&'a ReconcileFailure>,
 }
@@ -74,7 +81,8 @@ impl Controller for ReplicaSetController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<ReplicaSet>()
             .adopts::<Pod>(|set, labels| matches(&set.spec.selector, labels))
-            .when(affects_owner);
+            .when(affects_owner)
+            .maps::<Node>(|this, change| this.nodes.node_changed::<ReplicaSet>(change));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
@@ -87,6 +95,7 @@ impl Controller for ReplicaSetController {
             owner: &**set,
             replica_set: set,
             counts_terminating: true,
+            lost_nodes: self.nodes.lost_nodes(cache, &pods, cx.moment),
             pods,
             related,
             failure: cx.failure,
@@ -114,26 +123,12 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
     plan.push_parallel(claimed.patches);
     let active = claimed.owned;
 
-    let replicas = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
-    let surges = drain_surges(set, &active, now);
-    surges.iter().for_each(|end| plan.requeue_at(*end));
-    let desired = replicas + surges.len().min(replicas);
-    let subject = InvolvedObject::of(owner);
-    if !set.is_terminating() {
-        if active.len() < desired {
-            let missing = (desired - active.len()).min(BURST_REPLICAS);
-            plan.reasons.push(format!("{} of {desired} pods exist; creating {missing}", active.len()));
-            plan.push_slow_start(
-                (0..missing).map(|_| create_pod(owner, spec.template.as_ref(), &subject, rng)).collect(),
-            );
-        } else if active.len() > desired {
-            let surplus = (active.len() - desired).min(BURST_REPLICAS);
-            plan.reasons.push(format!("{} pods exist, {desired} wanted; deleting {surplus}", active.len()));
-            let to_delete = rank::pods_to_delete(&active, &input.related, surplus, now);
-            plan.push_parallel(to_delete.iter().map(|pod| delete_pod(pod, &subject)).collect());
-        }
-    }
-    let is_scaling = active.len() != desired && !set.is_terminating();
+    let scaling_input =
+        ScalingInput { set, active: &active, related: &input.related, lost_nodes: &input.lost_nodes, now };
+    let scaling = if set.is_terminating() { Scaling::default() } else { Scaling::of(&scaling_input) };
+    scaling.changes_at.into_iter().for_each(|at| plan.requeue_at(at));
+    scale(owner, &scaling_input, &scaling, &mut plan, rng);
+    let is_scaling = scaling.changes() > 0;
     let failure = input.failure.filter(|_| is_scaling);
     if let Some(failure) = failure {
         plan.reasons.push(format!("{}: {}", failure.reason, failure.message));
@@ -142,12 +137,18 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
     let terminating = terminating.filter(|pod| pod.is_controlled_by(set.uid()));
     // Creating or deleting pods triggers another reconcile, which updates the status. Only a failure is written
     // immediately.
-    let defer_status = is_scaling && failure.is_none() && active.len().abs_diff(desired) <= BURST_REPLICAS;
+    let defer_status = is_scaling && failure.is_none() && scaling.changes() <= BURST_REPLICAS;
     if !defer_status {
         let terminating = input.counts_terminating.then(|| terminating.count());
         let status = status::next(set, &active, terminating, failure, now);
         if let Some(action) = status::write(owner, set.status.as_ref(), &status) {
             plan.push_finally(action);
+            // Only with a change of the status, so that the events are not repeated at every reconcile.
+            plan.events.extend(scaling.exempt.iter().map(|(pod, reason)| {
+                let pod = describe(&scaling_input, pod);
+                let message = format!("Pod {pod} is not replaced before it is evicted: {reason}");
+                EventInfo::warning(&InvolvedObject::of(owner), "ReplacementDelayed", message)
+            }));
         }
     }
     let min_ready = spec.min_ready_seconds.unwrap_or(0);
@@ -157,23 +158,60 @@ pub fn reconcile<O: TypedObject>(input: &ReplicaSetInput<O>, now: Timestamp, rng
     plan
 }
 
-/// Returns the end time of each additional pod that a drain has requested. As in a rolling update, `maxSurge` limits
-/// their number.
-fn drain_surges(set: &ReplicaSet, active: &[Arc<Pod>], now: Timestamp) -> Vec<Timestamp> {
-    let ends = active.iter().filter_map(|pod| api::time::parse(pod.annotation(SURGE_UNTIL)?).ok());
-    ends.filter(|end| *end > now).take(max_surge(&set.metadata).unwrap_or(0)).collect()
+/// Adds the writes that create and delete pods.
+fn scale<O: TypedObject>(
+    owner: &O,
+    input: &ScalingInput,
+    scaling: &Scaling,
+    plan: &mut Plan,
+    rng: &mut dyn RngCore,
+) {
+    let subject = InvolvedObject::of(owner);
+    let (existing, desired) = (input.active.len(), scaling.desired);
+    let replaced = scaling.replaced.iter().map(|pod| {
+        let message = format!("Deleted pod: {}; enough other pods are available", describe(input, pod));
+        delete_pod(pod, &subject).on_success(EventInfo::normal(&subject, "SuccessfulDelete", message))
+    });
+    let surplus = scaling.surplus.iter().map(|pod| delete_pod(pod, &subject));
+    let deletions: Vec<PlannedWrite> = replaced.chain(surplus).take(BURST_REPLICAS).collect();
+    if !deletions.is_empty() {
+        plan.reasons.push(format!("{existing} pods exist, {desired} wanted; deleting {}", deletions.len()));
+    }
+    plan.push_parallel(deletions);
+    let missing = scaling.missing.min(BURST_REPLICAS);
+    if missing > 0 {
+        plan.reasons
+            .push(format!("{} of {desired} pods exist; creating {missing}", desired - scaling.missing));
+    }
+    let creations = (0..missing)
+        .map(|index| create_pod(owner, input, scaling.to_replace.get(index).map(Arc::as_ref), &subject, rng));
+    plan.push_slow_start(creations.collect());
+}
+
+/// Returns the name of a pod for events, with its node if that is lost.
+fn describe(input: &ScalingInput, pod: &Pod) -> String {
+    match input.lost_node(pod).zip(node_name(pod)) {
+        Some((state, node)) => format!("{} (node {node} is {})", pod.name(), state.description()),
+        None => pod.name().to_owned(),
+    }
 }
 
 fn create_pod<O: TypedObject>(
     owner: &O,
-    template: Option<&PodTemplateSpec>,
+    input: &ScalingInput,
+    replaces: Option<&Pod>,
     subject: &InvolvedObject,
     rng: &mut dyn RngCore,
 ) -> PlannedWrite {
     let pod_name = generate_name(&format!("{}-", owner.name()), rng);
-    let document = pod_from_template(owner, template, &pod_name);
+    let mut document = pod_from_template(owner, input.set.spec.template.as_ref(), &pod_name);
+    let mut message = format!("Created pod: {pod_name}");
+    if let Some(old) = replaces {
+        document["metadata"]["annotations"][REPLACES] = old.name().into();
+        message = format!("{message}, to replace {}", describe(input, old));
+    }
     create::<Pod>(Some(owner.namespace()), document)
-        .on_success(EventInfo::normal(subject, "SuccessfulCreate", format!("Created pod: {pod_name}")))
+        .on_success(EventInfo::normal(subject, "SuccessfulCreate", message))
         .on_failure(EventInfo::warning(subject, "FailedCreate", "Error creating: "))
 }
 

@@ -2,10 +2,10 @@
 //!
 //! As in Kubernetes, the object is converted to a ReplicaSet, and reconciled like one.
 
-use api::rbac::Rule;
+use api::rbac::{READ, Rule};
 use api_typed::object::Object as _;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetSpec};
-use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use k8s_openapi::api::core::v1::{Node, Pod, ReplicationController};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::framework::cache::{Cache, Key};
@@ -15,10 +15,14 @@ use crate::framework::plan::Plan;
 use crate::framework::selector::map_matches;
 use crate::framework::watches::Watches;
 use crate::workloads::controller_ref::affects_owner;
+use crate::workloads::replica_set::lost_nodes::LostNodeTracker;
 use crate::workloads::replica_set::{self, ReplicaSetInput};
 
 /// Controller of ReplicationControllers.
-pub struct ReplicationManager;
+#[derive(Default)]
+pub struct ReplicationManager {
+    nodes: LostNodeTracker,
+}
 
 impl Controller for ReplicationManager {
     const NAME: &'static str = "replication-controller";
@@ -31,6 +35,7 @@ impl Controller for ReplicationManager {
         Rule { group: "", resources: &["replicationcontrollers/status"], verbs: &["patch", "update"] },
         Rule { group: "", resources: &["replicationcontrollers/finalizers"], verbs: &["update"] },
         Rule { group: "", resources: &["pods"], verbs: &["create", "delete", "list", "patch", "watch"] },
+        Rule { group: "", resources: &["nodes"], verbs: READ },
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -39,16 +44,19 @@ impl Controller for ReplicationManager {
                 let selector = controller.spec.as_ref().and_then(|spec| spec.selector.as_ref());
                 selector.is_some_and(|selector| map_matches(selector, labels))
             })
-            .when(affects_owner);
+            .when(affects_owner)
+            .maps::<Node>(|this, change| this.nodes.node_changed::<ReplicationController>(change));
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let Some(controller) = cache.get::<ReplicationController>(key) else { return Plan::default() };
+        let pods = cache.claimable(&**controller);
         let input = ReplicaSetInput {
             owner: &**controller,
             replica_set: &as_replica_set(controller),
             counts_terminating: false,
-            pods: cache.claimable(&**controller),
+            lost_nodes: self.nodes.lost_nodes(cache, &pods, cx.moment),
+            pods,
             related: cache.owned_by(controller.uid()).cloned().collect(),
             failure: cx.failure,
         };

@@ -1,5 +1,7 @@
 //! Tests the selection of pods to delete, failure conditions, and adoption.
 
+mod lost_nodes;
+
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
@@ -87,6 +89,7 @@ fn failure_condition_is_set_and_removed() {
             counts_terminating: true,
             pods: Vec::new(),
             related: Vec::new(),
+            lost_nodes: super::LostNodes::new(),
             failure: Some(failure),
         }
     }
