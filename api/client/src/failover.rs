@@ -73,6 +73,19 @@ impl ServerPool {
         servers[self.current.load(Ordering::Relaxed) % servers.len()].clone()
     }
 
+    /// Returns a pool for each server. They share the connections of this pool.
+    pub(crate) fn split(&self) -> Vec<Self> {
+        let config = self.config.lock();
+        let pool = |server: &(Uri, kube::Client)| Self {
+            config: Mutex::new(config.clone()),
+            servers: ArcSwap::from_pointee(vec![server.clone()]),
+            current: AtomicUsize::new(0),
+            response_timeout: self.response_timeout,
+            availability: Availability::default(),
+        };
+        self.servers.load().iter().map(pool).collect()
+    }
+
     /// Returns a pool with the same servers, but with another identity and its own connections.
     pub(crate) fn with_identity(&self, identity: AuthInfo) -> Result<Self, ConnectError> {
         let mut config = self.config.lock().clone();

@@ -226,6 +226,16 @@ impl Client {
         }
     }
 
+    /// Returns a client without failover for each current server. They do not follow later changes of the identity.
+    pub fn per_server(&self) -> Vec<Self> {
+        let ClientTransport::Network(network) = &self.inner.transport else { return vec![self.clone()] };
+        let client = |pool| {
+            let transport = ClientTransport::Network(Arc::new(pool));
+            Self { inner: Arc::new(ClientInner { transport, ..ClientInner::clone(&self.inner) }) }
+        };
+        network.split().into_iter().map(client).collect()
+    }
+
     /// Returns the namespace of the kubeconfig's context, or `default`.
     pub fn default_namespace(&self) -> &str {
         &self.inner.default_namespace
