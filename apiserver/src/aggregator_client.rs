@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use apiserver_core::aggregator::{ForwardedRequest, ServiceBackend};
 use apiserver_core::webhook_calls::WebhookRoute;
@@ -17,7 +16,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::sync::watch;
 
 use crate::cert_verifier::{self, AnyCertificate};
-use crate::pki::{COMPONENT_LIFETIME, CertificateAuthority};
+use crate::pki::CertificateAuthority;
 use crate::response_body::{BodyError, ServerBody};
 use crate::tunnel::TunnelRegistry;
 use crate::webhook_client::connector::WebhookConnector;
@@ -33,7 +32,6 @@ struct Pool {
     service: ServiceBackend,
     route: WebhookRoute,
     ca_changes: watch::Receiver<()>,
-    renew_at: SystemTime,
 }
 
 // === impl AggregatorClients ===
@@ -60,9 +58,8 @@ impl AggregatorClients {
         tunnels: &Arc<TunnelRegistry>,
         ForwardedRequest { api, route, .. }: &ForwardedRequest,
     ) -> Result<Client<WebhookConnector, ServerBody>, BodyError> {
-        let now = SystemTime::now();
         let mut pools = self.0.lock();
-        pools.retain(|_, pool| now < pool.renew_at && matches!(pool.ca_changes.has_changed(), Ok(false)));
+        pools.retain(|_, pool| matches!(pool.ca_changes.has_changed(), Ok(false)));
         if let Some(pool) =
             pools.get(&api.name).filter(|pool| pool.service == api.service && pool.route == *route)
         {
@@ -76,13 +73,8 @@ impl AggregatorClients {
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_timer(TokioTimer::new())
             .build(connector);
-        let pool = Pool {
-            client: client.clone(),
-            service: api.service.clone(),
-            route: route.clone(),
-            ca_changes,
-            renew_at: now + COMPONENT_LIFETIME * 2 / 3,
-        };
+        let pool =
+            Pool { client: client.clone(), service: api.service.clone(), route: route.clone(), ca_changes };
         pools.insert(api.name.clone(), pool);
         Ok(client)
     }

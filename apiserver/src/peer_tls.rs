@@ -8,7 +8,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use store::{CallerId, Connector, PeerTls};
 
-use crate::pki::{COMPONENT_LIFETIME, CertificateAuthority};
+use crate::pki::CertificateAuthority;
 
 /// Group in the client certificates of servers.
 const GROUP: &str = "system:orlop:servers";
@@ -42,7 +42,7 @@ impl PeerConnector {
 
     fn config(&self) -> Result<ClientConfig, ConnectError> {
         let user = format!("{USER_PREFIX}{}", self.member);
-        let issued = self.ca.issue_client(&user, Some(GROUP), COMPONENT_LIFETIME)?;
+        let issued = self.ca.issue_in_memory(&user, GROUP)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         Ok(ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?

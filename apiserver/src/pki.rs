@@ -38,14 +38,11 @@ use key_files::{
     first_keyring, keyring_file, read_keyring, store_key_file, store_key_numbers, store_keys, write_keyring,
 };
 
-/// Lifetime of the CA certificate.
-const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Lifetime of component certificates. Components get a new one at every start, and renew it after two thirds of this
-/// time.
+/// Lifetime of the certificates of [`CertificateAuthority::issue_node`].
 pub const COMPONENT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// Lifetime of the administrator's certificate in the kubeconfig. It is reissued at every start.
+/// Lifetime of the administrator's certificate in the kubeconfig. It is reissued at every start, and daily.
 pub const ADMIN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Certificates are valid from this long before their issue, to tolerate clock differences.
+/// Certificates of users and nodes are valid from this long before their issue, to tolerate clock differences.
 const BACKDATE: Duration = Duration::from_secs(300);
 
 /// File that is created when the store is first used. From then on, a missing key is an error.

@@ -283,7 +283,7 @@ fn describe_missing(members: &[MemberStatus]) -> String {
         ([], _) => "no snapshot received yet; check that the other servers can reach this server's address (--advertise-address)".to_owned(),
         (_, []) => "no leader elected yet".to_owned(),
         (_, unreachable) => format!(
-            "waiting for a quorum of the {} servers; unreachable: {}. Check that they are running and that all clocks are in sync. If they are lost permanently, use `orlop member recover`",
+            "waiting for a quorum of the {} servers; unreachable: {}. Check that they are running. If they are lost permanently, use `orlop member recover`",
             members.len(),
             unreachable.join(", ")
         ),

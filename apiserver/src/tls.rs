@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use x509_parser::der_parser::{Oid, oid};
 
-use crate::pki::{COMPONENT_LIFETIME, CertificateAuthority, PkiError};
+use crate::pki::{CertificateAuthority, PkiError};
 
 /// Attribute of a certificate's subject with the UID of the user, as in Kubernetes.
 const X509_UID: Oid<'static> = oid!(1.3.6.1.4.1.57683.2);
@@ -48,7 +48,6 @@ pub(crate) struct CertInfo {
     /// Id of the issuing CA.
     pub(crate) issuer: String,
     pub(crate) not_after: SystemTime,
-    renew_at: SystemTime,
 }
 
 /// Error while configuring TLS.
@@ -121,32 +120,22 @@ impl TlsConfig {
         Ok(())
     }
 
-    /// Renews the certificate after two thirds of its lifetime, and whenever the CAs change, until `stop`.
+    /// Renews the certificate whenever the CAs change, until `stop`. It does not expire.
     pub(crate) async fn renew_loop(self: Arc<Self>, stop: CancellationToken) {
-        /// Interval for checking the wall clock, because the machine may have been suspended.
-        const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+        const RETRY_INTERVAL: Duration = Duration::from_secs(10);
         let mut changes = self.ca.changes();
-        let mut retry_delay = Duration::ZERO;
-        loop {
-            let remaining = self.certificate().renew_at.duration_since(SystemTime::now()).unwrap_or_default();
-            tokio::select! {
-                () = stop.cancelled() => return,
-                changed = changes.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(remaining.max(retry_delay).min(CHECK_INTERVAL)) => {
-                    if self.certificate().renew_at > SystemTime::now() {
-                        continue;
-                    }
+        let renew = async {
+            while changes.changed().await.is_ok() {
+                while let Err(error) = self.renew() {
+                    tracing::error!(
+                        error = &error as &dyn std::error::Error,
+                        "cannot renew the server certificate, will retry"
+                    );
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
-            retry_delay = match self.renew() {
-                Ok(()) => Duration::ZERO,
-                Err(error) => {
-                    let error = &error as &dyn std::error::Error;
-                    tracing::error!(error, "cannot renew the server certificate");
-                    CHECK_INTERVAL
-                }
-            };
-        }
+        };
+        stop.run_until_cancelled(renew).await;
     }
 }
 
@@ -159,14 +148,13 @@ impl ActiveTls {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
             .allow_unauthenticated()
             .build()?;
-        let issued = ca.issue_server(addresses, COMPONENT_LIFETIME)?;
+        let issued = ca.issue_server(addresses)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
             .with_single_cert(issued.chain(), issued.key_der())?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), store::PEER_PROTOCOL.to_vec()];
-        let certificate =
-            CertInfo { renew_at: issued.renew_at(), not_after: issued.not_after, issuer: issued.issuer };
+        let certificate = CertInfo { not_after: issued.not_after, issuer: issued.issuer };
         Ok(ActiveTls { config: Arc::new(config), certificate })
     }
 }

@@ -303,7 +303,8 @@ fn keys() -> Result<()> {
     let status = orlop(&["status"])?;
     ensure!(status.contains("valid until"), "{status}");
     ensure!(
-        status.contains("next expiry of a server or node certificate") && status.contains(", in 23h"),
+        status.contains("next expiry of a server or node certificate")
+            && !status.contains("not being renewed"),
         "{status}"
     );
 

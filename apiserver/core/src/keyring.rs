@@ -17,6 +17,10 @@ use crate::storage_keys;
 /// Annotation of a Node with the [`KeyReport`] of its agent, as JSON.
 pub const ANNOTATION: &str = "orlop.dev/certificate";
 
+/// End of the validity of certificates that do not expire: 9999-01-01. RFC 5280 suggests the end of that year, which
+/// [`Timestamp`] cannot represent.
+pub const NO_EXPIRY: Timestamp = Timestamp::constant(253_370_764_800, 0);
+
 /// Keys that all servers share. Stored as one value, which exists only after the first rotation.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -109,7 +113,7 @@ pub struct KeyReport {
     pub trusted_cas: Vec<String>,
     /// Id of the CA that issued its certificate.
     pub issuer: String,
-    /// Expiry time of its certificate.
+    /// Expiry time of its certificate; [`NO_EXPIRY`] if it does not expire.
     pub expires: Timestamp,
     /// Ids of the token keys that a server accepts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -165,7 +169,7 @@ pub struct KeyringStatus {
     /// Encryption keys of the stores: the number of rotations, and the servers that still have files with an older
     /// key.
     pub store_key: KeyRotationStatus,
-    /// Expiry times of the certificates of servers and nodes.
+    /// Expiry times of the certificates of servers and nodes, except those that do not expire.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<(String, Timestamp)>,
 }
@@ -294,6 +298,7 @@ impl Keyring {
         };
         let expiry_times =
             all_users.iter().filter_map(|user| Some((user.name.clone(), user.report.as_ref()?.expires)));
+        let expiry_times = expiry_times.filter(|(_, expires)| *expires < NO_EXPIRY);
         KeyringStatus {
             ca: self.ca.status(ca),
             token_key: self.token_key.status(token_key),

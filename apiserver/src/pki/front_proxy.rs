@@ -3,20 +3,15 @@
 //! It must differ from the cluster's CA, so that no certificate of a user can assert other identities. Each cluster CA
 //! has one that is derived from its key. So all servers have the same one, and rotation and backups include it.
 
-use std::time::SystemTime;
-
 use apiserver_core::aggregator::front_proxy::CLIENT_NAME;
 use apiserver_core::keyring::{CaKey, KeyRotation};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use ring::hmac;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use zeroize::Zeroizing;
 
-use super::issue::set_common_params;
-use super::{COMPONENT_LIFETIME, CertificateAuthority, PkiError, Subject, issue_error};
+use super::issue::{any_time, client_params, set_common_params};
+use super::{CertificateAuthority, PkiError, Subject, issue_error};
 
 /// Start of an Ed25519 key in PKCS#8 format, followed by the seed (RFC 8410, section 10.3).
 const ED25519_PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
@@ -63,15 +58,13 @@ impl CertificateAuthority {
         self.current.load().front_proxy.bundle.clone()
     }
 
-    /// Issues the client certificate for the servers of aggregated APIs, valid for [`COMPONENT_LIFETIME`].
+    /// Issues the client certificate for the servers of aggregated APIs. It is valid at any time.
     pub(crate) fn issue_front_proxy(
         &self,
     ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), PkiError> {
         let error = |source| issue_error(CLIENT_NAME, source);
-        let mut params = CertificateParams::default();
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let (subject, now) = (Subject { user: CLIENT_NAME, uid: None, group: None }, SystemTime::now());
-        set_common_params(&mut params, &subject, now, now + COMPONENT_LIFETIME);
+        let mut params = client_params();
+        set_common_params(&mut params, &Subject { user: CLIENT_NAME, uid: None, group: None }, any_time());
         let key = KeyPair::generate().map_err(error)?;
         let certificate = params.signed_by(&key, &self.current.load().front_proxy.issuer).map_err(error)?;
         Ok((certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())))

@@ -1,8 +1,10 @@
 //! Issues certificates.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
+use apiserver_core::keyring::NO_EXPIRY;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
@@ -10,7 +12,7 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use zeroize::Zeroizing;
 
-use super::{BACKDATE, CA_LIFETIME, COMPONENT_LIFETIME, CertificateAuthority, PkiError, issue_error};
+use super::{ADMIN_LIFETIME, BACKDATE, COMPONENT_LIFETIME, CertificateAuthority, PkiError, issue_error};
 
 /// Attribute of a subject with the UID of the user, as in Kubernetes.
 const X509_UID: [u64; 8] = [1, 3, 6, 1, 4, 1, 57683, 2];
@@ -45,8 +47,6 @@ pub struct IssuedCert {
     pub cert_der: CertificateDer<'static>,
     /// Id of the issuing CA.
     pub issuer: String,
-    /// Time of issue.
-    pub issued_at: SystemTime,
     /// End of validity.
     pub not_after: SystemTime,
     cross_signed: Vec<CertificateDer<'static>>,
@@ -57,7 +57,7 @@ pub struct IssuedCert {
 
 impl CertificateAuthority {
     /// Issues the API server's certificate for `addresses` and the host names that every cluster uses.
-    pub fn issue_server(&self, addresses: &[IpAddr], lifetime: Duration) -> Result<IssuedCert, PkiError> {
+    pub fn issue_server(&self, addresses: &[IpAddr]) -> Result<IssuedCert, PkiError> {
         let subject = "kube-apiserver";
         let mut params = CertificateParams::new(SERVER_NAMES.map(String::from))
             .map_err(|source| issue_error(subject, source))?;
@@ -68,7 +68,7 @@ impl CertificateAuthority {
             }
         }
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.issue(params, &Subject { user: subject, uid: None, group: None }, lifetime)
+        self.issue(params, &Subject { user: subject, uid: None, group: None }, any_time())
     }
 
     /// Issues a client certificate for `user`, optionally in a group.
@@ -78,9 +78,19 @@ impl CertificateAuthority {
         group: Option<&str>,
         lifetime: Duration,
     ) -> Result<IssuedCert, PkiError> {
-        let mut params = CertificateParams::default();
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(params, &Subject { user, uid: None, group }, lifetime)
+        self.issue(client_params(), &Subject { user, uid: None, group }, from_now(lifetime))
+    }
+
+    /// Issues the administrator's certificate. It expires after [`ADMIN_LIFETIME`], but stays valid when the clock is
+    /// set back.
+    pub fn issue_administrator(&self, user: &str) -> Result<IssuedCert, PkiError> {
+        let subject = Subject { user, uid: None, group: Some(apiserver_core::user::MASTERS) };
+        self.issue(client_params(), &subject, SystemTime::UNIX_EPOCH..=SystemTime::now() + ADMIN_LIFETIME)
+    }
+
+    /// Issues a client certificate that is valid at any time. Its key must not leave the memory of this process.
+    pub fn issue_in_memory(&self, user: &str, group: &str) -> Result<IssuedCert, PkiError> {
+        self.issue(client_params(), &Subject { user, uid: None, group: Some(group) }, any_time())
     }
 
     /// Issues a client certificate for the key in a PKCS#10 request (PEM). `subject` is the subject; everything else in
@@ -93,10 +103,8 @@ impl CertificateAuthority {
     ) -> Result<String, PkiError> {
         let mut request = CertificateSigningRequestParams::from_pem(request_pem)
             .map_err(|source| PkiError::Request { source })?;
-        let mut params = CertificateParams::default();
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let now = SystemTime::now();
-        set_common_params(&mut params, subject, now, now + lifetime);
+        let mut params = client_params();
+        set_common_params(&mut params, subject, from_now(lifetime));
         request.params = params;
         let certificate = request
             .signed_by(&self.current.load().issuer)
@@ -113,12 +121,11 @@ impl CertificateAuthority {
         &self,
         mut params: CertificateParams,
         subject: &Subject<'_>,
-        lifetime: Duration,
+        period: RangeInclusive<SystemTime>,
     ) -> Result<IssuedCert, PkiError> {
         let error = |source| issue_error(subject.user, source);
-        let issued_at = SystemTime::now();
-        let not_after = issued_at + lifetime;
-        set_common_params(&mut params, subject, issued_at, not_after);
+        let not_after = *period.end();
+        set_common_params(&mut params, subject, period);
         let key = KeyPair::generate().map_err(error)?;
         let keys = self.current.load();
         let cert = params.signed_by(&key, &keys.issuer).map_err(error)?;
@@ -129,7 +136,6 @@ impl CertificateAuthority {
             cert_der: cert.der().clone(),
             key_pem: Zeroizing::new(key.serialize_pem()),
             key_der: Zeroizing::new(key.serialize_der()),
-            issued_at,
             not_after,
         })
     }
@@ -147,20 +153,32 @@ impl IssuedCert {
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         std::iter::once(&self.cert_der).chain(&self.cross_signed).cloned().collect()
     }
+}
 
-    /// Returns when to renew the certificate: after two thirds of its lifetime.
-    pub fn renew_at(&self) -> SystemTime {
-        let lifetime = self.not_after.duration_since(self.issued_at).unwrap_or_default();
-        self.issued_at + lifetime * 2 / 3
-    }
+/// Returns the validity of the CA, and of certificates whose key is only in the memory of a process that also has the
+/// key of the CA. An expiry would protect nothing there, and would make the cluster depend on clocks (ADR 033).
+pub(super) fn any_time() -> RangeInclusive<SystemTime> {
+    SystemTime::UNIX_EPOCH..=SystemTime::from(NO_EXPIRY)
+}
+
+/// Returns the validity of a certificate that expires. Verifiers reject times before 1970.
+fn from_now(lifetime: Duration) -> RangeInclusive<SystemTime> {
+    let now = SystemTime::now();
+    (now - BACKDATE).max(SystemTime::UNIX_EPOCH)..=now + lifetime
+}
+
+/// Returns the parameters of a client certificate.
+pub(super) fn client_params() -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    params
 }
 
 /// Sets what all issued certificates have in common.
 pub(super) fn set_common_params(
     params: &mut CertificateParams,
     subject: &Subject<'_>,
-    issued_at: SystemTime,
-    not_after: SystemTime,
+    period: RangeInclusive<SystemTime>,
 ) {
     let mut name = DistinguishedName::new();
     if let Some(group) = subject.group {
@@ -171,8 +189,8 @@ pub(super) fn set_common_params(
         name.push(DnType::CustomDnType(X509_UID.to_vec()), uid);
     }
     params.distinguished_name = name;
-    params.not_before = (issued_at - BACKDATE).into();
-    params.not_after = not_after.into();
+    params.not_before = (*period.start()).into();
+    params.not_after = (*period.end()).into();
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
 }
@@ -189,8 +207,8 @@ pub(super) fn ca_params() -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages =
         vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-    params.not_before = (now - BACKDATE).into();
-    params.not_after = (now + CA_LIFETIME).into();
+    params.not_before = (*any_time().start()).into();
+    params.not_after = (*any_time().end()).into();
     params.use_authority_key_identifier_extension = true;
     params
 }

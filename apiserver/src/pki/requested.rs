@@ -42,7 +42,7 @@ impl CertificateAuthority {
         let keys = self.current.load();
         let ca_expiry = validity(&keys.keyring.ca.current.certificate).map_or(*period.end(), |(_, end)| end);
         let mut params = params(request, usages).map_err(error)?;
-        params.not_before = (*period.start()).into();
+        params.not_before = (*period.start()).max(SystemTime::UNIX_EPOCH).into();
         params.not_after = ca_expiry.min(*period.end()).into();
         let key = SubjectPublicKeyInfo::from_der(&request.public_key).map_err(error)?;
         let draft = params.signed_by(&key, &keys.issuer).map_err(error)?;
@@ -146,7 +146,7 @@ mod tests {
     use rustls::server::WebPkiClientVerifier;
 
     use super::*;
-    use crate::pki::CA_LIFETIME;
+    use crate::pki::issue::any_time;
 
     fn issue(
         ca: &CertificateAuthority,
@@ -161,11 +161,7 @@ mod tests {
             public_key: KeyPair::generate().unwrap().subject_public_key_info(),
             ..CertificateRequest::default()
         };
-        ca.issue_requested(
-            &request,
-            &[usage.to_owned()],
-            SystemTime::UNIX_EPOCH..=SystemTime::now() + 2 * CA_LIFETIME,
-        )
+        ca.issue_requested(&request, &[usage.to_owned()], any_time())
     }
 
     #[test]

@@ -46,7 +46,7 @@ fn accepted(roots: &RootCertStore, issued: &IssuedCert) -> bool {
 fn clients_that_trust_the_previous_ca_accept_servers_until_it_is_dropped() {
     let dir = tempfile::tempdir().expect("temporary folder");
     let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
-    let server = || ca.issue_server(&[], COMPONENT_LIFETIME).expect("issued");
+    let server = || ca.issue_server(&[]).expect("issued");
     let (before, old_server) = (ca.roots().expect("roots"), server());
     let old_signer = ca.signing_keys()[0].id().to_owned();
     let [staged, active, dropped] = rotation_steps(&ca);
@@ -203,5 +203,21 @@ fn client_certificate_contains_user_and_group() {
     let user = crate::tls::certificate_subject(&issued.cert_der).expect("parsed");
     assert_eq!((&*user.name, &*user.uid), ("ada", ""));
     assert_eq!(user.groups, ["crew"]);
-    assert!(issued.renew_at() < issued.not_after);
+}
+
+#[test]
+fn only_certificates_whose_key_leaves_the_server_depend_on_the_clock() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
+    let (now, years) = (SystemTime::now(), 30 * ADMIN_LIFETIME);
+    let check = |pem: &str, expected: [bool; 3]| {
+        let (from, until) = validity(pem).expect("a certificate");
+        assert_eq!([now - years, now, now + years].map(|time| (from..=until).contains(&time)), expected);
+    };
+    check(&ca.ca_pem(), [true; 3]);
+    check(&ca.new_ca().expect("created").cross_signed.expect("cross-signed"), [true; 3]);
+    check(&ca.issue_server(&[]).expect("issued").cert_pem, [true; 3]);
+    check(&ca.issue_in_memory("peer", "servers").expect("issued").cert_pem, [true; 3]);
+    check(&ca.issue_administrator("admin").expect("issued").cert_pem, [true, true, false]);
+    check(&ca.issue_client("ada", None, ADMIN_LIFETIME).expect("issued").cert_pem, [false, true, false]);
 }

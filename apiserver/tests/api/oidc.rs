@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, atomic::AtomicUsize, atomic::Ordering};
 
 use apiserver::oidc::config::OidcOptions;
-use apiserver::pki::{COMPONENT_LIFETIME, CertificateAuthority};
+use apiserver::pki::CertificateAuthority;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use bytes::Bytes;
@@ -40,8 +40,7 @@ impl Issuer {
     async fn start(ca: &CertificateAuthority) -> Arc<Issuer> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let address: SocketAddr = listener.local_addr().expect("an address");
-        let issued =
-            ca.issue_server(&[Ipv4Addr::LOCALHOST.into()], COMPONENT_LIFETIME).expect("a certificate");
+        let issued = ca.issue_server(&[Ipv4Addr::LOCALHOST.into()]).expect("a certificate");
         let config =
             rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
                 .with_safe_default_protocol_versions()

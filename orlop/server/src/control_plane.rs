@@ -7,10 +7,12 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use apiserver::AuditOptions;
 use apiserver::oidc::OidcIssuer;
-use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority, kubeconfig, write_private};
+use apiserver::pki::{CertificateAuthority, kubeconfig, write_private};
 use apiserver::{PeerConnector, Server, User};
 use client::Client;
+use client::clock::WALL_CLOCK_INTERVAL;
 use controller::NodeLifecycleOptions;
+use jiff::{SignedDuration, Timestamp};
 use store::{InitialCluster, Role, Store};
 use store_core::crypt::EncryptionKey;
 use tokio::task::JoinHandle;
@@ -25,6 +27,10 @@ use config::data_dir::DataDir;
 
 /// User name of the cluster administrator.
 const ADMINISTRATOR: &str = "kubernetes-admin";
+/// Age of the administrator's kubeconfig at which it is written again.
+const KUBECONFIG_MAX_AGE: SignedDuration = SignedDuration::from_hours(24);
+/// Delay before a failed update of the administrator's kubeconfig is tried again.
+const KUBECONFIG_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Configuration of a control plane.
 pub struct ControlPlaneConfig {
@@ -222,25 +228,37 @@ pub fn store_keys(ca: &CertificateAuthority) -> Vec<EncryptionKey> {
 /// # Errors
 /// When the certificate cannot be issued, or the file cannot be written.
 pub fn write_kubeconfig(layout: &DataDir, url: &str, ca: &CertificateAuthority) -> Result<()> {
-    let certificate = ca.issue_client(ADMINISTRATOR, Some("system:masters"), ADMIN_LIFETIME)?;
+    let certificate = ca.issue_administrator(ADMINISTRATOR)?;
     Ok(kubeconfig::write(&layout.kubeconfig(), "orlop", ADMINISTRATOR, url, &ca.ca_pem(), &certificate)?)
 }
 
-/// Rewrites the administrator's kubeconfig whenever the CA bundle changes.
-async fn update_kubeconfig(
+/// Rewrites the administrator's kubeconfig daily, after a large step of the clock, and whenever the CA bundle changes.
+pub async fn update_kubeconfig(
     layout: DataDir,
     url: String,
     ca: Arc<CertificateAuthority>,
     stopping: CancellationToken,
 ) {
     let mut changes = ca.changes();
+    let mut written_at = Timestamp::now();
     loop {
         tokio::select! {
             () = stopping.cancelled() => return,
             changed = changes.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(WALL_CLOCK_INTERVAL) => {
+                if Timestamp::now().duration_since(written_at).abs() < KUBECONFIG_MAX_AGE {
+                    continue;
+                }
+            }
         }
-        if let Err(error) = write_kubeconfig(&layout, &url, &ca) {
-            tracing::warn!("cannot update the admin kubeconfig: {error:#}");
+        let now = Timestamp::now();
+        match write_kubeconfig(&layout, &url, &ca) {
+            Ok(()) => written_at = now,
+            Err(error) => {
+                tracing::warn!("cannot update the admin kubeconfig, will retry: {error:#}");
+                changes.mark_changed();
+                stopping.run_until_cancelled(tokio::time::sleep(KUBECONFIG_RETRY_INTERVAL)).await;
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use apiserver::pki::{ADMIN_LIFETIME, CertificateAuthority};
+use apiserver::pki::CertificateAuthority;
 use client::Client;
 use network::local_network::NodeNetns;
 use nix::sys::signal::{Signal, kill};
@@ -95,7 +95,13 @@ impl ServerSupervisor {
         }
         let url = format!("https://{}", SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port));
         control_plane::write_kubeconfig(layout, &url, &ca)?;
-        supervisors.spawn(reload_keys(ca.clone(), layout.clone(), url, stopping.clone()));
+        supervisors.spawn(control_plane::update_kubeconfig(
+            layout.clone(),
+            url,
+            ca.clone(),
+            stopping.clone(),
+        ));
+        supervisors.spawn(reload_keys(ca.clone(), stopping.clone()));
         let addresses = servers.iter().map(|server| server.address).collect();
         supervisors.spawn(load_balancer::serve(
             load_balancer::listen(port).await?,
@@ -198,15 +204,8 @@ impl ServerProcess {
     }
 }
 
-/// Reloads the keys from the files of the first server, and updates the administrator's kubeconfig when the CA bundle
-/// changes.
-async fn reload_keys(
-    ca: Arc<CertificateAuthority>,
-    layout: DataDir,
-    url: String,
-    stopping: CancellationToken,
-) {
-    let mut changes = ca.changes();
+/// Reloads the keys from the files of the first server.
+async fn reload_keys(ca: Arc<CertificateAuthority>, stopping: CancellationToken) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(KEYS_POLL_INTERVAL) => {}
@@ -214,12 +213,6 @@ async fn reload_keys(
         }
         if let Err(error) = ca.reload() {
             warn!(error = &error as &dyn std::error::Error, "cannot read the keys of the cluster");
-        }
-        if changes.has_changed().unwrap_or(false) {
-            changes.mark_unchanged();
-            if let Err(error) = control_plane::write_kubeconfig(&layout, &url, &ca) {
-                warn!("cannot update the admin kubeconfig: {error:#}");
-            }
         }
     }
 }
@@ -262,7 +255,7 @@ async fn stop(mut process: Child) {
 }
 
 fn administrator(ca: &CertificateAuthority, servers: &[String]) -> Result<Client> {
-    let issued = ca.issue_client("kubernetes-admin", Some("system:masters"), ADMIN_LIFETIME)?;
+    let issued = ca.issue_in_memory("kubernetes-admin", "system:masters")?;
     let urls: Vec<String> = servers.iter().map(|server| format!("https://{server}")).collect();
     Ok(Client::from_identity(&urls, SERVER_NAME, &ca.ca_pem(), &issued.cert_pem, &issued.key_pem)?)
 }
