@@ -8,16 +8,20 @@ use apiserver_core::admin_api::{
     JoinServerResponse, MemberInfo, RotateKeyRequest, check_name,
 };
 use apiserver_core::errors::{self, ApiError};
+use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::{IdGenerator, ParsedRequest, Response as CoreResponse, node_names};
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use store::{MemberStatus, MembershipError, Role, Snapshot, Txn, TxnOutcome};
 use store_core::backup::{self, BackupEncoder};
 
+use crate::client_certificate::certified_key;
 use crate::http_response::IntoHttp as _;
 use crate::http_response::commit_failure;
 use crate::key_rotation;
@@ -25,10 +29,9 @@ use crate::pki::{PkiError, Subject};
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
 
-pub(crate) use apiserver_core::admin_api::CA;
+pub(crate) use apiserver_core::admin_api::{CA, CERTIFICATE};
 
-/// Lifetime of node certificates. Agents renew them daily, so a node can rejoin after being disconnected for almost
-/// this long.
+/// Lifetime of node certificates. Agents renew them daily, and also after they have expired.
 const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Whether the path belongs to this API.
@@ -96,7 +99,9 @@ impl ServerState {
         let path = request.info.path.trim_end_matches('/');
         let member_path = path.strip_prefix(admin_api::MEMBERS).map(|rest| rest.trim_start_matches('/'));
         match (&request.info.method, path, member_path) {
-            (&Method::GET, admin_api::CA, _) => Ok(CoreResponse::text(StatusCode::OK, self.ca.ca_pem())),
+            (&Method::GET, admin_api::CA, _) => {
+                Ok(with_date(CoreResponse::text(StatusCode::OK, self.ca.ca_pem())))
+            }
             (&Method::POST, admin_api::JOIN_NODE, _) => self.join_node(&parse_body(request)?).await,
             (&Method::POST, admin_api::JOIN_SERVER, _) => self.join_server(parse_body(request)?).await,
             (&Method::POST, admin_api::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
@@ -123,8 +128,8 @@ impl ServerState {
 
     async fn join_node(&self, request: &JoinNodeRequest) -> Result<CoreResponse, ApiError> {
         let uid = IdGenerator::new(&mut rand::rng()).uid();
-        self.claim_node_name(node_names::claim(&*self.latest().await?, &request.name, &uid)?).await?;
-        self.sign_node_cert(request, &uid).await
+        let claim = node_names::claim(&*self.latest().await?, &request.name, &uid)?;
+        self.sign_node_cert(request, &uid, None, claim).await
     }
 
     async fn renew(
@@ -135,11 +140,17 @@ impl ServerState {
         if caller.user.node() != Some(request.name.as_str()) {
             return Err(errors::bad_request("name: a node can only request certificates for itself"));
         }
-        let renewal = node_names::check_renewal(&*self.latest().await?, &request.name, &caller.user.uid)?;
-        if let Some(claim) = renewal.claim {
-            self.claim_node_name(claim).await?;
+        let (snapshot, now) = (self.latest().await?, jiff::Timestamp::now());
+        let renewal = node_names::check_renewal(&snapshot, &request.name, &caller.user.uid)?;
+        let presented = caller.node_certificate.as_deref();
+        // Authentication has used this server's state, which may lag behind.
+        if let Some(presented) = presented
+            && node_keys::access(&snapshot, &caller.user, presented, now) == NodeAccess::Denied
+        {
+            return Err(presented.rejection(&request.name, NodeAccess::Denied, now));
         }
-        self.sign_node_cert(request, &renewal.uid).await
+        let presented = presented.map(|certificate| certificate.key.as_str());
+        self.sign_node_cert(request, &renewal.uid, presented, renewal.claim.unwrap_or_default()).await
     }
 
     /// Returns a snapshot that contains everything that was acknowledged before.
@@ -157,7 +168,15 @@ impl ServerState {
         }
     }
 
-    async fn sign_node_cert(&self, request: &JoinNodeRequest, uid: &str) -> Result<CoreResponse, ApiError> {
+    /// Issues the certificate of a node, and commits `txn` with the record of its key. `presented` is the key that has
+    /// authenticated a renewal.
+    async fn sign_node_cert(
+        &self,
+        request: &JoinNodeRequest,
+        uid: &str,
+        presented: Option<&str>,
+        mut txn: Txn,
+    ) -> Result<CoreResponse, ApiError> {
         let user = format!("system:node:{}", request.name);
         let subject = Subject { user: &user, uid: Some(uid), group: Some(apiserver_core::user::NODES) };
         let signed = self.ca.sign_client(&request.csr, &subject, NODE_LIFETIME);
@@ -165,6 +184,11 @@ impl ServerState {
             PkiError::Request { source } => errors::bad_request(&format!("csr: {source}")),
             other => errors::internal(&other.to_string()),
         })?;
+        let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok();
+        let certified = der.as_ref().and_then(certified_key);
+        let certified = certified.ok_or_else(|| errors::internal("cannot parse the issued certificate"))?;
+        txn.ops.extend(node_keys::record_certified(&request.name, uid, presented, &certified.key).ops);
+        self.claim_node_name(txn).await?;
         let response = JoinNodeResponse {
             certificate,
             cluster: self.join_info.clone(),
@@ -261,6 +285,14 @@ impl ServerState {
 fn is_duplicate_name(members: &[MemberStatus], id: u64) -> bool {
     let Some(own) = members.iter().find(|member| member.id == id) else { return false };
     members.iter().any(|member| member.id < id && member.name == own.name)
+}
+
+/// Adds the header `Date`, from which agents learn the server's time. The one that hyper adds is cached, and stays in
+/// the future after the clock was set back.
+fn with_date(mut response: CoreResponse) -> CoreResponse {
+    let date = jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
+    response.headers.extend(HeaderValue::try_from(date).ok().map(|date| (header::DATE, date)));
+    response
 }
 
 fn success() -> CoreResponse {

@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 
+use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::{User, node_names};
 use bytes::Bytes;
 use http::{Request, Response, Version, header};
@@ -10,7 +11,9 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use jiff::Timestamp;
 use proto::tunnel::tunnel_server::TunnelServer;
+use rustls::pki_types::CertificateDer;
 use store::{CallerId, PEER_PROTOCOL};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -18,6 +21,7 @@ use tokio_rustls::server::TlsStream;
 use tower::Service as _;
 
 use crate::audit_log::PeerAddress;
+use crate::client_certificate::certified_key;
 use crate::handler::ConnectionIdentity;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{ConnectionLimits, ServerState};
@@ -159,6 +163,34 @@ impl ConnectionAcceptor {
         self.state.metrics.connections.dec();
     }
 
+    /// Returns the user of a connection with this verified certificate; `None` if the connection must be closed.
+    ///
+    /// Dropping `unauthenticated` marks the connection as authenticated.
+    fn identify(
+        &self,
+        certificate: Option<&CertificateDer<'_>>,
+        unauthenticated: UnauthenticatedConnection,
+    ) -> Option<ConnectionIdentity> {
+        let parsed = certificate.and_then(|it| Some((tls::certificate_subject(it)?, certified_key(it)?)));
+        let Some((subject, key)) = parsed else { return Some(ConnectionIdentity::Unknown(unauthenticated)) };
+        let (mut caller, key) = (self.state.caller(subject.into_user()), Arc::new(key));
+        caller.node_certificate = caller.user.node().map(|_| key.clone());
+        if !tls::has_joined(&caller.user) {
+            // The handshake of a resumed session does not verify the certificate.
+            return key.is_valid_at(Timestamp::now()).then_some(ConnectionIdentity::Known(caller));
+        }
+        let snapshot = self.state.store.snapshot();
+        if node_keys::access(&snapshot, &caller.user, &key, Timestamp::now()) != NodeAccess::Full {
+            return Some(ConnectionIdentity::OutOfDateNode(caller, unauthenticated));
+        }
+        if let Some(txn) = node_keys::record_use(&snapshot, &caller.user, &key.key) {
+            let store = self.state.store.clone();
+            // The connection must also work without a quorum. After a failure, the node's next connection tries again.
+            tokio::spawn(async move { store.commit(txn).await.is_ok() });
+        }
+        Some(ConnectionIdentity::Known(caller))
+    }
+
     /// Serves HTTP, or passes the stream to the store if another server opened it. A stopping server closes the
     /// connection when `drain_timeout` completes.
     async fn serve_http(
@@ -171,17 +203,13 @@ impl ConnectionAcceptor {
         let address = self.state.audit_log.as_ref().and_then(|_| socket.peer_addr().ok());
         let is_http2 = session.alpn_protocol() == Some(b"h2");
         let is_peer_stream = session.alpn_protocol() == Some(PEER_PROTOCOL);
-        let subject = session.peer_certificates().and_then(|chain| tls::certificate_subject(chain.first()?));
-        let peer = match subject {
-            Some(subject) => {
-                unauthenticated.mark_authenticated();
-                ConnectionIdentity::Known(self.state.caller(subject.into_user()))
-            }
-            None => ConnectionIdentity::Unknown(unauthenticated),
+        let certificate = session.peer_certificates().and_then(|chain| chain.first());
+        let Some(peer) = self.identify(certificate, unauthenticated) else {
+            return tracing::debug!("closed a resumed TLS session: the client certificate has expired");
         };
         let cert_identity = match &peer {
             ConnectionIdentity::Known(caller) => CertIdentity::from_user(&caller.user),
-            ConnectionIdentity::Unknown(_) => CertIdentity::default(),
+            ConnectionIdentity::OutOfDateNode(..) | ConnectionIdentity::Unknown(_) => CertIdentity::default(),
         };
         if is_peer_stream {
             match cert_identity.member {

@@ -10,6 +10,7 @@ use apiserver_core::aggregator::discovered;
 use apiserver_core::authn::{self, TokenError, impersonation};
 use apiserver_core::authz::{AuthzAttributes, check_audited};
 use apiserver_core::errors::{self, ApiError};
+use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::request::RequestVerb;
 use apiserver_core::{ClusterState, ParsedRequest, RequestInfo, Response as CoreResponse, User};
 use bytes::Bytes;
@@ -43,6 +44,8 @@ const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum ConnectionIdentity {
     /// The connection has a verified client certificate, or is in-process.
     Known(AuthenticatedUser),
+    /// The connection has a certificate of a node that was not valid when it was opened. Each request checks it again.
+    OutOfDateNode(AuthenticatedUser, UnauthenticatedConnection),
     /// Each request must authenticate itself.
     Unknown(UnauthenticatedConnection),
 }
@@ -197,6 +200,9 @@ impl ServerState {
         parts: &Parts,
         peer: &ConnectionIdentity,
     ) -> Result<AuthenticatedUser, ApiError> {
+        if let ConnectionIdentity::OutOfDateNode(caller, unauthenticated) = peer {
+            self.check_out_of_date_node(parts, caller, unauthenticated)?;
+        }
         let result = match self.authenticate(parts, peer) {
             Err(AuthFailure::RetryAfterKeyRefresh) => {
                 // Fetch the issuer's latest keys before rejecting the token.
@@ -215,6 +221,32 @@ impl ServerState {
         result.map_err(|_| Status::unauthorized().into())
     }
 
+    /// Allows a node whose certificate has expired only to renew it, and to read the CA, which is public.
+    fn check_out_of_date_node(
+        &self,
+        parts: &Parts,
+        caller: &AuthenticatedUser,
+        unauthenticated: &UnauthenticatedConnection,
+    ) -> Result<(), ApiError> {
+        let (Some(node), Some(certificate)) = (caller.user.node(), &caller.node_certificate) else {
+            return Err(Status::unauthorized().into());
+        };
+        let now = Timestamp::now();
+        let access = node_keys::access(&self.store.snapshot(), &caller.user, certificate, now);
+        if access != NodeAccess::Denied {
+            unauthenticated.mark_authenticated();
+        }
+        match (access, parts.uri.path()) {
+            (NodeAccess::Full, _) => Ok(()),
+            (NodeAccess::Renewal, admin_handlers::CERTIFICATE) | (_, admin_handlers::CA)
+                if !impersonation::is_requested(&parts.headers) =>
+            {
+                Ok(())
+            }
+            _ => Err(certificate.rejection(node, access, now)),
+        }
+    }
+
     /// Authenticates by the client certificate or the bearer token. Without either, only paths that identify the
     /// server are allowed.
     fn authenticate(
@@ -223,7 +255,9 @@ impl ServerState {
         peer: &ConnectionIdentity,
     ) -> Result<AuthenticatedUser, AuthFailure> {
         let unauthenticated = match peer {
-            ConnectionIdentity::Known(caller) => return Ok(caller.clone()),
+            ConnectionIdentity::Known(caller) | ConnectionIdentity::OutOfDateNode(caller, _) => {
+                return Ok(caller.clone());
+            }
             ConnectionIdentity::Unknown(unauthenticated) => unauthenticated,
         };
         if !parts.headers.contains_key(header::AUTHORIZATION) {

@@ -8,6 +8,7 @@ mod api_service_checker;
 mod audit_log;
 mod bootstrap_reconciler;
 mod cert_verifier;
+mod client_certificate;
 mod connection;
 mod conversion_cache;
 mod endpoint_reconciler;

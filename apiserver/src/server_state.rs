@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use apiserver_core::audit::AuditAnnotations;
+use apiserver_core::node_keys::CertifiedKey;
 use apiserver_core::{ApiServerConfig, StateIndexes, User};
 use arc_swap::ArcSwap;
 use store::Store;
@@ -78,6 +79,8 @@ pub(crate) struct AuthenticatedUser {
     pub(crate) limit: UserLimit,
     /// Audit event of the current request, if it is logged.
     pub(crate) audit: Option<Arc<RequestAudit>>,
+    /// Client certificate, if the user is a node.
+    pub(crate) node_certificate: Option<Arc<CertifiedKey>>,
 }
 
 // === impl AuthenticatedUser ===
@@ -109,6 +112,11 @@ impl Default for ConnectionLimits {
 impl ServerState {
     /// Returns the user with the limit of its concurrent requests.
     pub(crate) fn caller(&self, user: User) -> AuthenticatedUser {
-        AuthenticatedUser { limit: self.limiter.user_limit(&user), user: Arc::new(user), audit: None }
+        AuthenticatedUser {
+            limit: self.limiter.user_limit(&user),
+            user: Arc::new(user),
+            audit: None,
+            node_certificate: None,
+        }
     }
 }

@@ -14,6 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use x509_parser::der_parser::{Oid, oid};
 
+use crate::client_certificate::RenewableCertVerifier;
 use crate::pki::{CertificateAuthority, PkiError};
 
 /// Attribute of a certificate's subject with the UID of the user, as in Kubernetes.
@@ -85,6 +86,11 @@ pub(crate) fn certificate_subject(cert: &CertificateDer<'_>) -> Option<CertSubje
     Some(CertSubject { name, uid, groups })
 }
 
+/// Whether the user is a node that has joined with a token. Only such a node can renew an expired certificate.
+pub(crate) fn has_joined(user: &User) -> bool {
+    user.node().is_some() && !user.uid.is_empty()
+}
+
 // === impl CertSubject ===
 
 impl CertSubject {
@@ -148,6 +154,10 @@ impl ActiveTls {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
             .allow_unauthenticated()
             .build()?;
+        let is_renewable: fn(&CertificateDer<'_>) -> bool = |certificate| {
+            certificate_subject(certificate).is_some_and(|subject| has_joined(&subject.into_user()))
+        };
+        let verifier = Arc::new(RenewableCertVerifier { inner: verifier, is_renewable });
         let issued = ca.issue_server(addresses)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?

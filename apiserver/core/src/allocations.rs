@@ -56,7 +56,7 @@ pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: &Va
 pub(crate) fn release(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
     match call.resource.behavior.allocation {
         Some(Allocation::ServiceAddresses) => service_allocator::release(last, txn),
-        Some(Allocation::NodeName) => txn.ops.push(node_names::release(meta(last, "name"))),
+        Some(Allocation::NodeName) => txn.ops.extend(node_names::release(meta(last, "name"))),
         Some(Allocation::CustomResourceNames) => crd_names::release_names(call, last, txn),
         None => {}
     }

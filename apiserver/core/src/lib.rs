@@ -25,6 +25,7 @@ mod json_edit;
 pub mod json_scan;
 pub mod jwt;
 pub mod keyring;
+pub mod node_keys;
 pub mod node_names;
 mod object;
 mod plan;

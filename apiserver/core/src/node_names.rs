@@ -86,9 +86,9 @@ pub fn is_replaced(snapshot: &Snapshot, user: &User) -> bool {
     claimed_by(snapshot, node).is_some_and(|uid| uid != user.uid)
 }
 
-/// Returns the operation that deletes the claim of a deleted Node.
-pub(crate) fn release(name: &str) -> Op {
-    Op::Delete { key: storage_keys::node_name(name) }
+/// Returns the operations that delete the claim and the recorded key of a deleted Node.
+pub(crate) fn release(name: &str) -> [Op; 2] {
+    [storage_keys::node_name(name), storage_keys::node_key(name)].map(|key| Op::Delete { key })
 }
 
 fn node_key(name: &str) -> Bytes {
@@ -96,7 +96,7 @@ fn node_key(name: &str) -> Bytes {
 }
 
 /// Returns the UID of the host that has claimed a node name.
-fn claimed_by<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {
+pub(crate) fn claimed_by<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a str> {
     std::str::from_utf8(&snapshot.get(&storage_keys::node_name(name))?.value).ok()
 }
 

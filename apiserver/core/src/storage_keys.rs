@@ -53,6 +53,11 @@ pub fn node_name(name: &str) -> Bytes {
     format!("/claims/nodename/{name}").into()
 }
 
+/// Returns the key that records the current public key of a node.
+pub fn node_key(name: &str) -> Bytes {
+    format!("/claims/nodekey/{name}").into()
+}
+
 /// Returns the key of the fence of a Lease.
 pub fn fence(namespace: &str, name: &str) -> Bytes {
     format!("/fences/{namespace}/{name}").into()

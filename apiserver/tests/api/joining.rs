@@ -1,7 +1,9 @@
 //! Hosts that join as a node: certificate renewal, and joining again after the Node was deleted.
 
+use std::time::{Duration, SystemTime};
+
 use http::{Method, StatusCode};
-use rcgen::{CertificateParams, KeyPair};
+use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use serde_json::{Value, json};
 
 use crate::support::{Client, Cluster};
@@ -108,5 +110,70 @@ async fn certificate_without_uid_gets_one_when_it_is_renewed() {
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
     let (status, response) = register(&mut renewed).await;
     assert_must_join(status, &response);
+    cluster.stop().await;
+}
+
+/// Joins as `n1` or renews the certificate, and returns the new key.
+async fn certify(client: &mut Client, path: &str) -> KeyPair {
+    let key = KeyPair::generate().expect("a key");
+    let request = CertificateParams::default().serialize_request(&key).expect("a request");
+    let (status, response) =
+        client.post(path, &json!({"name": "n1", "csr": request.pem().expect("PEM")})).await;
+    assert_eq!(status, StatusCode::OK, "{response}");
+    key
+}
+
+/// Connects as the host `uid` with a certificate that is valid for a day from `start`.
+async fn connect(cluster: &Cluster, uid: &str, key: &KeyPair, start: SystemTime) -> Client {
+    let ca = cluster.ca.keyring().ca.current;
+    let issuer = Issuer::from_ca_cert_pem(&ca.certificate, KeyPair::from_pem(&ca.key).expect("a key"));
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+    params.distinguished_name.push(DnType::CommonName, "system:node:n1");
+    params.distinguished_name.push(DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]), uid);
+    params.not_before = start.into();
+    params.not_after = (start + Duration::from_secs(86_400)).into();
+    let certificate = params.signed_by(key, &issuer.expect("the CA")).expect("signed");
+    cluster.client_with_key(&certificate.pem(), &key.serialize_pem()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expired_certificate_allows_only_the_renewal_and_only_with_the_current_key() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin_client().await;
+    let (now, weeks) = (SystemTime::now() - Duration::from_secs(60), Duration::from_secs(35 * 86_400));
+    let first = certify(&mut admin, JOIN).await;
+    let claim = cluster.store.snapshot().get(b"/claims/nodename/n1").expect("a claim").value.clone();
+    let uid = std::str::from_utf8(&claim).expect("a UID");
+    assert_eq!(register(&mut connect(&cluster, uid, &first, now).await).await.0, StatusCode::CREATED);
+    assert_eq!(connect(&cluster, uid, &first, now + weeks).await.get(NODE).await.0, StatusCode::OK);
+
+    let mut expired = connect(&cluster, uid, &first, now - weeks).await;
+    let (status, error) = expired.get(NODE).await;
+    assert_eq!(status, StatusCode::UNAUTHORIZED, "{error}");
+    assert!(
+        error["message"].as_str().is_some_and(|message| message.contains("the server's clock")),
+        "{error}"
+    );
+    // The response to the first renewal could be lost.
+    let lost = certify(&mut expired, RENEW).await;
+    let second = certify(&mut expired, RENEW).await;
+    let mut host = connect(&cluster, uid, &second, now).await;
+    assert_eq!(host.get(NODE).await.0, StatusCode::OK);
+    let superseded = async {
+        while expired.get(NODE).await.0 != StatusCode::FORBIDDEN {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), superseded).await.expect("the use of the key is recorded");
+    for (key, start) in [(&first, now - weeks), (&first, now + weeks), (&lost, now - weeks)] {
+        let mut stale = connect(&cluster, uid, key, start).await;
+        assert_eq!(certificate(&cluster, &mut stale, RENEW).await.0, StatusCode::FORBIDDEN);
+    }
+
+    assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
+    let mut deleted = connect(&cluster, uid, &second, now - weeks).await;
+    assert_eq!(certificate(&cluster, &mut deleted, RENEW).await.0, StatusCode::FORBIDDEN);
     cluster.stop().await;
 }

@@ -1,0 +1,75 @@
+//! Verification of client certificates. Those of nodes pass the handshake at any time, so that they can be renewed.
+
+use std::sync::Arc;
+
+use apiserver_core::node_keys::CertifiedKey;
+use jiff::Timestamp;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use sha2::{Digest as _, Sha256};
+
+/// Verifier that ignores the validity period of some certificates. The connection must check it afterwards.
+#[derive(Debug)]
+pub(crate) struct RenewableCertVerifier {
+    pub(crate) inner: Arc<dyn ClientCertVerifier>,
+    /// Selects the certificates whose validity period is ignored.
+    pub(crate) is_renewable: fn(&CertificateDer<'_>) -> bool,
+}
+
+/// Returns the public key and validity of a certificate; `None` if it cannot be parsed.
+pub(crate) fn certified_key(certificate: &CertificateDer<'_>) -> Option<CertifiedKey> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let validity = parsed.validity();
+    Some(CertifiedKey {
+        key: Sha256::digest(parsed.public_key().raw).iter().map(|byte| format!("{byte:02x}")).collect(),
+        not_before: Timestamp::from_second(validity.not_before.timestamp()).ok()?,
+        not_after: Timestamp::from_second(validity.not_after.timestamp()).unwrap_or(Timestamp::MAX),
+    })
+}
+
+impl ClientCertVerifier for RenewableCertVerifier {
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.inner.verify_client_cert(certificate, intermediates, now).or_else(|error| {
+            let renewable = certified_key(certificate).filter(|_| (self.is_renewable)(certificate));
+            let end = renewable.and_then(|key| key.not_after.as_duration().try_into().ok()).ok_or(error)?;
+            self.inner.verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(end))
+        })
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.inner.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.inner.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.inner.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}
