@@ -72,6 +72,7 @@ pub async fn run(
     tasks.spawn(housekeeping::collect_stats(node.clone()));
     tasks.spawn(volume_updates::follow_trust_bundles(pods.clone()));
     tasks.spawn(volume_updates::follow_certificate_requests(pods.clone()));
+    tasks.spawn(volume_updates::follow_server_clocks(pods.clone()));
     tasks.spawn(volume_updates::follow_drivers(pods.clone()));
     tasks.spawn(serve_device_plugins(node.clone()));
     tasks.spawn(local_provisioner::run(node.clone()));

@@ -65,6 +65,8 @@ pub struct KubeletConfig {
     pub usage: watch::Receiver<Option<NodeUsage>>,
     /// Nodes that have stopped answering the probes of this node, which each heartbeat carries.
     pub unreachable_nodes: watch::Receiver<BTreeSet<String>>,
+    /// Notified when the clock of a server was set. The tokens of pods are then requested again.
+    pub server_clock_steps: watch::Receiver<()>,
     /// Source of `/metrics/gateway`.
     pub gateway_metrics: MetricsSource,
 }
@@ -113,6 +115,7 @@ impl KubeletConfig {
             tunnels: watch::Sender::default().subscribe(),
             usage: watch::Sender::default().subscribe(),
             unreachable_nodes: watch::Sender::default().subscribe(),
+            server_clock_steps: watch::Sender::default().subscribe(),
             gateway_metrics: |_| Box::pin(async { String::new() }),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use api_typed::object::Object as _;
 use client::Client;
@@ -11,6 +12,9 @@ use nodeagent_core::{pod, saturating_time};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
+
+/// Maximum age of a token, as in the kubelet.
+const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Pod uid, audience and requested lifetime in seconds.
 type TokenKey = (String, String, i64);
@@ -25,7 +29,7 @@ pub(crate) struct Token {
 /// Requests, caches and renews the service account tokens of the node's pods.
 pub(crate) struct TokenManager {
     client: Client,
-    tokens: Mutex<BTreeMap<TokenKey, (Token, Timestamp)>>,
+    tokens: Mutex<BTreeMap<TokenKey, (Token, Instant)>>,
 }
 
 #[derive(Deserialize)]
@@ -56,7 +60,7 @@ impl TokenManager {
         seconds: i64,
     ) -> Result<Token, client::ClientError> {
         let key = (pod.uid().to_owned(), audience.to_owned(), seconds);
-        let now = Timestamp::now();
+        let now = Instant::now();
         if let Some((token, renew_at)) = self.tokens.lock().get(&key)
             && *renew_at > now
         {
@@ -80,12 +84,17 @@ impl TokenManager {
         let expires_at = response
             .status
             .expiration_timestamp
-            .unwrap_or_else(|| saturating_time::saturating_add(now, pod::seconds(seconds)));
-        let renew_at =
-            saturating_time::saturating_add(now, saturating_time::saturating_since(now, expires_at) * 4 / 5);
+            .unwrap_or_else(|| saturating_time::saturating_add(Timestamp::now(), pod::seconds(seconds)));
+        // The expiry is a time of the server's clock, which may differ from that of this node.
+        let renew_at = now + (pod::seconds(seconds) / 5 * 4).min(MAX_AGE);
         let token = Token { value: response.status.token.into(), expires_at };
         self.tokens.lock().insert(key, (token.clone(), renew_at));
         Ok(token)
+    }
+
+    /// Drops all tokens.
+    pub(crate) fn forget_all(&self) {
+        self.tokens.lock().clear();
     }
 
     /// Drops the tokens of a removed pod.

@@ -1,4 +1,4 @@
-//! Updates volumes as soon as their ClusterTrustBundles, PodCertificateRequests, drivers or attachments change.
+//! Updates volumes as soon as their tokens, ClusterTrustBundles, certificates, drivers or attachments change.
 
 use std::sync::Arc;
 
@@ -31,6 +31,16 @@ pub(crate) async fn follow_certificate_requests(pods: Arc<PodManager>) {
             handle.send(PodEvent::VolumesOutdated);
         }
     }
+}
+
+/// Replaces all tokens when the clock of a server was set: for that server they have expired, or are not valid yet.
+pub(crate) async fn follow_server_clocks(pods: Arc<PodManager>) {
+    let mut steps = pods.node.config.server_clock_steps.clone();
+    while steps.changed().await.is_ok() {
+        pods.node.tokens.forget_all();
+        pods.workers().values().for_each(|handle| handle.send(PodEvent::VolumesOutdated));
+    }
+    std::future::pending().await
 }
 
 /// Runs the volume manager, and ends the backoff of pods when a driver, an attachment or a local volume appears.
