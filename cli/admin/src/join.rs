@@ -9,8 +9,8 @@ use std::str::FromStr;
 use anyhow::{Context, Result, bail};
 use apiserver_core::admin_api;
 use apiserver_core::authn::bootstrap;
-use client::Client;
 use client::kube;
+use client::{Client, ClientError};
 use http::Method;
 use jiff::Timestamp;
 use rustls::pki_types::CertificateDer;
@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 /// DNS name in the certificates of all API servers.
 pub const SERVER_NAME: &str = "kubernetes";
 
-/// Maximum clock difference between a host and the cluster when joining.
+/// Clock difference between a host and a server above which a warning is logged.
 const MAX_CLOCK_SKEW_SECONDS: i64 = 240;
 
 /// Join token: `ID.SECRET.HASH`. The hash is the SHA-256 of the CA certificate (DER), in hexadecimal.
@@ -103,10 +103,8 @@ fn find_ca(bundle: &str, expected_hash: &str) -> Result<Option<CertificateDer<'s
     Ok(certificates(bundle)?.into_iter().find(|ca| hash(ca) == expected_hash))
 }
 
-/// Returns an error text if this host's clock differs too much from the cluster's. Certificates are valid from a few
-/// minutes before they are issued. With a larger difference, the host could not use its new certificate, and the error
-/// would only be "invalid certificate".
-fn clock_skew_error(here: Timestamp, there: Timestamp) -> Option<String> {
+/// Returns a warning if this host's clock differs much from that of a server.
+pub fn clock_skew_warning(here: Timestamp, there: Timestamp) -> Option<String> {
     let skew = here.duration_since(there);
     let (seconds, direction) = (skew.as_secs().abs(), if skew.is_negative() { "behind" } else { "ahead of" });
     let amount = match seconds {
@@ -116,7 +114,7 @@ fn clock_skew_error(here: Timestamp, there: Timestamp) -> Option<String> {
         seconds => format!("{} days", seconds / 86_400),
     };
     Some(format!(
-        "clock skew: this host's clock is {amount} {direction} the cluster's ({here:.0} here, {there:.0} there). Synchronize the clock and try again"
+        "clock skew: this host's clock is {amount} {direction} the server's ({here:.0} here, {there:.0} there). Timestamps, schedules and tokens depend on them; synchronize the clocks"
     ))
 }
 
@@ -126,7 +124,7 @@ impl BootstrapClient {
     /// Connects to the server at `HOST:PORT`, and checks that its CA is that of the token.
     ///
     /// # Errors
-    /// When the server cannot be reached or belongs to another cluster, or when the clocks differ too much.
+    /// When the server cannot be reached or belongs to another cluster.
     pub async fn connect(server: &str, token: &JoinToken) -> Result<BootstrapClient> {
         let url: http::Uri = format!("https://{server}")
             .parse()
@@ -146,8 +144,8 @@ impl BootstrapClient {
                 "the CA of server {server} does not match the token. Check the address, or create a new token with `orlop token create`"
             );
         };
-        if let Some(error) = date.and_then(|date| clock_skew_error(Timestamp::now(), date)) {
-            bail!("{error}");
+        if let Some(warning) = date.and_then(|date| clock_skew_warning(Timestamp::now(), date)) {
+            tracing::warn!("{warning}");
         }
         let mut config = kube::Config::new(url);
         config.root_cert = Some(vec![ca.to_vec()]);
@@ -161,7 +159,12 @@ impl BootstrapClient {
     /// # Errors
     /// When the server rejects the request or does not respond.
     pub async fn post<T: DeserializeOwned>(&self, path: &str, request: &impl Serialize) -> Result<T> {
-        post(&self.client, path, request).await
+        match post(&self.client, path, request).await {
+            Err(error) if error.code() == Some(401) => bail!(
+                "the join token has expired or was revoked; create a new one with `orlop token create`. If it is new, check the clocks of the servers"
+            ),
+            response => Ok(response?),
+        }
     }
 }
 
@@ -169,16 +172,13 @@ impl BootstrapClient {
 ///
 /// # Errors
 /// When the server rejects the request or does not respond.
-pub async fn post<T: DeserializeOwned>(client: &Client, path: &str, request: &impl Serialize) -> Result<T> {
-    let body = serde_json::to_vec(request)?;
-    let request = Client::new_request_with_body(Method::POST, path, "application/json", body)?;
-    match client.request(request).await {
-        Ok(response) => Ok(response),
-        Err(client::ClientError::Status(status)) if status.code == Some(401) => {
-            bail!("the join token has expired or was revoked; create a new one with `orlop token create`")
-        }
-        Err(error) => Err(error.into()),
-    }
+pub async fn post<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    request: &impl Serialize,
+) -> Result<T, ClientError> {
+    let body = serde_json::to_vec(request).map_err(ClientError::request)?;
+    client.request(Client::new_request_with_body(Method::POST, path, "application/json", body)?).await
 }
 
 #[cfg(test)]
@@ -189,7 +189,7 @@ mod tests {
     fn clock_skew_is_reported_in_both_directions() {
         let there: Timestamp = "2026-03-01T12:00:00Z".parse().expect("a time");
         let check = |here: &str, expected: Option<&str>| {
-            let error = clock_skew_error(here.parse().expect("a time"), there);
+            let error = clock_skew_warning(here.parse().expect("a time"), there);
             match expected {
                 Some(part) => {
                     assert!(error.as_ref().is_some_and(|text| text.contains(part)), "{error:?}")
@@ -199,9 +199,9 @@ mod tests {
         };
         check("2026-03-01T12:04:00Z", None);
         check("2026-03-01T11:56:00Z", None);
-        check("2026-03-01T12:10:00Z", Some("10 minutes ahead of the cluster's"));
-        check("2026-02-28T12:00:00Z", Some("24 hours behind the cluster's"));
-        check("2026-03-04T12:00:00Z", Some("3 days ahead of the cluster's"));
+        check("2026-03-01T12:10:00Z", Some("10 minutes ahead of the server's"));
+        check("2026-02-28T12:00:00Z", Some("24 hours behind the server's"));
+        check("2026-03-04T12:00:00Z", Some("3 days ahead of the server's"));
     }
 
     #[test]

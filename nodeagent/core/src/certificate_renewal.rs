@@ -1,15 +1,16 @@
 //! Decides when a node's client certificate is renewed.
 //!
-//! Certificates contain times of the wall clock, so these decisions use it too.
+//! Only the servers check the certificate, so their clocks decide, not that of the node.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
+use client_core::clock::{ClockReading, StepDetector};
 use jiff::{SignedDuration, Timestamp};
 
-/// Age at which a certificate is renewed. That is long before it expires, so that a host can be offline for weeks.
+/// Age at which a certificate is renewed.
 const RENEW_AFTER: SignedDuration = SignedDuration::from_hours(24);
-/// Delay before a failed renewal is tried again.
-const RETRY_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
+/// Smallest step of a server's clock that is reported. Servers send whole seconds, and responses are delayed.
+const MIN_SERVER_STEP: SignedDuration = SignedDuration::from_secs(30);
 
 /// Period in which a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,52 +21,47 @@ pub struct Validity {
     pub not_after: Timestamp,
 }
 
-/// Time of the next renewal of a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Renewal {
-    due: Timestamp,
-}
+/// Clocks of the servers, as a node observes them.
+#[derive(Debug, Default)]
+pub struct ServerClocks(BTreeMap<String, StepDetector>);
 
 // === impl Validity ===
 
 impl Validity {
-    /// Returns whether the certificate has expired.
-    pub fn has_expired(&self, now: Timestamp) -> bool {
-        now >= self.not_after
+    /// Returns whether the certificate is to be renewed: it is old, or was issued by a clock that was ahead.
+    pub fn is_due(&self, now: Timestamp) -> bool {
+        now < self.not_before || self.is_old(now)
+    }
+
+    /// Returns whether the certificate is to be renewed, given the time of each server (`None`: it has not answered).
+    ///
+    /// The clock that is furthest ahead decides: only the certificates of that server have not expired for any server.
+    pub fn is_due_for(&self, times: &[Option<Timestamp>]) -> bool {
+        let Some(&latest) = times.iter().flatten().max() else { return false };
+        if times.contains(&None) { self.is_old(latest) } else { self.is_due(latest) }
+    }
+
+    /// Returns whether a day or two thirds of the lifetime have passed.
+    fn is_old(&self, now: Timestamp) -> bool {
+        let lifetime = self.not_after.duration_since(self.not_before);
+        now.duration_since(self.not_before) >= (lifetime * 2 / 3).min(RENEW_AFTER)
     }
 }
 
-// === impl Renewal ===
+// === impl ServerClocks ===
 
-impl Renewal {
-    /// Schedules the renewal of a certificate: after a day or two thirds of its lifetime, whichever is first. One that
-    /// cannot be read (`None`) is due at once.
-    pub fn of(certificate: Option<Validity>) -> Renewal {
-        let due = certificate.and_then(|Validity { not_before, not_after }| {
-            let lifetime = not_after.duration_since(not_before).max(SignedDuration::ZERO);
-            not_before.checked_add((lifetime * 2 / 3).min(RENEW_AFTER)).ok()
-        });
-        Renewal { due: due.unwrap_or(Timestamp::MIN) }
-    }
-
-    /// Schedules another attempt after one has failed.
-    pub fn after_failure(now: Timestamp) -> Renewal {
-        Renewal { due: now.checked_add(RETRY_INTERVAL).unwrap_or(now) }
-    }
-
-    /// Returns the time until the renewal; zero if it is due.
-    pub fn remaining(&self, now: Timestamp) -> Duration {
-        Duration::try_from(self.due.duration_since(now)).unwrap_or_default()
-    }
-
-    /// Returns whether the certificate is to be renewed now.
-    pub fn is_due(&self, now: Timestamp) -> bool {
-        now >= self.due
+impl ServerClocks {
+    /// Records the time of a server, with the monotonic time of the node. Returns whether the server's clock was set.
+    pub fn observe(&mut self, server: &str, now: ClockReading) -> bool {
+        let step = self.0.entry(server.to_owned()).or_default().observe(now);
+        step.is_some_and(|step| step.size.abs() >= MIN_SERVER_STEP)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn hour(number: i64) -> Timestamp {
@@ -74,20 +70,35 @@ mod tests {
 
     #[test]
     fn certificates_are_renewed_after_a_day_or_two_thirds_of_their_lifetime() {
-        for (lifetime, expected) in [(30 * 24, 24), (24, 16), (0, 0), (-5, 0)] {
-            let renewal = Renewal::of(Some(Validity { not_before: hour(0), not_after: hour(lifetime) }));
-            assert!(
-                !renewal.is_due(hour(expected - 1)) && renewal.is_due(hour(expected)),
-                "{lifetime} hours"
-            );
-            assert_eq!(renewal.remaining(hour(expected - 1)), Duration::from_secs(3600));
-            assert_eq!(renewal.remaining(hour(expected + 1)), Duration::ZERO);
+        for (lifetime, expected) in [(30 * 24, 24), (24, 16)] {
+            let validity = Validity { not_before: hour(0), not_after: hour(lifetime) };
+            let due = [-1, 0, expected - 1, expected].map(|now| validity.is_due(hour(now)));
+            assert_eq!(due, [true, false, false, true], "{lifetime} hours");
         }
     }
 
     #[test]
-    fn unreadable_certificate_is_due_at_once_and_failures_are_retried_later() {
-        assert!(Renewal::of(None).is_due(hour(0)));
-        assert_eq!(Renewal::after_failure(hour(1)).remaining(hour(1)), Duration::from_secs(600));
+    fn clock_that_is_furthest_ahead_decides() {
+        let validity = Validity { not_before: hour(100), not_after: hour(820) };
+        let check = |hours: [Option<i64>; 3], expected: bool| {
+            assert_eq!(validity.is_due_for(&hours.map(|it| it.map(hour))), expected, "{hours:?}");
+        };
+        check([Some(101), Some(101), Some(101)], false);
+        check([Some(101), Some(9000), None], true);
+        check([Some(101), Some(0), Some(0)], false);
+        check([Some(1), Some(0), Some(0)], true);
+        check([None, Some(0), Some(0)], false);
+        check([None, None, None], false);
+    }
+
+    #[test]
+    fn steps_are_detected_for_each_server() {
+        let mut clocks = ServerClocks::default();
+        let mut observe = |server: &str, seconds: u64, wall: Timestamp| {
+            clocks.observe(server, ClockReading { moment: Duration::from_secs(seconds), wall })
+        };
+        assert!(!observe("a", 0, hour(0)) && !observe("b", 0, hour(500)));
+        assert!(!observe("a", 3603, hour(1)), "a slow response");
+        assert!(observe("b", 3600, hour(1)));
     }
 }

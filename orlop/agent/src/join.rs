@@ -1,30 +1,22 @@
-//! Joins a host to a cluster as a node, and renews the certificate of its agent.
+//! Joins a host to a cluster as a node.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use apiserver::join::{CA, CERTIFICATE, JOIN_NODE, JoinNodeRequest, JoinNodeResponse};
+use apiserver::join::{JOIN_NODE, JoinNodeResponse};
 use apiserver::pki::write_private;
 use clap::Args;
-use client::Client;
-use http::Method;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
-use nodeagent_core::certificate_renewal::Renewal;
-use rcgen::{CertificateParams, KeyPair};
-use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::agent_config::{AgentConfig, NodeKind};
+use crate::cert_renewal::{finish_interrupted, signing_request};
 use crate::doctor;
-use admin::join::{BootstrapClient, JoinToken, post};
+use admin::join::{BootstrapClient, JoinToken};
 use config::data_dir::{self, DataDir};
 use config::host;
-
-/// How often the agent checks for a new CA. A CA rotation waits until all agents have it.
-const CA_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout for checking whether the Node still exists, when the agent starts with a join token.
 const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,14 +52,17 @@ struct ExistingNode {
     path: PathBuf,
 }
 
-/// Joins the cluster, unless this host is already a node with a valid certificate. Joins again if the Node was deleted.
+/// Joins the cluster, unless this host is already a node. Joins again if the Node was deleted.
 /// Returns the path of the agent's configuration file.
 pub async fn prepare(host: &JoinArgs) -> Result<PathBuf> {
     doctor::first_problem(&host.data_dir)?;
     let layout = DataDir::prepare(&host.data_dir)?;
     let existing = existing_node(&layout)?;
+    if let Some(existing) = &existing {
+        finish_interrupted(&existing.file)?;
+    }
     if let Some(existing) = &existing
-        && is_valid(&existing.file)
+        && has_certificate(&existing.file)
         && !(host.join.is_some() && was_deleted(existing).await)
     {
         warn_if_join_is_ignored(host, existing);
@@ -75,7 +70,7 @@ pub async fn prepare(host: &JoinArgs) -> Result<PathBuf> {
     }
     let (Some(server), Some(token)) = (&host.join, &host.token) else {
         match &existing {
-            Some(existing) => bail!("{}", certificate_expired(&existing.name)),
+            Some(existing) => bail!("{}", certificate_unreadable(&existing.name)),
             None => bail!(
                 "{} has no node; join a cluster with --join HOST:PORT --token TOKEN (`orlop token create` prints both)",
                 layout.root().display()
@@ -87,7 +82,7 @@ pub async fn prepare(host: &JoinArgs) -> Result<PathBuf> {
     let joined = join(&layout, host, name, server, token, existing.as_ref()).await;
     match (joined, existing) {
         // The agent of a deleted Node still has to stop the containers of its deleted pods.
-        (Err(error), Some(existing)) if is_valid(&existing.file) => {
+        (Err(error), Some(existing)) if has_certificate(&existing.file) => {
             warn!("Node {:?} was deleted, and this host cannot join again: {error:#}", existing.name);
             Ok(existing.path)
         }
@@ -95,17 +90,17 @@ pub async fn prepare(host: &JoinArgs) -> Result<PathBuf> {
     }
 }
 
-/// Whether the host's Node was deleted. `false` if no server responds.
+/// Whether the host's Node was deleted, or does not accept the host's key any more. `false` if no server responds.
 async fn was_deleted(existing: &ExistingNode) -> bool {
     let Ok(client) = existing.file.connect() else { return false };
     let node = client.get::<Node>(None, &existing.name);
-    matches!(tokio::time::timeout(NODE_CHECK_TIMEOUT, node).await, Ok(Err(error)) if error.is_not_found())
+    matches!(tokio::time::timeout(NODE_CHECK_TIMEOUT, node).await, Ok(Err(error)) if matches!(error.code(), Some(403 | 404)))
 }
 
-/// Error text for an expired certificate. Without a valid certificate, the host cannot prove that it is this node.
-fn certificate_expired(name: &str) -> String {
+/// Error text for a missing or damaged certificate. Without it, the host cannot prove that it is this node.
+fn certificate_unreadable(name: &str) -> String {
     format!(
-        "the certificate of node {name:?} has expired. Run `orlop delete node {name}`, then restart the agent with --join and a new --token"
+        "the certificate of node {name:?} cannot be read. Run `orlop delete node {name}`, then restart the agent with --join and a new --token"
     )
 }
 
@@ -210,65 +205,9 @@ fn existing_node(layout: &DataDir) -> Result<Option<ExistingNode>> {
     }
 }
 
-/// Generates a private key and a certificate signing request. The key never leaves this host.
-fn signing_request(name: &str) -> Result<(String, JoinNodeRequest)> {
-    let key = KeyPair::generate().context("generating a private key")?;
-    let request = CertificateParams::default()
-        .serialize_request(&key)
-        .and_then(|request| request.pem())
-        .context("creating a certificate signing request")?;
-    Ok((key.serialize_pem(), JoinNodeRequest { name: name.to_owned(), csr: request }))
-}
-
-/// Renews the certificate when it is due, and whenever the cluster's CA bundle changes.
-pub async fn renew(file: AgentConfig, client: Client, shutdown: CancellationToken) {
-    let NodeKind::Embedded { name, .. } = &file.role else { return };
-    let mut renewal = Renewal::of(file.validity());
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(renewal.remaining(Timestamp::now()).min(CA_CHECK_INTERVAL)) => {}
-        }
-        if !renewal.is_due(Timestamp::now()) && !ca_changed(&file, &client).await {
-            continue;
-        }
-        renewal = match renew_once(name, &file, &client).await {
-            Ok(()) => Renewal::of(file.validity()),
-            Err(error) => {
-                if is_valid(&file) {
-                    warn!("cannot renew the node's certificate, will retry: {error:#}");
-                } else {
-                    warn!("{}", certificate_expired(name));
-                }
-                Renewal::after_failure(Timestamp::now())
-            }
-        };
-    }
-}
-
-/// Whether the cluster's CA bundle differs from the agent's.
-async fn ca_changed(file: &AgentConfig, client: &Client) -> bool {
-    let Ok(request) = Client::new_request(Method::GET, CA) else { return false };
-    match (client.request_text(request).await, std::fs::read_to_string(&file.ca_file)) {
-        (Ok(current), Ok(stored)) => current != stored,
-        // On an error, the next check decides.
-        _ => false,
-    }
-}
-
-async fn renew_once(name: &str, file: &AgentConfig, client: &Client) -> Result<()> {
-    let (key, request) = signing_request(name)?;
-    let response: JoinNodeResponse = post(client, CERTIFICATE, &request).await?;
-    // `cert_reload` can see files that do not match between these writes; it then tries again.
-    write_private(&file.ca_file, response.ca_bundle.as_bytes())?;
-    write_private(&file.key, key.as_bytes())?;
-    write_private(&file.certificate, response.certificate.as_bytes())?;
-    Ok(())
-}
-
-/// Whether the node has a certificate that has not expired.
-fn is_valid(file: &AgentConfig) -> bool {
-    file.validity().is_some_and(|validity| !validity.has_expired(Timestamp::now()))
+/// Whether the node has a certificate. Its dates do not matter: the running agent renews it.
+fn has_certificate(file: &AgentConfig) -> bool {
+    file.validity().is_some()
 }
 
 #[cfg(test)]
@@ -314,7 +253,7 @@ mod tests {
         std::fs::write(&file.certificate, "").unwrap();
         let existing = existing_node(&layout).unwrap().unwrap();
         assert_eq!(existing.name, "a");
-        assert!(!is_valid(&existing.file));
+        assert!(!has_certificate(&existing.file));
         existing.file.delete_identity(&existing.path).unwrap();
         assert!(existing_node(&layout).unwrap().is_none());
         assert!(!file.certificate.exists());

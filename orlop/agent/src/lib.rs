@@ -5,6 +5,7 @@
 
 mod agent_config;
 mod cert_reload;
+mod cert_renewal;
 pub mod doctor;
 mod gateway_args;
 mod gateway_config;
@@ -87,13 +88,15 @@ async fn serve(
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
     tokio::spawn(cert_reload::follow(file.clone(), client.clone(), shutdown.clone()));
-    if matches!(requests, StopRequests::Signals { .. }) {
-        tokio::spawn(join::renew(file.clone(), client.clone(), shutdown.clone()));
-    }
+    let (renews, (stepped, clock_steps)) =
+        (matches!(requests, StopRequests::Signals { .. }), watch::channel(()));
+    let renewal = cert_renewal::CertRenewal::new(file.clone(), client.clone(), renews, stepped);
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(renewal.run()));
     match &file.role {
         NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,
         NodeKind::Embedded { .. } => {
-            let node = NodeProcess::start(&path, &file, client, disable_proxy, host, shutdown).await?;
+            let node =
+                NodeProcess::start(&path, &file, client, disable_proxy, host, clock_steps, shutdown).await?;
             node.run(requests).await
         }
     }
@@ -137,6 +140,7 @@ impl NodeProcess {
         client: Client,
         disable_proxy: bool,
         host: &HostArgs,
+        clock_steps: watch::Receiver<()>,
         shutdown: CancellationToken,
     ) -> Result<NodeProcess> {
         let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, images } = &file.role else {
@@ -200,6 +204,7 @@ impl NodeProcess {
         config.eviction = host.eviction();
         config.port = host.kubelet_port();
         config.unreachable_nodes = unreachable_nodes;
+        config.server_clock_steps = clock_steps;
         config.stop = node.stop_pods.subscribe();
         let agent = nodeagent::run(config, client, informers, node.runtime.clone(), node.shutdown.clone());
         let exited = node.pods_stopped.clone().drop_guard();

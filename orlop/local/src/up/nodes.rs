@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use apiserver::pki::CertificateAuthority;
+use client::clock::WALL_CLOCK_INTERVAL;
 use hostfile::{Access, Durability};
 use jiff::Timestamp;
 use network::local_network::{self, NodeNetns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use nodeagent_core::certificate_renewal::Renewal;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinSet;
@@ -32,8 +32,6 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Lifetime of an agent's certificate: the same as for nodes that join with `orlop agent`.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How often the age is checked. A single long timer would be late after the host was suspended.
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// User of the process that runs all hollow nodes.
 const HOLLOW_USER: &str = "system:hollow-nodes";
 
@@ -237,7 +235,7 @@ fn write_private(path: &Path, bytes: &[u8]) -> Result<()> {
         .with_context(|| format!("writing {}", path.display()))
 }
 
-/// Renews the agent's certificate daily, and whenever the CA bundle changes.
+/// Renews the agent's certificate daily, after a step of the clock, and whenever the CA bundle changes.
 async fn renew(
     ca: Arc<CertificateAuthority>,
     identity: ClientIdentity,
@@ -245,11 +243,11 @@ async fn renew(
     stopping: CancellationToken,
 ) {
     let mut changes = ca.changes();
+    let mut validity = file.validity();
     loop {
-        let renewal = Renewal::of(file.validity());
         tokio::select! {
-            () = tokio::time::sleep(renewal.remaining(Timestamp::now()).min(RENEWAL_CHECK_INTERVAL)) => {
-                if !renewal.is_due(Timestamp::now()) {
+            () = tokio::time::sleep(WALL_CLOCK_INTERVAL) => {
+                if validity.is_some_and(|validity| !validity.is_due(Timestamp::now())) {
                     continue;
                 }
             }
@@ -260,6 +258,7 @@ async fn renew(
         let result = std::fs::write(&file.ca_file, ca.ca_pem())
             .map_err(anyhow::Error::from)
             .and_then(|()| identity.issue(&ca, &file));
+        validity = file.validity();
         if let Err(error) = result {
             warn!(user = identity.user, "cannot renew the certificate, will retry: {error:#}");
             // A CA rotation waits for this certificate: retry soon.
