@@ -8,13 +8,14 @@ use std::sync::Arc;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory};
 use cri::{ContainerRuntime, RuntimeError};
+use nodeagent_core::reservation::ReservationTooLarge;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
 use crate::{
-    eviction, housekeeping, kubelet_dir, local_provisioner, node_status, pod_manager, server, tunnel,
-    volume_updates,
+    eviction, housekeeping, kubelet_dir, local_provisioner, machine, node_resources, node_status,
+    pod_manager, server, tunnel, volume_updates,
 };
 
 /// Fatal error at the start of the agent.
@@ -31,6 +32,9 @@ pub enum KubeletError {
     /// The first request to the container runtime failed.
     #[error("the container runtime is not available")]
     Runtime(#[source] RuntimeError),
+    /// The reservations are larger than the node.
+    #[error(transparent)]
+    Reservation(#[from] ReservationTooLarge),
 }
 
 /// Runs the agent until `shutdown` is cancelled; containers then continue to run. If [`KubeletConfig::stop`] is set, it
@@ -40,7 +44,7 @@ pub enum KubeletError {
 /// If the state directory or the container runtime is unusable. If the API server is not available, the agent waits
 /// for it.
 pub async fn run(
-    config: KubeletConfig,
+    mut config: KubeletConfig,
     client: Client,
     informers: InformerFactory,
     runtime: Arc<dyn ContainerRuntime>,
@@ -52,7 +56,10 @@ pub async fn run(
     }
     runtime.list_sandboxes().await.map_err(KubeletError::Runtime)?;
     let recorder = EventRecorder::new(&client, "kubelet", Some(&config.node_name));
+    let limits = runtime.node_limits();
+    machine::apply_limits(&mut config, &limits);
     let node = KubeletContext::new(config, client, informers, runtime, recorder);
+    let pod_limits = node.config.reserved.pod_limits(&node.machine, &limits)?;
     for path in node.logs.dirs() {
         // The kubelet's mode for `/var/log/pods`: logs are not for all users of the host.
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&path);
@@ -65,6 +72,7 @@ pub async fn run(
     let pods = pod_manager::PodManager::new(node.clone());
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
+    tasks.spawn(node_resources::limit_pods(node.runtime.clone(), pod_limits));
     tasks.spawn(pods.clone().run());
     tasks.spawn(housekeeping::run(pods.clone()));
     tasks.spawn(eviction::relieve_pressure(pods.clone()));

@@ -11,8 +11,11 @@ use k8s_openapi::api::core::v1::Taint;
 use nodeagent_core::eviction::EvictionConfig;
 use nodeagent_core::lifecycle::NodeStopReason;
 use nodeagent_core::node_shutdown::ShutdownGracePeriods;
+use nodeagent_core::reservation::Reserved;
 use tokio::sync::watch;
 
+/// Default of [`KubeletConfig::max_pods`], as in Kubernetes.
+pub const DEFAULT_MAX_PODS: i64 = 110;
 /// Directory of a node with the logs of its pods.
 pub(crate) const VAR_LOG: &str = "/var/log";
 /// Directory of a node with the sockets of its plugins and the mounts of its drivers.
@@ -41,13 +44,15 @@ pub struct KubeletConfig {
     pub resolv_conf: watch::Receiver<String>,
     /// Maximum number of pods on the node.
     pub max_pods: i64,
+    /// Resources that pods cannot have.
+    pub reserved: Reserved,
     /// Maximum number of processes and threads of each pod. `None`: no limit.
     pub pod_pids_limit: Option<i64>,
     /// Thresholds of node pressure.
     pub eviction: EvictionConfig,
-    /// CPU capacity in millicores. `None`: all cores of the host.
+    /// CPU capacity in millicores. `None`: all that the node may use.
     pub cpu_milli: Option<i64>,
-    /// Memory capacity in bytes. `None`: all memory of the host.
+    /// Memory capacity in bytes. `None`: all that the node may use.
     pub memory_bytes: Option<i64>,
     /// Additional labels of the node.
     pub labels: BTreeMap<String, String>,
@@ -102,7 +107,8 @@ impl KubeletConfig {
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             cluster_domain: "cluster.local".into(),
             resolv_conf: watch::Sender::default().subscribe(),
-            max_pods: 110,
+            max_pods: DEFAULT_MAX_PODS,
+            reserved: Reserved::default(),
             pod_pids_limit: None,
             eviction: EvictionConfig::default(),
             cpu_milli: None,

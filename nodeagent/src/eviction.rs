@@ -32,7 +32,8 @@ pub(crate) async fn relieve_pressure(pods: Arc<PodManager>) {
     let node = &pods.node;
     let (mut tracker, started_at) = (PressureTracker::new(node.config.eviction.clone()), Instant::now());
     let mut observe = || {
-        let met = tracker.observe(&machine::observe(&node.config), started_at.elapsed());
+        let observed = machine::observe(&node.config, node.runtime.available_memory());
+        let met = tracker.observe(&observed, started_at.elapsed());
         let pressure = tracker.pressure();
         node.pressure.send_if_modified(|known| std::mem::replace(known, pressure.clone()) != pressure);
         met

@@ -20,6 +20,7 @@ mod local_provisioner;
 mod machine;
 mod metrics;
 mod netns_tcp;
+mod node_resources;
 mod node_shutdown;
 mod node_status;
 mod object_cache;
@@ -37,6 +38,7 @@ mod volume_updates;
 mod volumes;
 
 pub use self::agent::{KubeletError, run};
-pub use self::config::{KubeletConfig, TunnelConfig};
+pub use self::config::{DEFAULT_MAX_PODS, KubeletConfig, TunnelConfig};
+pub use self::node_resources::measure_usage;
 pub use self::pod_logs::remove_pod_logs;
 pub use self::volume_manager::unmount_volumes;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cri::NodeLimits;
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 use nodeagent_core::eviction::{Observation, Signal};
 use nodeagent_core::node_status::MachineInfo;
@@ -12,10 +13,20 @@ fn read_trimmed(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
+/// Sets the capacity in a configuration that has none, if the node may use only a part of the host.
+pub(crate) fn apply_limits(config: &mut KubeletConfig, limits: &NodeLimits) {
+    config.cpu_milli = config.cpu_milli.or(limits.cpu_milli);
+    // With lxcfs, /proc/meminfo also shows limits of cgroups that are not visible.
+    let memory =
+        limits.memory_bytes.map(|limit| meminfo("MemTotal:").map_or(limit, |total| total.min(limit)));
+    config.memory_bytes = config.memory_bytes.or(memory);
+}
+
 /// Detects CPU, memory, disk and operating system of the host.
 pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> MachineInfo {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let memory = meminfo("MemTotal:").unwrap_or(0);
+    let memory = config.memory_bytes.or_else(|| meminfo("MemTotal:")).unwrap_or(0);
+    let threshold = config.eviction.hard.amount(Signal::MemoryAvailable, memory.unsigned_abs());
     let bytes = disk(config).map_or(0, |disk| disk.capacity);
     let release = read_trimmed("/etc/os-release");
     let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
@@ -24,11 +35,12 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
     MachineInfo {
         name: config.node_name.clone(),
         cpu_milli: config.cpu_milli.unwrap_or_else(|| i64::try_from(cores).unwrap_or(1) * 1000),
-        memory_bytes: config.memory_bytes.unwrap_or(memory),
+        memory_bytes: memory,
         disk_bytes: i64::try_from(bytes).unwrap_or(i64::MAX),
         max_pods: config.max_pods,
-        reserved_cpu_milli: 0,
-        reserved_memory_bytes: 100 << 20,
+        reserved_cpu_milli: config.reserved.cpu_milli,
+        reserved_memory_bytes: config.reserved.memory_bytes.saturating_add_unsigned(threshold),
+        reserved_disk_bytes: config.reserved.disk_bytes,
         addresses: config.addresses.clone(),
         port: config.port,
         info: NodeSystemInfo {
@@ -53,11 +65,13 @@ fn meminfo(field: &str) -> Option<i64> {
     line.trim().trim_end_matches("kB").trim().parse::<i64>().ok().map(|kib| kib * 1024)
 }
 
-/// Observes the resources that can run out. Leaves out those that cannot be read.
-pub(crate) fn observe(config: &KubeletConfig) -> BTreeMap<Signal, Observation> {
+/// Observes the resources that can run out. Leaves out those that cannot be read. `below_limits` is the memory in
+/// bytes that is left below the limits of the node and its pods.
+pub(crate) fn observe(config: &KubeletConfig, below_limits: Option<u64>) -> BTreeMap<Signal, Observation> {
     let memory = || {
-        let [capacity, available] = ["MemTotal:", "MemAvailable:"].map(meminfo);
-        Some(Observation { capacity: capacity?.unsigned_abs(), available: available?.unsigned_abs() })
+        let capacity = config.memory_bytes.or_else(|| meminfo("MemTotal:"))?.unsigned_abs();
+        let available = meminfo("MemAvailable:")?.unsigned_abs().min(below_limits.unwrap_or(u64::MAX));
+        Some(Observation { capacity, available })
     };
     // Btrfs has no fixed number of inodes, and reports 0.
     let inodes = nix::sys::statvfs::statvfs(&config.data_dir).ok().filter(|found| found.files() > 0);

@@ -27,10 +27,12 @@ pub mod pod_network;
 pub mod pod_worker;
 pub mod probe_worker;
 pub mod qos;
+pub mod reservation;
 pub mod saturating_time;
 pub mod security_context;
 pub mod stats;
 pub mod trust_bundle;
+pub mod usage_window;
 pub mod volume;
 pub mod volume_payload;
 

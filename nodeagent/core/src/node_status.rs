@@ -35,8 +35,10 @@ pub struct MachineInfo {
     pub max_pods: i64,
     /// CPU reserved for the system, in millicores.
     pub reserved_cpu_milli: i64,
-    /// Memory reserved for the system, in bytes.
+    /// Memory reserved for the system, including the eviction threshold, in bytes.
     pub reserved_memory_bytes: i64,
+    /// Disk space reserved for the system, in bytes.
+    pub reserved_disk_bytes: i64,
     /// IP addresses of the node.
     pub addresses: Vec<IpAddr>,
     /// Kubelet port, if the node has one.
@@ -52,6 +54,17 @@ pub struct NodeHealth {
     pub pressure: BTreeSet<NodePressure>,
     /// Reason why the node is not ready; `None` if it is ready.
     pub not_ready: Option<String>,
+}
+
+impl MachineInfo {
+    /// Returns what pods can request together: CPU in millicores, memory and disk space in bytes.
+    pub(crate) fn allocatable(&self) -> (i64, i64, i64) {
+        (
+            (self.cpu_milli - self.reserved_cpu_milli).max(0),
+            (self.memory_bytes - self.reserved_memory_bytes).max(0),
+            (self.disk_bytes / 10 * 9 - self.reserved_disk_bytes).max(0),
+        )
+    }
 }
 
 /// Returns the labels that every node has.
@@ -88,12 +101,8 @@ pub fn capacity(machine: &MachineInfo) -> BTreeMap<String, Quantity> {
 
 /// Returns `status.allocatable`.
 pub fn allocatable(machine: &MachineInfo) -> BTreeMap<String, Quantity> {
-    resource_list(
-        (machine.cpu_milli - machine.reserved_cpu_milli).max(0),
-        (machine.memory_bytes - machine.reserved_memory_bytes).max(0),
-        machine.disk_bytes / 10 * 9,
-        machine.max_pods,
-    )
+    let (cpu, memory, disk) = machine.allocatable();
+    resource_list(cpu, memory, disk, machine.max_pods)
 }
 
 /// Returns the complete status. Unchanged conditions keep their transition time from `old`.

@@ -429,6 +429,17 @@ pub struct NodeStats {
     pub memory_working_set_bytes: u64,
 }
 
+/// Resources that a node may use. `None`: all that the host has, or unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeLimits {
+    /// CPU in millicores.
+    pub cpu_milli: Option<i64>,
+    /// Memory in bytes.
+    pub memory_bytes: Option<i64>,
+    /// Number of processes and threads.
+    pub pids: Option<i64>,
+}
+
 /// Error of a container runtime.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 pub enum RuntimeError {
@@ -547,6 +558,12 @@ pub trait ContainerRuntime: Send + Sync {
     }
     /// Returns the resource usage of the whole node.
     fn node_stats(&self) -> BoxFuture<'_, Result<NodeStats, RuntimeError>>;
+    /// Returns the limits of the node, as they were when the runtime started.
+    fn node_limits(&self) -> NodeLimits;
+    /// Sets the limits of all pods together, and removes those that `resources` does not have.
+    fn limit_pods(&self, resources: CgroupResources) -> BoxFuture<'_, Result<(), RuntimeError>>;
+    /// Returns the bytes that are left below the memory limit of the node and that of its pods. `None` without limits.
+    fn available_memory(&self) -> Option<u64>;
     /// Returns detailed metrics of the node, and of its ready sandboxes and running containers.
     fn metrics(&self) -> BoxFuture<'_, Result<Vec<metrics::CgroupMetrics>, RuntimeError>>;
     /// Returns a stream of changes. Events can be lost if the receiver is slow; then it must relist all pods.

@@ -5,6 +5,7 @@
 mod devices;
 mod limits;
 mod metrics;
+mod node;
 mod probe;
 mod processes;
 mod tree;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use cri::{CgroupResources, Device, RuntimeError};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 
+pub use node::NodeResources;
 pub use probe::CgroupProbe;
 
 /// Where every distribution mounts the cgroups that are in use.
@@ -237,28 +239,37 @@ impl CgroupManager {
 
     /// Returns the resource usage of a cgroup; zero for missing controllers.
     pub fn usage(&self, path: &str) -> CgroupStats {
-        let read = |controller: &str, file: &str| self.read_file(controller, path, file);
+        CgroupStats { cpu: self.cpu_time(path), working_set: self.working_set(path) }
+    }
+
+    fn cpu_time(&self, path: &str) -> Duration {
         match self.version {
             CgroupVersion::V1(_) => {
-                let stat = read("memory", "memory.stat");
-                let used = number(&read("memory", "memory.usage_in_bytes"));
-                CgroupStats {
-                    cpu: Duration::from_nanos(number(&read("cpuacct", "cpuacct.usage"))),
-                    working_set: used.saturating_sub(field(&stat, "total_inactive_file")),
-                }
+                Duration::from_nanos(number(&self.read_file("cpuacct", path, "cpuacct.usage")))
             }
             CgroupVersion::V2(_) => {
-                let stat = read("memory", "memory.stat");
-                let current = read("memory", "memory.current");
+                Duration::from_micros(field(&self.read_file("cpu", path, "cpu.stat"), "usage_usec"))
+            }
+        }
+    }
+
+    /// Returns the used memory of a cgroup without inactive page cache, in bytes.
+    pub(crate) fn working_set(&self, path: &str) -> u64 {
+        let read = |file: &str| self.read_file("memory", path, file);
+        let stat = read("memory.stat");
+        match self.version {
+            CgroupVersion::V1(_) => {
+                number(&read("memory.usage_in_bytes")).saturating_sub(field(&stat, "total_inactive_file"))
+            }
+            CgroupVersion::V2(_) => {
+                let current = read("memory.current");
                 // The root cgroup has no `memory.current`.
-                let used = match current.is_empty() {
-                    true => field(&stat, "anon") + field(&stat, "file"),
-                    false => number(&current),
+                let used = if current.is_empty() {
+                    field(&stat, "anon") + field(&stat, "file")
+                } else {
+                    number(&current)
                 };
-                CgroupStats {
-                    cpu: Duration::from_micros(field(&read("cpu", "cpu.stat"), "usage_usec")),
-                    working_set: used.saturating_sub(field(&stat, "inactive_file")),
-                }
+                used.saturating_sub(field(&stat, "inactive_file"))
             }
         }
     }

@@ -3,6 +3,7 @@
 //! The state on disk is authoritative; memory holds a copy. Each container belongs to its shim, so it keeps running
 //! while the agent restarts. See `docs/adr/002-embedded-runtime.md`.
 
+mod allocatable;
 mod cleanup;
 mod container;
 mod metadata;
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use cri::{
     AuthConfig, CgroupResources, ContainerConfig, ContainerId, ContainerRuntime, ContainerStats,
-    ContainerStatus, ExecRequest, ExecSyncResponse, Image, NodeStats, RuntimeError, RuntimeEvent,
+    ContainerStatus, ExecRequest, ExecSyncResponse, Image, NodeLimits, NodeStats, RuntimeError, RuntimeEvent,
     SandboxConfig, SandboxId, SandboxStatus, StreamSession,
 };
 use futures::future::BoxFuture;
@@ -35,7 +36,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 
-use crate::cgroup::CgroupManager;
+use crate::cgroup::{CgroupManager, NodeResources};
 pub use cleanup::{PurgeError, purge};
 use image::{ImageError, ImageStore};
 use metadata::{ContainerPhase, ContainerRecord, RuntimePaths, SandboxRecord};
@@ -96,6 +97,9 @@ pub struct EmbeddedRuntime {
     paths: RuntimePaths,
     boot_id: String,
     cgroups: CgroupManager,
+    resources: Arc<NodeResources>,
+    /// Memory limit of all pods together, in bytes. The kernel rejects it while they use more.
+    pods_memory_limit: Mutex<Option<u64>>,
     default_pids_limit: Option<i64>,
     zygote: shim_client::ZygoteClient,
     network: PodNetwork,
@@ -168,6 +172,8 @@ impl EmbeddedRuntime {
         let runtime = Arc::new_cyclic(|weak_self| EmbeddedRuntime {
             weak_self: weak_self.clone(),
             zygote: shim_client::ZygoteClient::new(cgroups.dirs(&shims_cgroup)),
+            resources: Arc::new(NodeResources::detect(&cgroups, &config.cgroup_root, config.netns.is_some())),
+            pods_memory_limit: Mutex::default(),
             paths,
             boot_id,
             cgroups,
@@ -428,13 +434,24 @@ impl ContainerRuntime for EmbeddedRuntime {
     }
 
     fn node_stats(&self) -> BoxFuture<'_, Result<NodeStats, RuntimeError>> {
-        let path = self.node_cgroup();
-        let cgroups = self.cgroups.clone();
-        blocking(move || {
-            let usage = cgroups.usage(&path);
-            Ok(NodeStats { cpu_usage: usage.cpu, memory_working_set_bytes: usage.working_set })
-        })
-        .boxed()
+        let resources = Arc::clone(&self.resources);
+        blocking(move || Ok(resources.usage())).boxed()
+    }
+
+    fn node_limits(&self) -> NodeLimits {
+        NodeLimits {
+            cpu_milli: self.resources.cpu_millis().try_into().ok(),
+            memory_bytes: self.resources.memory_limit().and_then(|bytes| bytes.try_into().ok()),
+            pids: self.cgroups.max_processes(),
+        }
+    }
+
+    fn limit_pods(&self, resources: CgroupResources) -> BoxFuture<'_, Result<(), RuntimeError>> {
+        self.limit_pods_inner(resources).boxed()
+    }
+
+    fn available_memory(&self) -> Option<u64> {
+        self.available_memory_inner()
     }
 
     fn events(&self) -> BoxStream<'static, RuntimeEvent> {

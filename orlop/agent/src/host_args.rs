@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::OsStringValueParser;
+use config::cluster_network::{NODE_PREFIX, POD_IPS_PER_NODE};
+use nodeagent::{DEFAULT_MAX_PODS, KubeletConfig};
 use nodeagent_core::eviction::{EvictionConfig, Thresholds};
 use nodeagent_core::node_shutdown::ShutdownGracePeriods;
+use nodeagent_core::reservation::Reserved;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 
@@ -34,6 +37,18 @@ pub struct HostArgs {
     /// host can have
     #[arg(long, value_name = "NUMBER", value_parser = parse_pids_limit, allow_negative_numbers = true)]
     pod_max_pids: Option<i64>,
+    /// Maximum number of pods on a node
+    #[arg(long, value_name = "NUMBER", value_parser = parse_max_pods, default_value_t = DEFAULT_MAX_PODS)]
+    max_pods: i64,
+    /// Resources that pods cannot have because the host's other processes need them, such as `cpu=500m,memory=1Gi`.
+    /// Further resources: ephemeral-storage, pid
+    #[arg(long, value_name = "RESOURCES")]
+    #[serde(with = "As::<Option<DisplayFromStr>>")]
+    system_reserved: Option<Reserved>,
+    /// Resources that pods cannot have because Orlop needs them. They are added to --system-reserved
+    #[arg(long, value_name = "RESOURCES")]
+    #[serde(with = "As::<Option<DisplayFromStr>>")]
+    kube_reserved: Option<Reserved>,
     /// Thresholds at which pods are evicted, such as `memory.available<500Mi,nodefs.available<10%`. Further signals:
     /// nodefs.inodesFree, pid.available. Signals that are not named keep their defaults; 0% disables one
     #[arg(long, value_name = "THRESHOLDS")]
@@ -59,6 +74,16 @@ fn parse_pids_limit(text: &str) -> Result<i64, String> {
     }
 }
 
+/// Parses a number of pods for which a node has enough IP addresses.
+fn parse_max_pods(text: &str) -> Result<i64, String> {
+    match text.parse() {
+        Ok(pods @ 1..=POD_IPS_PER_NODE) => Ok(pods),
+        _ => Err(format!(
+            "must be a number from 1 to {POD_IPS_PER_NODE}, because each pod needs an address in the node's pod CIDR (/{NODE_PREFIX})"
+        )),
+    }
+}
+
 impl Default for HostArgs {
     fn default() -> Self {
         let ShutdownGracePeriods { total, critical } = ShutdownGracePeriods::default();
@@ -68,6 +93,9 @@ impl Default for HostArgs {
             shutdown_grace_period,
             shutdown_grace_period_critical_pods,
             pod_max_pids: None,
+            max_pods: DEFAULT_MAX_PODS,
+            system_reserved: None,
+            kube_reserved: None,
             eviction_hard: None,
             eviction_pressure_transition_period: EvictionConfig::default().transition_period,
             kubelet_port: KUBELET_PORT,
@@ -90,6 +118,13 @@ impl HostArgs {
     /// Returns the maximum number of processes and threads per pod. Without the flag, it is `default`.
     pub fn pod_pids_limit(&self, default: Option<i64>) -> Option<i64> {
         self.pod_max_pids.or(default).filter(|limit| *limit > 0)
+    }
+
+    /// Sets the maximum number of pods and the reservations of a node.
+    pub fn set_allocatable(&self, config: &mut KubeletConfig) {
+        config.max_pods = self.max_pods;
+        config.reserved =
+            self.system_reserved.unwrap_or_default().plus(self.kube_reserved.unwrap_or_default());
     }
 
     /// Returns the settings of node-pressure eviction.
@@ -137,6 +172,23 @@ mod tests {
         let periods = passed.shutdown_grace_periods();
         assert_eq!((periods.total.as_secs(), periods.critical.as_secs()), (90, 10));
         assert_eq!(passed.pod_pids_limit(Some(7)), Some(100));
+    }
+
+    #[test]
+    fn reservations_add_up_and_pods_are_bounded_by_their_cidr() {
+        let flags =
+            ["up", "--system-reserved=cpu=1,memory=1Ki", "--kube-reserved=cpu=250m", "--max-pods=253"];
+        let parsed = Line::parse_from(flags).host;
+        let passed: HostArgs = serde_json::from_value(serde_json::to_value(&parsed).unwrap()).unwrap();
+        let mut config = KubeletConfig::new("n", "/", Vec::new());
+        passed.set_allocatable(&mut config);
+        assert_eq!(
+            (config.max_pods, config.reserved.cpu_milli, config.reserved.memory_bytes),
+            (253, 1250, 1024)
+        );
+        for invalid in ["--max-pods=0", "--max-pods=254", "--kube-reserved=gpu=1"] {
+            assert!(Line::try_parse_from(["agent", invalid]).is_err(), "{invalid}");
+        }
     }
 
     #[test]

@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use ::image::{ImageStore, ImageStoreConfig, SelfImage};
 use anyhow::{Context, Result, bail};
+use api_typed::heartbeat::NodeUsage;
 use clap::Args;
 use client::{Client, InformerFactory};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -202,6 +203,8 @@ impl NodeProcess {
         config.shutdown_grace_periods = host.shutdown_grace_periods();
         config.pod_pids_limit = host.pod_pids_limit(node.runtime.default_pids_limit());
         config.eviction = host.eviction();
+        host.set_allocatable(&mut config);
+        config.usage = node.spawn_usage_measurement();
         config.port = host.kubelet_port();
         config.unreachable_nodes = unreachable_nodes;
         config.server_clock_steps = clock_steps;
@@ -246,6 +249,13 @@ impl NodeProcess {
         let receivers = (revision.subscribe(), sockets.subscribe());
         self.tasks.spawn(gateway.run(informers, revision, sockets, self.shutdown.clone()));
         receivers
+    }
+
+    /// Starts to measure the usage of the node, and returns the measurements.
+    fn spawn_usage_measurement(&mut self) -> watch::Receiver<Option<NodeUsage>> {
+        let (sender, usage) = watch::channel(None);
+        self.tasks.spawn(nodeagent::measure_usage(self.runtime.clone(), sender));
+        usage
     }
 
     fn spawn(&mut self, component: &'static str, task: impl Future<Output = Result<()>> + Send + 'static) {

@@ -7,6 +7,11 @@ use hostnet::Ipv4Net;
 use network_core::cidr::overlap;
 use serde::{Deserialize, Serialize};
 
+/// Prefix length of the pod CIDR of each node.
+pub const NODE_PREFIX: u8 = 24;
+/// Number of pod IPs of a node: its pod CIDR without the first, the last and the node's own address.
+pub const POD_IPS_PER_NODE: i64 = (1 << (32 - NODE_PREFIX)) - 3;
+
 /// Network settings shared by all servers and nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterNetwork {

@@ -27,11 +27,9 @@ use tracing::error;
 
 use crate::leader_election::ElectedRunner;
 use crate::scheduled_backups::ScheduledBackups;
-use config::cluster_network::ClusterNetwork;
+use config::cluster_network::{ClusterNetwork, NODE_PREFIX};
 use manifests::ManifestApplier;
 
-/// Prefix length of the pod CIDR of each node.
-const NODE_PREFIX: u8 = 24;
 /// Name of the Lease for leader election among the servers.
 const LEASE: &str = "orlop-control-plane";
 

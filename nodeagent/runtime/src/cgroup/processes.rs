@@ -33,7 +33,7 @@ impl CgroupManager {
     }
 
     /// Returns how many processes and threads this host can have. Inside a container, that is the container's limit.
-    fn max_processes(&self) -> Option<i64> {
+    pub(crate) fn max_processes(&self) -> Option<i64> {
         let number = |file: &Path| fs::read_to_string(file).ok()?.trim().parse::<i64>().ok();
         let of_root = self.dir_of("pids", "").and_then(|dir| number(&dir.join(FILE)));
         let of_kernel =

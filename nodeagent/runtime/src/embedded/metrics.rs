@@ -10,9 +10,9 @@ use super::metadata::ContainerPhase;
 use super::{EmbeddedRuntime, blocking};
 
 impl EmbeddedRuntime {
-    /// Returns the cgroup whose usage is that of the node. Nodes of `orlop up` share one host, so only their own cgroup
+    /// Returns the cgroup whose metrics are those of the node. Nodes of `orlop up` share one host, so only their own cgroup
     /// is counted. A dedicated host reports the root cgroup.
-    pub(super) fn node_cgroup(&self) -> String {
+    fn node_cgroup(&self) -> String {
         if self.config.netns.is_some() { self.config.cgroup_root.clone() } else { "/".to_owned() }
     }
 
