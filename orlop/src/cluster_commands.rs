@@ -7,7 +7,7 @@ use std::time::Duration;
 use agent::{doctor, image, kube_proxy, reset};
 use clap::{Args, Subcommand};
 use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
-use config::resource_limits;
+use config::{oom_score, resource_limits};
 use local::{demo, demo_server, sudo, up};
 use server::standalone;
 
@@ -174,6 +174,8 @@ fn run_with_log(
 ) -> anyhow::Result<ExitCode> {
     logging::start(filter, format);
     resource_limits::raise();
+    // A failure matters only on a host with pods, whose agent reports it.
+    let _ = oom_score::lower();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
     let result = runtime.block_on(task);

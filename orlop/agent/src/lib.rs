@@ -95,7 +95,10 @@ async fn serve(
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(renewal.run()));
     match &file.role {
         NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,
-        NodeKind::Embedded { .. } => {
+        NodeKind::Embedded { netns, .. } => {
+            if netns.is_none() {
+                config::oom_score::lower_or_warn();
+            }
             let node =
                 NodeProcess::start(&path, &file, client, disable_proxy, host, clock_steps, shutdown).await?;
             node.run(requests).await

@@ -7,4 +7,5 @@ pub mod data_dir;
 pub mod host;
 pub mod lock_file;
 pub mod logging;
+pub mod oom_score;
 pub mod resource_limits;

@@ -17,6 +17,8 @@ use super::{bundle, credentials, mounts, syscalls, user_namespace};
 
 /// User and group of the pause process, as in the pause image of Kubernetes.
 const USER: u32 = 65535;
+/// `oom_score_adj` of the pause process, as in Kubernetes: above that of Orlop, and below those of containers.
+const OOM_SCORE_ADJ: i32 = -998;
 
 /// Creates a PID namespace with a pause process, in the given cgroup. Pins the namespace at `pin`, and mounts its
 /// procfs next to it. Returns the pid of the pause process.
@@ -28,6 +30,7 @@ pub fn start(pin: &Path, cgroups: &[PathBuf]) -> io::Result<i32> {
     // This process keeps the host's privileges for the mounts below, so another one enters the user namespace.
     // SAFETY: this process has one thread.
     if let Fork::Child = unsafe { fork::fork(false) }? {
+        syscalls::set_oom_score_adj(OOM_SCORE_ADJ);
         // Only this process joins the pod's cgroup: if the kernel kills it there for lack of memory, the agent still gets
         // an answer.
         let joined = cgroups.iter().try_for_each(|dir| syscalls::join_cgroup(dir));

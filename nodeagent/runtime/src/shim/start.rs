@@ -205,10 +205,8 @@ pub fn wait_for_program(
 
 /// Sets `oom_score_adj` of the calling process, which its child processes inherit.
 pub fn set_oom_score_adj(config: &ShimConfig) {
-    if let Some(adjust) = config.oom_score_adj {
-        // Lowering the value needs CAP_SYS_RESOURCE, which root does not have on every host.
-        let _ = std::fs::write("/proc/self/oom_score_adj", adjust.to_string());
-    }
+    // A container must not inherit the value of its shim, which the kernel is to kill last.
+    syscalls::set_oom_score_adj(config.oom_score_adj.unwrap_or(0));
 }
 
 /// Creates the container in the helper process: root file system, namespaces, init process. Returns the pid, unless the

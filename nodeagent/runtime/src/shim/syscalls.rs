@@ -150,6 +150,12 @@ pub fn start_time(pid: i32) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
+/// Sets `oom_score_adj` of the calling process, as far as it is allowed to.
+pub fn set_oom_score_adj(value: i32) {
+    // Lowering the value needs CAP_SYS_RESOURCE, which root does not have on every host.
+    let _ = std::fs::write("/proc/self/oom_score_adj", value.to_string());
+}
+
 /// Moves the calling, single-threaded process into a cgroup.
 ///
 /// On cgroup v1 it writes to `tasks`: moving a whole process through `cgroup.procs` takes a host-wide lock and waits
