@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self as core, NodeSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use nodeagent_core::lifecycle::strategic_list;
+use nodeagent_core::node_registration::{NodeUpdate, Registration};
 use nodeagent_core::node_status::{self, MachineInfo, NodeHealth};
 use serde_json::{Value, json};
 
@@ -186,12 +187,13 @@ async fn try_register(
     health: &NodeHealth,
     images: &[Image],
 ) -> Result<core::Node, client::ClientError> {
-    let mut labels = node_status::labels(&config.node_name, &machine.info.architecture);
-    labels.extend(config.labels.clone());
+    let standard_labels = &node_status::labels(&config.node_name, &machine.info.architecture);
+    let registration = Registration { standard_labels, labels: &config.labels, taints: &config.taints };
     let wanted = core::Node {
         metadata: ObjectMeta {
             name: Some(config.node_name.clone()),
-            labels: Some(labels.clone()),
+            labels: Some(registration.all_labels()),
+            annotations: Some(registration.annotations()),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
@@ -204,13 +206,13 @@ async fn try_register(
         Ok(node) => node,
         Err(error) if error.is_already_exists() => {
             let existing = client.get::<core::Node>(None, &config.node_name).await?;
-            let needs_update = existing
-                .metadata
-                .labels
-                .as_ref()
-                .is_none_or(|has| labels.iter().any(|(key, value)| has.get(key) != Some(value)));
-            if needs_update {
-                let patch = Patch::new(PatchType::Strategic, json!({"metadata": {"labels": labels}}));
+            let NodeUpdate { labels, annotations, warnings } = registration.update(&existing);
+            for warning in warnings {
+                tracing::warn!("{warning}");
+            }
+            if !labels.is_empty() || !annotations.is_empty() {
+                let metadata = json!({"metadata": {"labels": labels, "annotations": annotations}});
+                let patch = Patch::new(PatchType::Strategic, metadata);
                 client.patch::<core::Node>(None, &config.node_name, &patch).await?;
             }
             if health.not_ready.is_some() {

@@ -47,7 +47,7 @@ pub mod user;
 mod verbs;
 pub mod webhook_calls;
 
-pub use admission::contended_key;
+pub use admission::{contended_key, node_may_set_label};
 pub use cluster_state::{ClusterState, StateIndexes};
 pub use config::ApiServerConfig;
 pub use id_generator::IdGenerator;

@@ -18,6 +18,7 @@ pub mod local_volume;
 pub mod logs;
 pub mod network_files;
 pub mod node_readiness;
+pub mod node_registration;
 pub mod node_shutdown;
 pub mod node_status;
 pub mod pod;

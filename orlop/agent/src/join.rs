@@ -14,6 +14,7 @@ use tracing::warn;
 use crate::agent_config::{AgentConfig, NodeKind};
 use crate::cert_renewal::{finish_interrupted, signing_request};
 use crate::doctor;
+use crate::node_args::NodeArgs;
 use admin::join::{BootstrapClient, JoinToken};
 use config::data_dir::{self, DataDir};
 use config::host;
@@ -33,15 +34,6 @@ pub struct JoinArgs {
     /// Data directory
     #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
     data_dir: PathBuf,
-    /// Node name, unique in the cluster. Default: host name
-    #[arg(long, value_name = "NAME")]
-    node_name: Option<String>,
-    /// IP address of this node. Default: address used to reach the server
-    #[arg(long, value_name = "IP")]
-    node_ip: Option<Ipv4Addr>,
-    /// Do not run the service proxy and DNS in this process; use `orlop kube-proxy`
-    #[arg(long)]
-    pub disable_proxy: bool,
 }
 
 /// Node that this host already runs.
@@ -54,7 +46,7 @@ struct ExistingNode {
 
 /// Joins the cluster, unless this host is already a node. Joins again if the Node was deleted.
 /// Returns the path of the agent's configuration file.
-pub async fn prepare(host: &JoinArgs) -> Result<PathBuf> {
+pub async fn prepare(host: &JoinArgs, node: &NodeArgs) -> Result<PathBuf> {
     doctor::first_problem(&host.data_dir)?;
     let layout = DataDir::prepare(&host.data_dir)?;
     let existing = existing_node(&layout)?;
@@ -78,8 +70,8 @@ pub async fn prepare(host: &JoinArgs) -> Result<PathBuf> {
         }
     };
     let existing_name = existing.as_ref().map(|existing| existing.name.as_str());
-    let name = node_name_for_join(host.node_name.as_deref(), existing_name)?;
-    let joined = join(&layout, host, name, server, token, existing.as_ref()).await;
+    let name = node_name_for_join(node.node_name.as_deref(), existing_name)?;
+    let joined = join(&layout, node.node_ip, name, server, token, existing.as_ref()).await;
     match (joined, existing) {
         // The agent of a deleted Node still has to stop the containers of its deleted pods.
         (Err(error), Some(existing)) if has_certificate(&existing.file) => {
@@ -130,13 +122,13 @@ fn node_name_for_join(requested: Option<&str>, existing: Option<&str>) -> Result
 /// Joins the cluster of `server`. Replaces the identity of the `existing` node.
 async fn join(
     layout: &DataDir,
-    host: &JoinArgs,
+    node_ip: Option<Ipv4Addr>,
     name: String,
     server: &str,
     token: &JoinToken,
     existing: Option<&ExistingNode>,
 ) -> Result<PathBuf> {
-    let address = match host.node_ip {
+    let address = match node_ip {
         Some(address) => address,
         None => match host::own_address_towards(server).await {
             Ok(IpAddr::V4(address)) => address,

@@ -15,6 +15,7 @@ pub mod image;
 mod join;
 pub mod kube_proxy;
 mod network_policy;
+mod node_args;
 mod pod_probes;
 mod pod_routes;
 pub mod reset;
@@ -42,6 +43,7 @@ pub use agent_config::{AgentConfig, NodeKind};
 use config::{data_dir, lock_file};
 use gateway_config::NodeGateway;
 pub use host_args::HostArgs;
+pub use node_args::NodeArgs;
 use stop::{StopMode, StopRequests};
 
 /// Image of the demo workload, made of this binary: needs no registry.
@@ -61,30 +63,25 @@ pub struct AgentArgs {
     #[command(flatten)]
     join: join::JoinArgs,
     #[command(flatten)]
-    host: HostArgs,
+    node: NodeArgs,
 }
 
 /// Runs `orlop agent` until it gets a signal.
 pub async fn run(arguments: AgentArgs) -> Result<()> {
-    let path = join::prepare(&arguments.join).await?;
+    arguments.node.validate()?;
+    let path = join::prepare(&arguments.join, &arguments.node).await?;
     let (file, requests) = (AgentConfig::read(&path)?, StopRequests::from_signals()?);
-    serve(path, file, &arguments.host, arguments.join.disable_proxy, requests).await
+    serve(path, file, &arguments.node, requests).await
 }
 
 /// Runs an agent of `orlop up`, with the configuration at `path`, until that process stops it.
 pub async fn run_as_child(path: PathBuf) -> Result<()> {
     let (file, requests) = (AgentConfig::read(&path)?, StopRequests::from_parent()?);
-    let host = file.host.clone().unwrap_or_default();
-    serve(path, file, &host, false, requests).await
+    let flags = NodeArgs { host: file.host.clone().unwrap_or_default(), ..NodeArgs::default() };
+    serve(path, file, &flags, requests).await
 }
 
-async fn serve(
-    path: PathBuf,
-    file: AgentConfig,
-    host: &HostArgs,
-    disable_proxy: bool,
-    requests: StopRequests,
-) -> Result<()> {
+async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, requests: StopRequests) -> Result<()> {
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
@@ -99,8 +96,7 @@ async fn serve(
             if netns.is_none() {
                 config::oom_score::lower_or_warn();
             }
-            let node =
-                NodeProcess::start(&path, &file, client, disable_proxy, host, clock_steps, shutdown).await?;
+            let node = NodeProcess::start(&path, &file, client, flags, clock_steps, shutdown).await?;
             node.run(requests).await
         }
     }
@@ -142,14 +138,14 @@ impl NodeProcess {
         path: &Path,
         file: &AgentConfig,
         client: Client,
-        disable_proxy: bool,
-        host: &HostArgs,
+        flags: &NodeArgs,
         clock_steps: watch::Receiver<()>,
         shutdown: CancellationToken,
     ) -> Result<NodeProcess> {
         let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, images } = &file.role else {
             bail!("not a node with containers");
         };
+        let host = &flags.host;
         let Some(lock) = lock_file::take(&state_dir.join(data_dir::AGENT_LOCK))? else {
             bail!("{} is locked by another process; stop it first", state_dir.display())
         };
@@ -184,7 +180,7 @@ impl NodeProcess {
             NodeGateway::new(name, *address, settings, unreachable_nodes.clone()),
             informers.clone(),
         );
-        if !disable_proxy {
+        if !flags.disable_proxy {
             let (name, upstream) = (name.clone(), dns.upstream);
             let config = kube_proxy::config(name, &file.networks, Some(*address), netns.clone(), upstream)?;
             let unreachable_nodes = unreachable_nodes.clone();
@@ -201,7 +197,7 @@ impl NodeProcess {
             updates.await;
             Ok(())
         });
-        let mut config = kubelet_config(file, tunnel_updates)?;
+        let mut config = kubelet_config(file, flags, tunnel_updates)?;
         config.resolv_conf = dns.resolv_conf;
         config.shutdown_grace_periods = host.shutdown_grace_periods();
         config.pod_pids_limit = host.pod_pids_limit(node.runtime.default_pids_limit());
@@ -326,6 +322,7 @@ async fn open_images(content_dir: PathBuf, namespace: String) -> Result<Arc<Imag
 
 fn kubelet_config(
     file: &AgentConfig,
+    flags: &NodeArgs,
     tunnels: watch::Receiver<Vec<nodeagent::TunnelConfig>>,
 ) -> Result<nodeagent::KubeletConfig> {
     let NodeKind::Embedded { name, address, netns, state_dir, .. } = &file.role else {
@@ -335,6 +332,8 @@ fn kubelet_config(
     config.netns = netns.clone();
     config.cluster_dns = vec![file.networks.cluster_dns.into()];
     config.cluster_domain = file.networks.cluster_domain.clone();
+    config.labels = flags.node_label.iter().cloned().collect();
+    config.taints = flags.node_taint.clone();
     config.tunnels = tunnels;
     config.gateway_metrics = |state_dir| Box::pin(gateway::metrics(state_dir));
     Ok(config)

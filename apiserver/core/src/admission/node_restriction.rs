@@ -194,7 +194,8 @@ fn check_labels(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) 
     let labels = |node: &Value| node["metadata"]["labels"].as_object().cloned().unwrap_or_default();
     let (after, before) = (labels(new), labels(old));
     let changed = after.keys().chain(before.keys()).filter(|key| after.get(*key) != before.get(*key));
-    let mut rejected: Vec<&str> = changed.map(String::as_str).filter(|key| !is_allowed_label(key)).collect();
+    let mut rejected: Vec<&str> =
+        changed.map(String::as_str).filter(|key| !node_may_set_label(key)).collect();
     rejected.sort_unstable();
     rejected.dedup();
     match rejected.is_empty() {
@@ -206,7 +207,8 @@ fn check_labels(call: &RequestContext<'_>, own: &str, new: &Value, old: &Value) 
     }
 }
 
-fn is_allowed_label(label: &str) -> bool {
+/// Returns whether a node may set the label with this key on itself.
+pub fn node_may_set_label(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return true };
     let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
     if !within("kubernetes.io") && !within("k8s.io") {

@@ -1,0 +1,136 @@
+//! Flags of a node, which `orlop agent` and `orlop server` both have.
+
+use std::net::Ipv4Addr;
+
+use api::component::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE};
+use api::names;
+use clap::Args;
+use k8s_openapi::api::core::v1::Taint;
+use serde::{Deserialize, Serialize};
+
+use crate::host_args::HostArgs;
+
+/// Flags of a node.
+#[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
+#[command(next_help_heading = "Node")]
+#[serde(default)]
+pub struct NodeArgs {
+    /// Node name, unique in the cluster. Only set at the first start. Default: host name, or the --name of a server
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    pub node_name: Option<String>,
+    /// IP address of this node. Default: the previous one while the host has it, otherwise that used to reach the servers
+    #[arg(long, value_name = "IP")]
+    pub node_ip: Option<Ipv4Addr>,
+    /// Label of this node. Can be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label, value_delimiter = ',')]
+    pub node_label: Vec<(String, String)>,
+    /// Taint with which this node registers. Can be repeated
+    #[arg(long, value_name = "KEY[=VALUE]:EFFECT", value_parser = parse_taint, value_delimiter = ',')]
+    pub node_taint: Vec<Taint>,
+    /// Do not run the service proxy and DNS in the agent; use `orlop kube-proxy`
+    #[arg(long)]
+    pub disable_proxy: bool,
+    /// Flags for how the node uses its host.
+    #[command(flatten)]
+    pub host: HostArgs,
+}
+
+// === impl NodeArgs ===
+
+impl NodeArgs {
+    /// Returns whether any flag differs from its default.
+    pub fn is_customized(&self) -> bool {
+        serde_json::to_value(self).ok() != serde_json::to_value(NodeArgs::default()).ok()
+    }
+
+    /// Checks what the API server would reject when the node registers.
+    ///
+    /// # Errors
+    /// When two taints have the same key and effect.
+    pub fn validate(&self) -> anyhow::Result<()> {
+        let mut seen = std::collections::BTreeSet::new();
+        for Taint { key, effect, .. } in &self.node_taint {
+            anyhow::ensure!(seen.insert((key, effect)), "--node-taint has {key}:{effect} twice; remove one");
+        }
+        Ok(())
+    }
+}
+
+fn check(part: &str, problems: &[String]) -> Result<(), String> {
+    if problems.is_empty() { Ok(()) } else { Err(format!("invalid {part}: {}", problems.join("; "))) }
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    check("name", &names::dns1123_subdomain(text)).map(|()| text.to_owned())
+}
+
+fn parse_label(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    check("key", &names::qualified_name(key))?;
+    check("value", &names::label_value(value))?;
+    if !apiserver::node_may_set_label(key) {
+        return Err(format!(
+            "a node may not set this label on itself (NodeRestriction); run `orlop label node NODE {text}` instead"
+        ));
+    }
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+fn parse_taint(text: &str) -> Result<Taint, String> {
+    let (pair, effect) = text.rsplit_once(':').ok_or("expected KEY=VALUE:EFFECT or KEY:EFFECT")?;
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    check("key", &names::qualified_name(key))?;
+    check("value", &names::label_value(value))?;
+    if ![NO_SCHEDULE, PREFER_NO_SCHEDULE, NO_EXECUTE].contains(&effect) {
+        return Err(format!("the effect must be {NO_SCHEDULE}, {PREFER_NO_SCHEDULE} or {NO_EXECUTE}"));
+    }
+    let value = (!value.is_empty()).then(|| value.to_owned());
+    Ok(Taint { key: key.to_owned(), value, effect: effect.to_owned(), ..Taint::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use serde_json::json;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        node: NodeArgs,
+    }
+
+    fn parse(flags: &str) -> anyhow::Result<NodeArgs> {
+        let node = Line::try_parse_from(format!("agent {flags}").split_whitespace())?.node;
+        node.validate().map(|()| node)
+    }
+
+    #[test]
+    fn labels_and_taints_are_parsed() {
+        let node = parse("--node-label a=1,topology.kubernetes.io/zone= --node-taint b:NoExecute --node-taint b=2:NoSchedule").unwrap();
+        assert_eq!(json!(node.node_label), json!([["a", "1"], ["topology.kubernetes.io/zone", ""]]));
+        assert_eq!(
+            json!(node.node_taint),
+            json!([{"key": "b", "effect": "NoExecute"}, {"key": "b", "value": "2", "effect": "NoSchedule"}])
+        );
+        assert!(node.is_customized() && !parse("").unwrap().is_customized());
+    }
+
+    #[test]
+    fn flags_that_the_api_server_would_reject_are_errors() {
+        for (flags, part) in [
+            ("--node-name A_b", "invalid name"),
+            ("--node-label a", "KEY=VALUE"),
+            ("--node-label a/b/c=1", "invalid key"),
+            ("--node-label a=!", "invalid value"),
+            ("--node-label node-role.kubernetes.io/worker=", "orlop label node"),
+            ("--node-taint a=1", "KEY:EFFECT"),
+            ("--node-taint a:Never", "NoSchedule"),
+            ("--node-taint a=1:NoSchedule,a=2:NoSchedule", "twice"),
+        ] {
+            let error = parse(flags).unwrap_err().to_string();
+            assert!(error.contains(part), "{flags}: {error}");
+        }
+    }
+}
