@@ -102,7 +102,7 @@ impl ServerState {
             (&Method::GET, admin_api::CA, _) => {
                 Ok(with_date(CoreResponse::text(StatusCode::OK, self.ca.ca_pem())))
             }
-            (&Method::POST, admin_api::JOIN_NODE, _) => self.join_node(&parse_body(request)?).await,
+            (&Method::POST, admin_api::JOIN_NODE, _) => self.join_node(&parse_body(request)?, caller).await,
             (&Method::POST, admin_api::JOIN_SERVER, _) => self.join_server(parse_body(request)?).await,
             (&Method::POST, admin_api::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
             (&Method::GET, _, Some("")) => Ok(json_response(
@@ -126,8 +126,13 @@ impl ServerState {
         }
     }
 
-    async fn join_node(&self, request: &JoinNodeRequest) -> Result<CoreResponse, ApiError> {
-        let uid = IdGenerator::new(&mut rand::rng()).uid();
+    async fn join_node(
+        &self,
+        request: &JoinNodeRequest,
+        caller: &AuthenticatedUser,
+    ) -> Result<CoreResponse, ApiError> {
+        let uid = node_names::server_node_uid(&caller.user)
+            .unwrap_or_else(|| IdGenerator::new(&mut rand::rng()).uid());
         let claim = node_names::claim(&*self.latest().await?, &request.name, &uid)?;
         self.sign_node_cert(request, &uid, None, claim).await
     }

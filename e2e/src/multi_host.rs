@@ -170,7 +170,7 @@ impl TestHosts {
     /// If it does not become ready.
     pub fn server_with(&self, host: usize, name: &str, flags: &[&str]) -> Result<Process> {
         let dir = self.data_dir(name).to_string_lossy().into_owned();
-        let mut arguments = vec!["server", "--name", name, "--data-dir", &dir];
+        let mut arguments = vec!["server", "--disable-agent", "--name", name, "--data-dir", &dir];
         arguments.extend(flags);
         let mut process = self.start(host, name, &arguments)?;
         // The output file may contain lines of earlier starts.

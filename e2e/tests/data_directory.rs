@@ -59,7 +59,11 @@ fn orlop(kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
 fn check_objects(dir: &ClusterDir, release: &Path) -> Result<()> {
     let mut command = Command::new(binary::path()?);
     command.args(["server", "--bind-address", "127.0.0.1", "--advertise-address", "127.0.0.1", "--port"]);
-    command.arg(dir.port().to_string()).arg("--data-dir").arg(dir.data_dir()).stdin(Stdio::null());
+    command
+        .arg(dir.port().to_string())
+        .args(["--disable-agent", "--data-dir"])
+        .arg(dir.data_dir())
+        .stdin(Stdio::null());
     let cluster = dir.start_command(command)?;
     let kubeconfig = cluster.kubeconfig();
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use agent::{doctor, image, kube_proxy, reset};
 use clap::{Args, Subcommand};
 use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
-use config::{oom_score, resource_limits};
+use config::{oom_score, resource_limits, restart};
 use local::{demo, demo_server, sudo, up};
 use server::standalone;
 
@@ -21,7 +21,7 @@ const WORKER_THREADS: usize = 2;
 pub enum ClusterCommand {
     /// Run a local cluster on this host
     Up(Box<Daemon<up::UpArgs>>),
-    /// Run a control plane server on this host. Without --join it creates a new cluster
+    /// Run a control plane server and a node on this host. Without --join it creates a new cluster
     Server(Box<Daemon<server::ServerArgs>>),
     /// Run this host as a worker node (kubelet, container runtime, proxy)
     Agent(Box<Daemon<agent::AgentArgs>>),
@@ -63,6 +63,8 @@ pub enum InternalCommand {
         /// File with its configuration.
         file: PathBuf,
     },
+    /// Agent of `orlop server`.
+    ServerAgent,
     /// Demo workload.
     Workload(demo_server::DemoServerArgs),
     /// Process of `orlop doctor`.
@@ -91,7 +93,7 @@ impl ClusterCommand {
         if matches!(&self, Self::Demo) || matches!(&self, Self::Up(daemon) if daemon.arguments.needs_root()) {
             sudo::continue_as_root()?;
         }
-        let starts_containers = matches!(self, Self::Up(_) | Self::Demo | Self::Agent(_));
+        let starts_containers = matches!(self, Self::Up(_) | Self::Demo | Self::Server(_) | Self::Agent(_));
         if starts_containers && container_init::is_needed() {
             return container_init::run();
         }
@@ -132,6 +134,7 @@ impl InternalCommand {
                 run_child(server::run(arguments))
             }
             Self::Agent { file } => run_child(agent::run_as_child(file)),
+            Self::ServerAgent => run_child(agent::run_for_server()),
             Self::ProbeHost => Ok(doctor::probe_process::run()),
             Self::Gateway { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);
@@ -161,7 +164,7 @@ impl<A: Args> Daemon<A> {
     }
 }
 
-/// Runs a server or an agent of `orlop up`, which passes the settings of the log in the environment.
+/// Runs a server or an agent whose parent passes the settings of the log in the environment.
 fn run_child(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
     run_with_log(async { daemon.await.map(|()| true) }, "warn", LogFormat::from_environment()?)
 }
@@ -181,5 +184,8 @@ fn run_with_log(
     let result = runtime.block_on(task);
     // Do not wait longer for blocking threads, for example those that read stdin.
     runtime.shutdown_timeout(Duration::from_secs(1));
+    if result.as_ref().is_err_and(|error| error.is::<restart::Restart>()) {
+        return Err(restart::exec());
+    }
     result.map(|succeeded| if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

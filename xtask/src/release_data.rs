@@ -46,7 +46,7 @@ fn create_in(program: &Path, work: &Path, releases: &Path, target: &Path) -> Res
         command.args(arguments).env("KUBECONFIG", data_dir.join("kubeconfig"));
         command
     };
-    let mut server = orlop(&["server", "--name", "server-1", "--port", PORT]);
+    let mut server = orlop(&["server", "--disable-agent", "--name", "server-1", "--port", PORT]);
     server.args(["--bind-address", "127.0.0.1", "--advertise-address", "127.0.0.1", "--data-dir"]);
     let server = server.arg(&data_dir).stdout(Stdio::piped()).spawn().context("starting the server")?;
     let mut server = RunningServer(server);

@@ -10,8 +10,25 @@ use store_core::{Compare, Condition, Op, Snapshot, Txn};
 
 use crate::admin_api::check_name;
 use crate::errors::{self, ApiError};
-use crate::user::User;
+use crate::user::{MASTERS, User};
 use crate::{json_scan, storage_keys};
+
+/// Prefix of the user with which a server joins its own node. The name of the server follows.
+const SERVER_NODE_USER: &str = "system:orlop:server-node:";
+/// Prefix of the UID of a server's own node. The name of the server follows.
+const SERVER_NODE_UID: &str = "server-";
+
+/// Returns the user with which the server `name` joins its own node.
+pub fn server_node_user(name: &str) -> User {
+    User::authenticated(&format!("{SERVER_NODE_USER}{name}"), &[MASTERS.to_owned()])
+}
+
+/// Returns the UID for a node that `caller` joins, if that is a server. It is always the same, so that a restored server
+/// takes over its Node, but never that of another host.
+pub fn server_node_uid(caller: &User) -> Option<String> {
+    let server = caller.name.strip_prefix(SERVER_NODE_USER).filter(|_| caller.in_group(MASTERS))?;
+    Some(format!("{SERVER_NODE_UID}{server}"))
+}
 
 /// Certificate renewal of a node.
 #[derive(Debug)]
@@ -25,17 +42,21 @@ pub struct NodeRenewal {
 /// Returns the transaction that claims a node name for a host that joins. `uid` is for its certificate.
 ///
 /// # Errors
-/// If the name is invalid, or a Node has it.
+/// If the name is invalid, or the Node of another host has it.
 pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError> {
     check_name(name)?;
-    let node = node_key(name);
+    let (node, key) = (node_key(name), storage_keys::node_name(name));
+    if let Some(entry) = snapshot.get(&key).filter(|entry| entry.value == uid.as_bytes()) {
+        return Ok(Txn::put(key.clone(), uid.to_owned())
+            .with_condition(key, Condition::Revision(entry.mod_revision)));
+    }
     if snapshot.get(&node).is_some() {
         let message = format!(
             "a node named {name:?} already exists; choose another --node-name, or delete that Node first"
         );
         return Err(errors::conflict(&message));
     }
-    Ok(Txn::put(storage_keys::node_name(name), uid.to_owned()).with_condition(node, Condition::Absent))
+    Ok(Txn::put(key, uid.to_owned()).with_condition(node, Condition::Absent))
 }
 
 /// Checks that a node may renew its certificate. `uid` is that of its current certificate.
@@ -101,6 +122,6 @@ pub(crate) fn claimed_by<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a s
 }
 
 fn must_join(name: &str) -> ApiError {
-    let why = "the Node of this host was deleted; restart the agent with --join and a new --token";
+    let why = "the Node of this host was deleted; restart the agent with --join and a new --token, or restart the server that runs it";
     Status::forbidden(GroupResource { group: "", resource: "nodes" }, name, why).into()
 }

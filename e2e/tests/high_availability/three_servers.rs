@@ -273,7 +273,8 @@ impl ThreeServers {
     /// If it does not exit, or its exit status is 0.
     pub fn expect_start_failure(&self, server: usize) -> Result<String> {
         let dir = self.hosts.data_dir(&self.names[server - 1]).to_string_lossy().into_owned();
-        let mut process = self.hosts.start(server, "refused", &["server", "--data-dir", &dir])?;
+        let mut process =
+            self.hosts.start(server, "refused", &["server", "--disable-agent", "--data-dir", &dir])?;
         let status = process.wait_for_exit()?;
         ensure!(!status.success(), "the exit status of a removed server is 0");
         Ok(process.output())

@@ -1,12 +1,13 @@
 //! `agent.json`: identity and settings of an agent process.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use admin::join::SERVER_NAME;
 use anyhow::{Context, Result};
 use client::Client;
 use config::cluster_network::ClusterNetwork;
+use config::host_address::AddressHistory;
 use nodeagent_core::certificate_renewal::Validity;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,30 @@ pub struct AgentConfig {
     /// Flags of `orlop up` for its nodes. `None` on a host that has joined a cluster: its agent has flags of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<HostArgs>,
+    /// Further addresses of a host that has joined a cluster.
+    #[serde(default)]
+    pub addresses: HostAddresses,
+}
+
+/// Addresses with which a node follows changes of its own address, and of those of the servers.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostAddresses {
+    /// Earlier addresses of the node. `None`: only the one that it has joined with.
+    pub history: Option<AddressHistory>,
+    /// Last value of `--join`. As a DNS name or a load balancer, it outlasts the addresses of the servers.
+    pub join: Option<String>,
+    /// Server that runs this agent.
+    pub own_server: Option<OwnServer>,
+}
+
+/// Addresses of the server that runs an agent.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct OwnServer {
+    /// Address for connections from this host, usually on the loopback device.
+    pub local: SocketAddr,
+    /// Address for other hosts.
+    pub advertised: SocketAddr,
 }
 
 /// Kind of node that an agent process runs.
@@ -101,9 +126,19 @@ impl AgentConfig {
         Some(Validity { not_before: from.try_into().ok()?, not_after: until.try_into().ok()? })
     }
 
-    /// Returns the URLs of the servers.
+    /// Returns one `HOST:PORT` for each server. The agent's own server comes first, with its local address.
+    pub fn server_addresses(&self) -> Vec<String> {
+        let Some(own) = self.addresses.own_server else { return self.servers.clone() };
+        let (local, advertised) = (own.local.to_string(), own.advertised.to_string());
+        let others = self.servers.iter().filter(|server| **server != local && **server != advertised);
+        std::iter::once(&local).chain(others).cloned().collect()
+    }
+
+    /// Returns the URLs of the servers, and last that of `--join`.
     pub fn urls(&self) -> Vec<String> {
-        self.servers.iter().map(|server| format!("https://{server}")).collect()
+        let servers = self.server_addresses();
+        let join = self.addresses.join.iter().filter(|join| !servers.contains(*join));
+        servers.iter().chain(join).map(|server| format!("https://{server}")).collect()
     }
 
     /// Returns a client with the node's identity.

@@ -13,7 +13,6 @@ use tracing::warn;
 
 use crate::agent_config::{AgentConfig, NodeKind};
 use crate::cert_renewal::{finish_interrupted, signing_request};
-use crate::doctor;
 use crate::node_args::NodeArgs;
 use admin::join::{BootstrapClient, JoinToken};
 use config::data_dir::{self, DataDir};
@@ -25,37 +24,39 @@ const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Flags of `orlop agent` on a host that joins a cluster.
 #[derive(Args, Clone, Debug)]
 pub struct JoinArgs {
-    /// Server to join (HOST:PORT). Only needed on the first start
-    #[arg(long, value_name = "HOST:PORT", requires = "token")]
-    join: Option<String>,
+    /// Server to join (HOST:PORT). At later starts, a further address at which to look for the servers
+    #[arg(long, value_name = "HOST:PORT", value_parser = host::parse_server)]
+    pub join: Option<String>,
     /// Join token from `orlop token create`
     #[arg(long, env = "ORLOP_TOKEN", hide_env_values = true)]
     token: Option<JoinToken>,
     /// Data directory
     #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
-    data_dir: PathBuf,
+    pub data_dir: PathBuf,
 }
 
 /// Node that this host already runs.
-struct ExistingNode {
-    name: String,
-    file: AgentConfig,
+pub struct ExistingNode {
+    /// Name of the Node.
+    pub name: String,
+    /// Configuration of its agent.
+    pub file: AgentConfig,
     /// Path of `file`.
-    path: PathBuf,
+    pub path: PathBuf,
 }
 
 /// Joins the cluster, unless this host is already a node. Joins again if the Node was deleted.
 /// Returns the path of the agent's configuration file.
 pub async fn prepare(host: &JoinArgs, node: &NodeArgs) -> Result<PathBuf> {
-    doctor::first_problem(&host.data_dir)?;
     let layout = DataDir::prepare(&host.data_dir)?;
-    let existing = existing_node(&layout)?;
-    if let Some(existing) = &existing {
+    let mut existing = existing_node(&layout)?;
+    if let Some(existing) = &mut existing {
         finish_interrupted(&existing.file)?;
+        existing.file.addresses.join = host.join.clone();
     }
     if let Some(existing) = &existing
         && has_certificate(&existing.file)
-        && !(host.join.is_some() && was_deleted(existing).await)
+        && !(host.join.is_some() && host.token.is_some() && was_deleted(existing).await)
     {
         warn_if_join_is_ignored(host, existing);
         return Ok(existing.path.clone());
@@ -144,28 +145,45 @@ async fn join(
     if let Some(existing) = existing {
         existing.file.delete_identity(&existing.path)?;
     }
-    let dir = layout.node(&name);
-    std::fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
-    let mut servers = response.servers;
-    if servers.is_empty() {
-        servers.push(server.to_owned());
+    let mut file = node_config(layout, name, address, &response)?;
+    if file.servers.is_empty() {
+        file.servers.push(server.to_owned());
     }
-    let file = AgentConfig {
-        servers,
+    save_node(&file, &key, &response)
+}
+
+/// Returns the configuration of a node that has just joined.
+pub fn node_config(
+    layout: &DataDir,
+    name: String,
+    address: Ipv4Addr,
+    response: &JoinNodeResponse,
+) -> Result<AgentConfig> {
+    let dir = layout.node(&name);
+    Ok(AgentConfig {
+        servers: response.servers.clone(),
         ca_file: dir.join("ca.crt"),
         certificate: dir.join("agent.crt"),
         key: dir.join("agent.key"),
-        networks: serde_json::from_value(response.cluster).context("invalid response from the server")?,
+        networks: serde_json::from_value(response.cluster.clone())
+            .context("invalid response from the server")?,
         host: None,
+        addresses: Default::default(),
         role: NodeKind::Embedded {
             cgroup_root: format!("/orlop/{}/{name}", layout.cluster()),
             name,
             address,
             netns: None,
-            state_dir: dir.clone(),
+            state_dir: dir,
             images: layout.images(),
         },
-    };
+    })
+}
+
+/// Saves the identity and the configuration of a node. Returns the path of the configuration file.
+pub fn save_node(file: &AgentConfig, key: &str, response: &JoinNodeResponse) -> Result<PathBuf> {
+    let dir = file.key.parent().context("the node has no directory")?;
+    std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     write_private(&file.ca_file, response.ca_bundle.as_bytes())?;
     write_private(&file.key, key.as_bytes())?;
     write_private(&file.certificate, response.certificate.as_bytes())?;
@@ -176,7 +194,7 @@ async fn join(
 }
 
 /// Returns the node that this host already runs, if any.
-fn existing_node(layout: &DataDir) -> Result<Option<ExistingNode>> {
+pub fn existing_node(layout: &DataDir) -> Result<Option<ExistingNode>> {
     let Ok(nodes) = std::fs::read_dir(layout.nodes()) else { return Ok(None) };
     let files: Vec<PathBuf> = nodes
         .flatten()
@@ -232,6 +250,7 @@ mod tests {
             key: dir.join("agent.key"),
             networks: ClusterNetwork::default(),
             host: None,
+            addresses: Default::default(),
             role: NodeKind::Embedded {
                 name: "a".to_owned(),
                 address: Ipv4Addr::LOCALHOST,

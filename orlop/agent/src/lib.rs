@@ -11,14 +11,17 @@ mod gateway_args;
 mod gateway_config;
 mod host_args;
 mod host_dns;
+mod host_lock;
 pub mod image;
 mod join;
 pub mod kube_proxy;
 mod network_policy;
+mod node_address;
 mod node_args;
 mod pod_probes;
 mod pod_routes;
 pub mod reset;
+pub mod server_agent;
 mod server_list;
 pub mod stop;
 
@@ -39,11 +42,12 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
-pub use agent_config::{AgentConfig, NodeKind};
+pub use agent_config::{AgentConfig, HostAddresses, NodeKind, OwnServer};
 use config::{data_dir, lock_file};
 use gateway_config::NodeGateway;
 pub use host_args::HostArgs;
 pub use node_args::NodeArgs;
+use server_agent::ServerAgent;
 use stop::{StopMode, StopRequests};
 
 /// Image of the demo workload, made of this binary: needs no registry.
@@ -68,10 +72,39 @@ pub struct AgentArgs {
 
 /// Runs `orlop agent` until it gets a signal.
 pub async fn run(arguments: AgentArgs) -> Result<()> {
-    arguments.node.validate()?;
-    let path = join::prepare(&arguments.join, &arguments.node).await?;
-    let (file, requests) = (AgentConfig::read(&path)?, StopRequests::from_signals()?);
-    serve(path, file, &arguments.node, requests).await
+    let AgentArgs { join, node: flags } = &arguments;
+    flags.validate()?;
+    doctor::first_problem(&join.data_dir)?;
+    let _lock = host_lock::take().await?;
+    let path = join::prepare(join, flags).await?;
+    let (file, address_changed) = node_address::update(&path, flags, join.join.as_deref(), None).await?;
+    serve(path, file, flags, StopRequests::from_signals(Box::pin(address_changed))?).await
+}
+
+/// Runs the agent of `orlop server`, until it gets a signal or the server has exited.
+pub async fn run_for_server() -> Result<()> {
+    let agent = ServerAgent::from_environment()?;
+    let mut server_exit = Box::pin(server_agent::parent_exit());
+    let preparing = async {
+        doctor::first_problem(&agent.data_dir)?;
+        let lock = host_lock::take().await?;
+        let node = join::existing_node(&agent.layout())?.context("this server has no node; restart it")?;
+        cert_renewal::finish_interrupted(&node.file)?;
+        let path = node.path;
+        let updated = node_address::update(&path, &agent.flags, None, Some(agent.server)).await?;
+        anyhow::Ok((lock, path, updated))
+    };
+    let (_lock, path, (file, address_changed)) = tokio::select! {
+        prepared = preparing => prepared?,
+        () = &mut server_exit => return Ok(()),
+    };
+    let other = Box::pin(async move {
+        tokio::select! {
+            mode = address_changed => mode,
+            () = server_exit => StopMode::KeepContainers,
+        }
+    });
+    serve(path, file, &agent.flags, StopRequests::from_signals(other)?).await
 }
 
 /// Runs an agent of `orlop up`, with the configuration at `path`, until that process stops it.
@@ -291,6 +324,7 @@ impl NodeProcess {
             warn!(error = &error as &dyn std::error::Error, "cannot remove the service rules");
         }
         match mode {
+            Some(StopMode::Restart) => Err(config::restart::Restart.into()),
             Some(_) => Ok(()),
             None => bail!("a node component exited unexpectedly; see the log"),
         }

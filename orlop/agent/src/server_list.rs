@@ -22,7 +22,7 @@ pub fn tunnels(file: &AgentConfig) -> Vec<TunnelConfig> {
         certificate: file.certificate.clone(),
         key: file.key.clone(),
     };
-    file.servers.iter().map(tunnel).collect()
+    file.server_addresses().iter().map(tunnel).collect()
 }
 
 /// Watches the endpoints of `default/kubernetes` until the informer stops. Requests and tunnels use the new list, which

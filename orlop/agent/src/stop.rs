@@ -4,6 +4,7 @@ use std::os::fd::AsFd;
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use nodeagent_core::lifecycle::NodeStopReason;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::net::unix::pipe;
@@ -22,6 +23,8 @@ const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum StopMode {
     /// They keep running, and the next agent takes them over.
     KeepContainers,
+    /// They keep running, and this process starts again.
+    Restart,
     /// They are stopped with their grace period.
     StopContainers(NodeStopReason),
 }
@@ -34,6 +37,8 @@ pub enum StopRequests {
         interrupt: Signal,
         /// SIGTERM.
         terminate: Signal,
+        /// Other reason to stop, such as a new address of the host.
+        other: BoxFuture<'static, StopMode>,
     },
     /// Lines on stdin, which `orlop up` holds. Signals that reach all processes of a session are ignored.
     Parent(Lines<BufReader<pipe::Receiver>>),
@@ -42,10 +47,10 @@ pub enum StopRequests {
 // === impl StopRequests ===
 
 impl StopRequests {
-    /// Handles signals.
-    pub fn from_signals() -> std::io::Result<StopRequests> {
+    /// Handles signals. Also stops when `other` ends.
+    pub fn from_signals(other: BoxFuture<'static, StopMode>) -> std::io::Result<StopRequests> {
         let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        Ok(StopRequests::Signals { interrupt, terminate })
+        Ok(StopRequests::Signals { interrupt, terminate, other })
     }
 
     /// Handles lines on stdin.
@@ -62,8 +67,13 @@ impl StopRequests {
     /// Waits until this process is told to stop.
     pub async fn stop(&mut self) -> StopMode {
         match self {
-            StopRequests::Signals { .. } => {
-                self.signal().await;
+            StopRequests::Signals { interrupt, terminate, other } => {
+                tokio::select! {
+                    biased;
+                    _ = interrupt.recv() => {}
+                    _ = terminate.recv() => {}
+                    mode = other => return mode,
+                }
                 match is_host_shutting_down().await {
                     true => StopMode::StopContainers(NodeStopReason::HostShutdown),
                     false => StopMode::KeepContainers,
@@ -88,7 +98,7 @@ impl StopRequests {
     }
 
     async fn signal(&mut self) {
-        if let StopRequests::Signals { interrupt, terminate } = self {
+        if let StopRequests::Signals { interrupt, terminate, .. } = self {
             tokio::select! {
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}

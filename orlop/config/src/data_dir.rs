@@ -81,6 +81,16 @@ impl DataDir {
         self.root.join("server.json")
     }
 
+    /// Addresses that the server had at earlier starts.
+    pub fn address_history(&self) -> PathBuf {
+        self.root.join("addresses.json")
+    }
+
+    /// Empty file that exists if the server runs an agent unless that is disabled.
+    pub fn agent_marker(&self) -> PathBuf {
+        self.root.join("agent.enabled")
+    }
+
     /// Arguments of a server of `orlop up`, which are written at each start.
     pub fn server_arguments(&self) -> PathBuf {
         self.root.join("arguments.json")

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 
 /// Address from a documentation range (RFC 5737). A UDP socket connected to it shows the source address of the default
 /// route, without sending anything.
-const DEFAULT_ROUTE_TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
+pub(crate) const DEFAULT_ROUTE_TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
 
 /// Returns the address at which other hosts reach this one: `configured`, or the source address of the default route.
 pub fn advertise_address(configured: Option<IpAddr>) -> IpAddr {
@@ -16,6 +16,21 @@ pub fn advertise_address(configured: Option<IpAddr>) -> IpAddr {
         );
         Ipv4Addr::LOCALHOST.into()
     })
+}
+
+/// Parses the value of `--join`.
+///
+/// # Errors
+/// When it is not `HOST:PORT`.
+pub fn parse_server(text: &str) -> Result<String> {
+    let is_name =
+        |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
+    let has_name =
+        text.rsplit_once(':').is_some_and(|(host, port)| is_name(host) && port.parse::<u16>().is_ok());
+    if !has_name && text.parse::<SocketAddr>().is_err() {
+        bail!("expected HOST:PORT, such as 10.0.0.1:6443");
+    }
+    Ok(text.to_owned())
 }
 
 /// Returns the host name in lower case.
@@ -29,7 +44,7 @@ pub fn hostname() -> Result<String> {
 }
 
 /// Returns this host's source address for connections to `target`. Sends no packets.
-fn own_address(target: SocketAddr) -> Option<IpAddr> {
+pub(crate) fn own_address(target: SocketAddr) -> Option<IpAddr> {
     let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = UdpSocket::bind(any).ok()?;
     socket.connect(target).ok()?;

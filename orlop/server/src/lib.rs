@@ -9,8 +9,10 @@ pub mod kubeconfig;
 pub mod leader_components;
 mod leader_election;
 pub mod oidc;
+pub mod own_node;
 pub mod restore;
 pub mod scheduled_backups;
+mod server_address;
 pub mod server_config;
 pub mod service_args;
 pub mod standalone;
@@ -20,27 +22,30 @@ use shared_features as _;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use agent::server_agent::{ServerAgent, parent_exit};
+use agent::{NodeArgs, OwnServer};
 use anyhow::{Context, Result, bail};
 use apiserver::join::{JOIN_SERVER, JoinServerRequest, JoinServerResponse};
 use apiserver::pki::CertificateAuthority;
 use clap::Args;
-use config::host::{advertise_address, hostname, own_address_towards};
+use config::host::{hostname, own_address_towards, parse_server};
+use config::restart::Restart;
 use controller::NodeLifecycleOptions;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 use store::InitialCluster;
-use tokio::io::AsyncReadExt;
-use tokio::net::unix::pipe;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 
 use crate::audit::AuditArgs;
 use crate::control_plane::ControlPlane;
 use crate::leader_components::DisabledComponents;
 use crate::oidc::OidcArgs;
+use crate::own_node::{OwnNode, OwnNodeArgs};
 use crate::scheduled_backups::ScheduledBackupArgs;
+use crate::server_address::AddressFlags;
 use crate::server_config::ServerConfig;
 use crate::service_args::ServiceArgs;
 use crate::toleration_args::TolerationArgs;
@@ -55,7 +60,7 @@ pub struct ServerArgs {
     /// Data directory. Starting again with the same directory resumes the server
     #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
     pub data_dir: PathBuf,
-    /// Server name, unique in the cluster. Default: host name
+    /// Server name, unique in the cluster. Only set at the first start. Default: host name
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     /// IP address to listen on
@@ -64,11 +69,11 @@ pub struct ServerArgs {
     /// API server port
     #[arg(long, default_value_t = 6443)]
     pub port: u16,
-    /// IP address announced to other hosts. Default: detected automatically
+    /// IP address announced to other hosts. Default: the previous one while the host has it, otherwise detected
     #[arg(long, value_name = "IP")]
     pub advertise_address: Option<IpAddr>,
     /// Existing server to join (HOST:PORT). Without it a new cluster is created
-    #[arg(long, value_name = "HOST:PORT", requires = "token")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_server)]
     pub join: Option<String>,
     /// Join token from `orlop token create --for-server`
     #[arg(long, env = "ORLOP_TOKEN", hide_env_values = true)]
@@ -80,6 +85,9 @@ pub struct ServerArgs {
     /// Service CIDR. Can only be set when the cluster is created
     #[arg(long, value_name = "CIDR")]
     pub service_cidr: Option<String>,
+    /// Flags for whether this server runs pods.
+    #[command(flatten)]
+    pub own_node: OwnNodeArgs,
     /// Components that run as separate processes.
     #[command(flatten)]
     pub disabled: DisabledComponents,
@@ -104,6 +112,34 @@ pub struct ServerArgs {
     /// Flags for scheduled backups.
     #[command(flatten)]
     pub backups: ScheduledBackupArgs,
+    /// Flags of the node on this host.
+    #[command(flatten)]
+    pub node: NodeArgs,
+}
+
+/// Signals that stop a server.
+struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+    /// Whether `orlop up` has started this server. It then also stops when that process has exited.
+    has_parent: bool,
+}
+
+// === impl StopSignals ===
+
+impl StopSignals {
+    fn new(arguments: &ServerArgs) -> Result<StopSignals> {
+        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        Ok(StopSignals { interrupt, terminate, has_parent: arguments.netns.is_some() })
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+            () = parent_exit(), if self.has_parent => {}
+        }
+    }
 }
 
 // === impl ServerArgs ===
@@ -128,12 +164,25 @@ impl ServerArgs {
             .and_then(|namespace| Ok(nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET)?));
         entered.with_context(|| format!("entering the network namespace {}", path.display()))
     }
+
+    /// Returns the address at which processes of this host reach the server.
+    fn local_address(&self) -> SocketAddr {
+        let ip =
+            if self.bind_address.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.bind_address };
+        SocketAddr::new(ip, self.port)
+    }
+
+    fn address_flags(&self) -> AddressFlags {
+        let bound = Some(self.bind_address).filter(|address| !address.is_unspecified());
+        let implied = bound.or(self.node.node_ip.map(IpAddr::from));
+        AddressFlags { advertise: self.advertise_address, implied, port: self.port }
+    }
 }
 
 /// Runs `orlop server`.
 pub async fn run(arguments: ServerArgs) -> Result<()> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    arguments.node.validate()?;
+    let mut signals = StopSignals::new(&arguments)?;
     let layout = DataDir::prepare(&arguments.data_dir)?;
     let Some(_lock) = lock_file::take(&layout.lock())? else {
         bail!(
@@ -141,17 +190,59 @@ pub async fn run(arguments: ServerArgs) -> Result<()> {
             layout.root().display()
         );
     };
-    let starting = async {
-        let file = load_or_join(&arguments, &layout).await?;
-        let plane = start(&arguments, layout.clone(), &file).await?;
-        anyhow::Ok((file, plane))
+    let mut file = tokio::select! {
+        loaded = load_or_join(&arguments, &layout) => loaded?,
+        () = signals.next() => return Ok(()),
     };
-    let (file, plane) = tokio::select! {
-        started = starting => started?,
-        _ = interrupt.recv() => return Ok(()),
-        _ = terminate.recv() => return Ok(()),
-        () = wait_for_parent_exit(&arguments) => return Ok(()),
+    for warning in ignored_flags(&arguments, &file) {
+        tracing::warn!("{warning}");
+    }
+    let selector = server_address::update(&layout, &mut file, arguments.address_flags())?;
+    let agent = ServerAgent {
+        data_dir: layout.root().to_owned(),
+        server_name: file.name.clone(),
+        server: OwnServer { local: arguments.local_address(), advertised: file.address },
+        flags: arguments.node.clone(),
     };
+    let (mut node, mut plane) = (OwnNode::start(arguments.own_node, agent), None);
+    let serving = async {
+        let plane = plane.insert(start(&arguments, layout.clone(), &file).await?);
+        report_ready(&arguments, &layout, &file);
+        if let Some(node) = &mut node {
+            node.set_client(plane.client(apiserver::node_names::server_node_user(&file.name)));
+        }
+        plane.failed().await;
+        Err::<(), _>(anyhow::anyhow!("a control plane component exited unexpectedly; see the log"))
+    };
+    let outcome = tokio::select! {
+        failed = serving => failed,
+        () = signals.next() => Ok(()),
+        _ = selector.changed(file.address.ip()) => Err(Restart.into()),
+    };
+    if plane.is_some() {
+        tracing::info!(target: "orlop::process", "server stopping");
+    }
+    let (killing, signalled) = (CancellationToken::new(), signals.next());
+    let stopping = async {
+        // When the host shuts down, the agent needs the API server while it stops its pods.
+        if let Some(node) = node {
+            node.stop(killing.cancelled()).await;
+        }
+        if let Some(plane) = plane {
+            plane.stop().await;
+        }
+    };
+    tokio::pin!(stopping);
+    tokio::select! {
+        () = &mut stopping => return outcome,
+        () = signalled => killing.cancel(),
+    }
+    stopping.await;
+    // A server that was told to stop meanwhile does not restart.
+    outcome.or_else(|error| if error.is::<Restart>() { Ok(()) } else { Err(error) })
+}
+
+fn report_ready(arguments: &ServerArgs, layout: &DataDir, file: &ServerConfig) {
     tracing::info!(
         target: "orlop::process",
         version = env!("CARGO_PKG_VERSION"),
@@ -166,41 +257,11 @@ pub async fn run(arguments: ServerArgs) -> Result<()> {
         file.address,
         layout.kubeconfig().display()
     );
-    let failed = tokio::select! {
-        _ = interrupt.recv() => false,
-        _ = terminate.recv() => false,
-        () = wait_for_parent_exit(&arguments) => false,
-        () = plane.failed() => true,
-    };
-    tracing::info!(target: "orlop::process", "server stopping");
-    plane.stop().await;
-    if failed {
-        bail!("a control plane component exited unexpectedly; see the log");
-    }
-    Ok(())
-}
-
-/// Waits until `orlop up`, which started this server and holds its stdin, has exited. Never returns for other servers.
-async fn wait_for_parent_exit(arguments: &ServerArgs) {
-    if arguments.netns.is_none() {
-        return std::future::pending().await;
-    }
-    // Do not use `tokio::io::stdin`: its blocking thread would delay the exit of this process.
-    let input = std::io::stdin().as_fd().try_clone_to_owned().and_then(pipe::Receiver::from_owned_fd);
-    let Ok(mut input) = input else { return };
-    let mut byte = [0];
-    // Nothing is ever written to the pipe: it only ends.
-    while matches!(input.read(&mut byte).await, Ok(1..)) {}
 }
 
 async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> Result<ControlPlane> {
     let (name, address) = (file.name.clone(), file.address.to_string());
     let listen = SocketAddr::new(arguments.bind_address, arguments.port);
-    let url = if arguments.bind_address.is_unspecified() {
-        SocketAddr::new(Ipv4Addr::LOCALHOST.into(), arguments.port)
-    } else {
-        listen
-    };
     ControlPlane::start(control_plane::ControlPlaneConfig {
         manifests: arguments.manifests.clone().unwrap_or_else(|| layout.manifests()),
         layout,
@@ -212,7 +273,7 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         },
         listen: vec![listen],
         advertise: vec![file.address],
-        url,
+        url: arguments.local_address(),
         networks: file.networks.clone(),
         services: arguments.services.clone(),
         tolerations: arguments.tolerations,
@@ -227,17 +288,19 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
 
 /// Returns the configuration of this server: the stored one, or a new one after joining or creating a cluster.
 async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<ServerConfig> {
-    if let Some(mut file) = ServerConfig::read(layout)? {
+    if let Some(file) = ServerConfig::read(layout)? {
         if arguments.join.is_some() && !file.joined {
             tracing::warn!(
                 "--join ignored: this server already has its own cluster. To join another one, stop the server and delete {} first",
                 layout.root().display()
             );
+        } else if let Some(token) = &arguments.token
+            && !token.is_for(&fs::read_to_string(layout.pki().join("ca.crt")).unwrap_or_default())
+        {
+            tracing::warn!(
+                "--token ignored: this server has a cluster, and the token is for another one or outdated"
+            );
         }
-        if let Some(advertise) = arguments.advertise_address {
-            file.address = SocketAddr::new(advertise, arguments.port);
-        }
-        file.address.set_port(arguments.port);
         return Ok(file);
     }
     if layout.holds_store()? {
@@ -254,8 +317,32 @@ async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<Server
         Some((server, token)) => join(arguments, layout, name, server, token).await?,
         None => init_cluster(arguments, name)?,
     };
+    own_node::enable_by_default(layout)?;
     file.write(layout)?;
     Ok(file)
+}
+
+/// Returns a warning for each flag that differs from what was fixed when the server or its cluster was created.
+fn ignored_flags(arguments: &ServerArgs, file: &ServerConfig) -> Vec<String> {
+    let cidr = |text: &str| text.parse::<hostnet::Ipv4Net>().ok().map(|network| network.trunc());
+    let mut warnings = Vec::new();
+    if let Some(name) = arguments.name.as_ref().filter(|name| **name != file.name) {
+        warnings.push(format!(
+            "--name {name} ignored: this server is {:?}. To rename it, remove it from the cluster and join it again, or restore a backup",
+            file.name
+        ));
+    }
+    for (flag, given, actual) in [
+        ("--cluster-cidr", &arguments.cluster_cidr, &file.networks.cluster_cidr),
+        ("--service-cidr", &arguments.service_cidr, &file.networks.service_cidr),
+    ] {
+        if let Some(given) = given.as_deref().filter(|given| cidr(given) != cidr(actual)) {
+            warnings.push(format!(
+                "{flag} {given} ignored: the cluster was created with {actual}, which cannot be changed; correct or remove the flag"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Returns the server to join and the join token, or `None` to create a new cluster. A token without a server is an
@@ -266,7 +353,10 @@ fn join_target(arguments: &ServerArgs) -> Result<Option<(&str, &JoinToken)>> {
         (None, Some(_)) => bail!(
             "--token needs a server to join (--join HOST:PORT). Remove the token (also from ORLOP_TOKEN) to create a new cluster"
         ),
-        _ => Ok(None),
+        (Some(_), None) => {
+            bail!("--join needs a --token at the first start; `orlop token create --for-server` prints one")
+        }
+        (None, None) => Ok(None),
     }
 }
 
@@ -280,7 +370,8 @@ fn init_cluster(arguments: &ServerArgs, name: String) -> Result<ServerConfig> {
         networks.set_service_cidr(services).context("--service-cidr")?;
     }
     networks.validate()?;
-    let address = advertise_address(arguments.advertise_address);
+    // Without the flag, `server_address::update` selects the address.
+    let address = arguments.advertise_address.unwrap_or(Ipv4Addr::LOCALHOST.into());
     Ok(ServerConfig {
         name,
         member: 1,
@@ -304,7 +395,7 @@ async fn join(
         format!("cannot listen on {listen}; choose another address with --bind-address or --port")
     })?;
     let bootstrap = BootstrapClient::connect(server, token).await?;
-    let address = match arguments.advertise_address {
+    let address = match arguments.advertise_address.or(arguments.address_flags().implied) {
         Some(address) => address,
         None => own_address_towards(server).await.with_context(|| {
             format!("cannot detect the address at which {server} reaches this host; set it with --advertise-address")
@@ -347,5 +438,15 @@ mod tests {
         check(&[], Ok(None));
         check(&["--join", "a:6443", "--token", &token], Ok(Some("a:6443")));
         check(&["--token", &token], Err("--join HOST:PORT"));
+        check(&["--join", "a:6443"], Err("needs a --token"));
+    }
+
+    #[test]
+    fn flags_that_cannot_change_are_reported() {
+        let created = Line::parse_from(["server"]).server;
+        let file = init_cluster(&created, "a".to_owned()).unwrap();
+        let ignored = |flags: &str| ignored_flags(&Line::parse_from(flags.split(' ')).server, &file).len();
+        assert_eq!(ignored("server --name=a --cluster-cidr=10.244.0.1/16 --service-cidr=10.96.0.0/16"), 0);
+        assert_eq!(ignored("server --name=b --cluster-cidr=10.42.0.0/16 --service-cidr=none"), 3);
     }
 }

@@ -18,6 +18,7 @@ use store::EncryptionKeys;
 use store_core::membership::Member;
 
 use crate::control_plane;
+use crate::own_node;
 use crate::server_config::ServerConfig;
 use config::data_dir::DataDir;
 use config::lock_file;
@@ -71,6 +72,7 @@ pub fn restore(
     let this_server = Member { name: name.clone(), address: address.to_string() };
     store::offline::create_from_state(&layout.store(), &store_keys(&ca)?, state, member, this_server)?;
     let file = ServerConfig { name, member, address, joined: false, networks };
+    own_node::enable_by_default(&layout)?;
     // Written last: once this file exists, `orlop server` can start.
     file.write(&layout)?;
     Ok(file)

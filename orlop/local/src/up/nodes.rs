@@ -196,6 +196,7 @@ impl AgentSupervisor {
             networks: networks.clone(),
             role,
             host: Some(self.host.clone()),
+            addresses: Default::default(),
         };
         // The process of the hollow nodes has as much work as a server, so it keeps the default allocator settings.
         let malloc_conf =

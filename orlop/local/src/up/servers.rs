@@ -27,6 +27,7 @@ use hostfile::{Access, Durability};
 use server::ServerArgs;
 use server::control_plane;
 use server::leader_components::DisabledComponents;
+use server::own_node::OwnNodeArgs;
 
 /// API server port of each server, in its own network namespace.
 const PORT: u16 = 6443;
@@ -150,6 +151,8 @@ impl ServerProcess {
             token: None,
             cluster_cidr: None,
             service_cidr: None,
+            own_node: OwnNodeArgs { disable_agent: true, enable_agent: false },
+            node: agent::NodeArgs::default(),
             disabled: DisabledComponents::default(),
             netns: Some(netns.netns.clone()),
             manifests: Some(layout.manifests()),

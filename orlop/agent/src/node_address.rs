@@ -1,0 +1,161 @@
+//! Applies the flags and the current address of the host to the configuration of a node that has joined a cluster.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use config::host_address::{AddressHistory, AddressPolicy, AddressSelector};
+use tracing::warn;
+
+use crate::agent_config::{AgentConfig, NodeKind, OwnServer};
+use crate::node_args::NodeArgs;
+use crate::stop::StopMode;
+
+/// Interval between checks of a host that has no address yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Updates the configuration at `path`. Waits until the host has an address. `join` is the value of `--join`.
+///
+/// Returns the configuration, and a future that ends when the address has changed again.
+pub async fn update(
+    path: &Path,
+    flags: &NodeArgs,
+    join: Option<&str>,
+    own_server: Option<OwnServer>,
+) -> Result<(AgentConfig, impl Future<Output = StopMode> + Send + use<>)> {
+    let mut file = AgentConfig::read(path)?;
+    let stored = serde_json::to_value(&file)?;
+    let NodeKind::Embedded { name, address: previous, .. } = file.role.clone() else {
+        bail!("not a node with containers")
+    };
+    if let Some(requested) = flags.node_name.as_ref().filter(|requested| **requested != name) {
+        warn!(
+            "--node-name {requested} ignored: this host is node {name:?}. To rename it, drain and delete the Node, run `orlop reset` and join again"
+        );
+    }
+    set_own_server(&mut file, own_server);
+    if let Some(join) = join {
+        file.addresses.join = Some(join.to_owned());
+    }
+    let history = file.addresses.history.clone().unwrap_or_else(|| AddressHistory::of(previous.into()));
+    let mut selector = AddressSelector { policy: policy(&file, flags, previous)?, history };
+    // The node of a server that never had a network still runs pods.
+    let fallback = (previous.is_loopback() && flags.node_ip.is_none()).then_some(previous);
+    let address = wait_for_address(&mut selector, fallback).await;
+    if address != previous && !previous.is_loopback() {
+        warn!("the address of node {name} has changed from {previous} to {address}");
+    }
+    set_address(&mut file, address);
+    file.addresses.history = Some(selector.history.clone());
+    if serde_json::to_value(&file)? != stored {
+        file.write(path)?;
+    }
+    selector.policy.previous = Some(address.into());
+    Ok((file, async move {
+        selector.changed(address.into()).await;
+        StopMode::Restart
+    }))
+}
+
+fn policy(file: &AgentConfig, flags: &NodeArgs, previous: Ipv4Addr) -> Result<AddressPolicy> {
+    let servers = file.servers.iter().filter_map(|server| server.parse::<SocketAddrV4>().ok());
+    let own_server = file.addresses.own_server.map(|server| server.advertised.ip());
+    Ok(AddressPolicy {
+        configured: flags.node_ip.map(IpAddr::from),
+        allows_external: false,
+        preferred: own_server.filter(|ip| ip.is_ipv4() && !ip.is_loopback()),
+        peers: servers.map(|server| IpAddr::V4(*server.ip())).collect(),
+        previous: Some(previous.into()),
+        excluded: vec![file.networks.pods()?, file.networks.services()?],
+    })
+}
+
+async fn wait_for_address(selector: &mut AddressSelector, fallback: Option<Ipv4Addr>) -> Ipv4Addr {
+    let mut is_reported = false;
+    loop {
+        if let Some(IpAddr::V4(address)) = selector.select().or(fallback.map(IpAddr::from)) {
+            return address;
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            match selector.policy.configured {
+                Some(address) => warn!(
+                    "waiting until this host has the address {address} of --node-ip; if its address has changed, correct or remove the flag"
+                ),
+                None => warn!(
+                    "waiting until this host has an IPv4 address with a route to the servers; if it has one, set it with --node-ip"
+                ),
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Replaces the server that runs this agent, also in the list of servers.
+fn set_own_server(file: &mut AgentConfig, server: Option<OwnServer>) {
+    let previous = std::mem::replace(&mut file.addresses.own_server, server);
+    let Some(server) = server else { return };
+    file.servers.retain(|known| previous.is_none_or(|previous| *known != previous.advertised.to_string()));
+    file.servers.push(server.advertised.to_string());
+    file.servers.sort_unstable();
+    file.servers.dedup();
+}
+
+/// Sets the address of the node. A server at its previous address runs on this host, and so has the new one too.
+fn set_address(file: &mut AgentConfig, new: Ipv4Addr) {
+    let NodeKind::Embedded { address, .. } = &mut file.role else { return };
+    let previous = std::mem::replace(address, new);
+    if config::host_address::has_address(previous.into()) {
+        return;
+    }
+    for server in &mut file.servers {
+        if let Some(on_this_host) = server.parse::<SocketAddr>().ok().filter(|server| server.ip() == previous)
+        {
+            *server = SocketAddr::new(new.into(), on_this_host.port()).to_string();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use config::cluster_network::ClusterNetwork;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the file that an earlier version has written for a node at 192.0.2.1.
+    fn node() -> AgentConfig {
+        let role =
+            json!({"name": "n", "address": "192.0.2.1", "cgroup_root": "", "state_dir": "", "images": ""});
+        serde_json::from_value(json!({
+            "servers": ["192.0.2.1:6443", "192.0.2.2:6443"], "ca_file": "", "certificate": "", "key": "",
+            "networks": ClusterNetwork::default(), "role": {"Embedded": role},
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn server_on_the_same_host_moves_with_the_node() {
+        let mut file = node();
+        file.addresses.join = Some("cluster.example:6443".to_owned());
+        set_address(&mut file, Ipv4Addr::new(192, 0, 2, 9));
+        assert_eq!(
+            file.urls(),
+            ["https://192.0.2.9:6443", "https://192.0.2.2:6443", "https://cluster.example:6443"]
+        );
+    }
+
+    #[test]
+    fn own_server_is_reached_once_and_through_loopback() {
+        let mut file = node();
+        for advertised in ["192.0.2.1:6443", "192.0.2.9:7443"] {
+            let server = OwnServer {
+                local: "127.0.0.1:7443".parse().unwrap(),
+                advertised: advertised.parse().unwrap(),
+            };
+            set_own_server(&mut file, Some(server));
+            assert_eq!(file.server_addresses(), ["127.0.0.1:7443", "192.0.2.2:6443"]);
+        }
+        assert_eq!(file.servers, ["192.0.2.2:6443", "192.0.2.9:7443"]);
+    }
+}

@@ -1,0 +1,164 @@
+//! Agent that `orlop server` runs on its own host: its identity, for which it needs no token, and its process.
+
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use anyhow::{Context, Result};
+use apiserver::join::{JOIN_NODE, JoinNodeResponse};
+use client::Client;
+use config::data_dir::{self, DataDir};
+use k8s_openapi::api::core::v1::Node;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+use tokio::process::Command;
+
+use crate::agent_config::{AgentConfig, OwnServer};
+use crate::node_args::NodeArgs;
+use crate::{cert_renewal, host_lock, join};
+
+/// Environment variable in which the agent gets its [`ServerAgent`], as JSON.
+const VARIABLE: &str = "ORLOP_SERVER_AGENT";
+/// Usual data directories of `orlop agent`: that of its systemd unit, and the default.
+const AGENT_DATA_DIRS: [&str; 2] = ["/var/lib/orlop-agent", data_dir::DATA_DIR];
+
+/// Settings of a server's agent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ServerAgent {
+    /// Data directory, which it shares with the server.
+    pub data_dir: PathBuf,
+    /// Name of the server, which is the default name of the node.
+    pub server_name: String,
+    /// Addresses of the server.
+    pub server: OwnServer,
+    /// Flags of the node.
+    pub flags: NodeArgs,
+}
+
+/// Node that a host has when its server starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HostNode {
+    /// The host is no node.
+    None,
+    /// The node of this server.
+    Own,
+    /// A node in the server's data directory, last run by `orlop agent`.
+    SameDirectory,
+    /// A node of `orlop agent`, with its data directory if that is known.
+    Separate(Option<PathBuf>),
+}
+
+/// Key and certificate of a node that are not saved yet.
+pub struct NodeIdentity {
+    name: String,
+    key: String,
+    response: JoinNodeResponse,
+}
+
+// === impl ServerAgent ===
+
+impl ServerAgent {
+    /// Returns the node that this host has.
+    ///
+    /// # Errors
+    /// When the node in the data directory cannot be read.
+    pub fn host_node(&self) -> Result<HostNode> {
+        if let Some(node) = join::existing_node(&self.layout())? {
+            let is_own = node.file.addresses.own_server.is_some();
+            return Ok(if is_own { HostNode::Own } else { HostNode::SameDirectory });
+        }
+        let has_node = |dir: &&Path| matches!(join::existing_node(&DataDir::new(dir)), Ok(Some(_)));
+        if let Some(dir) = AGENT_DATA_DIRS.map(Path::new).into_iter().find(has_node) {
+            return Ok(HostNode::Separate(Some(dir.to_owned())));
+        }
+        // Without the privileges for the lock, the checks of the host fail with a better message.
+        Ok(if matches!(host_lock::try_take(), Ok(None)) { HostNode::Separate(None) } else { HostNode::None })
+    }
+
+    /// Requests an identity from the server, unless the node has one that the cluster accepts. `client` has the user
+    /// [`apiserver::node_names::server_node_user`].
+    ///
+    /// # Errors
+    /// When the server does not respond, or another host has a node of this name.
+    pub async fn request_identity(&self, client: &Client) -> Result<Option<NodeIdentity>> {
+        let existing = join::existing_node(&self.layout())?;
+        if let Some(node) = &existing
+            && self.is_accepted(&node.name, &node.file).await
+        {
+            return Ok(None);
+        }
+        let name = existing.map(|node| node.name).or_else(|| self.flags.node_name.clone());
+        let name = name.unwrap_or_else(|| self.server_name.clone());
+        let (key, request) = cert_renewal::signing_request(&name)?;
+        let response = admin::join::post(client, JOIN_NODE, &request).await;
+        let response = response.with_context(|| format!("cannot join as node {name:?}"))?;
+        Ok(Some(NodeIdentity { name, key, response }))
+    }
+
+    /// Returns whether the server accepts the node's identity, and has its Node. After a restore, neither is certain.
+    async fn is_accepted(&self, name: &str, file: &AgentConfig) -> bool {
+        let (servers, addresses) = (vec![self.server.local.to_string()], Default::default());
+        let local = AgentConfig { servers, addresses, ..file.clone() };
+        let Ok(client) = local.connect() else { return false };
+        client.get::<Node>(None, name).await.is_ok()
+    }
+
+    /// Saves an identity. The agent must not be running, because it renews the same files.
+    ///
+    /// # Errors
+    /// When a file cannot be written.
+    pub fn save_identity(&self, identity: NodeIdentity) -> Result<()> {
+        let NodeIdentity { name, key, response } = identity;
+        let layout = self.layout();
+        // The agent selects the address when it starts.
+        let mut file = join::node_config(&layout, name, std::net::Ipv4Addr::LOCALHOST, &response)?;
+        file.addresses.history = Some(Default::default());
+        if let Some(existing) = join::existing_node(&layout)? {
+            // Otherwise the agent would later replace this identity with that of the renewal.
+            cert_renewal::finish_interrupted(&existing.file)?;
+            (file.role, file.addresses) = (existing.file.role, existing.file.addresses);
+        }
+        file.addresses.own_server.get_or_insert(self.server);
+        join::save_node(&file, &key, &response).map(drop)
+    }
+
+    /// Returns the command that starts the agent. The agent exits at the end of its stdin, and keeps its containers.
+    ///
+    /// # Errors
+    /// When a path in the flags is not UTF-8.
+    pub fn command(&self) -> Result<Command> {
+        let mut command = Command::new("/proc/self/exe");
+        command
+            .arg0("orlop")
+            .args(["internal", "server-agent"])
+            .env(VARIABLE, serde_json::to_string(self)?)
+            .env_remove("ORLOP_TOKEN")
+            .envs(config::logging::child_environment())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            // Ctrl-C on the terminal must only reach the server, which then stops the agent.
+            .process_group(0);
+        Ok(command)
+    }
+
+    /// Returns the settings that [`ServerAgent::command`] has given to this process.
+    pub(crate) fn from_environment() -> Result<ServerAgent> {
+        let text = std::env::var(VARIABLE).context("only `orlop server` can start this command")?;
+        serde_json::from_str(&text).with_context(|| format!("invalid value of {VARIABLE}"))
+    }
+
+    pub(crate) fn layout(&self) -> DataDir {
+        DataDir::new(&self.data_dir)
+    }
+}
+
+/// Waits until the process that holds the stdin of this one has exited.
+pub async fn parent_exit() {
+    // Do not use `tokio::io::stdin`: its blocking thread would delay the exit of this process.
+    let input = std::io::stdin().as_fd().try_clone_to_owned().and_then(pipe::Receiver::from_owned_fd);
+    let Ok(mut input) = input else { return };
+    let mut byte = [0];
+    // Nothing is ever written to the pipe: it only ends.
+    while matches!(input.read(&mut byte).await, Ok(1..)) {}
+}
