@@ -307,7 +307,7 @@ impl ProxyServer {
     async fn check_rules(&mut self) {
         match self.data_plane.check().await {
             Ok(()) if self.data_plane.is_synced() => {}
-            Ok(()) => warn!("service rules were removed by another program, restoring them"),
+            Ok(()) => warn!("service rules were removed or replaced by another program, restoring them"),
             Err(error) => {
                 warn!(error = &error as &dyn std::error::Error, "cannot check the service rules");
             }

@@ -1,8 +1,8 @@
 //! Service rules in nftables: a table with fixed chains, created once, and one transaction per change.
 //!
-//! The map `frontends` maps address, protocol and port to the ID of a chain, and the map `chains` this ID to the chain.
+//! The map `frontends` maps address, protocol and port to the ID of a chain, and the map `chain-ids` this ID to the chain.
 //! That chain picks a backend number, and the map `backends` maps address, protocol, port and number to the backend's
-//! address and port.
+//! address and port. Node ports and internal clients have their own variants of these maps.
 //!
 //! `frontends` could refer to chains directly. But whenever a verdict is added, the kernel validates all verdicts of the
 //! table, so a change would take longer with each Service.
@@ -15,12 +15,14 @@ use std::net::Ipv4Addr;
 use hostnet::Ipv4Net;
 use hostnet::ipv4::LOOPBACK;
 use hostnet::nfnetlink::{NetlinkError, Socket};
-use hostnet::nftables::{self, FAMILY_IPV4, Hook, NftExpr, NftTransaction, REGISTER, VERDICT, match_network};
+use hostnet::nftables::{
+    self, FAMILY_IPV4, Fingerprint, Hook, NftExpr, NftTransaction, REGISTER, match_network,
+};
 use proxy_core::ruleset::{Clients, Entry, RulesetChange};
 
-use self::chains::{KEY, MASQUERADE_MARK, VALUE, destination, frontend_key, load_id, reject_rules, source};
+use self::chains::{KEY, MASQUERADE_MARK, VALUE, destination, dispatch, frontend_key, reject_rules, source};
 use self::elements::{
-    CHAINS, FRONTENDS, HAIRPINS, HOST_PORTS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SETS, SOURCE_RANGES,
+    FRONTENDS, HAIRPINS, HOST_PORTS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SOURCE_RANGES, Scope,
 };
 
 const TABLE: &str = "orlop";
@@ -78,9 +80,9 @@ pub fn check_kernel_support(socket: &Socket, cidrs: &ClusterCidrs) -> Result<(),
     transaction.commit_removal(socket)
 }
 
-/// Returns whether the table of the service rules exists.
-pub fn is_installed(socket: &Socket) -> Result<bool, NetlinkError> {
-    nftables::has_table(socket, FAMILY_IPV4, TABLE)
+/// Returns the fingerprint of the table of the service rules, if it exists.
+pub fn fingerprint(socket: &Socket) -> Result<Option<Fingerprint>, NetlinkError> {
+    Fingerprint::read(socket, FAMILY_IPV4, TABLE, "output")
 }
 
 /// Creates or replaces the table, with the fixed chains and empty maps.
@@ -88,9 +90,7 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     transaction.add_table();
     transaction.delete_table();
     transaction.add_table();
-    for (name, key_bytes, value) in SETS {
-        transaction.add_set(name, key_bytes, value);
-    }
+    elements::add_sets(transaction);
     add_source_check(transaction);
     add_dispatch_chain(transaction, SERVICES, &[Clients::All], cidrs);
     add_dispatch_chain(transaction, INTERNAL_SERVICES, &[Clients::Internal, Clients::All], cidrs);
@@ -157,11 +157,9 @@ fn add_dispatch_chain(
         NftExpr::Lookup { set: RESTRICTED.to_owned(), key: KEY, into: None },
         NftExpr::Jump(CHECK_SOURCE.to_owned()),
     ];
-    transaction.add_rule(chain, &[&frontend_key(false, Clients::All)[..], &restricted].concat());
-    let to_chain = [NftExpr::Lookup { set: CHAINS.to_owned(), key: VALUE, into: Some(VERDICT) }];
-    let dispatch = [&load_id(FRONTENDS, KEY)[..], &to_chain].concat();
+    transaction.add_rule(chain, &[&frontend_key(Scope::default())[..], &restricted].concat());
     for clients in clients {
-        transaction.add_rule(chain, &[&frontend_key(false, *clients)[..], &dispatch].concat());
+        transaction.add_rule(chain, &dispatch(FRONTENDS, Scope::new(false, *clients)));
     }
     // An address of the pool is a local address of the node that announces it, but only has the ports of its Service.
     let in_pool = [
@@ -183,10 +181,10 @@ fn add_dispatch_chain(
         NftExpr::Equal { register: REGISTER, value: RTN_LOCAL.to_ne_bytes().to_vec() },
     ]);
     for clients in clients {
-        transaction.add_rule(chain, &[&is_node[..], &frontend_key(true, *clients), &dispatch].concat());
+        transaction
+            .add_rule(chain, &[&is_node[..], &dispatch(FRONTENDS, Scope::new(true, *clients))].concat());
     }
-    let host_ip = frontend_key(false, Clients::HostIp);
-    transaction.add_rule(chain, &[&is_node[..], &host_ip, &load_id(HOST_PORTS, KEY), &to_chain].concat());
+    transaction.add_rule(chain, &[is_node, dispatch(HOST_PORTS, Scope::default())].concat());
 }
 
 /// Adds the chain [`CHECK_SOURCE`], with one lookup per prefix length. A set of intervals would need only one, but the
@@ -195,11 +193,12 @@ fn add_source_check(transaction: &mut NftTransaction) {
     transaction.add_chain(CHECK_SOURCE, None);
     for length in (0..=32u32).rev() {
         let mask = u32::MAX.checked_shl(32 - length).unwrap_or(0).to_be_bytes();
-        let mut rule = frontend_key(false, Clients::All);
+        let mut rule = frontend_key(Scope::default());
         rule.extend([
             source(VALUE),
             NftExpr::Bitwise { register: VALUE, mask, xor: [0; 4] },
-            NftExpr::Constant { register: VALUE + 1, value: mask.to_vec() },
+            source(VALUE + 1),
+            NftExpr::Bitwise { register: VALUE + 1, mask, xor: mask.map(|byte| !byte) },
             NftExpr::Lookup { set: SOURCE_RANGES.to_owned(), key: KEY, into: None },
             NftExpr::Return,
         ]);
@@ -266,7 +265,8 @@ fn entry(change: &RulesetChange) -> &Entry {
 /// Adds consecutive changes of one kind to the transaction.
 fn apply_run(transaction: &mut NftTransaction, run: &[RulesetChange]) {
     let Some(first) = run.first() else { return };
-    let set = elements::set_of(entry(first));
+    let (set, scope) = elements::set_of(entry(first));
+    let set = scope.name(set);
     let elements = run.iter().map(|change| elements::element(entry(change)));
     let chains = run.iter().filter_map(|change| match entry(change) {
         Entry::Chain(_, chain) => Some(chain),
@@ -276,10 +276,10 @@ fn apply_run(transaction: &mut NftTransaction, run: &[RulesetChange]) {
     match first {
         RulesetChange::Add(_) => {
             chains.for_each(|chain| chains::add(transaction, chain));
-            transaction.add_elements(set, elements);
+            transaction.add_elements(&set, elements);
         }
         RulesetChange::Remove(_) => {
-            transaction.delete_elements(set, elements);
+            transaction.delete_elements(&set, elements);
             chains.for_each(|chain| transaction.delete_chain(&elements::chain_name(chain)));
         }
     }

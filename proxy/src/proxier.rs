@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use hostnet::netns;
 use hostnet::nfnetlink::{self, Socket};
+use hostnet::nftables::Fingerprint;
 use proxy_core::ruleset::Ruleset;
 use proxy_core::services::{Frontend, ServiceRules};
 
@@ -20,6 +21,8 @@ pub struct Proxier {
     ruleset: Ruleset,
     /// Whether the kernel has the rules of `ruleset`. At first it may still have the rules of a previous process.
     in_sync: bool,
+    /// Fingerprint of the table that this process has created.
+    fingerprint: Option<Fingerprint>,
     /// UDP frontends whose stale conntrack entries still have to be deleted.
     stale_udp_frontends: BTreeSet<Frontend>,
     /// Backends whose unanswered conntrack entries still have to be deleted.
@@ -47,6 +50,7 @@ impl Proxier {
             cidrs,
             ruleset: Ruleset::default(),
             in_sync: false,
+            fingerprint: None,
             stale_udp_frontends: BTreeSet::new(),
             unreachable_backends: BTreeSet::new(),
         })
@@ -69,11 +73,11 @@ impl Proxier {
         self.blocking(move |socket| nft_rules::check_kernel_support(socket, &cidrs)).await
     }
 
-    /// Checks that the nftables table still exists: `nft flush ruleset` removes it too. If it is missing, the next
-    /// [`Proxier::apply`] restores it.
+    /// Checks that the nftables table was neither removed by `nft flush ruleset`, nor replaced with a saved copy.
+    /// Otherwise the next [`Proxier::apply`] restores it.
     pub async fn check(&mut self) -> Result<(), nfnetlink::NetlinkError> {
-        let installed = self.blocking(nft_rules::is_installed).await?;
-        self.in_sync &= installed;
+        let found = self.blocking(nft_rules::fingerprint).await?;
+        self.in_sync &= found.is_some() && found == self.fingerprint;
         Ok(())
     }
 
@@ -98,6 +102,9 @@ impl Proxier {
         if new_table.is_some() || !changes.is_empty() {
             self.in_sync = false;
             self.blocking(move |socket| nft_rules::apply(socket, new_table.as_ref(), &changes)).await?;
+            if new_table.is_some() {
+                self.fingerprint = self.blocking(nft_rules::fingerprint).await?;
+            }
             self.in_sync = true;
         }
         self.delete_stale_entries().await

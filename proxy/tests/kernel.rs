@@ -49,7 +49,9 @@ fn main() -> ExitCode {
         }),
         trial("connection_attempt_to_unreachable_backend_is_redirected", redirects_connection_attempt),
         trial("lost_table_is_rebuilt_after_failed_change", rebuilds_lost_table),
-        Test::new("nft_lists_the_rules", &[ROOT, NF_TABLES, NFT], || run_in_namespace(nft_lists_rules)),
+        Test::new("nft_lists_and_loads_the_rules", &[ROOT, NF_TABLES, NFT], || {
+            run_in_namespace(nft_lists_rules)
+        }),
         trial("check_detects_lost_table", check_detects_lost_table),
         trial("remove_deletes_the_rules", remove_deletes_rules),
         trial("dns_resolves_cluster_names_and_forwards_others", dns_queries),
@@ -268,7 +270,8 @@ fn redirects_connection_attempt(mut node: Node) -> Result<(), Failed> {
     })
 }
 
-/// Administrators and other firewalls run `nft list ruleset`, which aborts on some valid rules.
+/// Administrators and other firewalls run `nft list ruleset`, which aborts on some valid rules, and load its
+/// output again.
 fn nft_lists_rules(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
     let all = [SERVICE_IP, ANY]
@@ -279,6 +282,7 @@ fn nft_lists_rules(mut node: Node) -> Result<(), Failed> {
         pool.source_ranges = Some(vec![NODE.into()]);
     }
     node.apply(all);
+    proxy::masquerade::install("orlop0", "10.89.0.0/24".parse()?)?;
     fetch(SERVICE_IP, 80)?;
     let output = Command::new("nft").args(["list", "ruleset"]).output()?;
     assert!(
@@ -286,7 +290,20 @@ fn nft_lists_rules(mut node: Node) -> Result<(), Failed> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    assert!(String::from_utf8(output.stdout)?.contains("chain affinity-60s-1-masquerade-node-internal"));
+    let saved = String::from_utf8(output.stdout)?;
+    assert!(saved.contains("chain affinity-60s-1-masquerade-node-internal"));
+
+    // The saved rules lead to a backend that was removed since.
+    serve(POD_B);
+    for command in [format!("flush ruleset\n{saved}"), saved] {
+        node.apply(ServiceRules::new());
+        let output = Command::new("nft").arg(&command).output()?;
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(fetch(SERVICE_IP, 80)?, POD_A.to_string());
+        node.runtime.block_on(node.data_plane.check())?;
+        node.apply(rules(Protocol::Tcp, SERVICE_IP, &[POD_B], SessionAffinity::None));
+        assert_eq!(fetch(SERVICE_IP, 80)?, POD_B.to_string());
+    }
     Ok(())
 }
 

@@ -313,6 +313,11 @@ pub fn shell(space: &Path, commands: &str) -> Result<String, Failed> {
     }
 }
 
+/// Checks that `nft` can load what it lists in a network namespace, as it does when a host boots.
+pub fn check_saved_ruleset(space: &Path) -> Result<(), Failed> {
+    shell(space, r#"rules=$(nft list ruleset); echo "$rules" | unshare --net nft --file -"#).map(drop)
+}
+
 /// Connects from a network namespace and returns the response.
 pub fn fetch(space: &Path, address: Ipv4Addr, port: u16, timeout: Duration) -> io::Result<String> {
     netns::run_in(Some(space), || {

@@ -12,7 +12,7 @@ use proxy_core::network_policy::PolicyInput;
 use serde_json::{Value, from_value, json};
 
 use crate::Test;
-use crate::nodes::{DNS, TestNodes, TestPod, fetch, serve, shell};
+use crate::nodes::{DNS, TestNodes, TestPod, check_saved_ruleset, fetch, serve, shell};
 
 pub const TESTS: &[Test] = &[
     ("ingress_policies_filter_packets", ingress),
@@ -139,6 +139,7 @@ fn ingress() -> Result<(), Failed> {
     check_datagram(&udp_socket(remote, 0)?, &udp_socket(one, 8081)?, false);
     // An administrator must be able to read the rules.
     assert!(shell(nodes.netns(0), "nft list ruleset")?.contains("8081-8083"));
+    check_saved_ruleset(nodes.netns(0))?;
 
     policy.input.policies = Default::default();
     policy.apply(None)?;

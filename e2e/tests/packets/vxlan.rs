@@ -13,7 +13,7 @@ use preconditions::harness::Failed;
 use tempfile::TempDir;
 
 use crate::Test;
-use crate::nodes::{fetch, only_ipv4, serve, shell};
+use crate::nodes::{check_saved_ruleset, fetch, only_ipv4, serve, shell};
 
 pub const TESTS: &[Test] = &[
     ("pods_reach_other_networks_through_vxlan", transfer),
@@ -134,6 +134,7 @@ fn transfer() -> Result<(), Failed> {
     {
         assert_eq!(send_stream(&from.0, to)?, from.1);
     }
+    check_saved_ruleset(&nodes.node(0))?;
     let node_ip = Ipv4Addr::new(10, 244, 0, 1);
     assert_eq!(send_stream(&nodes.node(0), &late[1])?, node_ip);
     // Connections of a node to Services have its own address as their source.

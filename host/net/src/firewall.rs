@@ -164,7 +164,8 @@ impl FirewallExceptions {
         let wanted: Vec<(String, &AcceptRule)> =
             comments(&self.owner, rules).filter(|(_, rule)| rule.hook.number() == chain.hook).collect();
         let failed = || format!("change chain {} of table {}", chain.name, chain.table);
-        let present = nftables::rules(socket, chain).map_err(NetError::of(failed()))?;
+        let present = nftables::rules(socket, chain.family, &chain.table, &chain.name)
+            .map_err(NetError::of(failed()))?;
         let own: Vec<&RawRule> =
             present.iter().filter(|rule| contains(&rule.bytes, &owner_comment(&self.owner))).collect();
         let complete = own.len() == wanted.len()

@@ -3,6 +3,8 @@
 //! Constants are from the kernel's `include/uapi/linux/netfilter/nf_tables.h`.
 
 mod filter;
+mod fingerprint;
+mod sets;
 
 use crate::Ipv4Net;
 use crate::nfnetlink::{
@@ -11,6 +13,8 @@ use crate::nfnetlink::{
 };
 
 pub use filter::{accept_established, match_ports, replace_owned_table};
+pub use fingerprint::Fingerprint;
+pub use sets::{Field, MapType};
 
 const SUBSYSTEM: u16 = 10;
 /// Family of tables for IPv4 and IPv6.
@@ -40,10 +44,6 @@ const ELEMENT_INTERVAL_END: u32 = 1;
 const VERDICT_JUMP: i32 = -3;
 const VERDICT_GOTO: i32 = -4;
 const VERDICT_RETURN: i32 = -5;
-const SET_MAP: u32 = 8;
-/// Flags of a set whose elements are added by rules (`NFT_SET_EVAL`), and expire (`NFT_SET_TIMEOUT`).
-const SET_DYNAMIC: u32 = 0x30;
-const TYPE_VERDICT: u32 = 0xffff_ff00;
 /// Maximum size of one message's elements: the length of an attribute has only 16 bits.
 const MAX_ELEMENTS_BYTES: usize = 32 << 10;
 
@@ -61,19 +61,6 @@ pub struct Hook {
     pub number: u32,
     /// Priority; lower values run earlier.
     pub priority: i32,
-}
-
-/// Value type of a set or map.
-#[derive(Clone, Copy, Debug)]
-pub enum MapType {
-    /// No value: a plain set.
-    Set,
-    /// Verdict that goes to a chain.
-    Verdict,
-    /// Data with this number of bytes.
-    Data(u32),
-    /// Data with this number of bytes, in up to 65,535 elements that rules add with [`NftExpr::UpdateElement`].
-    Dynamic(u32),
 }
 
 /// Value of an element.
@@ -122,8 +109,6 @@ pub enum NftExpr {
     NotEqual { register: u32, value: Vec<u8> },
     /// `register = (register & mask) ^ xor`.
     Bitwise { register: u32, mask: [u8; 4], xor: [u8; 4] },
-    /// Put a constant into a register.
-    Constant { register: u32, value: Vec<u8> },
     /// Load the type of the destination address (`RTN_*`).
     DestinationType { register: u32 },
     /// Load a random number below `modulus`.
@@ -134,9 +119,9 @@ pub enum NftExpr {
     NotInSet { set: &'static str, key: u32 },
     /// Add an element that expires to a dynamic map. An existing element keeps its value, and expires later. Continue
     /// only if the map is not full.
-    UpdateElement { set: &'static str, key: u32, value: u32, timeout_seconds: u32 },
+    UpdateElement { set: String, key: u32, value: u32, timeout_seconds: u32 },
     /// Delete an element of a dynamic map. The kernel requires `value`, but ignores it.
-    DeleteElement { set: &'static str, key: u32, value: u32 },
+    DeleteElement { set: String, key: u32, value: u32 },
     /// Return from this chain to the one that jumped to it.
     Return,
     /// Translate the destination to the address and port in two registers.
@@ -233,25 +218,6 @@ impl NftTransaction {
     pub fn delete_chain(&mut self, name: &str) {
         let attributes = NlAttributes::default().text(1, &self.table).text(3, name);
         self.message(DELETE_CHAIN, 0, &attributes, format!("deletion of chain {name}"));
-    }
-
-    /// Adds a set or map with keys of `key_bytes`.
-    pub fn add_set(&mut self, name: &str, key_bytes: u32, value_type: MapType) {
-        // The kernel ignores this type; only `nft` displays it.
-        const TYPE_OPAQUE: u32 = 0;
-        let mut attributes = NlAttributes::default().text(1, &self.table).text(2, name);
-        attributes = match value_type {
-            MapType::Set => attributes.number(3, 0),
-            MapType::Verdict => attributes.number(3, SET_MAP).number(6, TYPE_VERDICT),
-            MapType::Data(bytes) => attributes.number(3, SET_MAP).number(6, TYPE_OPAQUE).number(7, bytes),
-            MapType::Dynamic(bytes) => {
-                attributes.number(3, SET_MAP | SET_DYNAMIC).number(6, TYPE_OPAQUE).number(7, bytes)
-            }
-        };
-        attributes = attributes.number(4, TYPE_OPAQUE).number(5, key_bytes);
-        // The kernel requires an id that is unique in the batch.
-        attributes = attributes.number(10, self.batch.count() as u32);
-        self.message(NEW_SET, NLM_F_CREATE, &attributes, format!("set {name}"));
     }
 
     /// Adds elements to a set or map.
@@ -415,17 +381,17 @@ pub fn base_chains(socket: &Socket, family: u8) -> Result<Vec<BaseChain>, Netlin
 }
 
 /// Returns the rules of a chain in order.
-pub fn rules(socket: &Socket, chain: &BaseChain) -> Result<Vec<RawRule>, NetlinkError> {
+pub fn rules(socket: &Socket, family: u8, table: &str, chain: &str) -> Result<Vec<RawRule>, NetlinkError> {
     let mut request = NlBatch::default();
-    let attributes = NlAttributes::default().text(1, &chain.table).text(2, &chain.name);
-    let description = format!("listing of the rules of chain {}", chain.name);
-    request.message(SUBSYSTEM << 8 | GET_RULE, NLM_F_DUMP, chain.family, 0, &attributes, description);
+    let attributes = NlAttributes::default().text(1, table).text(2, chain);
+    let description = format!("listing of the rules of chain {chain}");
+    request.message(SUBSYSTEM << 8 | GET_RULE, NLM_F_DUMP, family, 0, &attributes, description);
     let mut rules = Vec::new();
     socket.dump(&request, |rule| {
         let handle = attribute(rule, 3).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
         // Old kernels ignore the filter.
-        if text(rule, 1).as_ref() == Some(&chain.table)
-            && text(rule, 2).as_ref() == Some(&chain.name)
+        if text(rule, 1).as_deref() == Some(table)
+            && text(rule, 2).as_deref() == Some(chain)
             && let Some(handle) = handle
         {
             rules.push(RawRule { handle, bytes: rule.to_vec() });
@@ -482,9 +448,6 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
         NftExpr::Bitwise { register, mask, xor } => {
             let registers = attributes.number(1, *register).number(2, *register).number(3, 4);
             ("bitwise", registers.nested(4, value(mask)).nested(5, value(xor)))
-        }
-        NftExpr::Constant { register, value: bytes } => {
-            ("immediate", attributes.number(1, *register).nested(2, value(bytes)))
         }
         NftExpr::DestinationType { register } => {
             ("fib", attributes.number(1, *register).number(2, 3).number(3, 2))

@@ -262,8 +262,8 @@ impl PodNetwork {
     /// Restores what other programs have removed: rules, routes to pods, IP forwarding.
     pub async fn restore(&self) -> Result<(), NetworkError> {
         let Some(cidr) = self.pod_cidr().await else { return Ok(()) };
-        if !self.source_filter.lock().await.exists().await? {
-            tracing::warn!("the rules for pods were removed by another program, restoring them");
+        if !self.source_filter.lock().await.is_intact().await? {
+            tracing::warn!("the rules for pods were removed or replaced by another program, restoring them");
             self.restore_source_filter().await?;
         }
         if let Some(firewall) = &*self.firewall.read().await {

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
-    self, Element, ElementValue, FAMILY_INET, Hook, MapType, NftExpr, NftTransaction, REGISTER,
+    self, Element, ElementValue, FAMILY_INET, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction,
+    REGISTER,
 };
 use hostnet::{NetError, ipv4, netns};
 use nix::errno::Errno;
@@ -37,6 +38,8 @@ pub type PodAddress = (String, Ipv4Addr);
 /// Source address filter in one network namespace.
 pub struct SourceFilter {
     socket: Arc<Mutex<Socket>>,
+    /// Fingerprint of the table that this filter has created.
+    fingerprint: Option<Fingerprint>,
 }
 
 impl SourceFilter {
@@ -45,20 +48,22 @@ impl SourceFilter {
         let opened =
             netns::run_in(netns, Socket::open).map_err(NetError::of("enter the network namespace"))?;
         let socket = opened.map_err(NetError::of("open a netfilter netlink socket"))?;
-        Ok(SourceFilter { socket: Arc::new(Mutex::new(socket)) })
+        Ok(SourceFilter { socket: Arc::new(Mutex::new(socket)), fingerprint: None })
     }
 
     /// Creates or replaces the table in one transaction, so that the filter is never off. Other programs cannot remove
     /// it while this filter exists.
     pub async fn replace(&mut self, pods: Vec<PodAddress>) -> Result<(), NetError> {
-        self.blocking(move |socket| {
-            nftables::replace_owned_table(socket, FAMILY_INET, TABLE, |table| Self::fill(table, &pods))
-        })
-        .await
+        let replace = move |socket: &Socket| {
+            nftables::replace_owned_table(socket, FAMILY_INET, TABLE, |table| Self::fill(table, &pods))?;
+            Fingerprint::read(socket, FAMILY_INET, TABLE, CHAIN)
+        };
+        self.fingerprint = self.blocking(replace).await?;
+        Ok(())
     }
 
     fn fill(transaction: &mut NftTransaction, pods: &[PodAddress]) {
-        transaction.add_set(ADDRESSES, (LINK_NAME_BYTES + ADDRESS_BYTES) as u32, MapType::Set);
+        transaction.add_set(ADDRESSES, &[Field::LinkName, Field::Address], MapType::Set);
         transaction.add_elements(ADDRESSES, pods.iter().map(element));
         transaction.add_chain(CHAIN, Some(Hook { kind: "filter", number: 0, priority: PRIORITY_RAW }));
         let from_pod = [
@@ -100,9 +105,11 @@ impl SourceFilter {
         .await
     }
 
-    /// Returns whether the table exists: before Linux 6.9, `nft flush ruleset` removes it too.
-    pub async fn exists(&mut self) -> Result<bool, NetError> {
-        self.blocking(|socket| nftables::has_table(socket, FAMILY_INET, TABLE)).await
+    /// Returns whether the table is the one of [`SourceFilter::replace`]: before Linux 6.9, other programs can remove
+    /// or replace it.
+    pub async fn is_intact(&mut self) -> Result<bool, NetError> {
+        let found = self.blocking(|socket| Fingerprint::read(socket, FAMILY_INET, TABLE, CHAIN)).await?;
+        Ok(found.is_some() && found == self.fingerprint)
     }
 
     /// Removes the table. Succeeds if it does not exist.

@@ -16,7 +16,8 @@ use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Trans
 use hostnet::links::Netlink;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
-    self, ElementValue, FAMILY_IPV4, Hook, NftExpr, NftTransaction, REGISTER, match_network, match_ports,
+    self, ElementValue, FAMILY_IPV4, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction, REGISTER,
+    match_network, match_ports,
 };
 use hostnet::{Ipv4Net, NetError, netns};
 use network_core::routes::VxlanPlan;
@@ -58,6 +59,8 @@ pub struct Tunnel {
     socket: Arc<Socket>,
     /// Settings for which the rules were written, and the accept rule in other firewalls.
     current: Option<(TunnelConfig, FirewallExceptions)>,
+    /// Fingerprint of the table with these rules.
+    fingerprint: Option<Fingerprint>,
 }
 
 // === impl TunnelConfig ===
@@ -73,7 +76,7 @@ impl TunnelConfig {
         let address = |offset| NftExpr::NetworkHeader { register: REGISTER, offset, length: 4 };
         let is_peer = || NftExpr::Lookup { set: PEERS.to_owned(), key: REGISTER, into: None };
         let vxlan = |rest: &[NftExpr]| [&match_ports(UDP, PORT..=PORT), rest].concat();
-        table.add_address_set(PEERS);
+        table.add_set(PEERS, &[Field::Address], MapType::Set);
         let peers = self.routes.iter().map(|route| (route.via.octets().to_vec(), ElementValue::Nothing));
         table.add_elements(PEERS, peers);
 
@@ -111,7 +114,12 @@ impl Tunnel {
         let opened =
             netns::run_in(netns, Socket::open).map_err(NetError::of("enter the network namespace"))?;
         let socket = opened.map_err(NetError::of("open a netfilter netlink socket"))?;
-        Ok(Tunnel { netns: netns.map(Path::to_owned), socket: Arc::new(socket), current: None })
+        Ok(Tunnel {
+            netns: netns.map(Path::to_owned),
+            socket: Arc::new(socket),
+            current: None,
+            fingerprint: None,
+        })
     }
 
     /// Returns the MTU in bytes, if there is a tunnel.
@@ -128,7 +136,7 @@ impl Tunnel {
         let previous = self.current.as_ref().map(|(previous, _)| previous.clone());
         // The rules come first: the device must not receive a single datagram without them.
         if previous.as_ref() != Some(&config) {
-            self.write_table(config.clone()).await?;
+            self.fingerprint = self.write_table(config.clone()).await?;
             let matches = vec![Match::Port(Transport::Udp, PORT)];
             let firewall = self.firewall(vec![AcceptRule { hook: FilterHook::Input, matches }]);
             firewall.restore().await;
@@ -147,11 +155,12 @@ impl Tunnel {
         outcome
     }
 
-    /// Restores the rules that other programs have removed.
+    /// Restores the rules that other programs have removed or replaced.
     pub async fn restore(&mut self) -> Result<(), NetError> {
         let Some((config, firewall)) = &self.current else { return Ok(()) };
-        if !self.has_table().await? {
-            self.write_table(config.clone()).await?;
+        let found = self.blocking(fingerprint).await?;
+        if found.is_none() || found != self.fingerprint {
+            self.fingerprint = self.write_table(config.clone()).await?;
         }
         firewall.restore().await;
         Ok(())
@@ -176,9 +185,10 @@ impl Tunnel {
         self.blocking(|socket| nftables::has_table(socket, FAMILY_IPV4, TABLE)).await
     }
 
-    async fn write_table(&self, config: TunnelConfig) -> Result<(), NetError> {
+    async fn write_table(&self, config: TunnelConfig) -> Result<Option<Fingerprint>, NetError> {
         self.blocking(move |socket| {
-            nftables::replace_owned_table(socket, FAMILY_IPV4, TABLE, |table| config.fill_table(table))
+            nftables::replace_owned_table(socket, FAMILY_IPV4, TABLE, |table| config.fill_table(table))?;
+            fingerprint(socket)
         })
         .await
     }
@@ -192,6 +202,10 @@ impl Tunnel {
         let failed = "filter the packets of the VXLAN tunnel";
         outcome.map_err(NetError::of(failed))?.map_err(NetError::of(failed))
     }
+}
+
+fn fingerprint(socket: &Socket) -> Result<Option<Fingerprint>, NetlinkError> {
+    Fingerprint::read(socket, FAMILY_IPV4, TABLE, "input")
 }
 
 /// Creates or updates the device, and returns its index.

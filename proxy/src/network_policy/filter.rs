@@ -8,6 +8,7 @@ use std::path::Path;
 use api_typed::object::ObjectKey;
 use hostnet::netns;
 use hostnet::nfnetlink::{NetlinkError, Socket};
+use hostnet::nftables::Fingerprint;
 use proxy_core::network_policy::{PolicyInput, PolicyRuleset, compile, departed_peers};
 
 use super::nft_rules;
@@ -18,6 +19,8 @@ pub struct PolicyFilter {
     socket: Socket,
     /// Rules in the kernel. `None` if they are unknown: at first, and after a failure.
     installed: Option<PolicyRuleset>,
+    /// Fingerprint of the table with these rules. `None` if they need no table.
+    fingerprint: Option<Fingerprint>,
     /// Addresses whose conntrack entries still have to be deleted.
     stale_addresses: BTreeSet<Ipv4Addr>,
 }
@@ -30,7 +33,7 @@ impl PolicyFilter {
     /// If the namespace cannot be entered.
     pub fn open(netns: Option<&Path>) -> io::Result<PolicyFilter> {
         let socket = netns::run_in(netns, Socket::open)?.map_err(io::Error::other)?;
-        Ok(PolicyFilter { socket, installed: None, stale_addresses: BTreeSet::new() })
+        Ok(PolicyFilter { socket, installed: None, fingerprint: None, stale_addresses: BTreeSet::new() })
     }
 
     /// Puts the policies in force. `added` is the address of a new pod, which must not inherit the connections of a
@@ -51,11 +54,17 @@ impl PolicyFilter {
         }
         match self.installed.take() {
             Some(installed) if installed == wanted => {}
-            _ if wanted.isolated.is_empty() => nft_rules::remove(&self.socket)?,
+            _ if wanted.isolated.is_empty() => {
+                nft_rules::remove(&self.socket)?;
+                self.fingerprint = None;
+            }
             Some(installed) if !installed.isolated.is_empty() => {
                 nft_rules::update(&self.socket, &installed, &wanted)?
             }
-            _ => nft_rules::replace(&self.socket, &wanted)?,
+            _ => {
+                nft_rules::replace(&self.socket, &wanted)?;
+                self.fingerprint = nft_rules::fingerprint(&self.socket)?;
+            }
         }
         self.installed = Some(wanted);
         if !self.stale_addresses.is_empty() {
@@ -70,14 +79,16 @@ impl PolicyFilter {
         self.installed.as_ref().map(|installed| installed.oversized.clone()).unwrap_or_default()
     }
 
-    /// Returns `false` if the rules are gone: before Linux 6.9, `nft flush ruleset` removes them too. The next
-    /// [`PolicyFilter::apply`] restores them.
+    /// Returns `false` if another program has removed the rules, as `nft flush ruleset` does before Linux 6.9, or has
+    /// loaded saved ones. The next [`PolicyFilter::apply`] restores them.
     ///
     /// # Errors
     /// If the kernel rejects the request.
     pub fn check(&mut self) -> Result<bool, NetlinkError> {
         let has_rules = self.installed.as_ref().is_some_and(|installed| !installed.isolated.is_empty());
-        let is_intact = !has_rules || nft_rules::is_installed(&self.socket)?;
+        let found = nft_rules::fingerprint(&self.socket)?;
+        let is_intact =
+            self.installed.is_none() || (found.is_some() == has_rules && found == self.fingerprint);
         self.installed.take_if(|_| !is_intact);
         Ok(is_intact)
     }

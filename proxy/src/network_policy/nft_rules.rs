@@ -9,7 +9,8 @@ use std::net::Ipv4Addr;
 
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
-    self, Element, ElementValue, FAMILY_IPV4, Hook, MapType, NftExpr, NftTransaction, REGISTER, VERDICT,
+    self, Element, ElementValue, FAMILY_IPV4, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction,
+    REGISTER, VERDICT,
 };
 use proxy_core::network_policy::{AllowRule, Direction, PeerMatch, PolicyRuleset, PortMatch, Set};
 
@@ -25,8 +26,6 @@ const BASE_CHAINS: [(&str, u32, Direction); 3] = [
 /// Offsets in the IPv4 header.
 const SOURCE: u32 = 12;
 const DESTINATION: u32 = 16;
-/// Size of the keys of a [`Set::Ports`]: address, protocol and port, each padded to a register of 4 bytes.
-const PORT_KEY_BYTES: u32 = 12;
 
 /// Creates the table, or replaces one with unknown contents.
 pub fn replace(socket: &Socket, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
@@ -38,7 +37,7 @@ pub fn replace(socket: &Socket, ruleset: &PolicyRuleset) -> Result<(), NetlinkEr
     };
     // The kernel has the hooks of both the old and the new table for a moment. A packet could pass the new ones before
     // they have rules, and the old ones after they have lost theirs.
-    if is_installed(socket)? {
+    if nftables::has_table(socket, FAMILY_IPV4, TABLE)? {
         write(STANDBY_TABLE)?;
     }
     write(TABLE)?;
@@ -62,9 +61,9 @@ pub fn remove(socket: &Socket) -> Result<(), NetlinkError> {
     remove_table(socket, TABLE)
 }
 
-/// Returns whether the table exists.
-pub fn is_installed(socket: &Socket) -> Result<bool, NetlinkError> {
-    nftables::has_table(socket, FAMILY_IPV4, TABLE)
+/// Returns the fingerprint of the table, if it exists.
+pub fn fingerprint(socket: &Socket) -> Result<Option<Fingerprint>, NetlinkError> {
+    Fingerprint::read(socket, FAMILY_IPV4, TABLE, BASE_CHAINS[0].0)
 }
 
 /// Asks first, because a transaction takes milliseconds and wakes everything that follows the ruleset.
@@ -77,7 +76,7 @@ fn remove_table(socket: &Socket, table: &str) -> Result<(), NetlinkError> {
 
 fn add_base_chains(transaction: &mut NftTransaction) {
     for direction in [Direction::Ingress, Direction::Egress] {
-        transaction.add_set(direction.name(), 4, MapType::Verdict);
+        transaction.add_set(direction.name(), &[Field::Address], MapType::Verdict);
     }
     for (name, number, direction) in BASE_CHAINS {
         transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
@@ -137,9 +136,11 @@ fn reset_chain(transaction: &mut NftTransaction, name: &str, exists: bool) {
 fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, new: &Set) {
     match (old, new) {
         (Some(_), _) => {}
-        (None, Set::Pods(_)) => transaction.add_address_set(name),
+        (None, Set::Pods(_)) => transaction.add_set(name, &[Field::Address], MapType::Set),
         (None, Set::Ranges(ranges)) => transaction.add_range_set(name, ranges),
-        (None, Set::Ports(_)) => transaction.add_set(name, PORT_KEY_BYTES, MapType::Set),
+        (None, Set::Ports(_)) => {
+            transaction.add_set(name, &[Field::Address, Field::Protocol, Field::Port], MapType::Set)
+        }
     }
     let (old, new) = (old.map(keys).unwrap_or_default(), keys(new));
     let element = |key: &Vec<u8>| (key.clone(), ElementValue::Nothing);

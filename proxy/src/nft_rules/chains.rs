@@ -1,20 +1,18 @@
 //! Chains that frontends share, and the expressions that the fixed chains use too.
 
-use hostnet::nftables::{NftExpr, NftTransaction, REGISTER};
-use proxy_core::ruleset::{Chain, Clients, Selector};
+use hostnet::nftables::{NftExpr, NftTransaction, REGISTER, VERDICT};
+use proxy_core::ruleset::{Chain, Selector};
 use proxy_core::services::{Protocol, SessionAffinity};
 
-use super::elements::{AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, chain_name, clients_byte};
+use super::elements::{AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, CHAINS, Scope, chain_name};
 use super::{DESTINATION, SOURCE};
 
 /// Packet mark of connections to masquerade, unless their backend is on this node.
 pub const MASQUERADE_MARK: u32 = 0x4000;
 
-// The registers are in this order, so that neighbours form the longer keys.
-/// Register of the client's address.
-const CLIENT: u32 = REGISTER;
-/// Three registers with the key of the frontend.
-pub const KEY: u32 = CLIENT + 1;
+// The client's address, the frontend and an ID are in consecutive registers, so that neighbours form the longer keys.
+/// Three registers with the address, protocol and port of the frontend.
+pub const KEY: u32 = REGISTER + 1;
 /// Registers with the rest of a key, or with the result of a lookup.
 pub const VALUE: u32 = KEY + 3;
 
@@ -28,27 +26,32 @@ pub fn source(register: u32) -> NftExpr {
     NftExpr::NetworkHeader { register, offset: SOURCE, length: 4 }
 }
 
-/// Loads the key of a packet's frontend into [`KEY`].
-pub fn frontend_key(is_node_port: bool, clients: Clients) -> Vec<NftExpr> {
-    let mut key = vec![
-        if is_node_port { NftExpr::Constant { register: KEY, value: vec![0; 4] } } else { destination(KEY) },
-        NftExpr::Protocol { register: KEY + 1 },
-        NftExpr::TransportHeader { register: KEY + 2, offset: 2, length: 2 },
-    ];
-    if clients == Clients::Internal {
-        let xor = [0, clients_byte(clients), 0, 0];
-        key.push(NftExpr::Bitwise { register: KEY + 1, mask: [0xff, 0, 0, 0], xor });
-    }
-    key
+/// Returns the first register of a frontend's key.
+fn key_register(scope: Scope) -> u32 {
+    KEY + u32::from(scope.is_node_port)
 }
 
-/// Loads an ID from a map into [`VALUE`], where it can be part of another key.
+/// Loads the key of a packet's frontend.
+pub fn frontend_key(scope: Scope) -> Vec<NftExpr> {
+    let address = (!scope.is_node_port).then(|| destination(KEY));
+    let port = NftExpr::TransportHeader { register: KEY + 2, offset: 2, length: 2 };
+    address.into_iter().chain([NftExpr::Protocol { register: KEY + 1 }, port]).collect()
+}
+
+/// Goes to the chain that `map` has for a packet's frontend.
+pub fn dispatch(map: &str, scope: Scope) -> Vec<NftExpr> {
+    let find = NftExpr::Lookup { set: scope.name(map), key: key_register(scope), into: Some(VALUE) };
+    let go = NftExpr::Lookup { set: CHAINS.to_owned(), key: VALUE, into: Some(VERDICT) };
+    [&frontend_key(scope)[..], &load_id(find), &[go]].concat()
+}
+
+/// Evaluates an expression that loads an ID into [`VALUE`], where it can be part of another key.
 ///
-/// `nft list ruleset` aborts if a rule uses the result of a lookup as a key. So the ID passes through the packet mark,
-/// which is restored at once.
-pub fn load_id(set: &'static str, key: u32) -> [NftExpr; 5] {
+/// `nft` can neither print the result of a lookup as a key, nor parse a random number as one. So the ID passes through
+/// the packet mark, which is restored at once.
+fn load_id(load: NftExpr) -> [NftExpr; 5] {
     [
-        NftExpr::Lookup { set: set.to_owned(), key, into: Some(VALUE) },
+        load,
         NftExpr::LoadMark { register: VALUE + 1 },
         NftExpr::StoreMark { register: VALUE },
         NftExpr::LoadMark { register: VALUE },
@@ -78,9 +81,11 @@ pub fn add(transaction: &mut NftTransaction, chain: &Chain) {
 }
 
 fn selection_rules(selector: &Selector) -> Vec<Vec<NftExpr>> {
-    let key = frontend_key(selector.is_node_port, selector.clients);
-    let pick = [NftExpr::Random { register: VALUE, modulus: selector.size }];
-    let find_in = |set: &str| [NftExpr::Lookup { set: set.to_owned(), key: KEY, into: Some(VALUE + 1) }];
+    let scope = Scope::new(selector.is_node_port, selector.clients);
+    let (key, frontend) = (frontend_key(scope), key_register(scope));
+    let pick = load_id(NftExpr::Random { register: VALUE, modulus: selector.size });
+    let lookup = |map: &str, key, into| NftExpr::Lookup { set: scope.name(map), key, into: Some(into) };
+    let find_in = |map: &str| [lookup(map, frontend, VALUE + 1)];
     let translate = [NftExpr::DestinationNat { address: VALUE + 1, port: VALUE + 2 }];
     let mut rules = Vec::new();
     if selector.masquerade {
@@ -92,13 +97,16 @@ fn selection_rules(selector: &Selector) -> Vec<Vec<NftExpr>> {
         ]);
     }
     if let SessionAffinity::ClientIp(timeout_seconds) = selector.selection {
-        let key = [&[source(CLIENT)], &key[..]].concat();
-        let remember = NftExpr::UpdateElement { set: AFFINITY, key: CLIENT, value: VALUE, timeout_seconds };
+        let (client, set) = (frontend - 1, scope.name(AFFINITY));
+        let key = [&[source(client)], &key[..]].concat();
+        let remember =
+            NftExpr::UpdateElement { set: set.clone(), key: client, value: VALUE, timeout_seconds };
         let connect = [&find_in(AFFINITY_BACKENDS)[..], &[remember], &translate].concat();
-        rules.push([&key[..], &load_id(AFFINITY, CLIENT), &connect].concat());
+        rules.push([&key[..], &load_id(lookup(AFFINITY, client, VALUE)), &connect].concat());
         // The client is new, or its backend was removed. If the map is full, the last rule applies.
-        let forget = [NftExpr::DeleteElement { set: AFFINITY, key: CLIENT, value: VALUE }];
-        rules.push([&key[..], &pick, &load_id(AFFINITY_IDS, KEY), &forget, &connect].concat());
+        let forget = [NftExpr::DeleteElement { set, key: client, value: VALUE }];
+        let find_id = load_id(lookup(AFFINITY_IDS, frontend, VALUE));
+        rules.push([&key[..], &pick, &find_id, &forget, &connect].concat());
     }
     rules.push([&key[..], &pick, &find_in(BACKENDS), &translate].concat());
     rules

@@ -1,7 +1,8 @@
 //! Sets and maps of the service rules, and the encoding of their elements. Each field is padded to a register of 4
 //! bytes.
 
-use hostnet::nftables::{Element, ElementValue, MapType};
+use hostnet::nftables::Field::{Address, Mark, Port, Protocol};
+use hostnet::nftables::{Element, ElementValue, Field, MapType, NftTransaction};
 use proxy_core::ruleset::{Chain, Clients, Entry};
 use proxy_core::services::{Frontend, SessionAffinity};
 
@@ -10,7 +11,7 @@ pub const FRONTENDS: &str = "frontends";
 /// Like [`FRONTENDS`], for host ports with `hostIP`.
 pub const HOST_PORTS: &str = "host-ports";
 /// Chain ID → chain.
-pub const CHAINS: &str = "chains";
+pub const CHAINS: &str = "chain-ids";
 /// Frontend and number → backend.
 pub const BACKENDS: &str = "backends";
 /// Client address and frontend → backend ID. The rules fill it, and its elements expire.
@@ -25,78 +26,108 @@ pub const HAIRPINS: &str = "hairpins";
 pub const LOCAL_BACKENDS: &str = "local-backends";
 /// Frontend.
 pub const RESTRICTED: &str = "restricted";
-/// Frontend, network address and netmask.
+/// Frontend, and the first and last address of a network.
 pub const SOURCE_RANGES: &str = "source-ranges";
 /// Address.
 pub const POOL_ADDRESSES: &str = "pool-addresses";
 
-/// Name, key length and value of each set.
-pub const SETS: [(&str, u32, MapType); 12] = [
-    (FRONTENDS, 12, MapType::Data(4)),
-    (HOST_PORTS, 12, MapType::Data(4)),
-    (CHAINS, 4, MapType::Verdict),
-    (BACKENDS, 16, MapType::Data(8)),
-    (AFFINITY, 16, MapType::Dynamic(4)),
-    (AFFINITY_IDS, 16, MapType::Data(4)),
-    (AFFINITY_BACKENDS, 16, MapType::Data(8)),
-    (HAIRPINS, 8, MapType::Set),
-    (LOCAL_BACKENDS, 4, MapType::Set),
-    (RESTRICTED, 12, MapType::Set),
-    (SOURCE_RANGES, 20, MapType::Set),
-    (POOL_ADDRESSES, 4, MapType::Set),
-];
+/// Frontends that have their own variant of [`FRONTENDS`], [`BACKENDS`] and the maps for session affinity. A constant in
+/// the key could tell them apart too, but `nft` cannot parse such a rule.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Scope {
+    /// Whether they have the address 0.0.0.0, which their keys leave out.
+    pub is_node_port: bool,
+    /// Whether they are for [`Clients::Internal`].
+    is_internal: bool,
+}
 
-/// Returns the set that has the element of an entry.
-pub fn set_of(entry: &Entry) -> &'static str {
-    match entry {
-        Entry::Chain(..) => CHAINS,
-        Entry::Frontend(_, Clients::HostIp, _) => HOST_PORTS,
-        Entry::Frontend(..) => FRONTENDS,
-        Entry::Backend(..) => BACKENDS,
-        Entry::AffinityId(..) => AFFINITY_IDS,
-        Entry::AffinityBackend(..) => AFFINITY_BACKENDS,
-        Entry::Hairpin(_) => HAIRPINS,
-        Entry::LocalBackend(_) => LOCAL_BACKENDS,
-        Entry::Restricted(_) => RESTRICTED,
-        Entry::SourceRange(..) => SOURCE_RANGES,
-        Entry::PoolAddress(_) => POOL_ADDRESSES,
+impl Scope {
+    /// Returns the scope of the node ports, or of the other frontends, for `clients`.
+    pub fn new(is_node_port: bool, clients: Clients) -> Scope {
+        Scope { is_node_port, is_internal: clients == Clients::Internal }
+    }
+
+    fn of(frontend: Frontend, clients: Clients) -> Scope {
+        Scope::new(frontend.address.is_unspecified(), clients)
+    }
+
+    /// Returns the name of this scope's variant of a map.
+    pub fn name(self, map: &str) -> String {
+        let node = if self.is_node_port { "-node" } else { "" };
+        let internal = if self.is_internal { "-internal" } else { "" };
+        format!("{map}{node}{internal}")
+    }
+
+    /// Returns the key of a frontend, followed by other fields.
+    fn key(self, frontend: Frontend, rest: &[[u8; 4]]) -> Vec<u8> {
+        let fields =
+            [frontend.address.octets(), [frontend.protocol.number(), 0, 0, 0], port_field(frontend.port)];
+        [&fields[usize::from(self.is_node_port)..], rest].concat().concat()
+    }
+}
+
+/// Adds all sets and maps, without elements.
+pub fn add_sets(transaction: &mut NftTransaction) {
+    const FRONTEND: &[Field] = &[Address, Protocol, Port];
+    let (id, backend) = (MapType::Data(&[Mark]), MapType::Data(&[Address, Port]));
+    for (is_node_port, is_internal) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (scope, frontend) = (Scope { is_node_port, is_internal }, &FRONTEND[usize::from(is_node_port)..]);
+        let (with_client, with_id) = ([&[Address], frontend].concat(), [frontend, &[Mark]].concat());
+        transaction.add_set(&scope.name(FRONTENDS), frontend, id);
+        transaction.add_set(&scope.name(BACKENDS), &with_id, backend);
+        transaction.add_set(&scope.name(AFFINITY), &with_client, MapType::Dynamic(&[Mark]));
+        transaction.add_set(&scope.name(AFFINITY_IDS), &with_id, id);
+        transaction.add_set(&scope.name(AFFINITY_BACKENDS), &with_id, backend);
+    }
+    transaction.add_set(HOST_PORTS, FRONTEND, id);
+    transaction.add_set(CHAINS, &[Mark], MapType::Verdict);
+    transaction.add_set(HAIRPINS, &[Address, Address], MapType::Set);
+    transaction.add_set(LOCAL_BACKENDS, &[Address], MapType::Set);
+    transaction.add_set(RESTRICTED, FRONTEND, MapType::Set);
+    transaction.add_set(SOURCE_RANGES, &[FRONTEND, &[Address, Address]].concat(), MapType::Set);
+    transaction.add_set(POOL_ADDRESSES, &[Address], MapType::Set);
+}
+
+/// Returns the set that has the element of an entry, and its variant.
+pub fn set_of(entry: &Entry) -> (&'static str, Scope) {
+    let only = |set| (set, Scope::default());
+    match *entry {
+        Entry::Chain(..) => only(CHAINS),
+        Entry::Frontend(_, Clients::HostIp, _) => only(HOST_PORTS),
+        Entry::Frontend(frontend, clients, _) => (FRONTENDS, Scope::of(frontend, clients)),
+        Entry::Backend(frontend, clients, ..) => (BACKENDS, Scope::of(frontend, clients)),
+        Entry::AffinityId(frontend, clients, ..) => (AFFINITY_IDS, Scope::of(frontend, clients)),
+        Entry::AffinityBackend(frontend, clients, ..) => (AFFINITY_BACKENDS, Scope::of(frontend, clients)),
+        Entry::Hairpin(_) => only(HAIRPINS),
+        Entry::LocalBackend(_) => only(LOCAL_BACKENDS),
+        Entry::Restricted(_) => only(RESTRICTED),
+        Entry::SourceRange(..) => only(SOURCE_RANGES),
+        Entry::PoolAddress(_) => only(POOL_ADDRESSES),
     }
 }
 
 /// Returns the element of an entry.
 pub fn element(entry: &Entry) -> Element {
     use ElementValue::{Data, Goto, Nothing};
+    let (_, scope) = set_of(entry);
     match *entry {
         Entry::Chain(id, chain) => (id.to_ne_bytes().into(), Goto(chain_name(&chain))),
-        Entry::Frontend(frontend, clients, id) => {
-            (key(frontend, clients, &[]), Data(id.to_ne_bytes().into()))
-        }
-        Entry::Backend(frontend, clients, number, backend)
-        | Entry::AffinityBackend(frontend, clients, number, backend) => {
+        Entry::Frontend(frontend, _, id) => (scope.key(frontend, &[]), Data(id.to_ne_bytes().into())),
+        Entry::Backend(frontend, _, number, backend)
+        | Entry::AffinityBackend(frontend, _, number, backend) => {
             let value = [backend.address.octets(), port_field(backend.port)].concat();
-            (key(frontend, clients, &[number.to_ne_bytes()]), Data(value))
+            (scope.key(frontend, &[number.to_ne_bytes()]), Data(value))
         }
-        Entry::AffinityId(frontend, clients, number, id) => {
-            (key(frontend, clients, &[number.to_ne_bytes()]), Data(id.to_ne_bytes().into()))
+        Entry::AffinityId(frontend, _, number, id) => {
+            (scope.key(frontend, &[number.to_ne_bytes()]), Data(id.to_ne_bytes().into()))
         }
         Entry::Hairpin(address) => (address.octets().repeat(2), Nothing),
         Entry::LocalBackend(address) | Entry::PoolAddress(address) => (address.octets().to_vec(), Nothing),
-        Entry::Restricted(frontend) => (key(frontend, Clients::All, &[]), Nothing),
+        Entry::Restricted(frontend) => (scope.key(frontend, &[]), Nothing),
         Entry::SourceRange(frontend, range) => {
-            (key(frontend, Clients::All, &[range.network().octets(), range.netmask().octets()]), Nothing)
+            (scope.key(frontend, &[range.network().octets(), range.broadcast().octets()]), Nothing)
         }
     }
-}
-
-/// Returns the byte after the protocol in the key of a frontend.
-pub fn clients_byte(clients: Clients) -> u8 {
-    u8::from(clients == Clients::Internal)
-}
-
-/// Returns the key of a frontend, followed by other fields.
-fn key(frontend: Frontend, clients: Clients, rest: &[[u8; 4]]) -> Vec<u8> {
-    let protocol = [frontend.protocol.number(), clients_byte(clients), 0, 0];
-    [&[frontend.address.octets(), protocol, port_field(frontend.port)], rest].concat().concat()
 }
 
 fn port_field(port: u16) -> [u8; 4] {
