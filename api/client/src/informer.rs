@@ -1,5 +1,7 @@
 //! Shared informers: one list-watch per kind and scope in the process.
 
+mod saved;
+
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +26,8 @@ use rand::rngs::StdRng;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::saved::{Entry, Saver};
+use crate::disk_cache::DiskCache;
 use crate::params::{ListParams, Query};
 use crate::watch::LineStream;
 use crate::{Client, ClientError};
@@ -48,6 +52,7 @@ pub struct InformerFactory {
     client: Client,
     /// Time without a line after which a watch is reopened; `None` for no limit.
     idle_timeout: Option<Duration>,
+    disk_cache: Option<DiskCache>,
     shared: Arc<InformerRegistry>,
 }
 
@@ -77,6 +82,7 @@ struct InformerInner<T: 'static> {
     state: Mutex<InformerState<T>>,
     synced: watch::Sender<bool>,
     transform: Option<&'static Transform<T>>,
+    saver: Option<Saver<T>>,
 }
 
 struct InformerState<T> {
@@ -132,7 +138,19 @@ impl InformerFactory {
         };
         // In-process watches cannot lose their server.
         let idle_timeout = client.server_url().is_some().then_some(WATCH_IDLE_TIMEOUT);
-        Self { client, idle_timeout, shared: Arc::new(shared) }
+        Self { client, idle_timeout, disk_cache: None, shared: Arc::new(shared) }
+    }
+
+    /// Sets the disk cache of typed informers that are created later. They save their objects in it, and start from it if
+    /// no server is available: see [`SharedInformer::is_restored`] and [`Client::monitor_servers`].
+    #[must_use]
+    pub fn with_disk_cache(self, disk_cache: Option<DiskCache>) -> Self {
+        Self { disk_cache, ..self }
+    }
+
+    /// Returns the disk cache of the informers.
+    pub fn disk_cache(&self) -> Option<&DiskCache> {
+        self.disk_cache.as_ref()
     }
 
     /// Sets the transform for objects of a type. It applies only to informers that are created later.
@@ -159,12 +177,12 @@ impl InformerFactory {
 
     /// Returns the informer of a type, and starts it if necessary. Must be called within a runtime.
     pub fn get<K: TypedObject>(&self, scope: ListScope) -> SharedInformer<K> {
-        self.cache(RestMapping::of::<K>(), scope, false)
+        self.cache(RestMapping::of::<K>(), scope, false, Saver::new)
     }
 
     /// Returns an informer that caches only the compact metadata, for a resource that is known only at run time.
     pub fn metadata(&self, resource: RestMapping, scope: ListScope) -> SharedInformer<CompactMeta> {
-        self.cache(resource, scope, true)
+        self.cache(resource, scope, true, |_, _| None)
     }
 
     /// Stops the informers of a resource that is no longer served. Existing clones keep their last state; later calls
@@ -179,6 +197,7 @@ impl InformerFactory {
         resource: RestMapping,
         scope: ListScope,
         partial: bool,
+        saver: fn(&DiskCache, &ListScope) -> Option<Saver<T>>,
     ) -> SharedInformer<T> {
         let id = (TypeId::of::<T>(), resource.clone(), scope.clone());
         let mut caches = self.shared.caches.lock();
@@ -187,7 +206,9 @@ impl InformerFactory {
         {
             return existing.clone();
         }
-        let informer = SharedInformer::new(self.transform());
+        let saver = self.disk_cache.as_ref().and_then(|cache| saver(cache, &scope));
+        let saved = saver.as_ref().map(|saver| saver.entry.clone());
+        let informer = SharedInformer::new(self.transform(), saver);
         let stop = self.shared.stop.child_token();
         let handle =
             InformerHandle { informer: Box::new(informer.clone()), _stop_on_drop: stop.clone().drop_guard() };
@@ -198,6 +219,7 @@ impl InformerFactory {
             scope,
             partial,
             idle_timeout: self.idle_timeout,
+            saved,
             cache: informer.shared.clone(),
         };
         list_watcher.spawn(stop);
@@ -226,10 +248,10 @@ impl<T: 'static> fmt::Debug for SharedInformer<T> {
 }
 
 impl<T: CacheObject> SharedInformer<T> {
-    fn new(transform: Option<&'static Transform<T>>) -> Self {
+    fn new(transform: Option<&'static Transform<T>>, saver: Option<Saver<T>>) -> Self {
         let state = InformerState { reflector: Reflector::default(), subscribers: Vec::new() };
         let synced = watch::Sender::new(false);
-        Self { shared: Arc::new(InformerInner { state: Mutex::new(state), synced, transform }) }
+        Self { shared: Arc::new(InformerInner { state: Mutex::new(state), synced, transform, saver }) }
     }
 
     /// Returns a consistent snapshot of the objects. This is cheap.
@@ -284,6 +306,26 @@ impl<T: CacheObject> InformerInner<T> {
             .collect()
     }
 
+    /// Passes the changes of the reflector to the subscribers and the disk cache.
+    fn publish(&self, state: &mut InformerState<T>) {
+        let (mut synced, mut changed) = (false, false);
+        while let Some(change) = state.reflector.poll_change() {
+            changed = true;
+            synced |= matches!(change, CacheChange::Synced);
+            state.subscribers.retain(|subscriber| subscriber.send(change.clone()).is_ok());
+        }
+        if let Some(saver) = &self.saver
+            && changed
+            && state.reflector.is_synced()
+            && !state.reflector.is_restored()
+        {
+            saver.save(state.reflector.store().clone());
+        }
+        if synced {
+            self.synced.send_replace(true);
+        }
+    }
+
     /// Processes events, notifies the subscribers, and returns what to do next.
     fn advance(&self, events: impl IntoIterator<Item = ReflectorEvent<T>>, rng: &mut StdRng) -> NextStep {
         let now = crate::clock::monotonic_now();
@@ -292,14 +334,7 @@ impl<T: CacheObject> InformerInner<T> {
         for event in events {
             state.reflector.handle(event, now, rng);
         }
-        let mut synced = false;
-        while let Some(change) = state.reflector.poll_change() {
-            synced |= matches!(change, CacheChange::Synced);
-            state.subscribers.retain(|subscriber| subscriber.send(change.clone()).is_ok());
-        }
-        if synced {
-            self.synced.send_replace(true);
-        }
+        self.publish(state);
         match state.reflector.poll_action(now, rng) {
             Some(action) => NextStep::Do(action),
             None => NextStep::Wait(state.reflector.poll_timeout()),
@@ -309,6 +344,12 @@ impl<T: CacheObject> InformerInner<T> {
 
 /// Cache of any type. A [`ListWatcher`] is not generic, so that its requests are compiled only once.
 trait ListWatchCache: Send + Sync {
+    /// Whether the cache has been listed or restored.
+    fn is_synced(&self) -> bool;
+
+    /// Fills the cache with a list from the disk.
+    fn restore(&self, list: &[u8]) -> Result<(), serde_json::Error>;
+
     /// Returns the first step.
     fn start(&self, rng: &mut StdRng) -> NextStep;
 
@@ -334,6 +375,23 @@ enum NextStep {
 }
 
 impl<T: CacheObject> ListWatchCache for InformerInner<T> {
+    fn is_synced(&self) -> bool {
+        *self.synced.borrow()
+    }
+
+    fn restore(&self, list: &[u8]) -> Result<(), serde_json::Error> {
+        // A part of the objects must not count as all of them: a missing policy allows everything.
+        let mut failure = None;
+        let page: ObjectPage<T> = decode_page(list, &[], &mut |_, error| failure = Some(error))?;
+        if let Some(error) = failure {
+            return Err(error);
+        }
+        let mut state = self.state.lock();
+        state.reflector.restore(page.items);
+        self.publish(&mut state);
+        Ok(())
+    }
+
     fn start(&self, rng: &mut StdRng) -> NextStep {
         self.advance([], rng)
     }
@@ -413,6 +471,8 @@ struct ListWatcher {
     partial: bool,
     /// See [`InformerFactory`].
     idle_timeout: Option<Duration>,
+    /// Entry in the disk cache, if the objects are saved.
+    saved: Option<Entry>,
     cache: Arc<dyn ListWatchCache>,
 }
 
@@ -426,7 +486,7 @@ impl ListWatcher {
                 // Check `stop` first, so that a stopping process sends no more requests.
                 biased;
                 () = stop.cancelled() => {}
-                () = self.run() => {}
+                _ = futures::future::join(self.run(), self.restore()) => {}
             }
         });
     }

@@ -15,6 +15,7 @@ mod transport;
 mod typed;
 
 pub mod clock;
+pub mod disk_cache;
 pub mod event_recorder;
 pub mod informer;
 pub mod leader_election;

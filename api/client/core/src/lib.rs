@@ -5,6 +5,7 @@
 pub mod backoff;
 pub mod clock;
 pub mod compact_meta;
+pub mod disk_cache;
 pub mod error;
 pub mod event_correlator;
 pub mod leader_election;

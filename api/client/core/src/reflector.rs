@@ -169,6 +169,8 @@ pub struct Reflector<T> {
     changes: VecDeque<CacheChange<T>>,
     backoff: Backoff,
     synced: bool,
+    /// Whether the objects come from [`Reflector::restore`], and no list has been completed since.
+    restored: bool,
     relists: u64,
 }
 
@@ -237,6 +239,7 @@ impl<T: CacheObject> Reflector<T> {
             changes: VecDeque::new(),
             backoff,
             synced: false,
+            restored: false,
             relists: 0,
         }
     }
@@ -254,6 +257,34 @@ impl<T: CacheObject> Reflector<T> {
     /// Whether the first list is complete.
     pub fn is_synced(&self) -> bool {
         self.synced
+    }
+
+    /// Fills an empty cache with saved objects, which have no resource version, and reports it as synced. The first list
+    /// still takes place, and reports the differences. Does nothing if a list has already delivered objects.
+    pub fn restore(&mut self, objects: Vec<T>) {
+        if self.synced || !self.store.is_empty() {
+            return;
+        }
+        for object in objects {
+            self.apply(object);
+        }
+        (self.synced, self.restored) = (true, true);
+        self.changes.push_back(CacheChange::Synced);
+    }
+
+    /// Whether the cache has objects from [`Reflector::restore`] that no list has confirmed.
+    pub fn is_restored(&self) -> bool {
+        self.restored
+    }
+
+    /// Replaces objects from [`Reflector::restore`]. Objects from a server stay as they are.
+    pub fn amend_restored(&mut self, objects: Vec<T>) {
+        for object in objects {
+            if self.restored && self.store.get(&object.identity()).is_some_and(|old| old.version().is_empty())
+            {
+                self.apply(object);
+            }
+        }
     }
 
     /// Returns how often the collection was listed again because its version had expired (410 Gone).
@@ -356,6 +387,7 @@ impl<T: CacheObject> Reflector<T> {
         }
         self.store.set_resource_version(&page.resource_version);
         self.backoff.reset();
+        self.restored = false;
         let first = !std::mem::replace(&mut self.synced, true);
         self.changes.push_back(if first {
             CacheChange::Synced

@@ -55,7 +55,7 @@ impl Harness {
 
     /// Executes one line of a script:
     /// `page VERSION [>TOKEN] objects…`, `applied a@1`, `deleted a@1`, `bookmark 9`, `ended`, `expired`, `error`,
-    /// `lost NAME` (a page with an object that cannot be decoded), `returned`, `after MS`.
+    /// `lost NAME` (a page with an object that cannot be decoded), `returned`, `restore a@`, `amend a@`, `after MS`.
     fn line(&mut self, line: &str) {
         let (word, rest) = line.trim().split_once(' ').unwrap_or((line.trim(), ""));
         let event = match word {
@@ -83,6 +83,8 @@ impl Harness {
             "ended" => ReflectorEvent::Failed(ReflectorError::Ended),
             "expired" => ReflectorEvent::Failed(ReflectorError::Expired),
             "error" => ReflectorEvent::Failed(ReflectorError::Other("connection reset".into())),
+            "restore" => return self.reflector.restore(objects(rest)),
+            "amend" => return self.reflector.amend_restored(objects(rest)),
             "returned" => ReflectorEvent::ServerReturned,
             "after" => {
                 self.now += Duration::from_millis(rest.parse().expect("milliseconds"));
@@ -310,6 +312,26 @@ fn returned_server_ends_the_backoff_and_causes_no_relist() {
          wait 2000
          WATCH 10
          wait 1000",
+    );
+}
+
+#[test]
+fn restored_objects_are_replaced_by_the_first_list() {
+    check(
+        "restore a@ b@
+         amend a@ c@
+         page 10 a@1
+         amend a@
+         restore b@",
+        "LIST
+         + a ->
+         + b ->
+         synced
+         + a ->
+         + a ->1
+         - b
+         relisted 10
+         WATCH 10",
     );
 }
 
