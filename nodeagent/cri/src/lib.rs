@@ -35,6 +35,8 @@ pub struct SandboxConfig {
     pub hostname: String,
     /// Use the node's network namespace.
     pub host_network: bool,
+    /// Addresses of the pod's previous sandbox. It gets them again if they are free.
+    pub previous_ips: Vec<IpAddr>,
     /// Use the node's PID namespace.
     pub host_pid: bool,
     /// Use the node's IPC namespace.

@@ -160,6 +160,12 @@ impl PodNetwork {
         Ok(self.ipam.lock().allocate(&[cidr.into()], sandbox, reserved)?)
     }
 
+    /// Allocates exactly the pod IPs `ips`. Returns `false` if they are in use, in `reserved`, or not those of this node.
+    pub async fn claim_ips(&self, sandbox: &str, ips: &[IpAddr], reserved: &BTreeSet<IpAddr>) -> bool {
+        let Some(cidr) = self.pod_cidr().await else { return false };
+        self.ipam.lock().claim(&[cidr.into()], sandbox, ips, reserved)
+    }
+
     /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace. `ips` are from
     /// [`PodNetwork::allocate_ips`]; without any, the pod gets only its loopback interface.
     pub async fn add_pod(

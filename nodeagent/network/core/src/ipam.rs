@@ -69,6 +69,32 @@ impl HostLocalIpam {
         Ok(ips)
     }
 
+    /// Allocates exactly `ips`, which a pod had before, so that Services and other nodes reach it without any update.
+    /// Returns `false` unless they are one free pod IP of each CIDR, and none of them is in `reserved`.
+    pub fn claim(
+        &mut self,
+        pod_cidrs: &[IpNet],
+        sandbox: &str,
+        ips: &[IpAddr],
+        reserved: &BTreeSet<IpAddr>,
+    ) -> bool {
+        let is_free = |(cidr, ip): (&IpNet, &IpAddr)| {
+            let offsets = NODE_OFFSET + 1..cidr::last_offset(*cidr);
+            cidr::offset(*cidr, *ip).is_some_and(|offset| offsets.contains(&offset))
+                && !self.used.contains_key(ip)
+                && !reserved.contains(ip)
+        };
+        if ips.len() != pod_cidrs.len() || !pod_cidrs.iter().zip(ips).all(is_free) {
+            return false;
+        }
+        for ip in ips {
+            self.used.insert(*ip, sandbox.to_owned());
+            let last = self.last.entry(IpFamily::of(*ip)).or_insert(*ip);
+            *last = (*last).max(*ip);
+        }
+        true
+    }
+
     /// Returns the address that has been free for the longest time, because other nodes may still attribute a released
     /// address to its former pod. Of those that were never used, it takes the next one after the last allocated one.
     fn next_free(&self, pod_cidr: IpNet, reserved: &BTreeSet<IpAddr>) -> Option<IpAddr> {
@@ -149,6 +175,18 @@ mod tests {
         let cidrs = "fd00::/64 10.244.1.0/24";
         assert_eq!(allocate(&mut ipam, cidrs, "a"), Ok(list("fd00::ffff:ffff:ffff:fffe 10.244.1.254")));
         assert_eq!(allocate(&mut ipam, cidrs, "b"), Ok(list("fd00::2 10.244.1.3")));
+    }
+
+    #[test]
+    fn pod_gets_its_previous_address_if_that_is_free() {
+        let (mut ipam, cidr) = (HostLocalIpam::default(), "10.244.1.0/24");
+        let reserved = list::<IpAddr>("10.244.1.8").into_iter().collect();
+        let mut claim = |ips: &str| ipam.claim(&list(cidr), "a", &list(ips), &reserved);
+        assert!(claim("10.244.1.9") && claim("10.244.1.4"));
+        for ips in ["10.244.1.9", "10.244.1.8", "10.244.1.1", "10.244.2.3", "fd00::3", "10.244.1.5 fd00::5"] {
+            assert!(!claim(ips), "{ips}");
+        }
+        assert_eq!(allocate(&mut ipam, cidr, "b"), Ok(list("10.244.1.10")));
     }
 
     #[test]

@@ -51,12 +51,19 @@ impl EmbeddedRuntime {
         self.network_hook.get_or_init(|| hook);
     }
 
-    /// Allocates the pod IPs of a new sandbox.
-    pub(super) async fn allocate_ips(&self, record: &SandboxRecord) -> Result<Vec<IpAddr>, RuntimeError> {
+    /// Allocates the pod IPs of a new sandbox: the `previous` ones of its pod, if possible.
+    pub(super) async fn allocate_ips(
+        &self,
+        record: &SandboxRecord,
+        previous: &[IpAddr],
+    ) -> Result<Vec<IpAddr>, RuntimeError> {
         let reserved = match self.network_hook.get() {
             Some(hook) => hook.prepare(&record.into()).await?,
             None => BTreeSet::new(),
         };
+        if self.network.claim_ips(&record.id, previous, &reserved).await {
+            return Ok(previous.to_vec());
+        }
         self.network.allocate_ips(&record.id, &reserved).await.map_err(network_error)
     }
 }

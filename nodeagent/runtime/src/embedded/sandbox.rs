@@ -54,12 +54,12 @@ impl EmbeddedRuntime {
             return Err(network_error(NetworkError::NoPodCidr));
         }
         let options = SandboxOptions { resources: config.resources.clone(), sysctls: config.sysctls.clone() };
-        let root = &self.config.cgroup_root;
+        let (root, previous_ips) = (&self.config.cgroup_root, config.previous_ips.clone());
         let mut record = SandboxRecord::new(new_id(), config, root, &self.boot_id, Timestamp::now());
         if record.host_network {
             record.netns = self.config.netns.clone();
         } else {
-            record.ips = self.allocate_ips(&record).await?;
+            record.ips = self.allocate_ips(&record, &previous_ips).await?;
         }
         match self.create_sandbox(record.clone(), options).await {
             Ok(record) => {

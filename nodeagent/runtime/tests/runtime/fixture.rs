@@ -216,6 +216,7 @@ impl RuntimeFixture {
             attempt: 0,
             hostname: format!("pod-{next_id}"),
             host_network: false,
+            previous_ips: Vec::new(),
             host_pid: false,
             host_ipc: false,
             share_process_namespace: false,
