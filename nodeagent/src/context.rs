@@ -83,10 +83,11 @@ impl KubeletContext {
             endpoint_drain_timeout: config.endpoint_drain_timeout,
         });
         let kubelet_dir = Arc::new(KubeletDir::new(&config));
+        let objects = ReferencedObjects::new(&client, informers.disk_cache().cloned());
         Arc::new(Self {
             machine: machine::machine_info(&config, &runtime.version()),
-            objects: ReferencedObjects::new(&client),
-            tokens: TokenManager::new(client.clone()),
+            tokens: TokenManager::new(client.clone(), objects.saved.clone()),
+            objects,
             certificates: CertificateManager::new(&informers, recorder.clone(), &config.node_name),
             trust_bundles: LazyInformer::new(&informers, ListScope::all()),
             devices: DeviceManager::new(&config.data_dir),
@@ -142,9 +143,10 @@ impl KubeletContext {
         *self.config.stop.borrow()
     }
 
-    /// Returns the Node object from the cache.
+    /// Returns the Node object from the cache, unless that was restored from the disk.
     pub(crate) fn own_node(&self) -> Option<Arc<Node>> {
-        self.informers.get::<Node>(ListScope::all()).find(&ObjectKey::cluster(self.config.node_name.as_str()))
+        let nodes = self.informers.get::<Node>(ListScope::all()).listed_store()?;
+        nodes.get(&ObjectKey::cluster(self.config.node_name.as_str())).cloned()
     }
 
     /// Returns what the conditions of the node report.

@@ -122,11 +122,12 @@ impl KubeletContext {
         let (maps, secrets) = env::referenced_objects(spec);
         let mut sources = env::EnvSources::default();
         for name in maps {
-            let object = self.objects.config_maps.get(namespace, name, since).await.map_err(config_error)?;
+            let object =
+                self.objects.config_maps.get(pod, namespace, name, since).await.map_err(config_error)?;
             sources.config_maps.insert(name.to_owned(), object);
         }
         for name in secrets {
-            let object = self.objects.secrets.get(namespace, name, since).await.map_err(config_error)?;
+            let object = self.objects.secrets.get(pod, namespace, name, since).await.map_err(config_error)?;
             sources.secrets.insert(name.to_owned(), object);
         }
         let informer = self.informers.get::<Service>(ListScope::all());
@@ -357,6 +358,7 @@ async fn remove_container(node: &KubeletContext, id: &ContainerId) {
 /// Removes a pod's volumes, logs and cached data.
 pub(crate) async fn clean_up_pod(node: &KubeletContext, uid: &str) -> io::Result<()> {
     node.tokens.forget(uid);
+    node.objects.saved.forget(uid);
     node.certificates.forget(uid);
     node.pod_ips.lock().remove(uid);
     let (dir, logs, uid) = (node.pod_dir(uid), node.logs.clone(), uid.to_owned());
@@ -379,13 +381,14 @@ async fn check_runtime_class(node: &KubeletContext, pod: &Pod) -> Result<(), Run
     let Some(name) = pod::spec(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
         return Ok(());
     };
-    let class = node.client.get_opt::<RuntimeClass>(None, name).await;
+    let request = async { Ok(node.client.get_opt::<RuntimeClass>(None, name).await?.map(Arc::new)) };
+    let class = node.objects.saved.fetch_optional(pod, (None, name), request).await;
     let class = class.map_err(|error| RunSandboxError::ReadRuntimeClass(Arc::new(error)))?;
     let class = class.ok_or_else(|| RunSandboxError::RuntimeClassNotFound(name.to_owned()))?;
     if nodeagent_core::node_status::RUNTIME_HANDLERS.contains(&class.handler.as_str()) {
         Ok(())
     } else {
-        Err(RunSandboxError::UnknownHandler(class.handler))
+        Err(RunSandboxError::UnknownHandler(class.handler.clone()))
     }
 }
 

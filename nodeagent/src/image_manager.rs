@@ -65,7 +65,9 @@ impl ImageManager<'_> {
                 Err(error) => errors.push(error),
             }
         }
-        let image = image_pull::after_failed_pull(&errors, present)?;
+        // Only a pod from the disk cache has no resource version.
+        let is_saved = self.pod.resource_version().is_empty();
+        let image = image_pull::after_failed_pull(&errors, present, is_saved)?;
         let message =
             format!("The registry of {name:?} is unreachable; using the image that was loaded into the node");
         self.record(EventType::Warning, "RegistryUnavailable", message);
@@ -80,7 +82,8 @@ impl ImageManager<'_> {
             if name.is_empty() {
                 continue;
             }
-            let secret = self.node.objects.secrets.get(self.pod.namespace(), name, Some(self.since)).await;
+            let secret =
+                self.node.objects.secrets.get(self.pod, self.pod.namespace(), name, Some(self.since)).await;
             match secret.ok().flatten().map(|secret| keyring.add(&secret)) {
                 Some(Ok(())) => {}
                 Some(Err(error)) => {

@@ -28,6 +28,7 @@ mod pod_logs;
 mod pod_manager;
 mod pod_worker;
 mod prober;
+mod saved_objects;
 mod server;
 mod token_manager;
 mod tunnel;

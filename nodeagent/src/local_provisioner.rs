@@ -10,7 +10,7 @@ use std::time::Duration;
 use api_typed::local_volume::{
     NodeFailure, NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SnapshotRequest, encode,
 };
-use api_typed::object::{Object, ObjectKey};
+use api_typed::object::Object;
 use client::ListScope;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
@@ -49,7 +49,7 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
         if is_retry && let Err(error) = blocking(&node, fill_holes).await {
             tracing::warn!(%error, "cannot list the local volumes");
         }
-        let stored = cached_node(&node).map(|cached| NodeRequests::of(&cached)).unwrap_or_default();
+        let stored = node.own_node().map(|cached| NodeRequests::of(&cached)).unwrap_or_default();
         snapshotter.take_requested(&node, &stored).await;
         for (name, request) in stored.requests.iter().filter(|(_, it)| !matches!(it, Request::Snapshot(_))) {
             if stored.result(name, request).is_none_or(|result| result.is_err() && is_retry) {
@@ -77,10 +77,6 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     }
 }
 
-fn cached_node(node: &KubeletContext) -> Option<Arc<Node>> {
-    node.informers.get::<Node>(ListScope::all()).find(&ObjectKey::cluster(node.config.node_name.as_str()))
-}
-
 async fn blocking<T: Send + 'static>(
     node: &Arc<KubeletContext>,
     work: impl FnOnce(&KubeletConfig) -> io::Result<T> + Send + 'static,
@@ -91,7 +87,7 @@ async fn blocking<T: Send + 'static>(
 
 /// Writes the responses whose requests still exist. If that fails, the caller tries again later.
 async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
-    let Some(cached) = cached_node(node) else { return };
+    let Some(cached) = node.own_node() else { return };
     let (stored, mut annotations) = (NodeRequests::of(&cached), Map::new());
     for (name, response) in responses {
         // The text of an error changes with the free space. Every new text would be sent to all nodes.

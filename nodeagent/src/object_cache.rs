@@ -6,8 +6,11 @@ use std::time::{Duration, Instant};
 
 use api_typed::object::TypedObject;
 use client::Client;
-use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use client::disk_cache::DiskCache;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
 use parking_lot::Mutex;
+
+use crate::saved_objects::SavedObjects;
 
 const CACHE_TTL: Duration = Duration::from_secs(45);
 
@@ -17,6 +20,7 @@ type CacheEntry<K> = (Instant, Option<Arc<K>>);
 /// TTL cache of one kind of object.
 pub(crate) struct ObjectCache<K> {
     client: Client,
+    saved: Arc<SavedObjects>,
     entries: Mutex<BTreeMap<(String, String), CacheEntry<K>>>,
 }
 
@@ -24,26 +28,42 @@ pub(crate) struct ObjectCache<K> {
 pub(crate) struct ReferencedObjects {
     pub(crate) config_maps: ObjectCache<ConfigMap>,
     pub(crate) secrets: ObjectCache<Secret>,
+    pub(crate) saved: Arc<SavedObjects>,
 }
 
 // === impl ReferencedObjects ===
 
 impl ReferencedObjects {
-    pub(crate) fn new(client: &Client) -> Self {
-        Self { config_maps: ObjectCache::new(client.clone()), secrets: ObjectCache::new(client.clone()) }
+    pub(crate) fn new(client: &Client, disk_cache: Option<DiskCache>) -> Self {
+        let saved = SavedObjects::new(client.clone(), disk_cache);
+        Self {
+            config_maps: ObjectCache::new(client, &saved),
+            secrets: ObjectCache::new(client, &saved),
+            saved,
+        }
     }
 }
 
 // === impl ObjectCache ===
 
 impl<K: TypedObject> ObjectCache<K> {
-    fn new(client: Client) -> Self {
-        Self { client, entries: Mutex::default() }
+    fn new(client: &Client, saved: &Arc<SavedObjects>) -> Self {
+        Self { client: client.clone(), saved: saved.clone(), entries: Mutex::default() }
     }
 
-    /// Returns an object, or `None` if it does not exist. A cached object must have been fetched at or after `since`
-    /// and within the TTL; but if the API is not available, any cached object is returned.
+    /// Returns an object for a pod, or `None` if it does not exist. A cached object must have been fetched at or after
+    /// `since` and within the TTL; but if the API is not available, any cached or saved object is returned.
     pub(crate) async fn get(
+        &self,
+        pod: &Pod,
+        namespace: &str,
+        name: &str,
+        since: Option<Instant>,
+    ) -> Result<Option<Arc<K>>, client::ClientError> {
+        self.saved.fetch_optional(pod, (Some(namespace), name), self.fetch(namespace, name, since)).await
+    }
+
+    async fn fetch(
         &self,
         namespace: &str,
         name: &str,

@@ -1,12 +1,14 @@
 //! Pod manager: starts a worker for each pod of the node, and passes it changes from the API and the container runtime.
 
+mod offline;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_typed::object::Object as _;
-use client::ListScope;
 use client::core::reflector::CacheChange;
+use client::{ListScope, SharedInformer};
 use cri::{ContainerState, ContainerStatus, RuntimeError, SandboxStatus};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
@@ -17,7 +19,7 @@ use nodeagent_core::lifecycle::{
 };
 use nodeagent_core::{admission, eviction, logs, node_status, pod};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use crate::context::KubeletContext;
 use crate::executor::{NodePods, PodActionExecutor, clean_up_pod, empty_runtime_status};
@@ -40,6 +42,11 @@ pub(crate) struct PodManager {
     /// Pod workers by pod uid.
     workers: Mutex<BTreeMap<String, PodHandle>>,
     weak_self: std::sync::Weak<PodManager>,
+}
+
+/// Whether a pod comes from the disk cache, and not from the API.
+fn is_saved(pod: &Pod) -> bool {
+    pod.resource_version().is_empty()
 }
 
 // === impl PodManager ===
@@ -75,10 +82,25 @@ impl PodManager {
     /// Runs until the watch or the runtime's events end.
     pub(crate) async fn run(self: Arc<Self>) {
         let selector = format!("spec.nodeName={}", self.node.config.node_name);
-        let mut changes = self.node.informers.get::<Pod>(ListScope::fields(selector)).subscribe();
+        let pods = self.node.informers.get::<Pod>(ListScope::fields(selector));
+        let runs_saved_pods = Notify::new();
+        let amend_endpoints = async {
+            runs_saved_pods.notified().await;
+            self.amend_saved_endpoints(&pods).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = self.follow(&pods, &runs_saved_pods) => {}
+            () = amend_endpoints => {}
+        }
+    }
+
+    async fn follow(&self, pods: &SharedInformer<Pod>, runs_saved_pods: &Notify) {
+        let mut changes = pods.subscribe();
         let mut runtime_events = self.node.runtime.events();
         let mut sandbox_uids = self.sandbox_uids().await;
         let mut server_returns = self.node.client.server_returns();
+        // Whether the pods of the API are known. Those of the disk cache do not count.
         let mut synced = false;
         let mut relist_timer = tokio::time::interval(RELIST_INTERVAL);
         relist_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -86,13 +108,21 @@ impl PodManager {
             tokio::select! {
                 change = changes.next() => {
                     let Some(change) = change else { return };
-                    let mut new_uids = BTreeSet::new();
-                    let was_synced = synced;
-                    self.apply(change, &sandbox_uids, &mut new_uids, &mut synced);
+                    let (mut new_uids, mut is_complete) = (BTreeSet::new(), false);
+                    self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete);
                     while let Some(change) = changes.try_next() {
-                        self.apply(change, &sandbox_uids, &mut new_uids, &mut synced);
+                        self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete);
                     }
-                    if synced && !was_synced {
+                    if is_complete && pods.is_restored() {
+                        new_uids.extend(self.run_saved_pods(pods).await);
+                        runs_saved_pods.notify_one();
+                    }
+                    if is_complete && !synced && !pods.is_restored() {
+                        // The first list may have ended only now. All its changes are waiting then.
+                        while let Some(change) = changes.try_next() {
+                            self.apply(change, &sandbox_uids, &mut new_uids, &mut is_complete);
+                        }
+                        synced = true;
                         // Orphaned pods can be detected only after the first complete list from the API.
                         sandbox_uids = self.relist(None, synced).await;
                     } else if !new_uids.is_empty() {
@@ -125,14 +155,11 @@ impl PodManager {
         change: CacheChange<Pod>,
         sandbox_uids: &BTreeSet<String>,
         new_uids: &mut BTreeSet<String>,
-        synced: &mut bool,
+        is_complete: &mut bool,
     ) {
         match change {
-            CacheChange::Synced => {
-                *synced = true;
-                new_uids.extend(sandbox_uids.iter().cloned());
-            }
-            CacheChange::Relisted { .. } => {}
+            CacheChange::Synced | CacheChange::Relisted { .. } => *is_complete = true,
+            CacheChange::Applied { new, .. } if is_saved(&new) => {}
             CacheChange::Deleted { last } => {
                 if let Some(handle) = self.workers().get(last.uid()) {
                     handle.send(PodEvent::PodRemoved);
@@ -155,7 +182,9 @@ impl PodManager {
 
     fn add(&self, new: Arc<Pod>, uid: &str) {
         let rejection = self.admit(&new).err();
+        let is_saved = is_saved(&new);
         let machine = PodStateMachine::new(new, self.node.settings.clone(), Timestamp::now());
+        let machine = if is_saved { machine.unconfirmed() } else { machine };
         let executor = Arc::new(PodActionExecutor {
             node: self.node.clone(),
             pods: self.weak_self.clone(),
@@ -179,7 +208,7 @@ impl PodManager {
 
     fn admit(&self, new: &Pod) -> Result<(), admission::AdmitRejection> {
         let has_started = pod::status(new).start_time.is_some() || new.is_terminating();
-        if has_started || pod::is_terminal(new) {
+        if has_started || pod::is_terminal(new) || is_saved(new) {
             return Ok(());
         }
         admission::check_os(new)?;
@@ -193,7 +222,8 @@ impl PodManager {
         let name = &self.node.config.node_name;
         let informer =
             self.node.informers.get::<core::Node>(ListScope::fields(format!("metadata.name={name}")));
-        let Some(own_node) = informer.find(&api_typed::object::ObjectKey::cluster(name.as_str())) else {
+        let Some(own_node) = informer.listed_store().and_then(|nodes| nodes.get_by_name("", name).cloned())
+        else {
             return Ok(());
         };
         let others: Vec<_> = self.workers().values().map(PodHandle::pod).collect();
@@ -245,7 +275,7 @@ impl PodManager {
             for entry in std::fs::read_dir(self.node.pods_dir()).into_iter().flatten().flatten() {
                 by_pod.entry(entry.file_name().to_string_lossy().into_owned()).or_default();
             }
-            for uid in self.node.volumes.pod_uids() {
+            for uid in self.node.volumes.pod_uids().into_iter().chain(self.node.objects.saved.pod_uids()) {
                 by_pod.entry(uid).or_default();
             }
             for (uid, (sandboxes, _)) in by_pod.into_iter().filter(|(uid, _)| !workers.contains_key(uid)) {

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 
+use crate::saved_objects::{Codec, SavedObjects};
+
 /// Maximum age of a token, as in the kubelet.
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 
@@ -29,6 +31,7 @@ pub(crate) struct Token {
 /// Requests, caches and renews the service account tokens of the node's pods.
 pub(crate) struct TokenManager {
     client: Client,
+    saved: Arc<SavedObjects>,
     tokens: Mutex<BTreeMap<TokenKey, (Token, Instant)>>,
 }
 
@@ -47,18 +50,29 @@ struct TokenResponseStatus {
 // === impl TokenManager ===
 
 impl TokenManager {
-    pub(crate) fn new(client: Client) -> Self {
-        Self { client, tokens: Mutex::default() }
+    pub(crate) fn new(client: Client, saved: Arc<SavedObjects>) -> Self {
+        Self { client, saved, tokens: Mutex::default() }
     }
 
     /// Returns a token for the pod's service account. Requests a new one if none is cached or the cached one is due
-    /// for renewal.
+    /// for renewal. Without a server, returns the pod's last token, even if it has expired.
     pub(crate) async fn get(
         &self,
         pod: &Pod,
         audience: &str,
         seconds: i64,
     ) -> Result<Token, client::ClientError> {
+        let codec = Codec::<Token> {
+            encode: |token| serde_json::to_string(&(&token.value, token.expires_at)).ok(),
+            decode: |text| {
+                serde_json::from_str(text).ok().map(|(value, expires_at)| Token { value, expires_at })
+            },
+        };
+        let key = format!("token/{seconds}/{audience}");
+        self.saved.fetch(pod, key, codec, self.fetch(pod, audience, seconds)).await
+    }
+
+    async fn fetch(&self, pod: &Pod, audience: &str, seconds: i64) -> Result<Token, client::ClientError> {
         let key = (pod.uid().to_owned(), audience.to_owned(), seconds);
         let now = Instant::now();
         if let Some((token, renew_at)) = self.tokens.lock().get(&key)

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::pod_identity::PodIdentity;
+use client::disk_cache::DiskCache;
 use client::event_recorder::EventRecorder;
 use client::params::ListParams;
 use client::{Client, ClientError, InformerFactory, ListScope, SharedInformer};
@@ -79,7 +80,10 @@ pub enum PolicyError {
 pub struct PolicyEnforcer {
     config: PolicyConfig,
     client: Client,
+    disk_cache: Option<DiskCache>,
     events: EventRecorder,
+    /// Pods of this node.
+    local_pods: SharedInformer<Pod>,
     policies: SharedInformer<NetworkPolicy>,
     peers: Mutex<Option<Arc<PeerCaches>>>,
     /// Pods of this node by the id of their sandbox.
@@ -113,8 +117,10 @@ impl PolicyEnforcer {
         let filter = PolicyFilter::open(config.netns.as_deref()).map_err(PolicyError::Open)?;
         Ok(PolicyEnforcer {
             events: EventRecorder::new(informers.client(), "network-policy", Some(&config.node_name)),
+            local_pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
             config,
             client: informers.client().clone(),
+            disk_cache: informers.disk_cache().cloned(),
             policies: informers.get(ListScope::all()),
             peers: Mutex::default(),
             sandboxes: Mutex::new(sandboxes),
@@ -131,6 +137,11 @@ impl PolicyEnforcer {
     pub async fn prepare(&self, pod: &LocalPod) -> Result<BTreeSet<Ipv4Addr>, PolicyError> {
         let namespace = &*pod.key.namespace;
         with_timeout(async {
+            if self.local_pods.find(&pod.key).is_some_and(|pod| pod.metadata.resource_version.is_none()) {
+                // The pod comes from the disk cache, whose policies are at least as recent. Without them, it waits.
+                let Some(peers) = self.peers().await else { return Ok(BTreeSet::new()) };
+                return Ok(reserved_addresses(&peers.pods.store(), &self.config.node_name, &pod.uid));
+            }
             let listed =
                 self.client.list(Some(namespace), &ListParams::all()).await.map_err(PolicyError::Read)?;
             self.policies.synced().await;
@@ -251,7 +262,8 @@ impl PolicyEnforcer {
         if policies.is_empty() {
             *peers = None;
         } else if peers.is_none() {
-            let informers = InformerFactory::new(self.client.clone());
+            let informers =
+                InformerFactory::new(self.client.clone()).with_disk_cache(self.disk_cache.clone());
             let (pods, namespaces) = (informers.get(ListScope::all()), informers.get(ListScope::all()));
             *peers = Some(Arc::new(PeerCaches { pods, namespaces, _informers: informers }));
         }

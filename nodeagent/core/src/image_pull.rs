@@ -54,16 +54,23 @@ impl<'a> ImageRequest<'a> {
 ///
 /// Unlike the kubelet, the node uses an image that an administrator has imported if it cannot reach the registry, so
 /// that manifests with `Always` work offline. Pulled images are never used in this way: they may need credentials.
+/// The exception is a pod that `has_run` with the image, and starts again while no API server is available.
 ///
 /// # Errors
 /// In all other cases.
-pub fn after_failed_pull(errors: &[RuntimeError], present: Option<Image>) -> Result<Image, ImagePullError> {
+pub fn after_failed_pull(
+    errors: &[RuntimeError],
+    present: Option<Image>,
+    has_run: bool,
+) -> Result<Image, ImagePullError> {
     let mut details: Vec<String> = errors.iter().map(detail).collect();
     details.dedup();
-    if let Some(image) = present.filter(|image| image.imported) {
-        if errors.iter().all(|error| matches!(error, RuntimeError::RegistryUnavailable { .. })) {
-            return Ok(image);
-        }
+    let is_unreachable = errors.iter().all(|error| matches!(error, RuntimeError::RegistryUnavailable { .. }));
+    let is_imported = present.as_ref().is_some_and(|image| image.imported);
+    if let Some(image) = present.filter(|_| is_unreachable && (is_imported || has_run)) {
+        return Ok(image);
+    }
+    if is_imported {
         details.push(
             "to use the image that was loaded into the node, set the pull policy to IfNotPresent".to_owned(),
         );
@@ -106,14 +113,15 @@ mod tests {
     fn only_imported_images_replace_an_unreachable_registry() {
         let unreachable =
             [RuntimeError::RegistryUnavailable { reference: "a".into(), detail: "no route".into() }];
-        assert!(after_failed_pull(&unreachable, image(true)).is_ok());
+        assert!(after_failed_pull(&unreachable, image(true), false).is_ok());
+        assert!(after_failed_pull(&unreachable, image(false), true).is_ok());
         assert_eq!(
-            after_failed_pull(&unreachable, image(false)),
+            after_failed_pull(&unreachable, image(false), false),
             Err(ImagePullError::Pull("no route".into()))
         );
         let denied = [RuntimeError::Pull { reference: "a".into(), detail: "401".into() }];
         assert!(
-            matches!(after_failed_pull(&denied, image(true)), Err(ImagePullError::Pull(text)) if text.contains("IfNotPresent"))
+            matches!(after_failed_pull(&denied, image(true), true), Err(ImagePullError::Pull(text)) if text.contains("IfNotPresent"))
         );
     }
 }

@@ -21,6 +21,7 @@ pub mod node_readiness;
 pub mod node_registration;
 pub mod node_shutdown;
 pub mod node_status;
+pub mod offline;
 pub mod pod;
 pub mod pod_certificate;
 pub mod pod_fields;

@@ -6,6 +6,7 @@
 mod action_errors;
 mod container;
 mod interface;
+mod offline;
 mod relist;
 mod resize;
 mod restart_all;
@@ -83,6 +84,8 @@ pub struct PodStateMachine {
     state: PodWorkerState,
     /// Whether the pod was removed from the API.
     removed_from_api: bool,
+    /// Whether the pod comes from the disk cache, and the API has not confirmed it yet.
+    is_unconfirmed: bool,
     failure: Option<PodFailure>,
     /// First terminal phase in the API. It is remembered, because a patch that was in flight can overwrite it.
     terminal_phase: Option<Box<TerminalPhase>>,
@@ -156,6 +159,7 @@ impl PodStateMachine {
             settings,
             state: PodWorkerState::Restoring,
             removed_from_api: false,
+            is_unconfirmed: false,
             failure: None,
             volumes: RetryState::default(),
             has_volumes: false,
@@ -203,7 +207,7 @@ impl PodStateMachine {
 
     /// Returns whether the API knows the pod's status, or need not know it.
     pub fn is_reported(&self) -> bool {
-        self.reported || self.suspended && !self.is_deleted() || self.removed_from_api
+        self.reported || self.suspended && !self.is_deleted() || self.removed_from_api || self.is_unconfirmed
     }
 
     /// Returns the latest version of the pod.
@@ -330,6 +334,7 @@ impl PodStateMachine {
     }
 
     fn pod_updated(&mut self, pod: Arc<Pod>) {
+        self.confirm(&pod);
         if let Some((revision, _)) = self.acknowledged
             && pod.revision().is_none_or(|seen| seen >= revision)
         {
@@ -349,13 +354,6 @@ impl PodStateMachine {
                 || old.generation != new.generation);
         self.terminal_phase = self.terminal_phase.take().or_else(|| TerminalPhase::of(&pod));
         self.pod = pod;
-    }
-
-    fn server_returned(&mut self) {
-        self.volumes_outdated = true;
-        let of_pod = [&mut self.volumes, &mut self.run_sandbox, &mut self.patch, &mut self.delete];
-        let of_containers = self.containers.iter_mut().map(|managed| &mut managed.create);
-        of_pod.into_iter().chain(of_containers).for_each(RetryState::end_backoff);
     }
 
     fn reject(&mut self, reason: String, message: String) {

@@ -39,9 +39,11 @@ impl VolumeManager {
         let Some(reference) = storage::pod_claims(at.pod).find(|it| it.volume.name == at.name) else {
             return Ok(());
         };
-        let claim: PersistentVolumeClaim = self.client.get(Some(at.pod.namespace()), &reference.name).await?;
+        let saved = &at.credentials.objects.saved;
+        let claim: PersistentVolumeClaim =
+            saved.get(at.pod, Some(at.pod.namespace()), &reference.name).await?;
         let name = spec::bound_volume(at.pod, &reference, &claim)?;
-        let volume: PersistentVolume = self.client.get(None, name).await?;
+        let volume: PersistentVolume = saved.get(at.pod, None, name).await?;
         let state = ClaimState { key: claim.key(), bytes: expansion::claim_bytes(&claim), usage: None };
         let published = self.set_up(at, VolumeSpec::of_claim(&claim, &volume)?, Some(state)).await?;
         self.refresh(at, &published, claim, &volume).await;
@@ -231,7 +233,8 @@ pub(super) async fn secret(
     key: Option<&ObjectKey>,
 ) -> Result<BTreeMap<String, String>, MountError> {
     let Some(key) = key else { return Ok(BTreeMap::new()) };
-    let secret = at.credentials.objects.secrets.get(&key.namespace, &key.name, Some(Instant::now())).await?;
+    let secret =
+        at.credentials.objects.secrets.get(at.pod, &key.namespace, &key.name, Some(Instant::now())).await?;
     let secret =
         secret.ok_or_else(|| MountError::Refused(format!("secret {key} of the volume not found")))?;
     let data = secret.data.iter().flatten();

@@ -72,8 +72,8 @@ impl TestNode {
         let metadata = json!({"name": "db", "namespace": "shop", "uid": uid});
         let pod = json!({"metadata": metadata, "spec": {"containers": [], "volumes": [volume]}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        let (objects, tokens) =
-            (&ReferencedObjects::new(&self.api.client()), &TokenManager::new(self.api.client()));
+        let objects = &ReferencedObjects::new(&self.api.client(), None);
+        let tokens = &TokenManager::new(self.api.client(), objects.saved.clone());
         let at = PodVolume { pod: &pod, name: "v", credentials: Credentials { objects, tokens } };
         let outcome = match &pod.spec.as_ref().unwrap().volumes.as_ref().unwrap()[0].csi {
             Some(source) => {

@@ -36,7 +36,8 @@ pub(super) async fn files(
     optional: Option<bool>,
     mode: u32,
 ) -> Result<VolumePayload, VolumeError> {
-    let object = volume.node.objects.secrets.get(volume.pod.namespace(), name, volume.since).await?;
+    let object =
+        volume.node.objects.secrets.get(volume.pod, volume.pod.namespace(), name, volume.since).await?;
     let optional = optional.unwrap_or(false);
     Ok(volume_payload::secret(name, object.as_deref(), items, optional, mode)?)
 }

@@ -184,6 +184,8 @@ pub fn node_config(
 pub fn save_node(file: &AgentConfig, key: &str, response: &JoinNodeResponse) -> Result<PathBuf> {
     let dir = file.key.parent().context("the node has no directory")?;
     std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
+    // It may have the objects of another cluster.
+    crate::disk_cache::delete(dir)?;
     write_private(&file.ca_file, response.ca_bundle.as_bytes())?;
     write_private(&file.key, key.as_bytes())?;
     write_private(&file.certificate, response.certificate.as_bytes())?;

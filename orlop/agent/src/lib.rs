@@ -6,6 +6,7 @@
 mod agent_config;
 mod cert_reload;
 mod cert_renewal;
+mod disk_cache;
 pub mod doctor;
 mod gateway_args;
 mod gateway_config;
@@ -34,6 +35,7 @@ use ::image::{ImageStore, ImageStoreConfig, SelfImage};
 use anyhow::{Context, Result, bail};
 use api_typed::heartbeat::NodeUsage;
 use clap::Args;
+use client::disk_cache::DiskCache;
 use client::{Client, InformerFactory};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::lifecycle::NodeStopReason;
@@ -157,6 +159,7 @@ async fn run_hollow(
 struct NodeProcess {
     runtime: Arc<EmbeddedRuntime>,
     netns: Option<PathBuf>,
+    disk_cache: DiskCache,
     tasks: tokio::task::JoinSet<()>,
     /// Tells the node agent to stop all pods.
     stop_pods: watch::Sender<Option<NodeStopReason>>,
@@ -190,10 +193,12 @@ impl NodeProcess {
             cgroup_root: cgroup_root.clone(),
         })
         .await?;
-        let informers = InformerFactory::new(client.clone());
+        let disk_cache = disk_cache::start(state_dir, name);
+        let informers = InformerFactory::new(client.clone()).with_disk_cache(Some(disk_cache.clone()));
         let mut node = NodeProcess {
             runtime,
             netns: netns.clone(),
+            disk_cache,
             tasks: tokio::task::JoinSet::new(),
             stop_pods: watch::Sender::default(),
             pods_stopped: CancellationToken::new(),
@@ -316,6 +321,7 @@ impl NodeProcess {
                 () = requests.kill() => {}
             }
         }
+        disk_cache::flush(&self.disk_cache).await;
         self.shutdown.cancel();
         self.tasks.shutdown().await;
         let removes_node = mode == Some(StopMode::StopContainers(NodeStopReason::ClusterStop));

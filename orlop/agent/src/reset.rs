@@ -34,6 +34,7 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
         nodeagent::remove_pod_logs(&dir).context("removing the logs of pods")?;
         runtime::purge(&dir)?;
         nodeagent::unmount_volumes(&dir).context("unmounting the volumes of pods")?;
+        crate::disk_cache::delete(&dir)?;
         let path = dir.join(data_dir::AGENT_FILE);
         if !path.exists() {
             continue;

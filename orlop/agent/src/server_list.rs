@@ -38,9 +38,10 @@ pub async fn follow(
     let mut changes = slices.subscribe();
     while changes.next().await.is_some() {
         while changes.try_next().is_some() {}
-        let found = api_servers::addresses(
-            slices.store().by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref),
-        );
+        // The configuration file is at least as recent as the disk cache.
+        let Some(listed) = slices.listed_store() else { continue };
+        let found =
+            api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref));
         if found.is_empty() || found == file.servers {
             continue;
         }

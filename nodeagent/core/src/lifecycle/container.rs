@@ -197,6 +197,11 @@ impl ManagedContainer {
         matches!(self.role, ContainerType::Init | ContainerType::Sidecar)
     }
 
+    /// Returns whether the pod is ready only if this container is.
+    pub(super) fn affects_readiness(&self) -> bool {
+        matches!(self.role, ContainerType::App | ContainerType::Sidecar)
+    }
+
     /// Returns its field path for events.
     pub(super) fn field_path(&self) -> String {
         match self.role {

@@ -25,6 +25,7 @@ impl PodStateMachine {
     /// Sends the status if it differs from the one in the API.
     pub(super) fn sync_status(&mut self, now: Timestamp) {
         if self.removed_from_api
+            || self.is_unconfirmed
             || matches!(self.state, PodWorkerState::Restoring | PodWorkerState::Removed)
             || self.suspended && !self.is_deleted()
             || self.patch.is_in_flight()
@@ -215,9 +216,7 @@ impl PodStateMachine {
         let reason = if succeeded { "PodCompleted" } else { "ContainersNotInitialized" };
         set("Initialized", initialized, Some(reason), Some(detail));
 
-        let unready = self.names_of(|managed| {
-            !matches!(managed.role, ContainerType::Init | ContainerType::Ephemeral) && !managed.ready
-        });
+        let unready = self.names_of(|managed| managed.affects_readiness() && !managed.ready);
         let containers_ready = unready.is_empty() && !finished;
         let reason = match phase {
             "Succeeded" => "PodCompleted",
@@ -261,7 +260,7 @@ impl PodStateMachine {
         }
     }
 
-    fn readiness_gates(&self) -> (bool, Option<String>) {
+    pub(super) fn readiness_gates(&self) -> (bool, Option<String>) {
         let mut missing = Vec::new();
         for gate in pod::spec(&self.pod).readiness_gates.iter().flatten() {
             match self.pod.condition(&gate.condition_type) {

@@ -152,12 +152,12 @@ impl PodStateMachine {
             managed.current.as_ref().and_then(|it| it.status.labels.get(pod::LABEL_IMAGE)),
         );
         let changed = matches!((image, current), (Some(image), Some(current)) if image != current);
-        if changed && !managed.restarting {
+        if changed && !managed.restarting && !self.is_unconfirmed {
             let message = format!("Container {} definition changed, will be restarted", managed.name);
             self.image_changed_at = Some(now);
             self.restart(index, pod::termination_grace_period(&pod), message, now);
         }
-        if !self.containers[index].restarting {
+        if !self.containers[index].restarting && !self.is_unconfirmed {
             self.resize(index, now);
         }
         let managed = &self.containers[index];

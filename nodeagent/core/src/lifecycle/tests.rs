@@ -44,8 +44,12 @@ struct TestNode {
 }
 
 impl TestNode {
+    fn machine(pod: Pod) -> PodStateMachine {
+        PodStateMachine::new(Arc::new(pod), Arc::new(NodeSettings::default()), at(0))
+    }
+
     fn new(pod: Pod) -> Self {
-        let machine = PodStateMachine::new(Arc::new(pod), Arc::new(NodeSettings::default()), at(0));
+        let machine = Self::machine(pod);
         let mut node = Self {
             machine,
             second: 0,
