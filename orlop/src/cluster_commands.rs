@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use agent::{doctor, image, kube_proxy, reset};
 use clap::{Args, Subcommand};
+use config::config_file::ConfigFileArgs;
 use config::logging::{self, LogFormat, LoggingArgs, SERVICE_FILTER};
 use config::{oom_score, resource_limits, restart};
 use local::{demo, demo_server, sudo, up};
@@ -22,9 +23,9 @@ pub enum ClusterCommand {
     /// Run a local cluster on this host
     Up(Box<Daemon<up::UpArgs>>),
     /// Run a control plane server and a node on this host. Without --join it creates a new cluster
-    Server(Box<Daemon<server::ServerArgs>>),
+    Server(Box<Configurable<server::ServerArgs>>),
     /// Run this host as a worker node (kubelet, container runtime, proxy)
-    Agent(Box<Daemon<agent::AgentArgs>>),
+    Agent(Box<Configurable<agent::AgentArgs>>),
     /// Remove this host from its cluster: containers, mounts, network rules. Images and volumes are kept
     Reset(reset::ResetArgs),
     /// Check the host's requirements (preflight checks)
@@ -85,6 +86,15 @@ pub struct Daemon<A: Args> {
     logging: LoggingArgs,
 }
 
+/// Arguments of a daemon that also reads them from a configuration file.
+#[derive(Args)]
+pub struct Configurable<A: Args> {
+    #[command(flatten)]
+    file: ConfigFileArgs,
+    #[command(flatten)]
+    daemon: Daemon<A>,
+}
+
 // === impl ClusterCommand ===
 
 impl ClusterCommand {
@@ -99,8 +109,8 @@ impl ClusterCommand {
         }
         match self {
             Self::Up(daemon) => daemon.run(up::run, "warn"),
-            Self::Server(daemon) => daemon.run(server::run, SERVICE_FILTER),
-            Self::Agent(daemon) => daemon.run(agent::run, SERVICE_FILTER),
+            Self::Server(command) => command.daemon.run(server::run, SERVICE_FILTER),
+            Self::Agent(command) => command.daemon.run(agent::run, SERVICE_FILTER),
             Self::Reset(arguments) => reset::run(&arguments).map(|()| ExitCode::SUCCESS),
             Self::Doctor(arguments) => Ok(doctor::run(&arguments)),
             Self::Image(command) => image::run(&command).map(|()| ExitCode::SUCCESS),

@@ -86,9 +86,21 @@ fn main() -> ExitCode {
     }
 }
 
-/// Parses the command line. Prints errors and help texts, and exits.
+/// Parses the command line and the configuration file. Prints errors and help texts, and exits.
 fn parse(arguments: Vec<OsString>) -> Cli {
-    let matches = help::group_commands(Cli::command()).get_matches_from(arguments);
+    let cli = help::group_commands(Cli::command());
+    #[cfg(runs_clusters)]
+    let matches = {
+        use config::config_file;
+        let parsed = config_file::parse(cli, arguments, config_file::DEFAULT_FILE.as_ref());
+        let parsed = parsed.unwrap_or_else(|error| error.exit());
+        for warning in parsed.warnings {
+            eprintln!("warning: {warning}");
+        }
+        parsed.matches
+    };
+    #[cfg(not(runs_clusters))]
+    let matches = cli.get_matches_from(arguments);
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 

@@ -3,6 +3,7 @@
 
 pub mod cluster_network;
 pub mod component;
+pub mod config_file;
 pub mod data_dir;
 pub mod host;
 pub mod host_address;
