@@ -61,8 +61,8 @@ pub struct ServerOptions {
     pub ca: Arc<CertificateAuthority>,
     /// API server configuration.
     pub config: ApiServerConfig,
-    /// Additional addresses for the server's certificate, such as those of the nodes.
-    pub addresses: Vec<IpAddr>,
+    /// Additional IP addresses and DNS names for the server's certificate.
+    pub tls_names: Vec<String>,
     /// Cluster settings that joining nodes and servers receive.
     pub join_info: serde_json::Value,
     /// Limits of connections and requests.
@@ -118,7 +118,7 @@ impl ServerOptions {
             store,
             ca,
             config,
-            addresses: Vec::new(),
+            tls_names: Vec::new(),
             join_info: serde_json::Value::Null,
             limits: ConnectionLimits::default(),
             issuers: Vec::new(),
@@ -132,25 +132,15 @@ impl ServerOptions {
 impl Server {
     /// Starts listening, creates the bootstrap objects, and returns when the server is ready.
     pub async fn start(options: ServerOptions) -> Result<Server, StartError> {
-        let ServerOptions {
-            listen,
-            store,
-            ca,
-            mut config,
-            addresses: extra_addresses,
-            join_info,
-            limits,
-            issuers,
-            audit,
-        } = options;
+        let ServerOptions { listen, store, ca, mut config, tls_names, join_info, limits, issuers, audit } =
+            options;
         let oidc = Arc::new(OidcAuthenticator::new(issuers)?);
         let listeners = listen.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?;
         let addresses: Vec<SocketAddr> = listeners.iter().filter_map(|l| l.local_addr().ok()).collect();
         if config.advertise.is_empty() {
             config.advertise = advertised_addresses(&addresses);
         }
-        let certificate_addresses = certificate_addresses(&config, &addresses, extra_addresses);
-        let tls = Arc::new(TlsConfig::new(ca.clone(), certificate_addresses)?);
+        let tls = Arc::new(TlsConfig::new(ca.clone(), certificate_names(&config, &addresses, tls_names))?);
 
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
@@ -308,17 +298,14 @@ fn advertised_addresses(addresses: &[SocketAddr]) -> Vec<(IpAddr, u16)> {
     addresses.iter().filter(reachable).map(|address| (address.ip(), address.port())).collect()
 }
 
-/// Returns all addresses that clients may connect to.
-fn certificate_addresses(
-    config: &ApiServerConfig,
-    listening: &[SocketAddr],
-    extra: Vec<IpAddr>,
-) -> Vec<IpAddr> {
-    let mut addresses: BTreeSet<IpAddr> = extra.into_iter().collect();
-    addresses.extend([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(config.kubernetes_service_ip())]);
+/// Returns all addresses and names that clients may connect to.
+fn certificate_names(config: &ApiServerConfig, listening: &[SocketAddr], extra: Vec<String>) -> Vec<String> {
+    let mut addresses =
+        Vec::from([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(config.kubernetes_service_ip())]);
     addresses.extend(config.advertise.iter().map(|(address, _)| *address));
     addresses.extend(listening.iter().map(SocketAddr::ip).filter(|address| !address.is_unspecified()));
-    addresses.into_iter().collect()
+    let names: BTreeSet<String> = addresses.iter().map(IpAddr::to_string).chain(extra).collect();
+    names.into_iter().collect()
 }
 
 /// Creates the bootstrap objects.

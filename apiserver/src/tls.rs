@@ -1,6 +1,5 @@
 //! TLS configuration of the server, renewal of its certificate, and the subject of client certificates.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -32,8 +31,8 @@ pub(crate) struct CertSubject {
 /// TLS configuration of the server. It can change while the server runs; each handshake uses the current one.
 pub(crate) struct TlsConfig {
     ca: Arc<CertificateAuthority>,
-    /// Addresses in the certificate.
-    addresses: Vec<IpAddr>,
+    /// IP addresses and DNS names in the certificate.
+    names: Vec<String>,
     current: ArcSwap<ActiveTls>,
 }
 
@@ -103,10 +102,10 @@ impl CertSubject {
 // === impl TlsConfig ===
 
 impl TlsConfig {
-    /// Creates the configuration of a server with these addresses.
-    pub(crate) fn new(ca: Arc<CertificateAuthority>, addresses: Vec<IpAddr>) -> Result<TlsConfig, TlsError> {
-        let current = ArcSwap::from_pointee(ActiveTls::create(&ca, &addresses)?);
-        Ok(TlsConfig { ca, addresses, current })
+    /// Creates the configuration of a server with these IP addresses and DNS names.
+    pub(crate) fn new(ca: Arc<CertificateAuthority>, names: Vec<String>) -> Result<TlsConfig, TlsError> {
+        let current = ArcSwap::from_pointee(ActiveTls::create(&ca, &names)?);
+        Ok(TlsConfig { ca, names, current })
     }
 
     /// Returns the acceptor for the next connection.
@@ -121,7 +120,7 @@ impl TlsConfig {
 
     /// Issues a new certificate, and trusts the current CAs.
     pub(crate) fn renew(&self) -> Result<(), TlsError> {
-        self.current.store(Arc::new(ActiveTls::create(&self.ca, &self.addresses)?));
+        self.current.store(Arc::new(ActiveTls::create(&self.ca, &self.names)?));
         tracing::info!("renewed the server certificate");
         Ok(())
     }
@@ -148,7 +147,7 @@ impl TlsConfig {
 // === impl ActiveTls ===
 
 impl ActiveTls {
-    fn create(ca: &CertificateAuthority, addresses: &[IpAddr]) -> Result<ActiveTls, TlsError> {
+    fn create(ca: &CertificateAuthority, names: &[String]) -> Result<ActiveTls, TlsError> {
         let provider = Arc::new(ring::default_provider());
         let roots = Arc::new(ca.roots()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
@@ -158,7 +157,7 @@ impl ActiveTls {
             certificate_subject(certificate).is_some_and(|subject| has_joined(&subject.into_user()))
         };
         let verifier = Arc::new(RenewableCertVerifier { inner: verifier, is_renewable });
-        let issued = ca.issue_server(addresses)?;
+        let issued = ca.issue_server(names)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)

@@ -1,13 +1,12 @@
 //! Issues certificates.
 
-use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use apiserver_core::keyring::NO_EXPIRY;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use zeroize::Zeroizing;
@@ -56,17 +55,12 @@ pub struct IssuedCert {
 // === impl CertificateAuthority ===
 
 impl CertificateAuthority {
-    /// Issues the API server's certificate for `addresses` and the host names that every cluster uses.
-    pub fn issue_server(&self, addresses: &[IpAddr]) -> Result<IssuedCert, PkiError> {
+    /// Issues the API server's certificate for `names` (IP addresses or DNS names) and the host names that every cluster uses.
+    pub fn issue_server(&self, names: &[String]) -> Result<IssuedCert, PkiError> {
         let subject = "kube-apiserver";
-        let mut params = CertificateParams::new(SERVER_NAMES.map(String::from))
-            .map_err(|source| issue_error(subject, source))?;
-        for address in addresses {
-            let name = SanType::IpAddress(*address);
-            if !params.subject_alt_names.contains(&name) {
-                params.subject_alt_names.push(name);
-            }
-        }
+        let further = names.iter().map(String::as_str).filter(|name| !SERVER_NAMES.contains(name));
+        let names: Vec<String> = SERVER_NAMES.into_iter().chain(further).map(String::from).collect();
+        let mut params = CertificateParams::new(names).map_err(|source| issue_error(subject, source))?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         self.issue(params, &Subject { user: subject, uid: None, group: None }, any_time())
     }

@@ -221,3 +221,19 @@ fn only_certificates_whose_key_leaves_the_server_depend_on_the_clock() {
     check(&ca.issue_administrator("admin").expect("issued").cert_pem, [true, true, false]);
     check(&ca.issue_client("ada", None, ADMIN_LIFETIME).expect("issued").cert_pem, [false, true, false]);
 }
+
+#[test]
+fn server_certificate_has_the_additional_names() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let ca = CertificateAuthority::load_or_create(dir.path()).expect("created");
+    let issued = ca.issue_server(&["192.0.2.1".to_owned(), "api.example".to_owned()]).expect("issued");
+    let parsed = rustls::server::ParsedCertificate::try_from(&issued.cert_der).expect("parsed");
+    let has = |name: &str| {
+        let name = rustls::pki_types::ServerName::try_from(name).expect("a name");
+        rustls::client::verify_server_name(&parsed, &name).is_ok()
+    };
+    assert_eq!(
+        ["192.0.2.1", "api.example", "kubernetes", "other.example"].map(has),
+        [true, true, true, false]
+    );
+}

@@ -40,7 +40,7 @@ impl Issuer {
     async fn start(ca: &CertificateAuthority) -> Arc<Issuer> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let address: SocketAddr = listener.local_addr().expect("an address");
-        let issued = ca.issue_server(&[Ipv4Addr::LOCALHOST.into()]).expect("a certificate");
+        let issued = ca.issue_server(&[Ipv4Addr::LOCALHOST.to_string()]).expect("a certificate");
         let config =
             rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
                 .with_safe_default_protocol_versions()

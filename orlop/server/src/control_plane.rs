@@ -46,6 +46,8 @@ pub struct ControlPlaneConfig {
     pub advertise: Vec<SocketAddr>,
     /// API server address in the administrator's kubeconfig.
     pub url: SocketAddr,
+    /// Additional IP addresses and DNS names for the certificate of the API server.
+    pub tls_names: Vec<String>,
     /// CIDRs and DNS of the cluster.
     pub networks: ClusterNetwork,
     /// Addresses that Services can have outside the cluster.
@@ -88,6 +90,7 @@ impl ControlPlane {
             listen,
             advertise,
             url,
+            tls_names,
             networks,
             services,
             tolerations,
@@ -120,7 +123,7 @@ impl ControlPlane {
         let store = tokio::task::spawn_blocking(move || Store::open(store_options)).await??;
         let mut server_options = apiserver::ServerOptions::new(listen, store.clone(), ca.clone());
         server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();
-        server_options.addresses = vec![url.ip()];
+        server_options.tls_names = [tls_names, vec![url.ip().to_string()]].concat();
         server_options.join_info = serde_json::to_value(&networks)?;
         server_options.config.service_cidr = networks.services()?;
         server_options.config.allowed_external_ips = services.allow_external_ips;

@@ -72,6 +72,9 @@ pub struct ServerArgs {
     /// IP address announced to other hosts. Default: the previous one while the host has it, otherwise detected
     #[arg(long, value_name = "IP")]
     pub advertise_address: Option<IpAddr>,
+    /// Additional IP address or DNS name for the server's certificate, such as that of a load balancer. Can be repeated
+    #[arg(long, value_name = "NAME", value_parser = parse_tls_name, value_delimiter = ',')]
+    pub tls_san: Vec<String>,
     /// Existing server to join (HOST:PORT). Without it a new cluster is created
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_server)]
     pub join: Option<String>,
@@ -115,6 +118,19 @@ pub struct ServerArgs {
     /// Flags of the node on this host.
     #[command(flatten)]
     pub node: NodeArgs,
+}
+
+/// Parses a subject alternative name. A DNS name may begin with a wildcard.
+fn parse_tls_name(text: &str) -> Result<String> {
+    let name = text.trim_end_matches('.').to_ascii_lowercase();
+    let domain = name.strip_prefix("*.").unwrap_or(&name);
+    // A name that ends with a number is a mistyped IP address.
+    let is_numeric =
+        domain.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
+    if name.parse::<IpAddr>().is_err() && (is_numeric || !api::names::is_dns1123_subdomain(domain)) {
+        bail!("expected an IP address or a DNS name, without a scheme or a port");
+    }
+    Ok(name)
 }
 
 /// Signals that stop a server.
@@ -274,6 +290,7 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         listen: vec![listen],
         advertise: vec![file.address],
         url: arguments.local_address(),
+        tls_names: arguments.tls_san.clone(),
         networks: file.networks.clone(),
         services: arguments.services.clone(),
         tolerations: arguments.tolerations,
@@ -439,6 +456,20 @@ mod tests {
         check(&["--join", "a:6443", "--token", &token], Ok(Some("a:6443")));
         check(&["--token", &token], Err("--join HOST:PORT"));
         check(&["--join", "a:6443"], Err("needs a --token"));
+    }
+
+    #[test]
+    fn tls_names_are_addresses_or_dns_names() {
+        let parse = |names: &str| {
+            Line::try_parse_from(["server", "--tls-san", names]).map(|line| line.server.tls_san)
+        };
+        assert_eq!(
+            parse("10.0.0.1,::1,API.example.,*.example").unwrap(),
+            ["10.0.0.1", "::1", "api.example", "*.example"]
+        );
+        for invalid in ["", "https://example", "example:6443", "10.0.0.256", "a b"] {
+            assert!(parse(invalid).is_err(), "{invalid}");
+        }
     }
 
     #[test]

@@ -57,6 +57,7 @@ impl LocalControlPlane {
             listen: [Some(localhost), bridge].into_iter().flatten().collect(),
             advertise: bridge.into_iter().collect(),
             url: localhost,
+            tls_names: Vec::new(),
             networks: networks.clone(),
             services: arguments.services.clone(),
             tolerations: arguments.tolerations,

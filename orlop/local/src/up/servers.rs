@@ -147,6 +147,7 @@ impl ServerProcess {
             bind_address: Ipv4Addr::UNSPECIFIED.into(),
             port: PORT,
             advertise_address: Some(address.ip()),
+            tls_san: Vec::new(),
             join: None,
             token: None,
             cluster_cidr: None,
