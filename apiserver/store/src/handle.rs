@@ -209,6 +209,18 @@ impl Store {
         view.members.iter().map(status).collect()
     }
 
+    /// Uses `address` for the member that answers there, unless that member also answers at its known address. Does
+    /// nothing if no member of this cluster answers.
+    pub async fn suggest_peer_address(&self, address: String) {
+        let Some(connector) = &self.inner.connector else { return };
+        let Some(reply) = peer_client::fetch_status(connector, &address).await else { return };
+        let is_own = reply.member == self.inner.leadership.borrow().member;
+        if !is_own && self.fetch_status(reply.member).await.is_none_or(|known| known.member != reply.member) {
+            tracing::info!(target: "orlop::membership", member = reply.member, address, "member found at another address");
+            self.inner.addresses.set_reported(reply.member, address);
+        }
+    }
+
     async fn fetch_status(&self, id: u64) -> Option<proto::peer::StatusResponse> {
         let address = self.inner.addresses.get(id)?;
         peer_client::fetch_status(self.inner.connector.as_ref()?, &address).await

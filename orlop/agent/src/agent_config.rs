@@ -141,6 +141,12 @@ impl AgentConfig {
         servers.iter().chain(join).map(|server| format!("https://{server}")).collect()
     }
 
+    /// Returns a client with the node's identity that only uses the server at `HOST:PORT`.
+    pub(crate) fn connect_to(&self, server: &str) -> Result<Client> {
+        AgentConfig { servers: vec![server.to_owned()], addresses: HostAddresses::default(), ..self.clone() }
+            .connect()
+    }
+
     /// Returns a client with the node's identity.
     ///
     /// # Errors

@@ -98,9 +98,7 @@ impl ServerAgent {
 
     /// Returns whether the server accepts the node's identity, and has its Node. After a restore, neither is certain.
     async fn is_accepted(&self, name: &str, file: &AgentConfig) -> bool {
-        let (servers, addresses) = (vec![self.server.local.to_string()], Default::default());
-        let local = AgentConfig { servers, addresses, ..file.clone() };
-        let Ok(client) = local.connect() else { return false };
+        let Ok(client) = file.connect_to(&self.server.local.to_string()) else { return false };
         client.get::<Node>(None, name).await.is_ok()
     }
 

@@ -1,8 +1,14 @@
-//! Updates an agent's list of API servers from the endpoints of `default/kubernetes`.
+//! Updates an agent's list of API servers from the endpoints of `default/kubernetes`, and searches for the servers
+//! while none is available.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use client::{Client, SharedInformer};
+use config::server_discovery::{self, SEARCH_INTERVAL};
+use http::Method;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent::TunnelConfig;
 use nodeagent_core::api_servers;
@@ -10,8 +16,13 @@ use proxy_core::changes::{BY_SERVICE, service_of};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::agent_config::AgentConfig;
+use crate::agent_config::{AgentConfig, NodeKind};
 use admin::join::SERVER_NAME;
+
+/// Time for a possible server to respond.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time without a server after which the agent logs what the user can do.
+const ADVICE_DELAY: Duration = Duration::from_secs(20);
 
 /// Returns one tunnel configuration per server.
 pub fn tunnels(file: &AgentConfig) -> Vec<TunnelConfig> {
@@ -36,12 +47,26 @@ pub async fn follow(
 ) {
     slices.add_index(BY_SERVICE, service_of);
     let mut changes = slices.subscribe();
-    while changes.next().await.is_some() {
-        while changes.try_next().is_some() {}
-        // The configuration file is at least as recent as the disk cache.
-        let Some(listed) = slices.listed_store() else { continue };
-        let found =
-            api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref));
+    tokio::spawn(check_join(file.clone(), client.clone()));
+    let (initial, mut endpoints) = (file.servers.clone(), Vec::new());
+    loop {
+        let found = tokio::select! {
+            change = changes.next() => {
+                if change.is_none() {
+                    return;
+                }
+                while changes.try_next().is_some() {}
+                let current = api_servers::addresses(
+                    slices.store().by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref),
+                );
+                // Unchanged endpoints must not replace the result of a search: they may be outdated.
+                if std::mem::replace(&mut endpoints, current) == endpoints {
+                    continue;
+                }
+                endpoints.clone()
+            }
+            found = search(&file, &initial, &client) => [found, file.servers.clone()].concat(),
+        };
         if found.is_empty() || found == file.servers {
             continue;
         }
@@ -55,4 +80,61 @@ pub async fn follow(
             warn!("cannot save the API server list: {error:#}");
         }
     }
+}
+
+/// Waits until no server is available, and then until further ones are found. `initial` are the servers at the start.
+async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<String> {
+    let NodeKind::Embedded { address, netns: None, .. } = &file.role else {
+        return std::future::pending().await;
+    };
+    let ports: BTreeSet<u16> =
+        file.servers.iter().filter_map(|server| server.rsplit_once(':')?.1.parse().ok()).collect();
+    loop {
+        client.servers_unavailable().await;
+        let mut advise_at = file.addresses.own_server.is_none().then(|| Instant::now() + ADVICE_DELAY);
+        while client.servers_are_unavailable() {
+            let answers = server_discovery::search((*address).into(), &ports).await;
+            let mut candidates: BTreeSet<String> =
+                answers.iter().map(SocketAddr::to_string).chain(initial.to_vec()).collect();
+            candidates.retain(|candidate| !file.servers.contains(candidate));
+            let checks = candidates
+                .into_iter()
+                .map(|server| async move { is_server(file, &server).await.then_some(server) });
+            let found: Vec<String> = futures::future::join_all(checks).await.into_iter().flatten().collect();
+            if !found.is_empty() {
+                tracing::info!(target: "orlop::process", servers = ?found, "servers found at other addresses");
+                return found;
+            }
+            if advise_at.take_if(|at| *at <= Instant::now()).is_some() {
+                warn!(
+                    "no server responds at {}. If their addresses have changed, restart the agent with --join HOST:PORT; it needs no token",
+                    file.urls().join(", ")
+                );
+            }
+            tokio::time::sleep(SEARCH_INTERVAL).await;
+        }
+    }
+}
+
+/// Warns if the address of `--join` is no server of this node's cluster, although others are available.
+async fn check_join(file: AgentConfig, client: Client) {
+    let Some(join) = file.addresses.join.as_ref().filter(|join| !file.servers.contains(*join)) else {
+        return;
+    };
+    if !is_server(&file, join).await && responds(&client).await {
+        warn!(
+            "--join {join} is not used: no server of this node's cluster responds there. To join another cluster, stop the agent and run `orlop reset` first"
+        );
+    }
+}
+
+/// Returns whether a server responds at `address` with a certificate of this node's cluster.
+async fn is_server(file: &AgentConfig, address: &str) -> bool {
+    let Ok(client) = file.connect_to(address) else { return false };
+    responds(&client).await
+}
+
+async fn responds(client: &Client) -> bool {
+    let Ok(request) = Client::new_request(Method::GET, apiserver::join::CA) else { return false };
+    matches!(tokio::time::timeout(CHECK_TIMEOUT, client.request_text(request)).await, Ok(Ok(_)))
 }

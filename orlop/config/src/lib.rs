@@ -12,3 +12,4 @@ pub mod logging;
 pub mod oom_score;
 pub mod resource_limits;
 pub mod restart;
+pub mod server_discovery;

@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::leader_components::{DisabledComponents, LeaderComponents, controller_roles, in_process_client};
+use crate::peer_discovery::PeerDiscovery;
 use crate::scheduled_backups::ScheduledBackupArgs;
 use crate::service_args::ServiceArgs;
 use crate::toleration_args::TolerationArgs;
@@ -44,6 +45,8 @@ pub struct ControlPlaneConfig {
     pub listen: Vec<SocketAddr>,
     /// Addresses at which other hosts reach the API server; empty if the cluster is local.
     pub advertise: Vec<SocketAddr>,
+    /// Search for servers whose address has changed; `None` if the cluster is local.
+    pub discovery: Option<PeerDiscovery>,
     /// API server address in the administrator's kubeconfig.
     pub url: SocketAddr,
     /// Additional IP addresses and DNS names for the certificate of the API server.
@@ -89,6 +92,7 @@ impl ControlPlane {
             start,
             listen,
             advertise,
+            discovery,
             url,
             tls_names,
             networks,
@@ -107,20 +111,10 @@ impl ControlPlane {
         let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
         let identity = format!("{name}_{member}");
-        let mut keys = store_keys(&ca).into_iter();
-        let key = keys.next().context("no encryption key for the store")?;
-        let mut store_options = store::Options::new(layout.store(), key);
-        store_options.retired_keys = keys.collect();
-        store_options.member = member;
-        store_options.start = start;
-        store_options.peers = Some(Arc::new(PeerConnector::new(ca.clone(), member)));
-        // Fatal store error: memory may contain unpersisted writes, or this member was removed. Exit immediately
-        // instead of serving stale data.
-        let store_options = store_options.on_fatal(|error| {
-            config::logging::report_exit(error);
-            std::process::exit(1);
-        });
-        let store = tokio::task::spawn_blocking(move || Store::open(store_options)).await??;
+        let store = open_store(&layout, &ca, member, start).await?;
+        if let Some(discovery) = discovery {
+            tokio::spawn(discovery.run(store.clone()));
+        }
         let mut server_options = apiserver::ServerOptions::new(listen, store.clone(), ca.clone());
         server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();
         server_options.tls_names = [tls_names, vec![url.ip().to_string()]].concat();
@@ -184,6 +178,28 @@ impl ControlPlane {
         self.server.shutdown().await;
         self.store.close().await;
     }
+}
+
+async fn open_store(
+    layout: &DataDir,
+    ca: &Arc<CertificateAuthority>,
+    member: u64,
+    start: InitialCluster,
+) -> Result<Store> {
+    let mut keys = store_keys(ca).into_iter();
+    let key = keys.next().context("no encryption key for the store")?;
+    let mut store_options = store::Options::new(layout.store(), key);
+    store_options.retired_keys = keys.collect();
+    store_options.member = member;
+    store_options.start = start;
+    store_options.peers = Some(Arc::new(PeerConnector::new(ca.clone(), member)));
+    // Fatal store error: memory may contain unpersisted writes, or this member was removed. Exit immediately
+    // instead of serving stale data.
+    let store_options = store_options.on_fatal(|error| {
+        config::logging::report_exit(error);
+        std::process::exit(1);
+    });
+    Ok(tokio::task::spawn_blocking(move || Store::open(store_options)).await??)
 }
 
 /// Fails if the store is empty, but had data before. A new cluster would start with the same keys: agents would connect

@@ -10,6 +10,7 @@ pub mod leader_components;
 mod leader_election;
 pub mod oidc;
 pub mod own_node;
+pub mod peer_discovery;
 pub mod restore;
 pub mod scheduled_backups;
 mod server_address;
@@ -44,6 +45,7 @@ use crate::control_plane::ControlPlane;
 use crate::leader_components::DisabledComponents;
 use crate::oidc::OidcArgs;
 use crate::own_node::{OwnNode, OwnNodeArgs};
+use crate::peer_discovery::PeerDiscovery;
 use crate::scheduled_backups::ScheduledBackupArgs;
 use crate::server_address::AddressFlags;
 use crate::server_config::ServerConfig;
@@ -289,6 +291,11 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         },
         listen: vec![listen],
         advertise: vec![file.address],
+        discovery: arguments.netns.is_none().then(|| PeerDiscovery {
+            address: file.address,
+            bind_address: arguments.bind_address,
+            join: arguments.join.clone(),
+        }),
         url: arguments.local_address(),
         tls_names: arguments.tls_san.clone(),
         networks: file.networks.clone(),

@@ -56,6 +56,7 @@ impl LocalControlPlane {
             start: InitialCluster::New { name: "server-1".to_owned(), address: address.to_string() },
             listen: [Some(localhost), bridge].into_iter().flatten().collect(),
             advertise: bridge.into_iter().collect(),
+            discovery: None,
             url: localhost,
             tls_names: Vec::new(),
             networks: networks.clone(),
