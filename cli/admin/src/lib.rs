@@ -10,6 +10,7 @@ pub mod backup;
 pub mod backup_key;
 pub mod join;
 pub mod key;
+pub mod leader_records;
 pub mod member;
 pub mod status;
 pub mod token;

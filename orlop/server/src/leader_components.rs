@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use admin::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE, SERVER_LEASE};
 use anyhow::Result;
 use api::component::certificate_request::CertificateRequest;
 use api::rbac::ComponentRole;
@@ -26,12 +27,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use crate::leader_election::ElectedRunner;
+use crate::record_writer;
 use crate::scheduled_backups::ScheduledBackups;
 use config::cluster_network::{ClusterNetwork, NODE_PREFIX};
 use manifests::ManifestApplier;
-
-/// Name of the Lease for leader election among the servers.
-const LEASE: &str = "orlop-control-plane";
 
 /// User of the controllers' shared informers. In a server, the scheduler uses the same informers.
 pub const MANAGER: &str = "system:kube-controller-manager";
@@ -39,6 +38,8 @@ pub const MANAGER: &str = "system:kube-controller-manager";
 pub const SCHEDULER: &str = "system:kube-scheduler";
 /// User that applies the manifests of the data directory. They may contain anything, so it is an administrator.
 const MANIFEST_APPLIER: &str = "system:orlop:manifests";
+/// User that writes the records for `orlop status`, and the events of scheduled backups.
+const STATUS_WRITER: &str = "system:orlop:status";
 
 /// Components that a server does not run, because they run as separate processes.
 #[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +108,7 @@ impl LeaderComponents {
     pub async fn run(self, stopping: CancellationToken) {
         let candidate = ElectedRunner {
             client: self.client(User::authenticated(MANAGER, &[])),
-            lease: LEASE,
+            lease: SERVER_LEASE,
             identity: self.identity.clone(),
             raft_leader: Some(self.raft_leader.clone()),
             // The controllers publish the CA bundle that they were started with.
@@ -143,9 +144,26 @@ impl LeaderComponents {
         let client = self.client(administrator).with_fencing(term);
         let manifests = ManifestApplier::new(self.manifests.clone(), &client);
         running.spawn(manifests.run(shutdown.clone()));
+        let client = self
+            .client(User::authenticated(STATUS_WRITER, &["system:masters".to_owned()]))
+            .with_fencing(term);
         if let Some(backups) = self.backups.clone() {
-            running.spawn(backups.run(self.client(User::authenticated(MANAGER, &[])), shutdown.clone()));
+            running.spawn(backups.run(client.clone(), self.identity.clone(), shutdown.clone()));
         }
+        let disabled = [
+            (self.disabled.disable_scheduler, SCHEDULER_LEASE),
+            (self.disabled.disable_controller, CONTROLLER_LEASE),
+        ];
+        let standalone =
+            disabled.iter().filter(|(is_disabled, _)| *is_disabled).map(|(_, lease)| (*lease).to_owned());
+        let publish = record_writer::publish(
+            client,
+            self.identity.clone(),
+            standalone.collect(),
+            self.backups.is_some(),
+        );
+        // Not in `running`, where a task that ends is a failed component.
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(publish));
         Ok(running)
     }
 

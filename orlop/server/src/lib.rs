@@ -11,6 +11,7 @@ mod leader_election;
 pub mod oidc;
 pub mod own_node;
 pub mod peer_discovery;
+mod record_writer;
 pub mod restore;
 pub mod scheduled_backups;
 mod server_address;

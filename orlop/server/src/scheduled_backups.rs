@@ -25,7 +25,9 @@ use serde_with::{As, DisplayFromStr};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
+use crate::record_writer;
 use admin::backup_key;
+use admin::leader_records::{self, BackupRecord};
 
 /// Interval at which the wall clock is read: timers do not follow it when it is set, or while the host is suspended.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,6 +60,8 @@ pub struct ScheduledBackupArgs {
 #[derive(Clone)]
 pub struct ScheduledBackups {
     schedule: Schedule,
+    /// Value of `--backup-schedule`.
+    schedule_text: String,
     /// Arguments of `orlop backup create`.
     arguments: Vec<OsString>,
 }
@@ -86,15 +90,16 @@ impl ScheduledBackupArgs {
             "--kubeconfig".into(),
             kubeconfig.into(),
         ];
-        Ok(Some(ScheduledBackups { schedule, arguments }))
+        Ok(Some(ScheduledBackups { schedule, schedule_text: self.backup_schedule.clone(), arguments }))
     }
 }
 
 // === impl ScheduledBackups ===
 
 impl ScheduledBackups {
-    /// Creates backups until `shutdown`, and records an event in the namespace `kube-system` for each.
-    pub async fn run(self, client: Client, shutdown: CancellationToken) {
+    /// Creates backups until `shutdown`, and records an event in the namespace `kube-system` for each. The
+    /// [`BackupRecord`] has the last result. `server` is the holder identity of this server.
+    pub async fn run(self, client: Client, server: String, shutdown: CancellationToken) {
         let recorder = EventRecorder::new(&client, "backup", None);
         let regarding = ObjectReference {
             api_version: Some("v1".to_owned()),
@@ -104,12 +109,23 @@ impl ScheduledBackups {
             ..ObjectReference::default()
         };
         let backups = async {
+            self.update_record(&client, &server, |_| {}).await;
             loop {
                 let due = self.schedule.next(Timestamp::now(), &TimeZone::UTC).unwrap_or(Timestamp::MAX);
                 while Timestamp::now() < due {
                     tokio::time::sleep(CLOCK_INTERVAL).await;
                 }
-                let (kind, reason, message) = match self.create().await {
+                self.update_record(&client, &server, |record| record.running_since = Some(Timestamp::now()))
+                    .await;
+                let result = self.create().await;
+                self.update_record(&client, &server, |record| {
+                    record.error = result.as_ref().err().map(|error| format!("{error:#}"));
+                    if result.is_ok() {
+                        record.last_success = Some(Timestamp::now());
+                    }
+                })
+                .await;
+                let (kind, reason, message) = match result {
                     Ok(summary) => (EventType::Normal, "BackupCreated", summary),
                     Err(error) => {
                         tracing::error!("the scheduled backup has failed: {error:#}");
@@ -121,6 +137,16 @@ impl ScheduledBackups {
             }
         };
         shutdown.run_until_cancelled(backups).await;
+    }
+
+    /// Writes the record with this server's schedule, no backup in progress, and then `change`.
+    async fn update_record(&self, client: &Client, server: &str, change: impl Fn(&mut BackupRecord)) {
+        let next = |previous: Option<BackupRecord>| {
+            let mut record = BackupRecord::resumed(previous, server, &self.schedule_text, Timestamp::now());
+            change(&mut record);
+            Some(record)
+        };
+        record_writer::update(client, leader_records::BACKUPS, next).await;
     }
 
     /// Creates a backup, and returns its summary.

@@ -8,6 +8,7 @@ mod controller_clients;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use admin::leader_records::{CONTROLLER_LEASE, SCHEDULER_LEASE};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use client::Client;
@@ -24,11 +25,6 @@ use config::cluster_network::ClusterNetwork;
 use config::component::{connect, stop_on_signal};
 use config::host;
 use controller_clients::ControllerClients;
-
-/// Lease for leader election of schedulers, as in Kubernetes.
-const SCHEDULER_LEASE: &str = "kube-scheduler";
-/// Lease for leader election of controller managers, as in Kubernetes.
-const CONTROLLER_LEASE: &str = "kube-controller-manager";
 
 /// Arguments of `orlop kube-scheduler`. The servers must run with `--disable-scheduler`.
 #[derive(Args, Clone, Debug)]

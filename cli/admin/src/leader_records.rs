@@ -1,0 +1,82 @@
+//! Records in which the elected server publishes what it runs. `orlop status` reads them.
+//!
+//! Each one is JSON in a ConfigMap of the namespace `kube-system`, and exists only while its feature is used.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Namespace of the records and the Leases.
+pub const NAMESPACE: &str = "kube-system";
+/// Key of a record in the data of its ConfigMap.
+pub const KEY: &str = "status";
+/// Name of the ConfigMap with the [`BackupRecord`].
+pub const BACKUPS: &str = "orlop-backups";
+/// Name of the ConfigMap with the Lease names of the components that the elected server does not run.
+pub const STANDALONE_COMPONENTS: &str = "orlop-standalone-components";
+
+/// Lease for leader election among the servers. Its holder identity is `NAME_MEMBERID`.
+pub const SERVER_LEASE: &str = "orlop-control-plane";
+/// Lease for leader election of schedulers, as in Kubernetes.
+pub const SCHEDULER_LEASE: &str = "kube-scheduler";
+/// Lease for leader election of controller managers, as in Kubernetes.
+pub const CONTROLLER_LEASE: &str = "kube-controller-manager";
+
+/// State of the scheduled backups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupRecord {
+    /// Holder identity of the last elected server that had a schedule.
+    pub server: String,
+    /// Cron schedule, in UTC.
+    pub schedule: String,
+    /// Time since which the schedule applies.
+    pub since: Timestamp,
+    /// Start of the backup that is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running_since: Option<Timestamp>,
+    /// End of the last successful backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_success: Option<Timestamp>,
+    /// Error of the last backup, if it has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+// === impl BackupRecord ===
+
+impl BackupRecord {
+    /// Returns the record of a server with this schedule, with the results of the previous record.
+    pub fn resumed(previous: Option<Self>, server: &str, schedule: &str, now: Timestamp) -> Self {
+        let unchanged = previous.as_ref().filter(|previous| previous.schedule == schedule);
+        let since = unchanged.map_or(now, |previous| previous.since.min(now));
+        let (last_success, error) = previous.map(|it| (it.last_success, it.error)).unwrap_or_default();
+        let (server, schedule) = (server.to_owned(), schedule.to_owned());
+        Self { server, schedule, since, running_since: None, last_success, error }
+    }
+
+    /// Returns the record after the election of a server without a schedule. The record of another server stays, so
+    /// that the backups are reported as overdue if only some servers have the flags.
+    pub fn without_schedule(self, server: &str) -> Option<Self> {
+        (self.server != server).then_some(Self { running_since: None, ..self })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_outlast_elections_until_the_same_server_drops_the_schedule() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let first = BackupRecord::resumed(None, "a_1", "@daily", at(10));
+        let failed = BackupRecord { error: Some("full".to_owned()), running_since: Some(at(20)), ..first };
+        let second = BackupRecord::resumed(Some(failed), "b_2", "@daily", at(30));
+        assert_eq!(
+            (second.since, second.running_since, second.error.as_deref()),
+            (at(10), None, Some("full"))
+        );
+        assert_eq!(BackupRecord::resumed(Some(second.clone()), "b_2", "@hourly", at(40)).since, at(40));
+        assert_eq!(second.clone().without_schedule("c_3").as_ref(), Some(&second));
+        assert_eq!(second.without_schedule("b_2"), None);
+    }
+}
