@@ -300,7 +300,9 @@ fn keys() -> Result<()> {
     }
     let listed = orlop(&["key", "list"])?;
     ensure!(listed.matches("Z)").count() == 2, "{listed}");
-    let status = orlop(&["status"])?;
+    // The exit status is ignored: the node may still be reconnecting with its new certificate.
+    let kubeconfig = hosts.kubeconfig(1, "s1")?.to_string_lossy().into_owned();
+    let status = String::from_utf8(hosts.orlop(1, &["status", "--kubeconfig", &kubeconfig])?.stdout)?;
     ensure!(status.contains("valid until"), "{status}");
     ensure!(
         status.contains("next expiry of a server or node certificate")

@@ -61,6 +61,7 @@ use std::pin::Pin;
 use std::process::ExitCode;
 
 use error::Result;
+pub use rollout::status_viewer;
 
 commands! {
     /// Commands of kubectl, in the order of `orlop --help`.

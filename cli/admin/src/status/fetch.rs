@@ -1,0 +1,184 @@
+//! Reads the cluster for `orlop status`. Each request has a time limit, and a failure becomes part of the result.
+
+use std::time::Duration;
+
+use apiserver_core::admin_api::{self, MemberInfo};
+use client::core::object::RestMapping;
+use client::core::reflector::PAGE_SIZE;
+use client::params::ListParams;
+use client::{Client, ClientError};
+use http::Method;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::fields::{self, text_at};
+use super::observation::{
+    Cause, Members, Objects, Observation, PODS, ReadFailure, Reading, SOURCES, Scope, ServerReadings, Source,
+};
+
+/// Time that a member gets to apply what another one has, before it counts as lagging.
+const CATCH_UP_TIME: Duration = Duration::from_secs(2);
+/// Interval at which the members are read again during [`CATCH_UP_TIME`].
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Connection and options for all reads.
+#[derive(Clone)]
+pub struct Reader {
+    /// Client for all requests.
+    pub client: Client,
+    /// Value of `--namespace`.
+    pub namespace: Option<String>,
+    /// Time limit of each request.
+    pub timeout: Duration,
+    /// Client certificate of the user as PEM.
+    pub own_certificate: Option<String>,
+}
+
+// === impl Reader ===
+
+impl Reader {
+    /// Reads everything once.
+    pub async fn observe(&self) -> Observation {
+        let list =
+            |source: Source| async move { (source, self.list(source).await.map(|(objects, _)| objects)) };
+        let lists = futures::future::join_all(SOURCES.iter().copied().map(list));
+        let (mut observation, lists) = futures::join!(self.observe_server(), lists);
+        observation.lists.extend(lists);
+        observation
+    }
+
+    /// Returns an observation without lists.
+    pub async fn observe_server(&self) -> Observation {
+        Observation {
+            url: self.client.server_url().unwrap_or_default().trim_end_matches('/').to_owned(),
+            namespace: self.namespace.clone(),
+            own_certificate: self.own_certificate.clone(),
+            server: self.read_server().await,
+            lists: Default::default(),
+        }
+    }
+
+    /// Reads the paths that cannot be watched.
+    pub async fn read_server(&self) -> ServerReadings {
+        let (version, failed_checks, members, heartbeats, ca_bundle, keys) = futures::join!(
+            self.read("the version", self.version()),
+            self.read("/readyz", self.failed_checks()),
+            self.members(),
+            self.read("heartbeats", self.client.node_heartbeats()),
+            self.read("the CA", self.text_with_offset(admin_api::CA)),
+            self.read("the keyring", self.client.get_path(admin_api::KEYRING)),
+        );
+        // Only the response with the CA has a date that is never cached.
+        let clock_offset =
+            ca_bundle.as_ref().or(version.as_ref()).map_or(SignedDuration::ZERO, |(_, offset)| *offset);
+        let local = Timestamp::now();
+        ServerReadings {
+            now: local.checked_sub(clock_offset).unwrap_or(local),
+            clock_offset,
+            version: version.map(|(version, _)| version),
+            failed_checks,
+            members,
+            heartbeats: heartbeats.map(|all| all.into_iter().map(|it| (it.node.clone(), it)).collect()),
+            ca_bundle: ca_bundle.map(|(pem, _)| pem),
+            keys,
+        }
+    }
+
+    /// Returns the body of a path, and by how much the clock of this host is ahead of the server's.
+    async fn text_with_offset(&self, path: &str) -> Result<(String, SignedDuration), ClientError> {
+        let (date, body) = self.client.request_with_date(Client::new_request(Method::GET, path)?).await?;
+        Ok((body, date.map(|date| Timestamp::now().duration_since(date)).unwrap_or_default()))
+    }
+
+    async fn version(&self) -> Result<(String, SignedDuration), ClientError> {
+        let (body, offset) = self.text_with_offset("/version").await?;
+        let version: Value = serde_json::from_str(&body).map_err(ClientError::Decode)?;
+        Ok((text_at(&version, "/gitVersion").to_owned(), offset))
+    }
+
+    async fn failed_checks(&self) -> Result<Vec<String>, ClientError> {
+        let Err(error) = self.client.request_text(Client::new_request(Method::GET, "/readyz?verbose")?).await
+        else {
+            return Ok(Vec::new());
+        };
+        let text = error.to_string();
+        let failed = text.lines().filter_map(|line| line.split_once("[-]")?.1.split(' ').next());
+        let failed: Vec<String> = failed.map(str::to_owned).collect();
+        if failed.is_empty() { Err(error) } else { Ok(failed) }
+    }
+
+    /// Reads the members. They answer at slightly different times, so one that is behind is checked again.
+    async fn members(&self) -> Reading<Members> {
+        let read = || self.read("the servers", self.client.get_path::<Vec<MemberInfo>>(admin_api::MEMBERS));
+        let list = read().await?;
+        let expected_index = list.iter().filter_map(|member| member.applied_index).max().unwrap_or(0);
+        let mut members = Members { list, expected_index };
+        let deadline = Instant::now() + CATCH_UP_TIME;
+        while Instant::now() < deadline && members.list.iter().any(|member| members.is_lagging(member)) {
+            tokio::time::sleep(CATCH_UP_INTERVAL).await;
+            members.list = read().await?;
+        }
+        Ok(members)
+    }
+
+    /// Returns the objects of a source and their resource version.
+    pub async fn list(&self, source: Source) -> Reading<(Objects, String)> {
+        let (resource, namespace, params) = self.request_for(source);
+        let mut params = ListParams { limit: Some(PAGE_SIZE), ..params };
+        let mut objects = Objects::new();
+        loop {
+            let mut page =
+                self.read(source.name, self.client.list_page(&resource, namespace, &params)).await?;
+            if let Some(Value::Array(items)) = page.get_mut("items").map(Value::take) {
+                objects.extend(items.into_iter().map(|item| entry(source, item)));
+            }
+            match text_at(&page, "/metadata/continue") {
+                "" => return Ok((objects, text_at(&page, "/metadata/resourceVersion").to_owned())),
+                token => params.continue_token = Some(token.to_owned()),
+            }
+        }
+    }
+
+    /// Returns the resource, namespace and selector for lists and watches of a source.
+    pub fn request_for(&self, source: Source) -> (RestMapping, Option<&str>, ListParams) {
+        let namespace = match source.scope {
+            Scope::Cluster => None,
+            Scope::Selected => self.namespace.as_deref(),
+            Scope::Namespace(namespace) => Some(namespace),
+        };
+        let field_selector = source.field.map(|(field, value)| format!("{field}={value}"));
+        let resource = RestMapping::new(source.group, "v1", "", source.plural, true);
+        (resource, namespace, ListParams { field_selector, ..ListParams::all() })
+    }
+
+    /// Waits for a request until the time limit. `what` names its subject in the message of a failure.
+    pub async fn read<T>(
+        &self,
+        what: &str,
+        request: impl Future<Output = Result<T, ClientError>>,
+    ) -> Reading<T> {
+        let (cause, why) = match tokio::time::timeout(self.timeout, request).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => match error.code() {
+                Some(401) => (Cause::Forbidden, "the server does not accept your credentials".to_owned()),
+                Some(403) => (Cause::Forbidden, "forbidden, you have no permission".to_owned()),
+                Some(404) => (Cause::NotFound, error.to_string()),
+                _ => (Cause::ReadFailed, error.to_string()),
+            },
+            Err(_) => (Cause::Timeout, format!("timeout, no response within {:?}", self.timeout)),
+        };
+        Err(ReadFailure::new(cause, format!("cannot read {what}: {why}")))
+    }
+}
+
+/// Returns an object with its key, without private keys and without the largest fields that no section reads.
+pub fn entry(source: Source, mut object: Value) -> ((String, String), Value) {
+    if let Some(key) = object.pointer_mut("/data/tls.key") {
+        *key = Value::Null;
+    }
+    if source == PODS {
+        kubectl::printers::without_managed_fields(&mut object);
+    }
+    ((fields::namespace(&object).to_owned(), fields::name(&object).to_owned()), object)
+}

@@ -1,0 +1,200 @@
+//! Result of `orlop status`: sections with findings, the exit status, and the JSON format.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use super::fields;
+use super::observation::ReadFailure;
+
+/// Version of the JSON format. It changes only if a field is removed or gets another meaning.
+const FORMAT_VERSION: u32 = 1;
+
+/// Health of an object, a section or the cluster, from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    /// Observed to work.
+    Healthy,
+    /// Works, but deserves attention.
+    Warning,
+    /// Not ready, but expected to become so without help.
+    Progressing,
+    /// Could not be observed.
+    Unknown,
+    /// Does not work, or is about to fail.
+    Problem,
+}
+
+/// Something that is not healthy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// Severity.
+    pub health: Health,
+    /// Cause in one word, for programs.
+    pub reason: String,
+    /// Explanation for the user.
+    pub message: String,
+    /// Kind of the affected object; empty if the finding is about the whole section.
+    pub kind: String,
+    /// Namespace of the object, or empty.
+    pub namespace: String,
+    /// Name of the object, or empty.
+    pub name: String,
+}
+
+/// Health of one part of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Section {
+    /// One line for the user.
+    pub summary: String,
+    /// Numbers for programs. What is unknown is missing.
+    pub counts: BTreeMap<&'static str, usize>,
+    /// Rows of details, which only the text format has.
+    pub table: Vec<Vec<String>>,
+    /// Everything that is not healthy.
+    pub findings: Vec<Finding>,
+}
+
+/// Section with its names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedSection {
+    /// Key in the JSON format.
+    pub key: &'static str,
+    /// Title in the text format.
+    pub title: &'static str,
+    /// Contents.
+    pub section: Section,
+}
+
+/// Health of the cluster.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// Time of the observation, on the server's clock.
+    pub time: Timestamp,
+    /// Sections, in the order of the text format.
+    pub sections: Vec<NamedSection>,
+}
+
+// === impl Health ===
+
+impl Health {
+    /// Returns the word for both formats.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Warning => "warning",
+            Self::Progressing => "progressing",
+            Self::Unknown => "unknown",
+            Self::Problem => "problem",
+        }
+    }
+
+    /// Returns the exit status. All commands use 1 for errors and 2 for invalid flags.
+    pub fn exit_code(self) -> u8 {
+        match self {
+            Self::Healthy | Self::Warning | Self::Progressing => 0,
+            Self::Unknown => 3,
+            Self::Problem => 4,
+        }
+    }
+
+    /// Returns `Problem` if something has taken too long, and `Progressing` until then.
+    pub fn problem_if(is_overdue: bool) -> Self {
+        if is_overdue { Self::Problem } else { Self::Progressing }
+    }
+
+    /// Returns a finding with this health, about the whole section.
+    pub fn finding(self, reason: &str, message: impl Into<String>) -> Finding {
+        let (kind, namespace, name) = Default::default();
+        Finding { health: self, reason: reason.to_owned(), message: message.into(), kind, namespace, name }
+    }
+}
+
+// === impl Finding ===
+
+impl Finding {
+    /// Returns the same finding about an API object.
+    pub fn about(self, kind: &str, object: &Value) -> Self {
+        Self { namespace: fields::namespace(object).to_owned(), ..self.named(kind, fields::name(object)) }
+    }
+
+    /// Returns the same finding about something without a namespace.
+    pub fn named(self, kind: &str, name: &str) -> Self {
+        Self { kind: kind.to_owned(), name: name.to_owned(), ..self }
+    }
+
+    fn to_json(&self) -> Value {
+        json!({
+            "health": self.health.as_str(),
+            "reason": self.reason,
+            "message": self.message,
+            "kind": self.kind,
+            "namespace": self.namespace,
+            "name": self.name,
+        })
+    }
+}
+
+impl From<ReadFailure> for Finding {
+    fn from(failure: ReadFailure) -> Self {
+        Health::Unknown.finding(&format!("{:?}", failure.cause), failure.message)
+    }
+}
+
+// === impl Section ===
+
+impl Section {
+    /// Returns a section without details.
+    pub fn new(summary: impl Into<String>, findings: Vec<Finding>) -> Self {
+        Self { summary: summary.into(), findings, ..Self::default() }
+    }
+
+    /// Returns a section whose input could not be read.
+    pub fn unknown(failure: ReadFailure) -> Self {
+        Self::new(format!("unknown: {}", failure.message), vec![failure.into()])
+    }
+
+    /// Returns a section that counts objects, such as `2 of 3 ready`. Each object has at most one finding, and is ready
+    /// if that is no more than a warning.
+    pub fn counting(objects: Vec<Option<Finding>>, ready_word: &str) -> Self {
+        let total = objects.len();
+        let findings: Vec<Finding> = objects.into_iter().flatten().collect();
+        let ready = total - findings.iter().filter(|finding| finding.health > Health::Warning).count();
+        let summary = if total == 0 { "none".to_owned() } else { format!("{ready} of {total} {ready_word}") };
+        Self { counts: [("ready", ready), ("total", total)].into(), ..Self::new(summary, findings) }
+    }
+
+    /// Returns the health of the worst finding.
+    pub fn health(&self) -> Health {
+        self.findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Healthy)
+    }
+}
+
+// === impl Report ===
+
+impl Report {
+    /// Returns the health of the worst section.
+    pub fn health(&self) -> Health {
+        self.sections.iter().map(|named| named.section.health()).max().unwrap_or(Health::Unknown)
+    }
+
+    /// Returns the document of `-o json`.
+    pub fn to_json(&self) -> Value {
+        let section = |NamedSection { key, section, .. }: &NamedSection| {
+            let value = json!({
+                "health": section.health().as_str(),
+                "summary": section.summary,
+                "counts": section.counts,
+                "findings": section.findings.iter().map(Finding::to_json).collect::<Value>(),
+            });
+            ((*key).to_owned(), value)
+        };
+        json!({
+            "version": FORMAT_VERSION,
+            "time": api::time::format(self.time),
+            "health": self.health().as_str(),
+            "sections": self.sections.iter().map(section).collect::<Map<_, _>>(),
+        })
+    }
+}

@@ -1,0 +1,47 @@
+//! Registration of the sections of `orlop status`. To add one, copy a neighbour and its cases in `fixtures/`.
+
+use std::cmp::Reverse;
+
+use super::observation::{Observation, Reading};
+use super::report::{NamedSection, Report, Section};
+
+mod api_server;
+mod backups;
+mod certificates;
+mod claims;
+mod components;
+mod jobs;
+mod nodes;
+mod servers;
+mod services;
+mod warnings;
+mod workloads;
+
+/// Evaluates one section. It fails if a read that it needs has failed, and the section is then unknown.
+type Check = fn(&Observation) -> Reading<Section>;
+
+/// Key in the JSON format, title and function of each section.
+const SECTIONS: &[(&str, &str, Check)] = &[
+    ("apiServer", "API server", api_server::check),
+    ("servers", "Servers", servers::check),
+    ("components", "Components", components::check),
+    ("nodes", "Nodes", nodes::check),
+    ("workloads", "Workloads", workloads::check),
+    ("jobs", "Jobs", jobs::check),
+    ("claims", "Claims", claims::check),
+    ("services", "Services", services::check),
+    ("certificates", "Certificates", certificates::check),
+    ("backups", "Backups", backups::check),
+    ("warnings", "Warnings", warnings::check),
+];
+
+/// Evaluates all sections.
+pub fn report(observation: &Observation) -> Report {
+    let evaluate = |&(key, title, check): &(&'static str, &'static str, Check)| {
+        let mut section = check(observation).unwrap_or_else(Section::unknown);
+        section.findings.sort_by_key(|finding| Reverse(finding.health));
+        section.findings.dedup();
+        NamedSection { key, title, section }
+    };
+    Report { time: observation.server.now, sections: SECTIONS.iter().map(evaluate).collect() }
+}

@@ -1,0 +1,90 @@
+//! Section about Services: ready endpoints, and the addresses of load balancers.
+
+use api::component::json;
+use serde_json::Value;
+
+use crate::status::fields::{self, items, number, text_at};
+use crate::status::node_liveness;
+use crate::status::observation::{
+    DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, NODES, Observation, PODS, Reading, SERVICES, STATEFUL_SETS,
+};
+use crate::status::pod_health::{self, REACTION_TIME, START_DEADLINE};
+use crate::status::report::{Finding, Health, Section};
+
+/// Checks that each Service can be used.
+pub fn check(observation: &Observation) -> Reading<Section> {
+    let mut results = Vec::new();
+    for service in observation.objects(SERVICES)?.values() {
+        let findings =
+            check_endpoints(observation, service)?.into_iter().chain(check_address(observation, service));
+        results.push(findings.max_by_key(|it| it.health).map(|it| it.about("Service", service)));
+    }
+    let mut section = Section::counting(results, "ready");
+    section.findings.extend(pod_health::unknown_nodes(observation));
+    Ok(section)
+}
+
+fn check_address(observation: &Observation, service: &Value) -> Option<Finding> {
+    let is_missing = service["spec"]["type"] == "LoadBalancer"
+        && items(&service["status"]["loadBalancer"]["ingress"]).is_empty();
+    let is_overdue = observation.age(fields::spec_changed(service)) > REACTION_TIME;
+    is_missing
+        .then(|| Health::problem_if(is_overdue).finding("NoAddress", "the load balancer has no address"))
+}
+
+fn check_endpoints(observation: &Observation, service: &Value) -> Reading<Option<Finding>> {
+    if service["spec"]["type"] == "ExternalName" || has_ready_endpoint(observation, service)? {
+        return Ok(None);
+    }
+    let finding = |health: Health, why: &str| {
+        Ok(Some(health.finding("NoEndpoints", format!("no ready endpoint: {why}"))))
+    };
+    let Some(selector) = service["spec"]["selector"].as_object().filter(|it| !it.is_empty()) else {
+        return finding(Health::Warning, "it has no selector");
+    };
+    let selects =
+        |object: &Value| selector.iter().all(|(key, value)| object["metadata"]["labels"][key] == *value);
+    let mut pods = observation.in_namespace(PODS, fields::namespace(service))?;
+    pods.retain(|pod| selects(pod) && !json::is_terminal(pod));
+    let of_pods = pods.iter().filter_map(|pod| pod_health::check(observation, pod, START_DEADLINE));
+    if let Some(worst) = of_pods.max_by_key(|it| it.health) {
+        return finding(worst.health, &worst.message);
+    }
+    let mut changed = fields::spec_changed(service);
+    if !pods.is_empty() {
+        changed = changed.max(pods.iter().filter_map(|pod| fields::transition_time(pod, "Ready")).max());
+        let health = Health::problem_if(observation.age(changed) > REACTION_TIME);
+        return finding(health, "its pods are ready, but are not in its EndpointSlices");
+    }
+    let mut desired = Vec::new();
+    for source in [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS] {
+        let workloads = observation.in_namespace(source, fields::namespace(service))?;
+        for workload in workloads.into_iter().filter(|it| selects(&it["spec"]["template"])) {
+            desired.push(
+                number(workload, "/spec/replicas") + number(workload, "/status/desiredNumberScheduled"),
+            );
+            changed = changed.max(fields::spec_changed(workload));
+        }
+    }
+    if desired.iter().max() == Some(&0) {
+        finding(Health::Warning, "its workload is scaled to zero")
+    } else if service["spec"]["clusterIP"] == "None" {
+        // Such Services often give names to the pods of Jobs.
+        finding(Health::Warning, "it is headless, and its selector matches no pod")
+    } else {
+        finding(Health::problem_if(observation.age(changed) > REACTION_TIME), "its selector matches no pod")
+    }
+}
+
+fn has_ready_endpoint(observation: &Observation, service: &Value) -> Reading<bool> {
+    let is_on_working_node =
+        |endpoint: &Value| match observation.get(NODES, "", text_at(endpoint, "/nodeName")) {
+            Ok(Some(node)) => node_liveness::check(observation, node).is_none(),
+            Ok(None) | Err(_) => true,
+        };
+    let slices = observation.in_namespace(ENDPOINT_SLICES, fields::namespace(service))?;
+    let is_own =
+        |slice: &&Value| slice["metadata"]["labels"]["kubernetes.io/service-name"] == fields::name(service);
+    let mut endpoints = slices.into_iter().filter(is_own).flat_map(|slice| items(&slice["endpoints"]));
+    Ok(endpoints.any(|endpoint| endpoint["conditions"]["ready"] != false && is_on_working_node(endpoint)))
+}

@@ -1,0 +1,156 @@
+//! Tests of the sections and both formats, with the cases in `fixtures/`.
+//!
+//! A case begins with `=== TITLE`. Its lines change a healthy cluster with one server and the node `a`:
+//! `SOURCE: OBJECT` adds an object, `PATH: RESPONSE` replaces a response, and `NAME! CAUSE` lets a read fail. Values are
+//! YAML, in which `@-90` is the time 90 seconds ago. The expected output follows `--- SECTION`, `--- text` or `--- json`.
+//! With `UPDATE_FIXTURES=1`, the test writes the actual output to the files.
+
+use std::path::Path;
+
+use api_typed::heartbeat::NodeHeartbeat;
+use base64::Engine as _;
+use jiff::{SignedDuration, Timestamp};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::observation::{Cause, Members, Observation, ReadFailure, Reading, SOURCES, ServerReadings};
+use super::report::Health;
+use super::{fetch, sections, text};
+
+const NOW: &str = "2026-11-21T10:00:00Z";
+const HEALTHY: &str = "
+members: [{id: 1, name: s1, address: '10.0.0.1:6443', role: voter, leader: true, appliedIndex: 7}]
+heartbeats: [{node: a, ageMillis: 300}]
+leases: {metadata: {name: orlop-control-plane, namespace: kube-system}, spec: {holderIdentity: s1_1, renewTime: @-50, leaseDurationSeconds: 120}}
+nodes: {metadata: {name: a}, status: {allocatable: {cpu: '2', memory: 24536678Ki, pods: '110'}, conditions: [READY]}}
+";
+
+/// Returns a certificate that is valid for one year, until the first day of a month.
+fn certificate(year: i32, month: u8) -> String {
+    let mut params = rcgen::CertificateParams::default();
+    params.not_before = rcgen::date_time_ymd(year - 1, month, 1);
+    params.not_after = rcgen::date_time_ymd(year, month, 1);
+    params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()
+}
+
+fn parse<T: DeserializeOwned>(yaml: &str) -> T {
+    let mut text = yaml.replace("READY", "{type: Ready, status: 'True'}");
+    for (name, year, month) in [("EXPIRED", 2026, 11), ("EXPIRING", 2026, 12), ("AGING", 2027, 1)] {
+        if text.contains(name) {
+            text = text
+                .replace(name, &base64::engine::general_purpose::STANDARD.encode(certificate(year, month)));
+        }
+    }
+    while let Some((before, after)) = text.split_once('@') {
+        let end = after.find([',', '}', ']']).unwrap();
+        let time =
+            NOW.parse::<Timestamp>().unwrap() + SignedDuration::from_secs(after[..end].parse().unwrap());
+        text = format!("{before}\"{time}\"{}", &after[end..]);
+    }
+    let value: Value = serde_saphyr::from_str(&text).unwrap_or_else(|error| panic!("{text}: {error}"));
+    serde_json::from_value(value).unwrap()
+}
+
+fn apply(observation: &mut Observation, line: &str) {
+    let (name, rest) = line.split_once(' ').unwrap();
+    let value: Reading<&str> = if name.ends_with('!') {
+        let cause = if rest == "Forbidden" { Cause::Forbidden } else { Cause::Timeout };
+        Err(ReadFailure::new(cause, format!("cannot read {}: {rest}", name.trim_end_matches('!'))))
+    } else {
+        Ok(rest)
+    };
+    let server = &mut observation.server;
+    match name.trim_end_matches([':', '!']) {
+        "version" => server.version = value.map(str::to_owned),
+        "readyz" => server.failed_checks = value.map(parse),
+        "keyring" => server.keys = value.map(parse),
+        "clock" => server.clock_offset = SignedDuration::from_secs(rest.parse().unwrap()),
+        "members" => server.members = value.map(|it| Members { list: parse(it), expected_index: 7 }),
+        "heartbeats" => {
+            let all = value.map(parse::<Vec<NodeHeartbeat>>);
+            server.heartbeats = all.map(|all| all.into_iter().map(|it| (it.node.clone(), it)).collect());
+        }
+        name => {
+            let source = *SOURCES.iter().find(|source| source.name == name).expect(name);
+            let list = observation.lists.get_mut(&source).unwrap();
+            match value.map(parse::<Value>) {
+                Ok(mut object) => {
+                    if object["data"]["status"].is_object() || object["data"]["status"].is_array() {
+                        object["data"]["status"] = object["data"]["status"].to_string().into();
+                    }
+                    list.as_mut().unwrap().extend([fetch::entry(source, object)]);
+                }
+                Err(failure) => *list = Err(failure),
+            }
+        }
+    }
+}
+
+fn observation(lines: &str) -> Observation {
+    let mut observation = Observation {
+        url: "https://10.0.0.1:6443".to_owned(),
+        namespace: None,
+        own_certificate: Some(certificate(2027, 11)),
+        server: ServerReadings {
+            now: NOW.parse().unwrap(),
+            clock_offset: SignedDuration::ZERO,
+            version: Ok("v1.37.0+orlop".to_owned()),
+            failed_checks: Ok(Vec::new()),
+            members: Ok(Members { list: Vec::new(), expected_index: 0 }),
+            heartbeats: Ok(Default::default()),
+            ca_bundle: Ok(certificate(9999, 1)),
+            keys: Ok(Default::default()),
+        },
+        lists: SOURCES.iter().map(|source| (*source, Ok(Default::default()))).collect(),
+    };
+    for line in HEALTHY.lines().chain(lines.lines()).filter(|line| !line.is_empty()) {
+        apply(&mut observation, line);
+    }
+    observation
+}
+
+/// Returns a case with its actual output.
+fn run_case(case: &str) -> String {
+    let mut parts = case.split("\n--- ");
+    let input = parts.next().unwrap();
+    let report = sections::report(&observation(input.split_once('\n').map_or("", |(_, lines)| lines)));
+    let mut out = format!("=== {input}\n");
+    for key in parts.map(|part| part.lines().next().unwrap()) {
+        let output = match key {
+            "text" => text::format(&report, false),
+            "json" => format!("{:#}\n", report.to_json()),
+            _ => text::section(report.sections.iter().find(|it| it.key == key).expect(key), false),
+        };
+        out.push_str(&format!("--- {key}\n{output}"));
+    }
+    out
+}
+
+#[test]
+fn fixtures_have_the_expected_output() {
+    for file in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/status/fixtures")).unwrap()
+    {
+        let path = file.unwrap().path();
+        let expected = std::fs::read_to_string(&path).unwrap();
+        let actual = expected.split("=== ").skip(1).map(run_case).collect::<Vec<_>>().join("\n");
+        if std::env::var_os("UPDATE_FIXTURES").is_some() {
+            std::fs::write(&path, &actual).unwrap();
+        } else {
+            assert!(actual == expected, "{} differs from the actual output:\n{actual}", path.display());
+        }
+    }
+}
+
+#[test]
+fn no_failed_read_leaves_the_cluster_healthy() {
+    let exit_code = |lines: &str| sections::report(&observation(lines)).health().exit_code();
+    assert_eq!(exit_code(""), 0);
+    assert_eq!(exit_code("readyz: [store]\npods! Timeout"), 4);
+    // These are needed only for a silent node, a pending claim, a Service and an Ingress.
+    let on_demand = ["node-leases", "storageclasses", "endpointslices", "secrets"];
+    let sources = SOURCES.iter().map(|source| source.name).filter(|name| !on_demand.contains(name));
+    for name in sources.chain(["version", "readyz", "members", "heartbeats", "keyring"]) {
+        assert_eq!(exit_code(&format!("{name}! Forbidden")), 3, "{name}");
+    }
+    assert_eq!(Health::Progressing.exit_code(), 0);
+}

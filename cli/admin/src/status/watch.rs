@@ -1,0 +1,173 @@
+//! Keeps an observation current for `orlop status --watch`. A list whose watch is broken is unknown.
+
+use std::time::Duration;
+
+use client::ClientError;
+use client::params::ListParams;
+use client::watch::{LineStream, OwnedRawWatchEvent};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::fetch::{Reader, entry};
+use super::fields::text_at;
+use super::observation::{
+    Cause, Objects, Observation, ReadFailure, Reading, SOURCES, ServerReadings, Source,
+};
+
+/// Interval at which the paths that cannot be watched are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Time for which changes are collected before they are reported.
+const BATCH_TIME: Duration = Duration::from_millis(250);
+/// Time after which the server ends a watch. One that stays open much longer has a dead connection.
+const WATCH_TIME: Duration = Duration::from_secs(30);
+/// Delay before a broken watch is started again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delay before a request is repeated that the server has refused.
+const REFUSED_DELAY: Duration = Duration::from_secs(30);
+
+/// Current observation; `None` until the server was read.
+type Shared = watch::Sender<Option<Observation>>;
+
+/// Watches of all sources. They stop when this is dropped.
+pub struct Watcher {
+    observation: watch::Receiver<Option<Observation>>,
+    _task: JoinSet<()>,
+}
+
+// === impl Watcher ===
+
+impl Watcher {
+    /// Starts the watches.
+    pub fn start(reader: Reader) -> Self {
+        let (shared, observation) = watch::channel(None);
+        let mut task = JoinSet::new();
+        task.spawn(poll_server(reader, shared));
+        Self { observation, _task: task }
+    }
+
+    /// Waits for a change, and calls `evaluate` with the observation. The first call waits for all sources.
+    pub async fn next<T>(&mut self, evaluate: impl Fn(&Observation) -> T) -> Option<T> {
+        loop {
+            self.observation.changed().await.ok()?;
+            sleep(BATCH_TIME).await;
+            let current = self.observation.borrow_and_update();
+            if let Some(observation) = current.as_ref().filter(|it| it.lists.len() == SOURCES.len()) {
+                return Some(evaluate(observation));
+            }
+        }
+    }
+}
+
+fn update(shared: &Shared, change: impl FnOnce(&mut Observation)) {
+    shared.send_modify(|current| {
+        if let Some(observation) = current {
+            change(observation);
+        }
+    });
+}
+
+/// Reads the server again and again, and runs the watches while it is ready. Those of a server that hangs or has no
+/// quorum would stay open, and show the past.
+async fn poll_server(reader: Reader, shared: Shared) {
+    let first = reader.observe_server().await;
+    let mut server = first.server.clone();
+    shared.send_replace(Some(first));
+    let mut watches = JoinSet::new();
+    loop {
+        if let Some(failure) = outage(&server) {
+            watches.shutdown().await;
+            update(&shared, |it| {
+                it.lists = SOURCES.iter().map(|source| (*source, Err(failure.clone()))).collect()
+            });
+        } else if watches.is_empty() {
+            for source in SOURCES {
+                watches.spawn(follow(reader.clone(), *source, shared.clone()));
+            }
+        }
+        update(&shared, |it| it.server = server);
+        sleep(POLL_INTERVAL).await;
+        server = reader.read_server().await;
+    }
+}
+
+/// Returns why the watches of a server cannot be trusted.
+fn outage(server: &ServerReadings) -> Option<ReadFailure> {
+    match &server.failed_checks {
+        Ok(failed) if failed.is_empty() => None,
+        Ok(_) => Some(ReadFailure::new(Cause::ReadFailed, "the API server is not ready")),
+        Err(failure) if failure.cause == Cause::Forbidden => server.version.clone().err(),
+        Err(failure) => Some(failure.clone()),
+    }
+}
+
+/// Keeps the objects of one source current.
+async fn follow(reader: Reader, source: Source, shared: Shared) {
+    loop {
+        let Err(failure) = list_and_watch(&reader, source, &shared).await;
+        let is_refused = matches!(failure.cause, Cause::Forbidden | Cause::NotFound);
+        update(&shared, |it| drop(it.lists.insert(source, Err(failure))));
+        sleep(if is_refused { REFUSED_DELAY } else { RETRY_DELAY }).await;
+    }
+}
+
+async fn list_and_watch(
+    reader: &Reader,
+    source: Source,
+    shared: &Shared,
+) -> Reading<std::convert::Infallible> {
+    let (objects, mut version) = reader.list(source).await?;
+    update(shared, |it| drop(it.lists.insert(source, Ok(objects))));
+    let (resource, namespace, params) = reader.request_for(source);
+    loop {
+        let params = ListParams { resource_version: Some(version.clone()), ..params.clone() };
+        let started = Instant::now();
+        let lines =
+            reader.read(source.name, reader.client.watch(&resource, namespace, &params, Some(WATCH_TIME)));
+        let events = receive(lines.await?, source, shared, &mut version);
+        let why = match tokio::time::timeout(WATCH_TIME.saturating_add(reader.timeout), events).await {
+            Ok(Ok(())) if started.elapsed() >= WATCH_TIME / 2 => continue,
+            Ok(Ok(())) => "the server has closed it".to_owned(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the server has stopped responding".to_owned(),
+        };
+        return Err(ReadFailure::new(
+            Cause::ReadFailed,
+            format!("the watch of {} is broken: {why}", source.name),
+        ));
+    }
+}
+
+/// Applies the events of a watch until it ends, and advances `version`.
+async fn receive(
+    mut lines: LineStream,
+    source: Source,
+    shared: &Shared,
+    version: &mut String,
+) -> Result<(), ClientError> {
+    while let Some(batch) = lines.next_batch().await? {
+        for line in batch {
+            let OwnedRawWatchEvent { kind, object } = OwnedRawWatchEvent::parse(&line)?;
+            let object: Value = serde_json::from_str(object.get()).map_err(ClientError::Decode)?;
+            if kind == "ERROR" {
+                return Err(ClientError::transport(text_at(&object, "/message").to_owned()));
+            }
+            *version = text_at(&object, "/metadata/resourceVersion").to_owned();
+            update(shared, |it| {
+                if let Some(Ok(objects)) = it.lists.get_mut(&source) {
+                    apply(objects, &kind, entry(source, object));
+                }
+            });
+        }
+    }
+    Ok(())
+}
+
+fn apply(objects: &mut Objects, event: &str, (key, object): ((String, String), Value)) {
+    match event {
+        "ADDED" | "MODIFIED" => drop(objects.insert(key, object)),
+        "DELETED" => drop(objects.remove(&key)),
+        _ => {}
+    }
+}
