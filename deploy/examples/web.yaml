@@ -20,16 +20,6 @@ spec:
         app: web
     spec:
       terminationGracePeriodSeconds: 5
-      # Replace the pods of an unreachable node after a second instead of five minutes.
-      tolerations:
-        - key: node.kubernetes.io/unreachable
-          operator: Exists
-          effect: NoExecute
-          tolerationSeconds: 1
-        - key: node.kubernetes.io/not-ready
-          operator: Exists
-          effect: NoExecute
-          tolerationSeconds: 1
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
