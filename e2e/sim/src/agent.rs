@@ -160,6 +160,25 @@ impl SimKubelet {
         }
     }
 
+    /// Kills the agent and all containers.
+    pub fn cut_power(&self) {
+        self.sim().trace(format_args!("{} loses power", self.name));
+        self.kill();
+        for sandbox in self.runtime.pods().iter().flat_map(|uid| self.runtime.sandboxes_of(uid)) {
+            self.runtime.stop_sandbox(&sandbox, self.clock.wall());
+        }
+    }
+
+    /// Pauses the agent's requests and watches.
+    pub fn pause(&self) {
+        self.process.get().into_iter().for_each(|process_id| self.sim().pause(process_id));
+    }
+
+    /// Ends [`SimKubelet::pause`].
+    pub fn resume(&self) {
+        self.process.get().into_iter().for_each(|process_id| self.sim().resume(process_id));
+    }
+
     /// Whether the agent is running.
     pub fn is_alive(&self) -> bool {
         self.process.get().is_some()

@@ -8,6 +8,7 @@ pub mod garbage;
 pub mod jobs;
 pub mod linearizable;
 pub mod pods;
+pub mod replacements;
 pub mod replicas;
 pub mod services;
 pub mod stateful_sets;

@@ -2,6 +2,7 @@
 //! cluster converges.
 
 mod full_cluster;
+mod node_failures;
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,13 +15,17 @@ use crate::faults::{self, FaultTargets};
 use crate::workload::kubectl_users::UserAction;
 use crate::workload::registers;
 
-/// Components that are simulated.
+/// Components that are simulated, and their clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Level {
     /// Store members, and clients that use the store directly.
     Store,
     /// Whole cluster: servers, controllers, scheduler, nodes, and users of kubectl.
     Cluster,
+    /// Whole cluster with fixed workloads, in which only nodes fail.
+    NodeLoss,
+    /// Whole cluster with fixed workloads, in which disks stall and processes are slow.
+    Stalls,
 }
 
 impl Level {
@@ -29,6 +34,8 @@ impl Level {
         match self {
             Level::Store => "store",
             Level::Cluster => "cluster",
+            Level::NodeLoss => "node-loss",
+            Level::Stalls => "stalls",
         }
     }
 }
@@ -73,6 +80,8 @@ pub fn run(options: Options) -> Report {
     let simulate = || match options.level {
         Level::Store => store(&sim, options),
         Level::Cluster => full_cluster::run(&sim, options),
+        Level::NodeLoss => node_failures::node_loss(&sim, options),
+        Level::Stalls => node_failures::stalls(&sim, options),
     };
     // A panic in a core crate is a bug too.
     let operations = catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {

@@ -27,3 +27,13 @@ fn cluster_has_no_violations() {
         sweep(Level::Cluster, 104..108, 40);
     });
 }
+
+#[test]
+fn lost_nodes_heal() {
+    sweep(Level::NodeLoss, 100..101, 100);
+}
+
+#[test]
+fn stalls_evict_nothing() {
+    sweep(Level::Stalls, 100..101, 130);
+}

@@ -118,7 +118,8 @@ fn daemon_sets(state: &State, found: &mut Vec<String>) {
     }
 }
 
-fn is_ready(pod: &Value) -> bool {
+/// Returns whether a pod is ready, and not terminating.
+pub(super) fn is_ready(pod: &Value) -> bool {
     let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     !is_deleted(pod) && conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
 }

@@ -21,12 +21,12 @@ const CONVERGENCE_TIMEOUT_SECONDS: u64 = 600;
 /// Time for which the cluster must stay in the desired state, in seconds.
 const STABLE_SECONDS: u64 = 60;
 
-/// Runs the simulation. Returns the number of successful client operations.
-pub fn run(sim: &Sim, options: Options) -> u64 {
+/// Starts a cluster with at least `min_nodes` nodes. Returns it, and the CPU of each node in millicores.
+pub(super) fn start(sim: &Sim, min_nodes: u64) -> (FaultTargets, i64) {
     let cluster = SimCluster::new(sim);
     api_server::serve(&cluster);
     cluster.bootstrap(3);
-    let count = sim.between(2, 5) as u8;
+    let count = sim.between(min_nodes, 5) as u8;
     let size = sim.between(2, 5).cast_signed() * 1000;
     let agents: Vec<_> = (1..=count).map(|number| SimKubelet::new(&cluster, number, size)).collect();
     let managers: Vec<_> = (1..=3).map(|number| ElectedManager::new(&cluster, number)).collect();
@@ -35,17 +35,22 @@ pub fn run(sim: &Sim, options: Options) -> u64 {
         agent.start();
     }
     managers.iter().for_each(|manager| manager.start());
-    let never = || false;
-    sim.run_until(sim.now() + 15 * SECOND, never);
+    sim.run_until(sim.now() + 15 * SECOND, || false);
+    (FaultTargets { cluster, agents, managers }, size)
+}
 
-    let names = agents.iter().map(|agent| agent.name.clone()).collect();
+/// Runs the simulation. Returns the number of successful client operations.
+pub fn run(sim: &Sim, options: Options) -> u64 {
+    let (targets, size) = start(sim, 2);
+    let cluster = targets.cluster.clone();
+    let never = || false;
+    let names = targets.agents.iter().map(|agent| agent.name.clone()).collect();
     let clients = sim.new_process();
-    let budget = i64::from(count) * size * 6 / 10;
+    let budget = targets.agents.len() as i64 * size * 6 / 10;
     let users = kubectl_users::start(&cluster, clients, sim.between(1, 5), names, budget, options.action);
     let registers = registers::start(&cluster, clients, 1);
     csi_driver::start(&cluster);
     let injector = sim.new_process();
-    let targets = FaultTargets { cluster: cluster.clone(), agents, managers };
     faults::start(&targets, injector, options.faults);
     sim.run_until(sim.now() + options.duration * SECOND, never);
 
@@ -101,7 +106,7 @@ fn check_desired_state(sim: &Sim, targets: &FaultTargets) {
 }
 
 /// Returns everything that differs from the desired state.
-fn differences(targets: &FaultTargets) -> Vec<String> {
+pub(super) fn differences(targets: &FaultTargets) -> Vec<String> {
     let running: BTreeMap<String, BTreeSet<String>> = targets
         .agents
         .iter()

@@ -147,6 +147,14 @@ impl SimServer {
         }
     }
 
+    /// Blocks the store in a write to its disk until [`SimServer::resume`]. The rest of the process keeps running.
+    pub fn stall_disk(&self) {
+        if self.process_id().is_some() {
+            self.sim.trace(format_args!("the disk of server {} stalls", self.member));
+            self.backlog.borrow_mut().get_or_insert_default();
+        }
+    }
+
     /// Resumes a paused process, like SIGCONT.
     pub fn resume(self: &Rc<Self>) {
         let Some(events) = self.backlog.borrow_mut().take() else { return };
