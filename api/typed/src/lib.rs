@@ -19,6 +19,7 @@ pub mod node;
 pub mod object;
 pub mod pod;
 pub mod pod_identity;
+pub mod replica_set;
 pub mod size;
 pub mod snapshot;
 pub mod storage;

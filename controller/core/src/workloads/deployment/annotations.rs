@@ -3,16 +3,13 @@
 use std::collections::BTreeMap;
 
 use api_typed::object::Object as _;
+pub use api_typed::replica_set::{DESIRED_REPLICAS, MAX_REPLICAS, max_surge};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// Revision number of the rollout.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Previous revisions of a ReplicaSet that was rolled back to.
 pub const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
-/// `spec.replicas` of the Deployment when the ReplicaSet was last scaled.
-pub const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
-/// The same plus the surge.
-pub const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
 const NOT_COPIED: [&str; 6] = [
@@ -70,10 +67,4 @@ pub fn record_sizes(annotations: &mut BTreeMap<String, String>, desired: i32, ma
 /// Returns a recorded size.
 pub fn recorded_size(annotations: &BTreeMap<String, String>, key: &str) -> Option<i32> {
     annotations.get(key)?.parse().ok()
-}
-
-/// Returns the `maxSurge` of the Deployment that controls a ReplicaSet. It is 0 for the strategy `Recreate`.
-pub fn max_surge(meta: &ObjectMeta) -> Option<usize> {
-    let size = |key| recorded_size(meta.annotations.as_ref()?, key);
-    usize::try_from(size(MAX_REPLICAS)?.checked_sub(size(DESIRED_REPLICAS)?)?).ok()
 }
