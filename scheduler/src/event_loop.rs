@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::component::disruption::disruption_target;
 use api_typed::condition::{Condition as _, HasConditions as _};
-use api_typed::object::{Object, ObjectKey};
+use api_typed::object::Object;
 use client::core::clock::MonotonicTime;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::core::reflector::CacheChange;
@@ -28,6 +28,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, Span};
 
+use crate::pod_reference::reference;
+use crate::rebalancing::Rebalancing;
 use crate::scheduling_metrics::{AttemptResult, SchedulerMetrics};
 use crate::storage_changes::StorageChanges;
 use crate::usage_reader::UsageReader;
@@ -60,6 +62,7 @@ pub(crate) struct Scheduler {
     cluster: SchedulerCache,
     queue: SchedulingQueue,
     usage: UsageReader,
+    rebalancing: Option<Rebalancing>,
     rng: StdRng,
     max_in_flight: usize,
     in_flight: usize,
@@ -85,11 +88,17 @@ enum BindingResult {
 // === impl Scheduler ===
 
 impl Scheduler {
-    pub(crate) fn new(config: &Config, client: Client, recorder: EventRecorder) -> Self {
+    pub(crate) fn new(
+        config: &Config,
+        client: Client,
+        recorder: EventRecorder,
+        rebalancing: Option<Rebalancing>,
+    ) -> Self {
         let (binding_sender, binding_results) = mpsc::unbounded_channel();
         Self {
             name: config.name.clone(),
             usage: UsageReader::new(client.clone()),
+            rebalancing,
             client,
             recorder,
             cluster: SchedulerCache::new(),
@@ -113,10 +122,15 @@ impl Scheduler {
         while !shutdown.is_cancelled() {
             self.process_pending_events(&mut sources);
             let now = clock::monotonic_now();
-            if self.queue.has_ready() || self.queue.poll_timeout().is_some_and(|at| at <= now) {
+            let rebalancing = self.rebalancing.as_mut().filter(|it| it.poll_timeout() <= now);
+            let has_pods = self.queue.has_ready() || self.queue.poll_timeout().is_some_and(|at| at <= now);
+            if has_pods || rebalancing.is_some() {
                 self.usage.refresh(&mut self.cluster).await;
             }
             self.cluster.expire_usage(now);
+            if let Some(rebalancing) = rebalancing {
+                rebalancing.poll(&mut self.cluster, &mut self.rng);
+            }
             self.schedule_batch(&sources);
             self.metrics.set_pending_pods(&self.queue);
             if self.can_schedule() {
@@ -125,7 +139,9 @@ impl Scheduler {
             }
             // If the maximum number of bindings is in flight, only their results matter.
             let timeout = self.queue.poll_timeout().filter(|_| self.in_flight < self.max_in_flight);
-            let timeout = timeout.into_iter().chain(self.cluster.volume_wait_timeout()).min();
+            let rebalancing = self.rebalancing.as_ref().map(Rebalancing::poll_timeout);
+            let timeout =
+                [timeout, self.cluster.volume_wait_timeout(), rebalancing].into_iter().flatten().min();
             tokio::select! {
                 change = sources.node_changes.next() => self.node(change.ok_or(Error::CacheEnded("nodes"))?),
                 change = sources.namespace_changes.next() => {
@@ -483,17 +499,6 @@ async fn delete_victim(
         .await?;
     let precondition = Precondition { uid: Some(victim.uid.clone()), resource_version: None };
     client.delete::<Pod>(namespace, name, &DeleteOptions { precondition, ..DeleteOptions::default() }).await
-}
-
-fn reference(key: &ObjectKey, uid: &str) -> k8s_openapi::api::core::v1::ObjectReference {
-    k8s_openapi::api::core::v1::ObjectReference {
-        api_version: Some("v1".to_owned()),
-        kind: Some("Pod".to_owned()),
-        namespace: Some(key.namespace.to_string()),
-        name: Some(key.name.to_string()),
-        uid: Some(uid.to_owned()),
-        ..k8s_openapi::api::core::v1::ObjectReference::default()
-    }
 }
 
 /// Returns the patch that sets the PodScheduled condition and the nominated node, or `None` if they are already set.

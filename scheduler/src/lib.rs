@@ -1,6 +1,8 @@
 //! Scheduler: watches pods, nodes, namespaces and storage, selects nodes with `scheduler-core`, and binds the pods.
 
 mod event_loop;
+mod pod_reference;
+mod rebalancing;
 mod scheduling_metrics;
 mod storage_changes;
 mod usage_reader;
@@ -13,6 +15,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use tokio_util::sync::CancellationToken;
 
+use crate::rebalancing::Rebalancing;
 use crate::storage_changes::StorageChanges;
 
 /// Configuration of the scheduler.
@@ -24,6 +27,8 @@ pub struct Config {
     pub max_inflight_bindings: usize,
     /// Seed for the choice between equal nodes; `None` for a random seed.
     pub seed: Option<u64>,
+    /// Whether to move pods off overloaded nodes, and onto nodes that have joined.
+    pub rebalance: bool,
 }
 
 /// Errors that stop the scheduler.
@@ -38,7 +43,12 @@ pub enum Error {
 
 impl Default for Config {
     fn default() -> Self {
-        Self { name: "default-scheduler".to_owned(), max_inflight_bindings: 128, seed: None }
+        Self {
+            name: "default-scheduler".to_owned(),
+            max_inflight_bindings: 128,
+            seed: None,
+            rebalance: false,
+        }
     }
 }
 
@@ -73,7 +83,10 @@ pub async fn run(
         pods,
         budgets,
     };
-    let mut scheduler = event_loop::Scheduler::new(&config, client, recorder.clone());
+    let rebalancing = config
+        .rebalance
+        .then(|| Rebalancing::new(&config.name, client.clone(), recorder.clone(), &informers));
+    let mut scheduler = event_loop::Scheduler::new(&config, client, recorder.clone(), rebalancing);
     scheduler.run(sources, &shutdown).await?;
     // Events that cannot be written in this time are lost. Bindings are not affected.
     let _ = tokio::time::timeout(Duration::from_secs(2), async {

@@ -23,6 +23,7 @@ use report::DemoReport;
 use server::audit::AuditArgs;
 use server::oidc::OidcArgs;
 use server::scheduled_backups::ScheduledBackupArgs;
+use server::scheduling_args::SchedulingArgs;
 use server::service_args::ServiceArgs;
 use server::toleration_args::TolerationArgs;
 
@@ -47,6 +48,7 @@ pub async fn run() -> Result<bool> {
         host: HostArgs::default(),
         services: ServiceArgs::default(),
         tolerations: TolerationArgs::default(),
+        scheduling: SchedulingArgs::default(),
         oidc: OidcArgs::default(),
         audit: AuditArgs::default(),
         backups: ScheduledBackupArgs::default(),

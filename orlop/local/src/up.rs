@@ -35,6 +35,7 @@ use nodes::AgentSupervisor;
 use server::audit::AuditArgs;
 use server::oidc::OidcArgs;
 use server::scheduled_backups::ScheduledBackupArgs;
+use server::scheduling_args::SchedulingArgs;
 use server::service_args::ServiceArgs;
 use server::toleration_args::TolerationArgs;
 use servers::ServerSupervisor;
@@ -79,6 +80,9 @@ pub struct UpArgs {
     /// OpenID Connect flags.
     #[command(flatten)]
     pub oidc: OidcArgs,
+    /// Flags of the scheduler.
+    #[command(flatten)]
+    pub scheduling: SchedulingArgs,
     /// Flags for the default tolerations of pods.
     #[command(flatten)]
     pub tolerations: TolerationArgs,

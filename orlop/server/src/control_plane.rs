@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::leader_components::{DisabledComponents, LeaderComponents, controller_roles, in_process_client};
 use crate::peer_discovery::PeerDiscovery;
 use crate::scheduled_backups::ScheduledBackupArgs;
+use crate::scheduling_args::SchedulingArgs;
 use crate::service_args::ServiceArgs;
 use crate::toleration_args::TolerationArgs;
 use config::cluster_network::ClusterNetwork;
@@ -65,6 +66,8 @@ pub struct ControlPlaneConfig {
     pub node_lifecycle: NodeLifecycleOptions,
     /// Components that run as separate processes.
     pub disabled: DisabledComponents,
+    /// Flags of the scheduler.
+    pub scheduling: SchedulingArgs,
     /// Directory with manifests to apply; created if it does not exist.
     pub manifests: PathBuf,
     /// Flags for scheduled backups.
@@ -102,6 +105,7 @@ impl ControlPlane {
             audit,
             node_lifecycle,
             disabled,
+            scheduling,
             manifests,
             backups,
         } = options;
@@ -140,6 +144,7 @@ impl ControlPlane {
             identity,
             raft_leader: store.leadership(),
             disabled,
+            scheduling,
             manifests,
             backups,
         };

@@ -29,6 +29,7 @@ use tracing::error;
 use crate::leader_election::ElectedRunner;
 use crate::record_writer;
 use crate::scheduled_backups::ScheduledBackups;
+use crate::scheduling_args::SchedulingArgs;
 use config::cluster_network::{ClusterNetwork, NODE_PREFIX};
 use manifests::ManifestApplier;
 
@@ -71,6 +72,8 @@ pub struct LeaderComponents {
     pub raft_leader: watch::Receiver<store::LeaderStatus>,
     /// Components that run as separate processes.
     pub disabled: DisabledComponents,
+    /// Flags of the scheduler.
+    pub scheduling: SchedulingArgs,
     /// Directory with manifests to apply.
     pub manifests: PathBuf,
     /// Scheduled backups, if any.
@@ -124,7 +127,7 @@ impl LeaderComponents {
         let informers = shared_informers(self.client(User::authenticated(MANAGER, &[])));
         if !self.disabled.disable_scheduler {
             let client = self.client(User::authenticated(SCHEDULER, &[])).with_fencing(term);
-            spawn_scheduler(&mut running, &client, informers.clone(), shutdown);
+            spawn_scheduler(&mut running, self.scheduling, &client, informers.clone(), shutdown);
         }
         if !self.disabled.disable_controller {
             let settings = ControllerSettings {
@@ -195,12 +198,13 @@ pub fn node_cidr_set(networks: &ClusterNetwork) -> Result<CidrSet, CidrSetError>
 /// Runs the scheduler in `running` until `shutdown`. Logs an error if it exits earlier.
 pub fn spawn_scheduler(
     running: &mut JoinSet<()>,
+    arguments: SchedulingArgs,
     client: &Client,
     informers: InformerFactory,
     shutdown: &CancellationToken,
 ) {
     let client = client.with_user_agent("kube-scheduler");
-    let scheduler = scheduler::run(scheduler::Config::default(), client, informers, shutdown.clone());
+    let scheduler = scheduler::run(arguments.config(), client, informers, shutdown.clone());
     running.spawn(async move {
         if let Err(error) = scheduler.await {
             error!(error = &error as &dyn std::error::Error, "scheduler exited");

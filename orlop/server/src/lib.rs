@@ -14,6 +14,7 @@ pub mod peer_discovery;
 mod record_writer;
 pub mod restore;
 pub mod scheduled_backups;
+pub mod scheduling_args;
 mod server_address;
 pub mod server_config;
 pub mod service_args;
@@ -48,6 +49,7 @@ use crate::oidc::OidcArgs;
 use crate::own_node::{OwnNode, OwnNodeArgs};
 use crate::peer_discovery::PeerDiscovery;
 use crate::scheduled_backups::ScheduledBackupArgs;
+use crate::scheduling_args::SchedulingArgs;
 use crate::server_address::AddressFlags;
 use crate::server_config::ServerConfig;
 use crate::service_args::ServiceArgs;
@@ -97,6 +99,10 @@ pub struct ServerArgs {
     /// Components that run as separate processes.
     #[command(flatten)]
     pub disabled: DisabledComponents,
+    /// Flags of the scheduler.
+    #[command(flatten)]
+    #[serde(default)]
+    pub scheduling: SchedulingArgs,
     /// Network namespace to run in; set by `orlop up`.
     #[arg(skip)]
     pub netns: Option<PathBuf>,
@@ -306,6 +312,7 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         audit: arguments.audit.options()?,
         node_lifecycle: NodeLifecycleOptions::default(),
         disabled: arguments.disabled,
+        scheduling: arguments.scheduling,
         backups: arguments.backups.clone(),
     })
     .await

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader_components::{self, shared_informers};
 use crate::leader_election::{ElectedRunner, ElectionExit};
+use crate::scheduling_args::SchedulingArgs;
 use crate::service_args::LoadBalancerArgs;
 use config::cluster_network::ClusterNetwork;
 use config::component::{connect, stop_on_signal};
@@ -38,6 +39,8 @@ pub struct SchedulerArgs {
     /// HTTPS port for /metrics and /healthz; 0: none
     #[arg(long, value_name = "PORT", default_value_t = 10259)]
     secure_port: u16,
+    #[command(flatten)]
+    scheduling: SchedulingArgs,
 }
 
 /// Arguments of `orlop kube-controller-manager`. The servers must run with `--disable-controller`.
@@ -68,6 +71,7 @@ pub async fn scheduler(arguments: SchedulerArgs) -> Result<()> {
         let mut running = JoinSet::new();
         leader_components::spawn_scheduler(
             &mut running,
+            arguments.scheduling,
             &client.with_fencing(term),
             informers.clone(),
             shutdown,

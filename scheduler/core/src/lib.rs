@@ -12,6 +12,7 @@ pub mod node;
 pub mod pod;
 pub mod preemption;
 pub mod queue;
+pub mod rebalancer;
 pub mod resources;
 pub mod selector;
 

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api_typed::heartbeat::NodeUsage;
+use api_typed::object::ObjectKey;
 use rand::Rng;
 
 use crate::cache::SchedulerCache;
@@ -65,6 +67,70 @@ impl SchedulerCache {
             Some(chosen) => (ScheduleResult::Bind { node: Arc::clone(&chosen.node.info.name) }, diagnosis),
             None => (ScheduleResult::Unschedulable, diagnosis),
         }
+    }
+
+    /// Returns the node that a copy of a placed pod would get. `None` also if the pod belongs to another scheduler.
+    pub(crate) fn schedule_replacement(
+        &mut self,
+        key: &ObjectKey,
+        scheduler: &str,
+        rng: &mut impl Rng,
+    ) -> Option<Arc<str>> {
+        let pod = self.unbound_copy(key).filter(|pod| pod.scheduler == scheduler)?;
+        match self.schedule(&pod, rng).0 {
+            ScheduleResult::Bind { node } => Some(node),
+            ScheduleResult::Unschedulable => None,
+        }
+    }
+
+    /// Returns whether `target` would be better for a placed pod than its node, if the pod, its `usage` and the `leaving`
+    /// pods were not there.
+    pub(crate) fn prefers_node(
+        &mut self,
+        target: &str,
+        key: &ObjectKey,
+        usage: NodeUsage,
+        leaving: &[ObjectKey],
+    ) -> bool {
+        let placement = |key: &ObjectKey| {
+            let placed = self.cluster.pods.get(key)?;
+            Some((Arc::clone(&placed.info), placed.slot?))
+        };
+        let (Some(pod), Some((_, source))) = (self.unbound_copy(key), placement(key)) else { return false };
+        let absent: Vec<_> = leaving.iter().chain([key]).filter_map(placement).collect();
+        self.prepare(&pod);
+        absent.iter().for_each(|(other, index)| self.cluster.subtract_usage(other, *index));
+        let measured = self.cluster.slots[source].measured;
+        self.cluster.slots[source].measured = measured.map(|all| NodeUsage {
+            cpu_millis: all.cpu_millis.saturating_sub(usage.cpu_millis),
+            memory_bytes: all.memory_bytes.saturating_sub(usage.memory_bytes),
+        });
+        let target = self.cluster.names.get(target).copied();
+        let is_better = target.is_some_and(|target| self.scores_higher(&pod, target, source));
+        self.cluster.slots[source].measured = measured;
+        absent.iter().for_each(|(other, index)| self.cluster.add_usage(other, *index));
+        is_better
+    }
+
+    /// Returns whether a pod fits on the node with the index `target`, and has a lower score or does not fit on `source`.
+    fn scores_higher(&self, pod: &PodInfo, target: usize, source: usize) -> bool {
+        let cycle = self.cycle(pod);
+        let plugins = PluginStates::pre_filter(&cycle);
+        let fits = |index: &usize| cycle.nodes[*index].live && cycle.node_fits[*index].reason.is_none();
+        let candidate = |index: usize| Candidate {
+            index,
+            node: &cycle.nodes[index],
+            cached: &cycle.node_fits[index].cached,
+        };
+        let candidates = (0..cycle.nodes.len()).filter(fits).map(candidate);
+        let feasible: Vec<_> = candidates.filter(|node| plugins.filter(pod, node, |_| {})).collect();
+        let scores = plugins.scores(&cycle, &feasible);
+        let score = |index: usize| feasible.iter().position(|node| node.index == index).map(|at| scores[at]);
+        score(target) > score(source)
+    }
+
+    fn unbound_copy(&self, key: &ObjectKey) -> Option<PodInfo> {
+        self.cluster.pods.get(key).map(|placed| PodInfo { node: None, ..PodInfo::clone(&placed.info) })
     }
 
     fn cycle<'a>(&'a self, pod: &'a PodInfo) -> SchedulingCycle<'a> {

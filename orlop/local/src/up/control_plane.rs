@@ -66,6 +66,7 @@ impl LocalControlPlane {
             audit,
             node_lifecycle,
             disabled: DisabledComponents::default(),
+            scheduling: arguments.scheduling,
             manifests: layout.manifests(),
             backups: arguments.backups.clone(),
         })

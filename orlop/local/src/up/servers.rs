@@ -155,6 +155,7 @@ impl ServerProcess {
             own_node: OwnNodeArgs { disable_agent: true, enable_agent: false },
             node: agent::NodeArgs::default(),
             disabled: DisabledComponents::default(),
+            scheduling: cluster.scheduling,
             netns: Some(netns.netns.clone()),
             manifests: Some(layout.manifests()),
             services: cluster.services.clone(),

@@ -130,6 +130,15 @@ impl NodeState {
     }
 }
 
+// === impl Utilization ===
+
+impl Utilization {
+    /// Returns the share of the resource that is used most.
+    pub(crate) fn highest(self) -> i64 {
+        self.cpu.max(self.memory)
+    }
+}
+
 // === impl UnmeasuredPods ===
 
 impl UnmeasuredPods {

@@ -1,0 +1,193 @@
+//! Rebalancer: moves stateless pods off nodes that stay overloaded, and onto nodes that have joined or returned
+//! (ADR 032).
+//!
+//! A move works like a drain: an annotation makes the pod's ReplicaSet start a replacement, which the scheduler places
+//! like any other pod. The pod is evicted when the replacement is available.
+
+mod moves;
+mod node_history;
+mod search;
+mod workloads;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::component::disruption::SURGE_UNTIL;
+use api::quantity::Quantity;
+use api_typed::heartbeat::NodeUsage;
+use api_typed::object::{Object as _, ObjectKey};
+use client_core::clock::{ClockReading, MonotonicTime};
+use k8s_openapi::api::apps::v1::ReplicaSet;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use rand::Rng;
+use serde_json::{Value, json};
+
+use self::moves::Moves;
+use self::node_history::NodeHistories;
+use self::search::{Search, SearchResult};
+use crate::cache::SchedulerCache;
+
+/// Path of the list that [`Rebalancer::set_pod_usage`] takes.
+pub const POD_METRICS_PATH: &str = "/apis/metrics.k8s.io/v1beta1/pods";
+
+/// Interval at which nodes are observed.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval while pods are being moved. At most one move starts in each.
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+/// Time until the next search after one that has found nothing to move, and maximum age of the usage of pods.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+
+/// State of the rebalancer. A new one treats all nodes as if they had just joined.
+#[derive(Debug)]
+pub struct Rebalancer {
+    scheduler_name: String,
+    nodes: NodeHistories,
+    moves: Moves,
+    /// Usage of pods, and the time at which it was read.
+    pod_usage: Option<(MonotonicTime, BTreeMap<ObjectKey, NodeUsage>)>,
+    next_search: MonotonicTime,
+    next_poll: MonotonicTime,
+}
+
+/// Objects of the cluster, and the time.
+pub struct RebalancerInput<'a> {
+    /// All pods.
+    pub pods: &'a [Arc<Pod>],
+    /// All ReplicaSets.
+    pub replica_sets: &'a [Arc<ReplicaSet>],
+    /// All PodDisruptionBudgets.
+    pub budgets: &'a [Arc<PodDisruptionBudget>],
+    /// Current time.
+    pub now: ClockReading,
+}
+
+/// Request of the rebalancer. Failures need not be reported: it sees the results in the objects.
+#[derive(Debug)]
+pub enum RebalanceAction {
+    /// Read [`POD_METRICS_PATH`], and call [`Rebalancer::set_pod_usage`].
+    ReadPodUsage,
+    /// Start a move: apply a merge patch to the pod, and record an event.
+    Start(PodUpdate),
+    /// Evict the pod. This is repeated until the pod terminates.
+    Evict(Arc<Pod>),
+    /// Give up a move: apply a merge patch to the pod, and record a warning.
+    Cancel(PodUpdate),
+}
+
+/// Change of the annotation that requests a replacement.
+#[derive(Debug)]
+pub struct PodUpdate {
+    /// Pod to move.
+    pub pod: Arc<Pod>,
+    /// Merge patch.
+    pub patch: Value,
+    /// Message of the event.
+    pub message: String,
+}
+
+// === impl Rebalancer ===
+
+impl Rebalancer {
+    /// Creates a rebalancer for the pods of the scheduler with this name.
+    pub fn new(scheduler_name: &str) -> Self {
+        Self {
+            scheduler_name: scheduler_name.to_owned(),
+            nodes: NodeHistories::default(),
+            moves: Moves::default(),
+            pod_usage: None,
+            next_search: Duration::ZERO,
+            next_poll: Duration::ZERO,
+        }
+    }
+
+    /// Returns when [`Self::poll`] must be called.
+    pub fn poll_timeout(&self) -> MonotonicTime {
+        self.next_poll
+    }
+
+    /// Sets the usage of pods from a PodMetricsList; from `null` if it cannot be read.
+    pub fn set_pod_usage(&mut self, list: &Value, now: MonotonicTime) {
+        let pods = list["items"].as_array().into_iter().flatten().filter_map(read_pod_metrics);
+        self.pod_usage = Some((now, pods.collect()));
+        self.next_search = now;
+    }
+
+    /// Observes the nodes, continues the moves in progress, and starts at most one. The cache must have the current usage
+    /// of the nodes; its content is not changed.
+    pub fn poll(
+        &mut self,
+        cache: &mut SchedulerCache,
+        input: &RebalancerInput<'_>,
+        rng: &mut impl Rng,
+    ) -> Vec<RebalanceAction> {
+        let now = input.now.moment;
+        self.nodes.observe(&cache.cluster, now);
+        self.moves.expire(now);
+        self.pod_usage.take_if(|(read_at, _)| now.saturating_sub(*read_at) >= SEARCH_INTERVAL);
+        let is_search_due = now >= self.next_search && self.nodes.has_reason_to_move(now);
+        let mut actions = Vec::new();
+        if is_search_due || self.moves.in_progress().next().is_some() {
+            let workloads = workloads::group(input);
+            let before = self.moves.in_progress().count();
+            actions = self.moves.advance(&workloads, &self.nodes, input.now);
+            if self.moves.in_progress().count() < before {
+                // The end of a move may allow the next one.
+                self.next_search = now;
+            }
+            if is_search_due && actions.is_empty() && self.moves.can_start() {
+                let search = Search {
+                    scheduler_name: &self.scheduler_name,
+                    input,
+                    nodes: &self.nodes,
+                    moves: &self.moves,
+                    pod_usage: self.pod_usage.as_ref().map(|(_, usage)| usage),
+                };
+                let result = search.run(cache, &workloads, rng);
+                actions.extend(self.handle_search_result(result, input.now));
+            }
+        }
+        let is_busy = !actions.is_empty() || self.moves.in_progress().next().is_some();
+        self.next_poll = now + if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        actions
+    }
+
+    fn handle_search_result(
+        &mut self,
+        result: SearchResult<'_>,
+        now: ClockReading,
+    ) -> Option<RebalanceAction> {
+        let SearchResult::Found(found) = result else {
+            self.next_search = now.moment + SEARCH_INTERVAL;
+            return matches!(result, SearchResult::NeedsPodUsage).then_some(RebalanceAction::ReadPodUsage);
+        };
+        if found.is_overloaded {
+            self.nodes.set_relieved(found.source, now.moment);
+        }
+        let until = self.moves.start(found.workload, found.pod, found.usage, now)?;
+        Some(RebalanceAction::Start(PodUpdate::new(found.pod, Some(until), found.message)))
+    }
+}
+
+// === impl PodUpdate ===
+
+impl PodUpdate {
+    /// Creates the update that requests a replacement until a time in RFC 3339 format, or withdraws the request.
+    fn new(pod: &Arc<Pod>, until: Option<String>, message: String) -> Self {
+        let patch = json!({"metadata": {"uid": pod.uid(), "annotations": {SURGE_UNTIL: until}}});
+        Self { pod: Arc::clone(pod), patch, message }
+    }
+}
+
+/// Returns the key and the usage of the pod in a PodMetrics object.
+fn read_pod_metrics(metrics: &Value) -> Option<(ObjectKey, NodeUsage)> {
+    let mut total = NodeUsage::default();
+    for container in metrics["containers"].as_array()? {
+        let amount = |name: &str| container["usage"][name].as_str()?.parse::<Quantity>().ok();
+        total.cpu_millis = total.cpu_millis.saturating_add(amount("cpu")?.milli_value().unsigned_abs());
+        total.memory_bytes = total.memory_bytes.saturating_add(amount("memory")?.value().unsigned_abs());
+    }
+    let metadata = &metrics["metadata"];
+    Some((ObjectKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?), total))
+}
