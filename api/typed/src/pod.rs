@@ -55,7 +55,7 @@ pub fn is_stateless(pod: &Pod) -> bool {
 
 /// Returns whether a volume can hold data that its pod needs to keep, or shares with others. A type that is not listed
 /// here does.
-fn holds_state(volume: &Volume) -> bool {
+pub fn holds_state(volume: &Volume) -> bool {
     volume.config_map.is_none()
         && volume.secret.is_none()
         && volume.downward_api.is_none()

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use api_typed::pod::is_start_failure;
+use api_typed::pod::{holds_state, is_start_failure};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use memchr::memmem;
 
@@ -20,7 +20,7 @@ pub struct Transform<T> {
 }
 
 /// Removes fields from cached pods that only the node agent needs: command, env, security context, container IDs, and
-/// volumes without a PersistentVolumeClaim. Also frees unused list capacity.
+/// volumes that hold no state. Also frees unused list capacity.
 ///
 /// What remains is enough to schedule, count and monitor pods, but not to run them.
 pub const POD: Transform<Pod> = Transform { lists: &["\"volumeMounts\":["], object: strip_pod };
@@ -44,7 +44,7 @@ fn strip_pod(pod: &mut Pod) {
 pub fn strip_container_spec(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
         if let Some(volumes) = &mut spec.volumes {
-            volumes.retain(|volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some());
+            volumes.retain(holds_state);
         }
         spec.volumes.take_if(|volumes| volumes.is_empty());
         shrink_list(&mut spec.volumes);
@@ -159,12 +159,13 @@ mod tests {
             "containerStatuses": [{"name": "c", "containerID": "x", "image": "i", "imageID": "i", "ready": true,
                 "restartCount": 7, "state": {"running": {}}, "resources": {"limits": {"cpu": "1"}}}]});
         let claim = serde_json::json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
-        let volumes = serde_json::json!([{"name": "token", "projected": {}}, claim]);
+        let host = serde_json::json!({"name": "host", "hostPath": {"path": "/"}});
+        let volumes = serde_json::json!([{"name": "token", "projected": {}}, claim, host]);
         let spec = serde_json::json!({"containers": [], "volumes": volumes});
         let pod = serde_json::json!({"spec": spec, "status": status});
         let mut actual: Pod = serde_json::from_value(pod).expect("a pod");
         (POD.object)(&mut actual);
-        let spec = serde_json::json!({"containers": [], "volumes": [claim]});
+        let spec = serde_json::json!({"containers": [], "volumes": [claim, host]});
         let expected = serde_json::json!({"metadata": {}, "apiVersion": "v1", "kind": "Pod", "spec": spec, "status": {
             "conditions": [{"type": "Ready", "status": "True"}],
             "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 7,
