@@ -1,13 +1,14 @@
 //! Pod worker: a task per pod that passes events to the pod's state machine, starts its actions, and runs its timer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_typed::object::Object as _;
-use jiff::Timestamp;
+use client::core::clock::ClockReading;
 use k8s_openapi::api::core::v1::Pod;
+use nodeagent_core::PodStateMachine;
 use nodeagent_core::lifecycle::{PodAction, PodEvent, PodWorkerState};
 use nodeagent_core::pod_worker::PodWorker;
-use nodeagent_core::{PodStateMachine, saturating_time};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::Instrument as _;
@@ -106,21 +107,20 @@ impl PodHandle {
     }
 
     async fn run(&self, executor: &dyn ActionExecutor) {
-        let mut next_tick: Option<Timestamp> = None;
+        let mut next_tick: Option<Duration> = None;
         loop {
             let events = match next_tick {
                 None => self.events.next().await,
-                Some(at) => {
-                    let pause = saturating_time::saturating_since(Timestamp::now(), at);
+                Some(pause) => {
                     let next = tokio::time::timeout(pause, self.events.next()).await;
                     next.unwrap_or_else(|_| vec![PodEvent::Tick])
                 }
             };
-            let (state, at) = TokioPodWorker { handle: self, executor }.sync_pod(events);
+            let (state, pause) = TokioPodWorker { handle: self, executor }.sync_pod(events);
             if state == PodWorkerState::Removed {
                 return;
             }
-            next_tick = at;
+            next_tick = pause;
         }
     }
 }
@@ -136,8 +136,8 @@ impl PodWorker for TokioPodWorker<'_> {
         self.handle.events.take()
     }
 
-    fn now(&self) -> Timestamp {
-        Timestamp::now()
+    fn now(&self) -> ClockReading {
+        client::clock::now()
     }
 
     fn start_action(&self, pod: &Arc<Pod>, action: PodAction) {

@@ -12,12 +12,12 @@ use std::time::Duration;
 use api_typed::object::Object as _;
 use api_typed::storage::pod_claims;
 use apiserver_core::User;
+use client_core::clock::ClockReading;
 use client_core::object::{ObjectRef, RestMapping};
 use client_core::reflector::CacheChange;
 use client_core::writes::{PatchType, Precondition, delete_options};
 use cri::Image;
 use http::Method;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeSystemInfo, Pod};
 use nodeagent_core::PodStateMachine;
 use nodeagent_core::lifecycle::{Cause, NodeSettings, PodAction, PodEvent, PodWorkerState, StatusPatchError};
@@ -302,12 +302,11 @@ impl SimKubelet {
         if state == PodWorkerState::Removed {
             self.pod_workers.borrow_mut().remove(uid);
         } else if let Some(wake) = wake {
-            self.schedule_tick(uid, worker, wake, self.clock.wall());
+            self.schedule_tick(uid, worker, wake);
         }
     }
 
-    fn schedule_tick(self: &Rc<Self>, uid: &str, worker: &Rc<SimPodWorker>, wake: Timestamp, now: Timestamp) {
-        let wait = Duration::try_from(wake.duration_since(now)).unwrap_or(Duration::ZERO);
+    fn schedule_tick(self: &Rc<Self>, uid: &str, worker: &Rc<SimPodWorker>, wait: Duration) {
         let at = self.sim().now() + (wait.as_micros() as Time).max(MS);
         if worker.next_tick.get().is_some_and(|next| next <= at) {
             return;
@@ -449,8 +448,8 @@ impl PodWorker for PodWorkerRef<'_> {
         self.worker.inbox.take()
     }
 
-    fn now(&self) -> Timestamp {
-        self.agent.clock.wall()
+    fn now(&self) -> ClockReading {
+        self.agent.clock.now()
     }
 
     fn start_action(&self, pod: &Arc<Pod>, action: PodAction) {

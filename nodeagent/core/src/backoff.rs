@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use client_core::clock::ClockStep;
 use jiff::Timestamp;
 
 use crate::saturating_time;
@@ -36,6 +37,11 @@ impl CrashLoopBackoff {
     /// Returns the current delay, for messages.
     pub fn delay(&self) -> Duration {
         self.entry.map_or(Duration::ZERO, |(delay, _)| delay)
+    }
+
+    /// Keeps the time since the last restart after a step of the clock.
+    pub fn shift(&mut self, step: ClockStep) {
+        self.entry.iter_mut().for_each(|(_, restarted)| step.shift(restarted));
     }
 
     /// Records the restart of a container that exited at `finished`.

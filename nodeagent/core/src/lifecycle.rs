@@ -4,6 +4,7 @@
 //! and requests the missing actions. An action is not requested again while it is in flight.
 
 mod action_errors;
+mod clock_step;
 mod container;
 mod interface;
 mod offline;
@@ -24,6 +25,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_typed::object::Object as _;
+use client_core::clock::StepDetector;
 use cri::{ContainerStatus, SandboxStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -110,6 +112,9 @@ pub struct PodStateMachine {
     /// Whether all containers are being stopped because of a restart rule.
     restarting_all: bool,
     started_at: Timestamp,
+    /// Start of `activeDeadlineSeconds`: `started_at`, moved by the steps of the clock since then.
+    active_since: Timestamp,
+    clock: StepDetector,
     /// Containers get no stop signal before this time, unless the endpoints are drained earlier.
     drain_until: Option<Timestamp>,
     /// Time at which the containers of a terminating pod are killed.
@@ -174,6 +179,8 @@ impl PodStateMachine {
             containers,
             restarting_all: false,
             started_at,
+            active_since: started_at.min(now),
+            clock: StepDetector::default(),
             drain_until: None,
             stop_deadline: None,
             stop_grace: None,

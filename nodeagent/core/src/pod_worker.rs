@@ -1,12 +1,13 @@
 //! Runs the state machine of one pod: processes all pending events, then sends one status update.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use jiff::Timestamp;
+use client_core::clock::ClockReading;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::PodStateMachine;
 use crate::lifecycle::{PodAction, PodEvent, PodWorkerState};
+use crate::{PodStateMachine, saturating_time};
 
 /// Host of a pod state machine: a task of the node agent, or a simulator.
 pub trait PodWorker {
@@ -17,8 +18,8 @@ pub trait PodWorker {
     /// Takes the pending events, in order.
     fn take_events(&self) -> Vec<PodEvent>;
 
-    /// Returns the wall clock time.
-    fn now(&self) -> Timestamp;
+    /// Returns the values of both clocks.
+    fn now(&self) -> ClockReading;
 
     /// Starts an action without blocking. Its result may already be pending when this returns.
     fn start_action(&self, pod: &Arc<Pod>, action: PodAction);
@@ -26,20 +27,27 @@ pub trait PodWorker {
     /// Processes these events and any that arrive while actions are started, then sends one status update for the final
     /// state instead of one per step.
     ///
-    /// Returns the state of the pod, and when the machine needs the next [`PodEvent::Tick`].
-    fn sync_pod(&self, events: Vec<PodEvent>) -> (PodWorkerState, Option<Timestamp>) {
+    /// Returns the state of the pod, and the time until the machine needs the next [`PodEvent::Tick`].
+    fn sync_pod(&self, events: Vec<PodEvent>) -> (PodWorkerState, Option<Duration>) {
         let mut events = events;
         while !events.is_empty() {
             let (pod, actions) = self.with_machine(|machine| {
-                events.into_iter().for_each(|event| machine.apply_event(event, self.now()));
+                for event in events {
+                    let now = self.now();
+                    machine.observe_clock(now);
+                    machine.apply_event(event, now.wall);
+                }
                 (machine.pod().clone(), actions(machine))
             });
             actions.into_iter().for_each(|action| self.start_action(&pod, action));
             events = self.take_events();
         }
         let (pod, actions, state, wake) = self.with_machine(|machine| {
-            machine.flush_status(self.now());
-            (machine.pod().clone(), actions(machine), machine.state(), machine.poll_timeout())
+            let now = self.now();
+            machine.observe_clock(now);
+            machine.flush_status(now.wall);
+            let wake = machine.poll_timeout().map(|at| saturating_time::saturating_since(now.wall, at));
+            (machine.pod().clone(), actions(machine), machine.state(), wake)
         });
         actions.into_iter().for_each(|action| self.start_action(&pod, action));
         (state, wake)
@@ -54,6 +62,7 @@ fn actions(machine: &mut PodStateMachine) -> Vec<PodAction> {
 mod tests {
     use std::cell::RefCell;
 
+    use jiff::Timestamp;
     use k8s_openapi::api::core::v1::{Container, PodSpec};
 
     use super::*;
@@ -75,8 +84,8 @@ mod tests {
             self.pending.take()
         }
 
-        fn now(&self) -> Timestamp {
-            Timestamp::UNIX_EPOCH
+        fn now(&self) -> ClockReading {
+            ClockReading { moment: Duration::ZERO, wall: Timestamp::UNIX_EPOCH }
         }
 
         fn start_action(&self, _: &Arc<Pod>, action: PodAction) {
@@ -95,10 +104,8 @@ mod tests {
             ..PodSpec::default()
         };
         let pod = Pod { spec: Some(spec), ..Pod::default() };
-        let settings = Arc::new(NodeSettings {
-            host_ips: Vec::new(),
-            endpoint_drain_timeout: std::time::Duration::ZERO,
-        });
+        let settings =
+            Arc::new(NodeSettings { host_ips: Vec::new(), endpoint_drain_timeout: Duration::ZERO });
         let machine = PodStateMachine::new(Arc::new(pod), settings, Timestamp::UNIX_EPOCH);
         let worker = FakeWorker {
             machine: RefCell::new(machine),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Probe;
 
@@ -87,6 +88,11 @@ impl ProbeWorker {
     /// Returns the time of the next run, or `None` during a run.
     pub fn next_at(&self) -> Option<Timestamp> {
         (!self.in_flight).then_some(self.next_at)
+    }
+
+    /// Keeps the time until the next run after a step of the clock.
+    pub fn shift(&mut self, step: ClockStep) {
+        step.shift(&mut self.next_at);
     }
 
     /// Starts a run if one is due. Returns whether it did.

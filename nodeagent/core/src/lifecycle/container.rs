@@ -105,6 +105,8 @@ pub(super) struct ManagedContainer {
     /// Reason and message of the last failed create or start.
     pub(super) start_error: Option<(&'static str, String)>,
     pub(super) crash_backoff: CrashLoopBackoff,
+    /// Exit time of the current instance, moved by the steps of the clock since then. `None` without such a step.
+    pub(super) shifted_exit: Option<Timestamp>,
     /// Whether the event for the current backoff was recorded.
     pub(super) backoff_event_sent: bool,
     pub(super) probe_workers: Vec<ProbeWorker>,
@@ -163,6 +165,7 @@ impl ManagedContainer {
             create: RetryState::default(),
             start_error: None,
             crash_backoff: CrashLoopBackoff::default(),
+            shifted_exit: None,
             backoff_event_sent: false,
             probe_workers: Vec::new(),
             resize: ResizeState::default(),
@@ -234,10 +237,12 @@ impl ManagedContainer {
         self.current.as_ref().map(|it| &it.status.state)
     }
 
-    /// Returns exit code and exit time of the current instance, if it has exited.
+    /// Returns exit code and exit time of the current instance, if it has exited. The time is for timers.
     pub(super) fn exited(&self) -> Option<(i32, Timestamp)> {
         match self.state()? {
-            ContainerState::Exited { exit_code, finished_at, .. } => Some((*exit_code, *finished_at)),
+            ContainerState::Exited { exit_code, finished_at, .. } => {
+                Some((*exit_code, self.shifted_exit.unwrap_or(*finished_at)))
+            }
             _ => None,
         }
     }
@@ -283,6 +288,7 @@ impl ManagedContainer {
         self.stop_phase = StopPhase::NotStopping;
         self.restarting = false;
         self.superseded = false;
+        self.shifted_exit = None;
         self.backoff_event_sent = false;
         self.probe_workers.clear();
         self.started = false;

@@ -10,8 +10,10 @@ use crate::pod;
 
 impl PodStateMachine {
     pub(super) fn relisted(&mut self, relist: RuntimePodStatus, now: Timestamp) {
-        self.merge_sandboxes(relist.sandboxes, relist.began, now);
-        self.merge_containers(relist.containers, relist.began, now);
+        // If the clock was set back during the listing, it is unknown what the listing should contain.
+        let began = if relist.began <= now { relist.began } else { Timestamp::MIN };
+        self.merge_sandboxes(relist.sandboxes, began, now);
+        self.merge_containers(relist.containers, began, now);
         if self.state == PodWorkerState::Restoring {
             self.restore(now);
             self.restore_restart_all();

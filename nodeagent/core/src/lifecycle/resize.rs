@@ -33,7 +33,7 @@ pub(super) struct ResizeState {
     /// Resources of the latest resize request.
     requested: Option<ResourceRequirements>,
     error: Option<ResizeError>,
-    retry: RetryState,
+    pub(super) retry: RetryState,
 }
 
 // === impl ResizeState ===

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use client_core::clock::ClockStep;
 use jiff::Timestamp;
 
 use crate::saturating_time;
@@ -83,6 +84,13 @@ impl RetryState {
         self.failures = self.failures.min(1);
         if matches!(self.phase, Phase::RetryAt(_)) {
             self.phase = Phase::Pending;
+        }
+    }
+
+    /// Keeps the remaining delay after a step of the clock.
+    pub(super) fn shift(&mut self, step: ClockStep) {
+        if let Phase::RetryAt(time) = &mut self.phase {
+            step.shift(time);
         }
     }
 

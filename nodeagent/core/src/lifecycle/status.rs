@@ -232,6 +232,12 @@ impl PodStateMachine {
             set("Ready", ready, Some(reason), detail.clone());
         }
         set("ContainersReady", containers_ready, Some(reason), detail);
+        // After the clock was set back, `minReadySeconds` would count from a time in the future.
+        let is_future =
+            |it: &&PodCondition| it.is_true() && it.transition_time().is_some_and(|time| time > now);
+        if let Some(ready) = condition::find(list, "Ready").filter(is_future).cloned() {
+            condition::insert(list, ready.changed_at(now));
+        }
         self.resize_conditions(list, now);
         if condition::find(list, "DisruptionTarget").is_none() {
             list.extend(self.disruption_target(now));
@@ -318,10 +324,11 @@ impl PodStateMachine {
             }
             ContainerState::Created | ContainerState::Unknown => (self.waiting_reason(managed), previous()),
             ContainerState::Exited { exit_code, finished_at, .. } => {
+                let exited_at = managed.shifted_exit.unwrap_or(*finished_at);
                 let will_restart =
                     self.state == PodWorkerState::Syncing && managed.restarts(&self.pod, *exit_code);
                 let in_backoff =
-                    will_restart && managed.crash_backoff.backoff_until(*finished_at, now).is_some();
+                    will_restart && managed.crash_backoff.backoff_until(exited_at, now).is_some();
                 if in_backoff {
                     let message = format!(
                         "back-off {} restarting failed container={} pod={}",

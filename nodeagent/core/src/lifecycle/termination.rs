@@ -131,7 +131,7 @@ impl PodStateMachine {
 
     fn check_deadline(&mut self, now: Timestamp) {
         let Some(limit) = pod::spec(&self.pod).active_deadline_seconds else { return };
-        let at = saturating_time::saturating_add(self.started_at, pod::seconds(limit));
+        let at = saturating_time::saturating_add(self.active_since, pod::seconds(limit));
         if at > now {
             return self.wake_at(at);
         }

@@ -1,5 +1,6 @@
 //! Tests the pod state machine in scripted situations and with random orders of events.
 
+mod clock_steps;
 mod eviction;
 mod logs;
 mod offline;
@@ -34,6 +35,8 @@ fn pod(spec: serde_json::Value) -> Pod {
 struct TestNode {
     machine: PodStateMachine,
     second: i64,
+    /// Sum of the steps of the wall clock, in seconds. It is part of `second`.
+    stepped: i64,
     log: Vec<String>,
     pending: Vec<PodAction>,
     containers: BTreeMap<String, ContainerStatus>,
@@ -53,6 +56,7 @@ impl TestNode {
         let mut node = Self {
             machine,
             second: 0,
+            stepped: 0,
             log: Vec::new(),
             pending: Vec::new(),
             containers: BTreeMap::new(),
@@ -66,6 +70,8 @@ impl TestNode {
     }
 
     fn handle(&mut self, event: PodEvent) {
+        let moment = std::time::Duration::from_secs((self.second - self.stepped).unsigned_abs());
+        self.machine.observe_clock(client_core::clock::ClockReading { moment, wall: at(self.second) });
         self.machine.handle(event, at(self.second));
         while let Some(action) = self.machine.poll_action() {
             let line = match &action {
