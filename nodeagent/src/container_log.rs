@@ -175,19 +175,32 @@ fn is_rotated(path: &Path, open: &File) -> bool {
 }
 
 /// Renames a log that is larger than [`MAX_BYTES`]. Returns whether the shim must open a new file.
-pub(crate) fn rotate(path: &Path, suffix: &str) -> io::Result<bool> {
+pub(crate) fn rotate(path: &Path, now: jiff::Timestamp) -> io::Result<bool> {
     match fs::metadata(path) {
         Ok(meta) if meta.len() > MAX_BYTES => {}
         _ => return Ok(false),
     }
     let mut old = log_files(path);
     old.pop();
+    let suffix = rotation_suffix(old.last(), now);
     while old.len() + 2 > MAX_FILES {
         fs::remove_file(old.remove(0))?;
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     fs::rename(path, path.with_file_name(format!("{name}.{suffix}")))?;
     Ok(true)
+}
+
+/// Returns the suffix of a rotated file: the time, but later than that of the `newest` file. The names give the order
+/// of the files, also after the clock was set back.
+fn rotation_suffix(newest: Option<&PathBuf>, now: jiff::Timestamp) -> String {
+    const FORMAT: &str = "%Y%m%d-%H%M%S";
+    let after_newest = newest.and_then(|path| {
+        let time = jiff::civil::DateTime::strptime(FORMAT, path.extension()?.to_str()?).ok()?;
+        time.checked_add(jiff::SignedDuration::from_secs(1)).ok()
+    });
+    let now = jiff::tz::Offset::UTC.to_datetime(now);
+    after_newest.map_or(now, |time| time.max(now)).strftime(FORMAT).to_string()
 }
 
 #[cfg(test)]
@@ -227,7 +240,14 @@ mod tests {
             .expect("written");
         assert_eq!(read_all(&path, LogOptions::default()), "a\nb\nc\n");
         assert_eq!(read_all(&path, LogOptions { tail_lines: Some(1), ..LogOptions::default() }), "c\n");
-        assert!(!rotate(&path, "2").expect("looked"));
+        assert!(!rotate(&path, jiff::Timestamp::UNIX_EPOCH).expect("looked"));
+    }
+
+    #[test]
+    fn rotated_files_keep_their_order_when_the_clock_is_set_back() {
+        let (newest, now) = (PathBuf::from("0.log.20300101-120059"), jiff::Timestamp::UNIX_EPOCH);
+        assert_eq!(rotation_suffix(None, now), "19700101-000000");
+        assert_eq!(rotation_suffix(Some(&newest), now), "20300101-120100");
     }
 
     #[test]

@@ -70,8 +70,7 @@ async fn rotate_logs(pods: &PodManager) {
                 .collect()
         };
         for (id, path) in running {
-            let suffix = Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
-            match container_log::rotate(&path, &suffix) {
+            match container_log::rotate(&path, Timestamp::now()) {
                 Ok(false) => {}
                 Ok(true) => {
                     if let Err(error) = pods.node.runtime.reopen_log(&id).await {
