@@ -323,7 +323,7 @@ impl ImageStore {
             let mut index = self.lock();
             let Some(record) = index.records.get_mut(id) else { return };
             let now = now.as_second();
-            if record.last_used.is_some_and(|last| now - last < 60) {
+            if record.last_used.is_some_and(|last| now.abs_diff(last) < 60) {
                 return;
             }
             let updated = Arc::new(ImageRecord { last_used: Some(now), ..ImageRecord::clone(record) });
