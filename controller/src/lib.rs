@@ -85,6 +85,7 @@ pub async fn run(
     for controller in 0..count {
         tasks.spawn(Arc::clone(&workers).run(controller, stop.clone()));
     }
+    tasks.spawn(Arc::clone(&workers).follow_clock(stop.clone()));
     tracing::info!(controllers = count, "controllers started");
     while let Some(result) = tasks.join_next().await {
         if let Err(error) = result

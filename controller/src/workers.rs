@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use client::core::clock::StepDetector;
 use client::event_recorder::EventRecorder;
 use client::{Client, ClientError, clock};
 use controller_core::framework::attempt::{ApiCall, ApiRequest, Attempt};
@@ -73,6 +74,17 @@ impl Workers {
             let Some(context) = self.contexts.get(controller) else { continue };
             context.metrics.update(|| self.manager.queue_stats(controller), Instant::now());
             context.added.notify_one();
+        }
+    }
+
+    /// Wakes all controllers after each step of the wall clock, until `stop`.
+    pub(crate) async fn follow_clock(self: Arc<Self>, stop: CancellationToken) {
+        let all: Vec<ControllerIndex> = (0..self.contexts.len()).collect();
+        let mut detector = StepDetector::default();
+        while let Some(step) = stop.run_until_cancelled(clock::next_step(&mut detector)).await {
+            tracing::warn!(seconds = step.size.as_secs(), "the clock of this host was set");
+            self.manager.observe_clock(clock::now());
+            self.wake(&all);
         }
     }
 

@@ -419,8 +419,10 @@ impl FakeCluster {
 
     /// Sets the wall clock forward or back. The monotonic clock does not change.
     pub fn step_wall_clock(&mut self, seconds: i64) {
+        self.manager.observe_clock(self.clock());
         self.advance(seconds);
         self.wall_offset += seconds;
+        self.manager.observe_clock(self.clock());
     }
 
     pub fn list(&self, plural: &str) -> Vec<Value> {

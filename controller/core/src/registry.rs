@@ -10,7 +10,7 @@ use crate::{cluster, network, storage, workloads};
 
 /// Registers all controllers.
 pub fn register(registry: &mut impl Registry) {
-    registry.add(|_| workloads::deployment::DeploymentController);
+    registry.add(|_| workloads::deployment::DeploymentController::default());
     registry.add(|_| workloads::replica_set::ReplicaSetController::default());
     registry.add(|_| workloads::replication_controller::ReplicationManager::default());
     registry.add(|_| storage::persistent_volume::PersistentVolumeBinder);
@@ -23,7 +23,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| workloads::stateful_set::StatefulSetController::default());
     registry.add(|_| workloads::job::JobController::default());
     registry.add(|_| workloads::cron_job::CronJobController::default());
-    registry.add(|_| workloads::ttl_after_finished::TtlAfterFinishedController);
+    registry.add(|_| workloads::ttl_after_finished::TtlAfterFinishedController::default());
     registry.add(|_| network::endpoint::EndpointController);
     registry.add(|_| network::endpoint_slice::EndpointSliceController);
     registry.add(network::load_balancer::LoadBalancerController::new);

@@ -129,6 +129,11 @@ impl<K: Ord + Clone> WorkQueue<K> {
         }
     }
 
+    /// Makes all delayed keys ready.
+    pub fn end_delays(&mut self) {
+        self.wake(MonotonicTime::MAX);
+    }
+
     /// Returns when the next delayed key becomes ready.
     pub fn poll_timeout(&self) -> Option<MonotonicTime> {
         self.delayed.first().map(|(at, _)| *at)

@@ -10,6 +10,7 @@ use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::node::{is_node_ready, taints};
 use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name};
+use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
 use serde_json::json;
@@ -69,6 +70,10 @@ impl Controller for PodGarbageCollector {
         let pods: Vec<Arc<Pod>> = cache.on_node(&key.name).cloned().collect();
         let node = cache.get::<Node>(key).map(|node| &**node);
         plan_node(&key.name, node, &pods, &mut self.missing_nodes.lock(), cx.live_reads, cx.now)
+    }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.missing_nodes.lock().values_mut().for_each(|since| step.shift(since));
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::url_encoding;
 use api_typed::object::PartialObjectMetadata;
 use bytes::Bytes;
-use client_core::clock::ClockReading;
+use client_core::clock::{ClockReading, StepDetector};
 use client_core::error::ClientError;
 use client_core::list_watch_codec::{JSON, METADATA, METADATA_LIST};
 use jiff::Timestamp;
@@ -49,6 +49,8 @@ pub struct Attempt<'m> {
     /// `None` while the key is not planned yet.
     execution: Option<PlanExecution>,
     requeue_at: Option<Timestamp>,
+    /// Detects a step of the clock between the plan and the end of the attempt.
+    clock: StepDetector,
     /// Requests to send.
     requests: VecDeque<ApiRequest>,
     /// What the response to each request is for.
@@ -113,6 +115,7 @@ impl<'m> Attempt<'m> {
             rounds: LiveReadRounds::default(),
             execution: None,
             requeue_at: None,
+            clock: StepDetector::default(),
             requests: VecDeque::new(),
             operations: BTreeMap::new(),
             next_id: 0,
@@ -200,7 +203,11 @@ impl<'m> Attempt<'m> {
     /// are in the cache by now. An attempt that is not over has failed.
     pub fn finish(self, now: ClockReading) {
         let result = self.result.unwrap_or(ReconcileResult::Failed(None));
-        self.manager.release(self.controller, &self.key, &result, self.requeue_at, now);
+        let (mut clock, mut requeue_at) = (self.clock, self.requeue_at);
+        if let Some((step, time)) = clock.observe(now).zip(requeue_at.as_mut()) {
+            step.shift(time);
+        }
+        self.manager.release(self.controller, &self.key, &result, requeue_at, now);
     }
 
     fn plan(&mut self, now: ClockReading, rng: &mut dyn RngCore) {
@@ -218,6 +225,7 @@ impl<'m> Attempt<'m> {
             return;
         }
         self.requeue_at = plan.requeue_at;
+        self.clock.observe(now);
         self.execution = Some(PlanExecution::new(plan.steps));
     }
 

@@ -1,7 +1,7 @@
 //! A controller: its name, its permissions, the changes that concern it, and how it reconciles a key.
 
 use api::rbac::Rule;
-use client_core::clock::MonotonicTime;
+use client_core::clock::{ClockStep, MonotonicTime};
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 use rand::RngCore;
@@ -31,6 +31,9 @@ pub trait Controller: Send + Sync + Sized + 'static {
     /// The object may not exist any more. The function must be idempotent: when its writes are in the cache, it
     /// returns an empty plan.
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan;
+
+    /// Moves the wall-clock times that the controller remembers, before the first reconcile after a step of that clock.
+    fn clock_stepped(&self, _step: ClockStep) {}
 }
 
 /// Receives the controllers.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::rbac::Rule;
-use client_core::clock::{ClockReading, MonotonicTime};
+use client_core::clock::{ClockReading, ClockStep, MonotonicTime, StepDetector};
 use client_core::work_queue::{WorkQueue, WorkQueueStats};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -30,6 +30,7 @@ pub struct ControllerManager {
     snapshot: Mutex<Arc<CacheSnapshot>>,
     controllers: Vec<RegisteredController>,
     watches: WatchedKinds,
+    clock: Mutex<StepDetector>,
 }
 
 /// Index of a controller in [`ControllerManager::controllers`].
@@ -45,6 +46,7 @@ pub struct RegisteredController {
     pub rules: &'static [Rule],
     readable: ReadableKinds,
     reconcile: ReconcileFunction,
+    clock_stepped: Box<dyn Fn(ClockStep) + Send + Sync>,
     queue: Mutex<WorkQueue<Key>>,
     /// Latest failure of each key, if it should be shown to users.
     failures: Mutex<BTreeMap<Key, ReconcileFailure>>,
@@ -69,7 +71,12 @@ impl<'s> ManagerBuilder<'s> {
 
     /// Returns the manager of the added controllers, with an empty cache.
     pub(crate) fn build(self) -> ControllerManager {
-        ControllerManager { snapshot: Mutex::default(), controllers: self.controllers, watches: self.watches }
+        ControllerManager {
+            snapshot: Mutex::default(),
+            controllers: self.controllers,
+            watches: self.watches,
+            clock: Mutex::default(),
+        }
     }
 }
 
@@ -77,12 +84,14 @@ impl Registry for ManagerBuilder<'_> {
     fn add<C: Controller>(&mut self, new: impl FnOnce(&ControllerSettings) -> C) {
         let controller = Arc::new(new(self.settings));
         let types = self.watches.add(&controller, self.controllers.len());
+        let stepped = Arc::clone(&controller);
         self.controllers.push(RegisteredController {
             name: C::NAME,
             event_source: C::EVENT_SOURCE,
             rules: C::RULES,
             readable: ReadableKinds { controller: C::NAME, types },
             reconcile: Box::new(move |cache, key, cx| controller.reconcile(cache, key, cx)),
+            clock_stepped: Box::new(move |step| stepped.clock_stepped(step)),
             queue: Mutex::default(),
             failures: Mutex::default(),
         });
@@ -122,6 +131,18 @@ impl ControllerManager {
             }
         }
         ready
+    }
+
+    /// Reads the clocks. After a step of the wall clock, informs the controllers and queues all delayed keys, because
+    /// their delays were computed from that clock.
+    pub fn observe_clock(&self, now: ClockReading) {
+        // The lock keeps other reconciles waiting until all times are moved.
+        let mut detector = self.clock.lock();
+        let Some(step) = detector.observe(now) else { return };
+        for controller in &self.controllers {
+            (controller.clock_stepped)(step);
+            controller.queue.lock().end_delays();
+        }
     }
 
     /// Returns the next key of a controller, and when to ask again if there is none. The caller must
@@ -181,6 +202,7 @@ impl ControllerManager {
     /// Computes the plan for a key, on a snapshot of the cache.
     pub(crate) fn plan(&self, index: ControllerIndex, key: &Key, cx: &mut Context) -> Plan {
         let Some(controller) = self.controllers.get(index) else { return Plan::default() };
+        self.observe_clock(ClockReading { moment: cx.moment, wall: cx.now });
         let snapshot = Arc::clone(&self.snapshot.lock());
         (controller.reconcile)(&Cache::new(&snapshot, &controller.readable), key, cx)
     }

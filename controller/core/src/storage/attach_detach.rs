@@ -20,6 +20,7 @@ use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{
     bound_volume_name, claim_key, csi_source, is_bound_to, pod_claim_keys, pod_claims, unique_name,
 };
+use client_core::clock::ClockStep;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 
@@ -98,6 +99,11 @@ impl Controller for AttachDetachController {
             self.detaches.lock().insert(key.clone(), pending);
         }
         plan
+    }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        let mut detaches = self.detaches.lock();
+        detaches.values_mut().flat_map(BTreeMap::values_mut).for_each(|it| step.shift(&mut it.since));
     }
 }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use api::rbac::{READ, Rule};
 use api_typed::node::taints;
 use api_typed::object::Object as _;
+use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -110,6 +111,10 @@ impl Controller for DaemonSetController {
             failure: cx.failure,
         };
         reconcile(&input, &self.backoffs, cx.now, cx.rng)
+    }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.backoffs.lock().backoffs.values_mut().for_each(|backoff| step.shift(&mut backoff.until));
     }
 }
 

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use api::rbac::Rule;
 use api_typed::object::Object as _;
 use api_typed::pod::is_terminal;
+use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -29,12 +30,16 @@ use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{EventInfo, InvolvedObject, Plan, ReconcileFailure, merge_patch_at_revision};
 use crate::framework::selector;
+use crate::framework::time::ClockSteps;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::PatchType;
 use crate::workloads::controller_ref::claim;
 
 /// Deployment controller.
-pub struct DeploymentController;
+#[derive(Default)]
+pub struct DeploymentController {
+    clock_steps: ClockSteps,
+}
 
 /// Input of [`reconcile`].
 pub struct DeploymentInput<'a> {
@@ -48,6 +53,8 @@ pub struct DeploymentInput<'a> {
     pub has_running_pods: &'a dyn Fn(&ReplicaSet) -> bool,
     /// Failure of the previous attempt.
     pub failure: Option<&'a ReconcileFailure>,
+    /// Steps of the clock, which do not count for the progress deadline.
+    pub clock_steps: &'a ClockSteps,
 }
 
 impl Controller for DeploymentController {
@@ -89,8 +96,13 @@ impl Controller for DeploymentController {
             by_name: &by_name,
             has_running_pods: &has_running_pods,
             failure: cx.failure,
+            clock_steps: &self.clock_steps,
         };
         reconcile(&input, cx.now)
+    }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.clock_steps.record(step);
     }
 }
 
@@ -115,7 +127,7 @@ pub fn reconcile(input: &DeploymentInput, now: Timestamp) -> Plan {
     let claimed = claim(deployment, &spec.selector, input.replica_sets.iter().cloned());
     plan.push_parallel(claimed.patches);
     let mut sets = PlannedReplicaSets::new(deployment, claimed.owned);
-    let mut next = status::StatusBuilder::new(deployment);
+    let mut next = status::StatusBuilder::new(deployment, input.clock_steps);
     if deployment.is_terminating() {
         next.count(&sets, now);
         status::write(deployment, next, &mut plan);

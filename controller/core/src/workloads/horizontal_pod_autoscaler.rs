@@ -17,6 +17,7 @@ use api::rbac::{READ, Rule};
 use api::selector::LabelSelector;
 use api_typed::object::Object as _;
 use api_typed::time::to_api_time;
+use client_core::clock::ClockStep;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec, MetricStatus};
 use k8s_openapi::api::core::v1::Pod;
@@ -122,6 +123,10 @@ impl Controller for HorizontalController {
         evaluation.status.write(&mut evaluation.plan);
         evaluation.plan.requeue_at(after(cx.now, seconds));
         evaluation.plan
+    }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.histories.lock().values_mut().for_each(|history| history.shift(step));
     }
 }
 

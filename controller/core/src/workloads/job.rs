@@ -23,6 +23,7 @@ use api::rbac::{READ, Rule};
 use api_typed::condition::HasConditions as _;
 use api_typed::finalizer;
 use api_typed::object::Object as _;
+use client_core::clock::ClockStep;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::api::core::v1::Pod;
@@ -34,6 +35,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision, patch_with_uid};
 use crate::framework::selector::matches;
+use crate::framework::time::ClockSteps;
 use crate::framework::watches::{Change, Watches};
 use crate::framework::write::PatchType;
 use crate::workloads::blocker::{Blocker, ReportedBlockers};
@@ -55,6 +57,7 @@ pub struct JobController {
     /// Uid and backoff of each running Job.
     backoffs: ControllerState<BTreeMap<Key, (String, Backoff)>>,
     blockers: ReportedBlockers,
+    clock_steps: ClockSteps,
 }
 
 impl Controller for JobController {
@@ -110,6 +113,10 @@ impl Controller for JobController {
         }
         self.reconcile_job(key, &Progress::new(job, spec, &claimed.owned), cx)
     }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.clock_steps.record(step);
+    }
 }
 
 impl JobController {
@@ -117,7 +124,8 @@ impl JobController {
         let mut plan = Plan::default();
         let subject = InvolvedObject::of(progress.job);
         let mut status = status::StatusUpdate::new(progress, cx.now);
-        let outcome = outcome::decide(progress, status.start_time(), cx.now, &mut plan);
+        let start = status.start_time().map(|time| self.clock_steps.adjust(time, cx.now));
+        let outcome = outcome::decide(progress, start, cx.now, &mut plan);
         let mut untracked = status.count_pods(outcome.as_ref());
         let changes = match &outcome {
             Some(outcome) => {

@@ -3,19 +3,23 @@
 use api::rbac::Rule;
 use api_typed::condition::Condition as _;
 use api_typed::object::Object as _;
+use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{Plan, delete_with};
-use crate::framework::time::after;
+use crate::framework::time::{ClockSteps, after};
 use crate::framework::watches::Watches;
 use crate::framework::write::{ApiWrite, Propagation};
 use crate::workloads::job::finished_condition;
 
 /// TTL-after-finished controller.
-pub struct TtlAfterFinishedController;
+#[derive(Default)]
+pub struct TtlAfterFinishedController {
+    clock_steps: ClockSteps,
+}
 
 impl Controller for TtlAfterFinishedController {
     const NAME: &'static str = "ttl-after-finished-controller";
@@ -23,13 +27,15 @@ impl Controller for TtlAfterFinishedController {
         &[Rule { group: "batch", resources: &["jobs"], verbs: &["delete", "get", "list", "watch"] }];
 
     fn watches(w: &mut impl Watches<Self>) {
-        w.reconciles::<Job>().when(|change| expiry(change.object).is_some());
+        w.reconciles::<Job>().when(|change| finished_with_ttl(change.object).is_some());
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         let mut plan = Plan::default();
         let Some(job) = cache.get::<Job>(key).filter(|job| !job.is_terminating()) else { return plan };
-        if expiry(job).is_some_and(|expiry| plan.is_due(expiry, cx.now)) {
+        let expiry =
+            finished_with_ttl(job).map(|(time, ttl)| after(self.clock_steps.adjust(time, cx.now), ttl));
+        if expiry.is_some_and(|expiry| plan.is_due(expiry, cx.now)) {
             let mut deletion = delete_with::<Job>(&job.metadata, None, Some(Propagation::Foreground));
             // The TTL may have been extended since the cached revision.
             if let ApiWrite::Delete { precondition, .. } = &mut deletion.write {
@@ -39,11 +45,16 @@ impl Controller for TtlAfterFinishedController {
         }
         plan
     }
+
+    fn clock_stepped(&self, step: ClockStep) {
+        self.clock_steps.record(step);
+    }
 }
 
-fn expiry(job: &Job) -> Option<Timestamp> {
+/// Returns when a Job has finished, and its TTL in seconds.
+fn finished_with_ttl(job: &Job) -> Option<(Timestamp, i64)> {
     let seconds = job.spec.as_ref()?.ttl_seconds_after_finished?;
-    Some(after(finished_condition(job)?.transition_time()?, seconds.into()))
+    Some((finished_condition(job)?.transition_time()?, seconds.into()))
 }
 
 #[cfg(test)]
@@ -67,6 +78,7 @@ mod tests {
                 json!({"metadata": {"name": name}, "spec": spec, "status": {"conditions": [condition]}}),
             );
         }
+        cluster.step_wall_clock(100_000_000);
         for (seconds, remaining) in [(59, "a b c"), (1, "b c")] {
             cluster.advance(seconds);
             cluster.settle();

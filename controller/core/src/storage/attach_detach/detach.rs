@@ -46,7 +46,7 @@ pub(super) type PendingDetaches = BTreeMap<String, PendingDetach>;
 #[derive(Clone, Copy)]
 pub(super) struct PendingDetach {
     /// Time since which no pod needs it.
-    since: Timestamp,
+    pub(super) since: Timestamp,
     /// Whether its deletion was requested. A request that has timed out may still be executed, so the attachment is
     /// not used again, even if a new pod needs the volume.
     is_requested: bool,

@@ -9,7 +9,7 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStat
 use super::replica_sets::{PlannedReplicaSet, PlannedReplicaSets};
 use crate::framework::merge_patch::diff_field;
 use crate::framework::plan::{Plan, ReconcileFailure, merge_patch_at_revision};
-use crate::framework::time::after;
+use crate::framework::time::{ClockSteps, after};
 
 const PROGRESSING: &str = "Progressing";
 const AVAILABLE: &str = "Available";
@@ -23,16 +23,18 @@ pub struct StatusBuilder<'a> {
     deployment: &'a Deployment,
     status: DeploymentStatus,
     deadline_seconds: Option<i64>,
+    clock_steps: &'a ClockSteps,
 }
 
 // === impl StatusBuilder ===
 
 impl<'a> StatusBuilder<'a> {
     /// Starts with the current status.
-    pub fn new(deployment: &'a Deployment) -> Self {
+    pub fn new(deployment: &'a Deployment, clock_steps: &'a ClockSteps) -> Self {
         let deadline = deployment.spec.progress_deadline_seconds;
         StatusBuilder {
             deployment,
+            clock_steps,
             status: deployment.status.clone().unwrap_or_default(),
             deadline_seconds: deadline.filter(|seconds| *seconds != i32::MAX).map(i64::from),
         }
@@ -185,7 +187,7 @@ impl<'a> StatusBuilder<'a> {
             self.set(PROGRESSING, "True", NEW_SET_AVAILABLE, message, now);
         } else if self.has_progressed() {
             self.replace(PROGRESSING, "True", "ReplicaSetUpdated", format!("{subject} is progressing."), now);
-        } else if current.as_ref().is_some_and(|current| timed_out(current, seconds, now)) {
+        } else if current.as_ref().is_some_and(|current| timed_out(current, seconds, self.clock_steps, now)) {
             let message = format!("{subject} has timed out progressing.");
             self.set(PROGRESSING, "False", TIMED_OUT, message, now);
         }
@@ -209,7 +211,7 @@ impl<'a> StatusBuilder<'a> {
         if matches!(reason, NEW_SET_AVAILABLE | TIMED_OUT | PAUSED) {
             return None;
         }
-        let since = current.last_update_time.as_ref()?.0;
+        let since = self.clock_steps.adjust(current.last_update_time.as_ref()?.0, now);
         Some(after(since, self.deadline_seconds?.saturating_add(1))).filter(|at| *at > now)
     }
 
@@ -234,11 +236,14 @@ pub fn write(deployment: &Deployment, builder: StatusBuilder, plan: &mut Plan) {
     }
 }
 
-fn timed_out(current: &DeploymentCondition, seconds: i64, now: Timestamp) -> bool {
+fn timed_out(current: &DeploymentCondition, seconds: i64, steps: &ClockSteps, now: Timestamp) -> bool {
     match current.reason.as_deref() {
         Some(NEW_SET_AVAILABLE) => false,
         Some(TIMED_OUT) => true,
-        _ => current.last_update_time.as_ref().is_some_and(|since| after(since.0, seconds) < now),
+        _ => current
+            .last_update_time
+            .as_ref()
+            .is_some_and(|since| after(steps.adjust(since.0, now), seconds) < now),
     }
 }
 

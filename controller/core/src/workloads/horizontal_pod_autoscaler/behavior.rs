@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::ops::RangeInclusive;
 
 use api::quantity::Quantity;
+use client_core::clock::ClockStep;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
 
@@ -54,6 +55,11 @@ impl History {
         if self.uid != uid {
             *self = History { uid: uid.to_owned(), ..History::default() };
         }
+    }
+
+    /// Keeps the age of all decisions after a step of the clock.
+    pub fn shift(&mut self, step: ClockStep) {
+        self.recommendations.iter_mut().chain(&mut self.changes).for_each(|(time, _)| step.shift(time));
     }
 
     /// Records the current replicas. A write that had no effect does not count for rate limits.

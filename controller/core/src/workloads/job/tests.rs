@@ -133,6 +133,19 @@ fn suspension_is_no_failure_and_resets_the_deadline() {
 }
 
 #[test]
+fn steps_of_the_clock_do_not_count_for_the_deadline() {
+    for step in [100_000_000, -7200] {
+        let mut cluster = start(json!({"activeDeadlineSeconds": 60}));
+        wait(&mut cluster, 10);
+        cluster.step_wall_clock(step);
+        wait(&mut cluster, 49);
+        assert_eq!(active(&cluster).len(), 1, "{step}");
+        wait(&mut cluster, 1);
+        check(&cluster, [0, 0, 1], "FailureTarget DeadlineExceeded");
+    }
+}
+
+#[test]
 fn first_matching_rule_of_the_failure_policy_applies() {
     let rules = json!([{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]},
         {"action": "FailJob", "onExitCodes": {"operator": "NotIn", "values": [1]}}]);
