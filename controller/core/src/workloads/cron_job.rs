@@ -32,6 +32,11 @@ use crate::workloads::job::finished_condition;
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// Number of missed times above which a warning is recorded. Only the latest one gets a Job in any case.
 const MAX_MISSED: usize = 100;
+/// Seconds by which a time may be in the future before it counts as taken from a wrong clock. After a smaller step back,
+/// the controller waits instead of repeating runs.
+const MAX_FUTURE_SECONDS: i64 = 300;
+/// Seconds after its time in which a run starts, while the time of the last run is from a wrong clock.
+const LOOKBACK_SECONDS: i64 = 30;
 
 /// CronJob controller.
 #[derive(Default)]
@@ -64,7 +69,7 @@ impl Controller for CronJobController {
         let jobs = cache.owned_by::<Job>(cron_job.uid()).map(|job| &**job);
         let jobs: Vec<&Job> = jobs.filter(|job| job.namespace() == cron_job.namespace()).collect();
         let stored = cron_job.status.clone().unwrap_or_default();
-        let mut status = observe(cron_job, &stored, &jobs, &mut plan);
+        let mut status = observe(cron_job, &stored, &jobs, cx.now, &mut plan);
         let run = due_run(cache, cron_job, &status, cx.now, &mut plan);
         self.blockers.report(&subject, run.as_ref().err().cloned(), &mut plan);
         let run = run.ok().flatten();
@@ -73,7 +78,7 @@ impl Controller for CronJobController {
             let replaced = jobs.iter().filter(|job| active.iter().any(|each| each.uid == job.metadata.uid));
             plan.push_parallel(replaced.map(|job| delete_job(job, &subject)).collect());
         }
-        let expired = beyond_history_limits(cron_job, &jobs);
+        let expired = beyond_history_limits(cron_job, &jobs, cx.now);
         if let Some(body) = diff_field("status", &stored, &status) {
             let write = merge_patch_at_revision::<CronJob>(&cron_job.metadata, Some("status"), body);
             // A Job that is deleted before the status has its time would be created again.
@@ -89,12 +94,25 @@ impl Controller for CronJobController {
 }
 
 /// Returns the status with the Jobs that were created, have finished or were deleted since it was stored.
-fn observe(cron_job: &CronJob, stored: &CronJobStatus, jobs: &[&Job], plan: &mut Plan) -> CronJobStatus {
+fn observe(
+    cron_job: &CronJob,
+    stored: &CronJobStatus,
+    jobs: &[&Job],
+    now: Timestamp,
+    plan: &mut Plan,
+) -> CronJobStatus {
     let mut status = stored.clone();
     let mut active = status.active.take().unwrap_or_default();
+    // A time from a wrong clock is replaced by that of the next Job, which may be observed late.
+    let known = |time: &Option<Time>| match time {
+        Some(time) if is_from_wrong_clock(time.0, now) => Some(Time(after(now, -MAX_FUTURE_SECONDS))),
+        time => time.clone(),
+    };
     for job in jobs {
-        let scheduled = scheduled_time(cron_job, job).map(Time);
-        if scheduled > stored.last_schedule_time && active.iter().all(|each| each.uid != job.metadata.uid) {
+        let scheduled = scheduled_time(cron_job, job).filter(|time| *time <= now).map(Time);
+        if scheduled > known(&stored.last_schedule_time)
+            && active.iter().all(|each| each.uid != job.metadata.uid)
+        {
             active.push(ObjectReference {
                 api_version: Some("batch/v1".into()),
                 kind: Some("Job".into()),
@@ -105,9 +123,14 @@ fn observe(cron_job: &CronJob, stored: &CronJobStatus, jobs: &[&Job], plan: &mut
                 field_path: None,
             });
         }
-        status.last_schedule_time = status.last_schedule_time.max(scheduled);
+        if scheduled > known(&status.last_schedule_time) {
+            status.last_schedule_time = scheduled;
+        }
         let completion = job.status.as_ref().and_then(|status| status.completion_time.clone());
-        status.last_successful_time = status.last_successful_time.max(completion);
+        let completion = completion.filter(|time| !is_from_wrong_clock(time.0, now));
+        if completion > known(&status.last_successful_time) {
+            status.last_successful_time = completion;
+        }
     }
     active.retain(|reference| {
         let job_name = reference.name.as_deref().unwrap_or_default();
@@ -124,6 +147,11 @@ fn observe(cron_job: &CronJob, stored: &CronJobStatus, jobs: &[&Job], plan: &mut
     });
     status.active = Some(active).filter(|active| !active.is_empty());
     status
+}
+
+/// Whether a time of the past was taken while a clock was ahead.
+fn is_from_wrong_clock(time: Timestamp, now: Timestamp) -> bool {
+    time > after(now, MAX_FUTURE_SECONDS)
 }
 
 /// Returns the time for which the controller has created a Job; `None` if a user has created it.
@@ -156,6 +184,7 @@ fn due_run(
     })?;
     let last =
         status.last_schedule_time.as_ref().map_or_else(|| cron_job.creation_timestamp(), |time| time.0);
+    let last = if is_from_wrong_clock(last, now) { restart(&schedule, now, &zone) } else { last };
     let due = schedule.latest(last, now, &zone);
     let never =
         || Blocker::warning("InvalidSchedule", format!("invalid schedule: {text} : no date matches it"));
@@ -189,6 +218,17 @@ fn due_run(
         plan.events.push(EventInfo::warning(&InvolvedObject::of(cron_job), "TooManyMissedTimes", message));
     }
     Ok(Some(create_job(cron_job, due, &zone)))
+}
+
+/// Returns the time after which runs are due, while the time of the last run is from a wrong clock.
+fn restart(schedule: &Schedule, now: Timestamp, zone: &TimeZone) -> Timestamp {
+    let recent = after(now, -LOOKBACK_SECONDS);
+    let next = |time| schedule.next(time, zone);
+    // The times of `@every` depend on the last run, so waiting for one would never end: the next run is due now.
+    match next(now).filter(|time| next(after(now, 1)) == Some(after(*time, 1))) {
+        Some(time) => after(now, now.as_second() - time.as_second()),
+        None => recent,
+    }
 }
 
 fn create_job(cron_job: &CronJob, time: Timestamp, zone: &TimeZone) -> PlannedWrite {
@@ -229,7 +269,7 @@ fn delete_job(job: &Job, subject: &InvolvedObject) -> PlannedWrite {
 }
 
 /// Returns the oldest finished Jobs, for which the history has no room.
-fn beyond_history_limits<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Vec<&'a Job> {
+fn beyond_history_limits<'a>(cron_job: &CronJob, jobs: &[&'a Job], now: Timestamp) -> Vec<&'a Job> {
     let spec = &cron_job.spec;
     let mut expired = Vec::new();
     for (kind, limit) in
@@ -241,10 +281,9 @@ fn beyond_history_limits<'a>(cron_job: &CronJob, jobs: &[&'a Job]) -> Vec<&'a Jo
             !job.is_terminating() && finished_condition(job).is_some_and(|end| end.type_ == kind)
         });
         finished.sort_by_key(|job| {
-            job.status
-                .as_ref()
-                .and_then(|status| status.start_time.as_ref())
-                .map_or(Timestamp::MAX, |time| time.0)
+            job.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(Timestamp::MAX, |time| {
+                if is_from_wrong_clock(time.0, now) { Timestamp::MIN } else { time.0 }
+            })
         });
         finished.truncate(finished.len().saturating_sub(limit));
         expired.append(&mut finished);

@@ -57,6 +57,22 @@ fn concurrency_policy_decides_about_running_jobs() {
 }
 
 #[test]
+fn schedule_goes_on_after_the_clock_was_years_ahead() {
+    const YEARS: i64 = 1000 * 24 * HOUR;
+    for (schedule, afterwards) in [("@hourly", "01 02 05"), ("@every 1h", "00 01 02 05")] {
+        let mut cluster = start(json!({"schedule": schedule}));
+        cluster.step_wall_clock(YEARS + 5 * HOUR);
+        assert_eq!(hours_after(&mut cluster, 60), "05", "one run for all missed times");
+        finish_jobs(&mut cluster, "Complete");
+        cluster.step_wall_clock(-YEARS - 5 * HOUR);
+        for seconds in [0, HOUR - 60, 60] {
+            hours_after(&mut cluster, seconds);
+        }
+        assert_eq!(hours_after(&mut cluster, HOUR), afterwards, "{schedule}");
+    }
+}
+
+#[test]
 fn only_the_latest_missed_time_runs() {
     let mut cluster = start(json!({"suspend": true, "timeZone": "Asia/Tokyo"}));
     assert_eq!(hours_after(&mut cluster, (3650 * 24 + 5) * HOUR), "");
