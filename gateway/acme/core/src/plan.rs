@@ -108,7 +108,7 @@ impl<'a> Planner<'a> {
             }
         }
         for record in records {
-            let counted = record.counted_until().filter(|until| now < *until);
+            let counted = record.counted_until().filter(|until| crate::record::is_counted(*until, now));
             planner.orders.extend(counted.map(|until| (record.namespace.clone(), until)));
         }
         planner
@@ -143,7 +143,8 @@ impl<'a> Planner<'a> {
             let why = "waiting for an IP address in the status; check that the class is served by Orlop";
             return (Reason::Pending, why.to_owned());
         }
-        let is_due = record.failure().is_none_or(|(_, retry_at)| self.is_due(*retry_at));
+        let is_due = !record.is_backing_off(self.now)
+            || record.failure().is_none_or(|(_, retry_at)| self.is_due(*retry_at));
         if is_due && !self.snapshot.running.contains(&request.secret) {
             if let Some(until) =
                 self.limited_until(&request.secret.namespace).filter(|_| record.order.is_none())

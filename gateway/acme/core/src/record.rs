@@ -27,6 +27,8 @@ const REJECTION_BACKOFF: (Duration, Duration) = (Duration::from_secs(2 * 60), Du
 const INTERRUPTION_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(HOUR));
 /// Longest `Retry-After` that is respected. No limit of Let's Encrypt lasts longer.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 24 * HOUR);
+/// Largest expected difference between the clocks of servers.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of characters of a message that are kept.
 const MAX_MESSAGE_CHARS: usize = 700;
 
@@ -52,6 +54,8 @@ pub struct Record {
     interruptions: u32,
     /// Last failure, with the time of the next attempt.
     failure: Option<(Failure, Timestamp)>,
+    /// Time of the last failure.
+    failed_at: Option<Timestamp>,
 }
 
 /// Order that the issuer has accepted.
@@ -97,6 +101,11 @@ fn after(time: Timestamp, delay: Duration) -> Timestamp {
     time.unwrap_or(Timestamp::MAX)
 }
 
+/// Whether an order that counts against the limits `until` a time does so now. One from the future does not.
+pub(crate) fn is_counted(until: Timestamp, now: Timestamp) -> bool {
+    now < until && until <= after(now, ORDER_WINDOW + MAX_CLOCK_SKEW)
+}
+
 // === impl Record ===
 
 impl Record {
@@ -133,14 +142,15 @@ impl Record {
         self.failure.as_ref()
     }
 
-    /// Whether the delay after a failure still lasts.
+    /// Whether the delay after a failure still lasts. It ends if the failure was recorded while the clock was ahead.
     pub fn is_backing_off(&self, now: Timestamp) -> bool {
-        self.failure.as_ref().is_some_and(|(_, retry_at)| now < *retry_at)
+        let was_set_back = self.failed_at.is_some_and(|time| time > after(now, MAX_CLOCK_SKEW));
+        !was_set_back && self.failure.as_ref().is_some_and(|(_, retry_at)| now < *retry_at)
     }
 
     /// Counts an order. Must be stored before the order is sent.
     pub fn count_order(&mut self, now: Timestamp) {
-        self.ordered_at.retain(|time| now < after(*time, ORDER_WINDOW));
+        self.ordered_at.retain(|time| is_counted(after(*time, ORDER_WINDOW), now));
         self.ordered_at.push(now);
     }
 
@@ -172,6 +182,7 @@ impl Record {
         let requested = retry_after
             .map_or(now, |time| after(time, Duration::from_secs(1)).min(after(now, MAX_RETRY_AFTER)));
         failure.message = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
+        self.failed_at = Some(now);
         self.failure = Some((failure, after(now, delay).max(requested)));
     }
 
@@ -216,5 +227,20 @@ impl Failure {
             _ => FailureKind::Rejected,
         };
         Self { kind, message }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_and_orders_from_the_future_delay_nothing() {
+        let (now, mut record) = (Timestamp::UNIX_EPOCH, Record::default());
+        let ahead = after(now, Duration::from_secs(2 * HOUR));
+        record.count_order(ahead);
+        record.fail(Failure::not_owned(), None, ahead, 0.0);
+        assert!(record.is_backing_off(ahead) && !record.is_backing_off(now));
+        assert!(record.counted_until().all(|until| is_counted(until, ahead) && !is_counted(until, now)));
     }
 }
