@@ -73,6 +73,12 @@ fn volume_path(volume: &str) -> String {
     format!("{VOLUMES_DIR}/{volume}")
 }
 
+/// Returns the position of a snapshot in the order of creation. It is its time, unless the clock was set back since the
+/// previous snapshot: then its label has a later one.
+fn position(snapshot: &SnapshotFile) -> Timestamp {
+    snapshot.label.parse().unwrap_or_else(|_| snapshot.time.timestamp())
+}
+
 fn tree_of(snapshot: &SnapshotFile) -> String {
     snapshot.tree.to_hex().to_string()
 }
@@ -125,7 +131,7 @@ impl Repository {
         // The index is read last, so that it has the data of all these snapshots.
         let damaged = |error| anyhow!("{}; {REPAIR_ADVICE}", failed(error));
         let mut snapshots = opened.get_matching_snapshots(|it| it.hostname == HOST).map_err(damaged)?;
-        snapshots.sort_by_key(|it| it.time.timestamp());
+        snapshots.sort_by_key(position);
         Ok(Self { inner: opened.to_indexed().map_err(damaged)?, backends, snapshots })
     }
 

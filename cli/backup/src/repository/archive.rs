@@ -70,6 +70,9 @@ impl Repository {
         let mut snapshot = SnapshotFile { time: time.to_zoned(TimeZone::UTC), ..SnapshotFile::default() };
         snapshot.hostname = HOST.to_owned();
         tag.into_iter().for_each(|tag| snapshot.tags.add(tag.to_owned()));
+        if let Some(previous) = self.snapshots_of(path).last().map(super::position).filter(|it| *it > time) {
+            snapshot.label = previous.saturating_add(jiff::SignedDuration::from_secs(1))?.to_string();
+        }
         let parent = self.snapshots_of(path).last().map(|parent| parent.id.to_hex().to_string());
         // In rustic_core 0.13, `ignore_inode` has the opposite effect: it compares inode numbers. Without that, files
         // with the same size and times are mistaken for each other after their directories were swapped.

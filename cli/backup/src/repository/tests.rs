@@ -63,6 +63,13 @@ fn backups_are_incremental_and_expire() {
         repository.verify().unwrap();
     }
 
+    // A backup after the clock was set back is the newest one.
+    let manifest = repository.find(None).unwrap().manifest;
+    let latest = repository.write_backup("later".into(), manifest, Timestamp::UNIX_EPOCH).unwrap();
+    assert_eq!(repository.keep_newest(1).unwrap(), 1);
+    repository.reload().unwrap();
+    assert_eq!(repository.find(None).unwrap().id, latest.id);
+
     let (volume, packs) =
         (repository.find(None).unwrap().manifest.volumes["pvc-1"].clone(), repository.packs().unwrap());
     repository.check_volume("pvc-1", &volume, &packs).unwrap();
