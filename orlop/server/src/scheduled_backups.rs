@@ -14,6 +14,7 @@ use api::cron::Schedule;
 use backup::Location;
 use clap::Args;
 use client::Client;
+use client::core::clock::StepDetector;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::event_recorder::EventRecorder;
 use jiff::Timestamp;
@@ -111,10 +112,7 @@ impl ScheduledBackups {
         let backups = async {
             self.update_record(&client, &server, |_| {}).await;
             loop {
-                let due = self.schedule.next(Timestamp::now(), &TimeZone::UTC).unwrap_or(Timestamp::MAX);
-                while Timestamp::now() < due {
-                    tokio::time::sleep(CLOCK_INTERVAL).await;
-                }
+                self.next_time().await;
                 self.update_record(&client, &server, |record| record.running_since = Some(Timestamp::now()))
                     .await;
                 let result = self.create().await;
@@ -147,6 +145,18 @@ impl ScheduledBackups {
             Some(record)
         };
         record_writer::update(client, leader_records::BACKUPS, next).await;
+    }
+
+    /// Waits for the next time of the schedule. After a step forward of the clock, one backup is due for all missed times.
+    async fn next_time(&self) {
+        let next = || self.schedule.next(Timestamp::now(), &TimeZone::UTC).unwrap_or(Timestamp::MAX);
+        let (mut due, mut detector) = (next(), StepDetector::default());
+        while Timestamp::now() < due {
+            if detector.observe(client::clock::now()).is_some_and(|step| step.size.is_negative()) {
+                due = next();
+            }
+            tokio::time::sleep(CLOCK_INTERVAL).await;
+        }
     }
 
     /// Creates a backup, and returns its summary.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use client::core::clock::StepDetector;
 use client::core::object::RestMapping;
 use client::{Client, ClientError};
 use http::Method;
@@ -61,10 +62,12 @@ impl ControllerClients {
         self.clients.get(name).unwrap_or(&self.manager).clone()
     }
 
-    /// Renews the tokens periodically. Never returns.
+    /// Renews the tokens periodically, and after each step of the clock. Never returns.
     pub async fn renew_tokens(self, manager: Client) {
+        let mut detector = StepDetector::default();
         loop {
-            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            // Both outcomes mean that the tokens are due.
+            let _ = tokio::time::timeout(RENEWAL_INTERVAL, client::clock::next_step(&mut detector)).await;
             for (name, client) in self.clients.iter() {
                 let renewed =
                     async { anyhow::Ok(client.replace_token(&request_token(&manager, name).await?)?) };
