@@ -9,6 +9,7 @@ use apiserver_core::errors::{self, ApiError};
 use apiserver_core::jwt::SigningKey;
 use apiserver_core::keyring::{KeyId as _, KeyReport, KeyUsers, Keyring};
 use apiserver_core::storage_keys;
+use client_core::clock::{ClockReading, StepDetector};
 use jiff::Timestamp;
 use store::{Condition, Txn, TxnOutcome};
 
@@ -36,6 +37,8 @@ pub(crate) struct RotationState {
     report: Option<KeyReport>,
     /// Time of the last request to encrypt the store's files with the newest key.
     rekeyed_at: Option<Instant>,
+    /// Start of the observation of the clock, while this server leads a rotation.
+    clock: Option<(Instant, StepDetector)>,
 }
 
 /// Error of a reconciliation. The next one tries again.
@@ -102,13 +105,23 @@ async fn step(state: &ServerState, progress: &mut RotationState) -> Result<(), S
         || !keyring.ca.retired.is_empty()
         || !keyring.token_key.retired.is_empty();
     if !in_progress || !state.store.leadership().borrow().leads() {
+        progress.clock = None;
         return Ok(());
     }
     let key_users = key_users(state).await;
-    if let Some(next) = keyring.advanced(&key_users, Timestamp::now()) {
-        // After a conflict, the next reconciliation reads the changed keys.
-        write(state, &next, Condition::Revision(revision)).await?;
+    let (start, mut detector) = progress.clock.unwrap_or_else(|| (Instant::now(), StepDetector::default()));
+    let now = ClockReading { moment: start.elapsed(), wall: Timestamp::now() };
+    let next = match detector.observe(now) {
+        Some(step) => Some(keyring.shifted(step.size)),
+        None => keyring.advanced(&key_users, now.wall),
+    };
+    // After a conflict, the next reconciliation reads the changed keys, and detects the step again.
+    if let Some(next) = next
+        && !write(state, &next, Condition::Revision(revision)).await?
+    {
+        return Ok(());
     }
+    progress.clock = Some((start, detector));
     Ok(())
 }
 

@@ -257,6 +257,16 @@ impl Keyring {
         Some((found.mod_revision, serde_json::from_slice(&found.value).ok()?))
     }
 
+    /// Returns the keys after a step of the leader's clock: each overlap keeps its remaining duration.
+    pub fn shifted(&self, step: SignedDuration) -> Keyring {
+        let mut next = self.clone();
+        let of_cas = next.ca.retired.iter_mut().map(|retired| &mut retired.until);
+        for until in of_cas.chain(next.token_key.retired.iter_mut().map(|retired| &mut retired.until)) {
+            *until = until.saturating_add(step).unwrap_or(*until);
+        }
+        next
+    }
+
     /// Returns the keys after the next possible steps; `None` if no step is possible.
     pub fn advanced(&self, users: &KeyUsers, now: Timestamp) -> Option<Keyring> {
         let mut next = self.clone();

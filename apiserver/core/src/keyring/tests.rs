@@ -57,6 +57,7 @@ fn ca_is_staged_then_used_then_removed() {
     assert!(used.advanced(&users, at(110)).is_none());
     users.nodes[0] = user("node n1", &["b", "a"], "b", &[]);
     assert!(used.advanced(&users, at(109)).is_none());
+    assert!(used.shifted(SignedDuration::from_secs(5000)).advanced(&users, at(5109)).is_none());
     let removed = used.advanced(&users, at(110)).expect("a step");
     assert_eq!(ids(&removed.ca), ["b"]);
     assert!(removed.advanced(&users, at(1000)).is_none(), "no further step");
