@@ -316,8 +316,11 @@ async fn route(
             && !node_names::is_replaced(&state.store.snapshot(), &caller.user)
         {
             request.extensions_mut().insert(node);
+            request.extensions_mut().insert(caller.user.clone());
         }
-        TunnelServer::new(tunnel::TunnelService(state.tunnels.clone())).call(request).await
+        let service =
+            tunnel::TunnelService { tunnels: state.tunnels.clone(), heartbeats: state.heartbeats.clone() };
+        TunnelServer::new(service).call(request).await
     };
     match result {
         Ok(response) => response.map(|body| ServerBody::stream(body.map_err(BodyError::from))),

@@ -10,6 +10,7 @@ use apiserver_core::aggregator::discovered;
 use apiserver_core::authn::{self, TokenError, impersonation};
 use apiserver_core::authz::{AuthzAttributes, check_audited};
 use apiserver_core::errors::{self, ApiError};
+use apiserver_core::heartbeats;
 use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::request::RequestVerb;
 use apiserver_core::{ClusterState, ParsedRequest, RequestInfo, Response as CoreResponse, User};
@@ -335,15 +336,25 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Response<ServerBody> {
         let info = &request.info;
+        let is_heartbeat_path = heartbeats::is_heartbeat_path(&info.path);
         let allowed = {
             let snapshot = self.store.snapshot();
             let (derived, config) = (self.derived.load(), self.config.load());
             let cluster = ClusterState { snapshot: &snapshot, derived: &derived, config: &config };
             let audit = caller.audit_annotations();
-            check_audited(&cluster, &caller.user, &AuthzAttributes::of(info, &info.method_verb()), &audit)
+            let verb = info.method_verb();
+            let attributes = if is_heartbeat_path {
+                heartbeats::required_permission()
+            } else {
+                AuthzAttributes::of(info, &verb)
+            };
+            check_audited(&cluster, &caller.user, &attributes, &audit)
         };
         if let Err(error) = allowed {
             return error.into_http();
+        }
+        if is_heartbeat_path {
+            return self.heartbeats.respond(info).into_http();
         }
         if info.path == "/metrics" {
             let raft = *self.store.leadership().borrow();

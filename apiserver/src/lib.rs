@@ -14,6 +14,7 @@ mod conversion_cache;
 mod endpoint_reconciler;
 mod handler;
 mod health;
+mod heartbeats;
 mod http_response;
 mod in_process;
 mod inflight_limit;

@@ -243,7 +243,8 @@ mod tests {
 
     #[test]
     fn raft_state_is_exported() {
-        let text = text(LeaderStatus { member: 2, leader: Some(2), term: 7, leader_transfers: 3 });
+        let text =
+            text(LeaderStatus { member: 2, leader: Some(2), term: 7, leader_transfers: 3, members: 3 });
         assert!(text.contains("\norlop_store_is_leader 1\n"), "{text}");
         assert!(text.contains("\norlop_store_leader_transfers_total 3\n"), "{text}");
     }

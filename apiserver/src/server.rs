@@ -25,6 +25,7 @@ use crate::aggregator_client::AggregatorClients;
 use crate::audit_log::{AuditLog, AuditOptions};
 use crate::connection::{self, ConnectionAcceptor, HttpBuilders};
 use crate::conversion_cache::ConversionCache;
+use crate::heartbeats::NodeHeartbeats;
 use crate::in_process::InProcessService;
 use crate::inflight_limit::InflightLimiter;
 use crate::keyed_mutex::KeyedMutex;
@@ -71,6 +72,8 @@ pub struct ServerOptions {
     pub issuers: Vec<OidcIssuer>,
     /// Audit log; `None` if there is none.
     pub audit: Option<AuditOptions>,
+    /// Whether nodes must renew their Leases at Kubernetes' rate, for a controller manager that may not read heartbeats.
+    pub needs_node_leases: bool,
 }
 
 /// A running API server.
@@ -123,6 +126,7 @@ impl ServerOptions {
             limits: ConnectionLimits::default(),
             issuers: Vec::new(),
             audit: None,
+            needs_node_leases: false,
         }
     }
 }
@@ -132,8 +136,18 @@ impl ServerOptions {
 impl Server {
     /// Starts listening, creates the bootstrap objects, and returns when the server is ready.
     pub async fn start(options: ServerOptions) -> Result<Server, StartError> {
-        let ServerOptions { listen, store, ca, mut config, tls_names, join_info, limits, issuers, audit } =
-            options;
+        let ServerOptions {
+            listen,
+            store,
+            ca,
+            mut config,
+            tls_names,
+            join_info,
+            limits,
+            issuers,
+            audit,
+            needs_node_leases,
+        } = options;
         let oidc = Arc::new(OidcAuthenticator::new(issuers)?);
         let listeners = listen.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?;
         let addresses: Vec<SocketAddr> = listeners.iter().filter_map(|l| l.local_addr().ok()).collect();
@@ -147,6 +161,7 @@ impl Server {
         let (derived, hub) = observe_store(&store, &stop, &tasks);
         let state = Arc::new(ServerState {
             tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
+            heartbeats: NodeHeartbeats::new(&store, needs_node_leases),
             stats: StatsCache::default(),
             webhooks: WebhookClients::default(),
             aggregator: AggregatorClients::default(),

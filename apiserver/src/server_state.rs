@@ -14,6 +14,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::aggregator_client::AggregatorClients;
 use crate::audit_log::{AuditLog, RequestAudit};
 use crate::conversion_cache::ConversionCache;
+use crate::heartbeats::NodeHeartbeats;
 use crate::inflight_limit::{InflightLimiter, UserLimit};
 use crate::keyed_mutex::KeyedMutex;
 use crate::metrics::Metrics;
@@ -53,6 +54,7 @@ pub(crate) struct ServerState {
     pub(crate) derived: Arc<ArcSwap<StateIndexes>>,
     pub(crate) hub: Arc<WatchHub>,
     pub(crate) tunnels: Arc<TunnelRegistry>,
+    pub(crate) heartbeats: Arc<NodeHeartbeats>,
     pub(crate) stats: StatsCache,
     pub(crate) webhooks: WebhookClients,
     pub(crate) aggregator: AggregatorClients,

@@ -10,13 +10,18 @@ use std::{
     time::Duration,
 };
 
+use apiserver_core::User;
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
-use proto::tunnel::{Frame, Heartbeat, SessionRequest, frame, session_request, tunnel_server};
+use proto::tunnel::{
+    Frame, Heartbeat, HeartbeatAck, NodeHeartbeat, SessionRequest, frame, session_request, tunnel_server,
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
+
+use crate::heartbeats::NodeHeartbeats;
 
 mod session_io;
 
@@ -116,7 +121,10 @@ pub enum SessionOpenError {
 
 /// gRPC service for node agents, on the TLS port.
 #[derive(Clone)]
-pub(crate) struct TunnelService(pub(crate) Arc<TunnelRegistry>);
+pub(crate) struct TunnelService {
+    pub(crate) tunnels: Arc<TunnelRegistry>,
+    pub(crate) heartbeats: Arc<NodeHeartbeats>,
+}
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -304,6 +312,7 @@ impl SessionOpenError {
 impl tunnel_server::Tunnel for TunnelService {
     type RegisterStream = ResponseStream<SessionRequest>;
     type SessionStream = ResponseStream<Frame>;
+    type HeartbeatsStream = ResponseStream<HeartbeatAck>;
 
     async fn register(
         &self,
@@ -321,8 +330,8 @@ impl tunnel_server::Tunnel for TunnelService {
                 heartbeat.node
             )));
         }
-        let stop = self.0.stop.clone();
-        let (listener, mut requests) = self.0.add_listener(node);
+        let stop = self.tunnels.stop.clone();
+        let (listener, mut requests) = self.tunnels.add_listener(node);
         let (responses, stream) = mpsc::channel(REQUEST_BUFFER);
         tokio::spawn(async move {
             let _listener = listener;
@@ -351,7 +360,7 @@ impl tunnel_server::Tunnel for TunnelService {
             .and_then(|value| value.to_str().ok()?.parse::<u64>().ok())
             .ok_or_else(|| Status::invalid_argument("missing or invalid orlop-session metadata"))?;
         let pending = self
-            .0
+            .tunnels
             .take_pending(id, &node)
             .ok_or_else(|| Status::not_found(format!("no pending session {id} for node {node:?}")))?;
         let (outgoing, stream) = mpsc::channel(SESSION_BUFFER);
@@ -359,12 +368,28 @@ impl tunnel_server::Tunnel for TunnelService {
         pending.reply.send(session).map_err(|_| Status::cancelled("session was cancelled"))?;
         Ok(Response::new(Box::pin(receiver_stream(stream))))
     }
+
+    async fn heartbeats(
+        &self,
+        request: Request<Streaming<NodeHeartbeat>>,
+    ) -> Result<Response<Self::HeartbeatsStream>, Status> {
+        let user = request.extensions().get::<Arc<User>>().cloned().ok_or_else(not_a_node)?;
+        let heartbeats = self.heartbeats.clone();
+        let acks = request
+            .into_inner()
+            .map(move |heartbeat| heartbeats.record(&user, heartbeat?).ok_or_else(not_a_node));
+        Ok(Response::new(Box::pin(acks.take_until(self.tunnels.stop.clone().cancelled_owned()))))
+    }
+}
+
+fn not_a_node() -> Status {
+    Status::permission_denied("a node's client certificate is required")
 }
 
 fn authenticated_node<T>(request: &Request<T>) -> Result<Arc<str>, Status> {
     match request.extensions().get::<NodeName>() {
         Some(NodeName(node)) => Ok(node.clone()),
-        None => Err(Status::permission_denied("a node's client certificate is required")),
+        None => Err(not_a_node()),
     }
 }
 

@@ -179,6 +179,37 @@ pub struct SessionError {
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
 }
+/// Heartbeat of the node that the client certificate identifies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeHeartbeat {
+    /// Unset if the agent has no measurement.
+    #[prost(message, optional, tag = "1")]
+    pub usage: ::core::option::Option<NodeUsage>,
+    /// Nodes that have stopped answering the probes of this node.
+    #[prost(string, repeated, tag = "2")]
+    pub unreachable_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// CPU and memory that the whole node uses.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeUsage {
+    #[prost(uint64, tag = "1")]
+    pub cpu_millis: u64,
+    #[prost(uint64, tag = "2")]
+    pub memory_bytes: u64,
+}
+/// Answer to one heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeartbeatAck {
+    /// Member id of the server.
+    #[prost(uint64, tag = "1")]
+    pub server: u64,
+    /// Number of servers in the cluster.
+    #[prost(uint64, tag = "2")]
+    pub servers: u64,
+    /// Whether the node must renew its Lease as if it sent no heartbeats.
+    #[prost(bool, tag = "3")]
+    pub needs_lease: bool,
+}
 /// Generated client implementations.
 pub mod tunnel_client {
     #![allow(
@@ -320,6 +351,31 @@ pub mod tunnel_client {
                 .insert(GrpcMethod::new("orlop.tunnel.v1.Tunnel", "Session"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Heartbeats of the node, one per second, each answered by an acknowledgement. The agent uses a separate connection.
+        pub async fn heartbeats(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::NodeHeartbeat>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::HeartbeatAck>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/orlop.tunnel.v1.Tunnel/Heartbeats",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("orlop.tunnel.v1.Tunnel", "Heartbeats"));
+            self.inner.streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -357,6 +413,17 @@ pub mod tunnel_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::Frame>>,
         ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
+        /// Server streaming response type for the Heartbeats method.
+        type HeartbeatsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::HeartbeatAck, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Heartbeats of the node, one per second, each answered by an acknowledgement. The agent uses a separate connection.
+        async fn heartbeats(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::NodeHeartbeat>>,
+        ) -> std::result::Result<tonic::Response<Self::HeartbeatsStream>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct TunnelServer<T> {
@@ -507,6 +574,52 @@ pub mod tunnel_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SessionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/orlop.tunnel.v1.Tunnel/Heartbeats" => {
+                    #[allow(non_camel_case_types)]
+                    struct HeartbeatsSvc<T: Tunnel>(pub Arc<T>);
+                    impl<T: Tunnel> tonic::server::StreamingService<super::NodeHeartbeat>
+                    for HeartbeatsSvc<T> {
+                        type Response = super::HeartbeatAck;
+                        type ResponseStream = T::HeartbeatsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::NodeHeartbeat>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Tunnel>::heartbeats(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HeartbeatsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

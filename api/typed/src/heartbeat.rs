@@ -1,9 +1,19 @@
 //! Heartbeats of nodes, which each server keeps in memory (ADR 029). They are not API objects, and are never stored.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::coordination::v1::Lease;
 use serde::{Deserialize, Serialize};
+
+use crate::object::Object as _;
 
 /// Path of the [`NodeHeartbeatList`] of a server. Reading it requires the permission to list nodes.
 pub const HEARTBEATS_PATH: &str = "/orlop/v1/heartbeats";
+/// Path of the [`SilenceReport`] of a server. It requires the same permission.
+pub const SILENCE_PATH: &str = "/orlop/v1/heartbeats/silence";
+
+/// Annotation of a node's Lease with its [`HeartbeatReach`].
+pub const REACH_ANNOTATION: &str = "orlop.dev/heartbeats";
 
 /// Last heartbeat that a server has received from a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,4 +46,52 @@ pub struct NodeUsage {
 pub struct NodeHeartbeatList {
     /// One heartbeat for each node that has sent one since the server started, sorted by name.
     pub items: Vec<NodeHeartbeat>,
+}
+
+/// Response of [`SILENCE_PATH`]: how long nodes have sent no heartbeat.
+///
+/// Durations leave out the time in which the server was paused, starved or without quorum.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SilenceReport {
+    /// Whether the server knows a Raft leader. Otherwise the durations stand still.
+    pub has_quorum: bool,
+    /// Time since the server started, or since its last outage ended.
+    pub uptime_millis: u64,
+    /// Time since the last heartbeat, for each node that has sent one within the uptime.
+    pub silence_millis: BTreeMap<String, u64>,
+    /// Nodes that do not answer the probes of another node, according to current heartbeats.
+    pub unreachable_nodes: BTreeSet<String>,
+}
+
+/// Servers that acknowledge the heartbeats of a node, according to the node's Lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HeartbeatReach {
+    /// No server. The Lease is the heartbeat, as in Kubernetes.
+    #[default]
+    NoServer,
+    /// Not all servers. For the others, the Lease is the heartbeat.
+    SomeServers,
+    /// All servers. The Lease is renewed rarely.
+    AllServers,
+}
+
+// === impl HeartbeatReach ===
+
+impl HeartbeatReach {
+    /// Returns the reach that a node has written into its Lease.
+    pub fn of(lease: &Lease) -> Self {
+        let value = lease.annotation(REACH_ANNOTATION);
+        let mut annotated = [Self::SomeServers, Self::AllServers].into_iter();
+        annotated.find(|reach| reach.annotation() == value).unwrap_or_default()
+    }
+
+    /// Returns the value of [`REACH_ANNOTATION`]; `None` if the Lease does not have it.
+    pub fn annotation(self) -> Option<&'static str> {
+        match self {
+            Self::NoServer => None,
+            Self::SomeServers => Some("some-servers"),
+            Self::AllServers => Some("all-servers"),
+        }
+    }
 }

@@ -34,6 +34,8 @@ pub struct LeaderStatus {
     pub term: u64,
     /// Number of leadership transfers by this member because its disk was slow or full, since the store was opened.
     pub leader_transfers: u64,
+    /// Number of members, including learners.
+    pub members: usize,
 }
 
 /// Errors of membership changes and leadership transfers.

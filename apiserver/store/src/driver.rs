@@ -342,9 +342,15 @@ impl StoreThread {
     fn publish_membership(&mut self) {
         let node = self.replica.node();
         let (leader, term, leader_transfers) = (node.leader(), node.term(), node.leader_transfers());
-        let status = LeaderStatus { member: self.member, leader, term, leader_transfers };
-        self.leadership.send_if_modified(|current| std::mem::replace(current, status) != status);
         let members = node.state().members();
+        let status = LeaderStatus {
+            member: self.member,
+            leader,
+            term,
+            leader_transfers,
+            members: members.iter().count(),
+        };
+        self.leadership.send_if_modified(|current| std::mem::replace(current, status) != status);
         self.cluster_log.update(status, members, &node.conf_state().learners);
         if **self.members.load() != *members {
             self.members.store(Arc::new(members.clone()));

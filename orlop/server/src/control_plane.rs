@@ -130,6 +130,7 @@ impl ControlPlane {
         tolerations.apply(&mut server_options.config);
         server_options.issuers = issuers;
         server_options.audit = audit;
+        server_options.needs_node_leases = disabled.disable_controller;
         let server = Server::start(server_options).await?;
         create_store_marker(&layout)?;
         std::fs::create_dir_all(&manifests).with_context(|| format!("creating {}", manifests.display()))?;

@@ -1,0 +1,234 @@
+//! Last heartbeat of each node, in the memory of one server (ADR 029).
+//!
+//! The responses have the shapes of `api_typed::heartbeat`. They are encoded from the table without copying it.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use serde::Serialize;
+use store_core::Snapshot;
+
+use crate::authorizer::AuthzAttributes;
+use crate::response::{Response, errors};
+use crate::storage_keys;
+
+/// Path of the last heartbeat of each node.
+pub const HEARTBEATS: &str = "/orlop/v1/heartbeats";
+/// Path of the time for which each node has sent no heartbeat.
+pub const SILENCE: &str = "/orlop/v1/heartbeats/silence";
+
+/// Maximum number of unreachable nodes that are kept of one heartbeat.
+const MAX_UNREACHABLE_NODES: usize = 64;
+/// Maximum length of a node name.
+const MAX_NAME_BYTES: usize = 253;
+/// Maximum time between two heartbeats or requests of a running server. After a longer time, it was paused or starved.
+const MAX_GAP: Duration = Duration::from_millis(2500);
+/// Minimum duration of an outage. A shorter interruption, such as an election, only stops the clock.
+const MIN_OUTAGE: Duration = Duration::from_secs(15);
+/// Time in which a server that was paused reads the heartbeats that were sent during the pause.
+const BACKLOG_TIME: Duration = Duration::from_secs(1);
+/// Maximum age of a heartbeat that describes the present.
+const MAX_CURRENT_AGE: Duration = Duration::from_secs(3);
+/// Interval at which the heartbeats of deleted nodes are removed.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Content of a heartbeat.
+#[derive(Clone, Debug, Default)]
+pub struct Heartbeat {
+    /// Measured usage of the node.
+    pub usage: Option<NodeUsage>,
+    /// Nodes that have stopped answering the probes of the node.
+    pub unreachable_nodes: Vec<String>,
+}
+
+/// CPU and memory that a node uses.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeUsage {
+    /// CPU usage in millicores.
+    pub cpu_millis: u64,
+    /// Memory usage in bytes.
+    pub memory_bytes: u64,
+}
+
+/// State of the server when a heartbeat or a request arrives.
+#[derive(Clone, Copy)]
+pub struct ServerStatus<'a> {
+    /// Monotonic time since an arbitrary start.
+    pub now: Duration,
+    /// Whether the server knows a Raft leader.
+    pub has_quorum: bool,
+    /// Local state of the store.
+    pub snapshot: &'a Snapshot,
+}
+
+/// Last heartbeat of each Node.
+#[derive(Debug, Default)]
+pub struct HeartbeatTable {
+    entries: BTreeMap<String, Entry>,
+    clock: AvailabilityClock,
+    pruned_at: Duration,
+}
+
+#[derive(Debug)]
+struct Entry {
+    heartbeat: Heartbeat,
+    /// Arrival on the monotonic clock.
+    received_at: Duration,
+    /// Arrival on the [`AvailabilityClock`].
+    available_at: Duration,
+}
+
+/// Clock that runs only while the server runs and has a quorum. Heartbeats and requests drive it, so it needs no timer.
+#[derive(Debug, Default)]
+struct AvailabilityClock {
+    now: Duration,
+    /// Monotonic time of the last update.
+    updated_at: Option<Duration>,
+    /// Duration of the current interruption.
+    interruption: Duration,
+    /// End of the last outage on this clock.
+    up_since: Duration,
+}
+
+#[derive(Serialize)]
+struct HeartbeatList<'a> {
+    items: Vec<HeartbeatItem<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct HeartbeatItem<'a> {
+    node: &'a str,
+    age_millis: u128,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<NodeUsage>,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    unreachable_nodes: &'a [String],
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct SilenceReport<'a> {
+    has_quorum: bool,
+    uptime_millis: u128,
+    silence_millis: BTreeMap<&'a str, u128>,
+    unreachable_nodes: BTreeSet<&'a str>,
+}
+
+/// Whether [`HeartbeatTable::respond`] serves this path.
+pub fn is_heartbeat_path(path: &str) -> bool {
+    path == HEARTBEATS || path == SILENCE
+}
+
+/// Returns the permission that reading heartbeats requires: to list nodes.
+pub fn required_permission() -> AuthzAttributes<'static> {
+    AuthzAttributes { verb: "list", is_resource: true, resource: "nodes", ..AuthzAttributes::default() }
+}
+
+// === impl HeartbeatTable ===
+
+impl HeartbeatTable {
+    /// Keeps the heartbeat of an authenticated node. Returns `false` if the Node does not exist.
+    pub fn record(&mut self, node: &str, mut heartbeat: Heartbeat, server: ServerStatus<'_>) -> bool {
+        self.advance(server);
+        if !node_exists(server.snapshot, node) {
+            self.entries.remove(node);
+            return false;
+        }
+        heartbeat.unreachable_nodes.retain(|name| name.len() <= MAX_NAME_BYTES && name != node);
+        heartbeat.unreachable_nodes.truncate(MAX_UNREACHABLE_NODES);
+        heartbeat.unreachable_nodes.shrink_to_fit();
+        let entry = Entry { heartbeat, received_at: server.now, available_at: self.clock.now };
+        if let Some(previous) = self.entries.get_mut(node) {
+            *previous = entry;
+        } else {
+            self.entries.insert(node.to_owned(), entry);
+        }
+        true
+    }
+
+    /// Responds to an authorized request for [`HEARTBEATS`] or [`SILENCE`].
+    pub fn respond(&mut self, method: &Method, path: &str, server: ServerStatus<'_>) -> Response {
+        if method != Method::GET {
+            return *errors::ApiError::from(api::status::Status::method_not_allowed_here());
+        }
+        self.advance(server);
+        let body = if path == SILENCE {
+            serde_json::to_vec(&self.silence(server))
+        } else {
+            serde_json::to_vec(&self.list(server.now))
+        };
+        match body {
+            Ok(body) => Response::json(StatusCode::OK, body),
+            Err(error) => *errors::internal(&error.to_string()),
+        }
+    }
+
+    fn list(&self, now: Duration) -> HeartbeatList<'_> {
+        let items = self.entries.iter().map(|(node, entry)| HeartbeatItem {
+            node,
+            age_millis: entry.age(now).as_millis(),
+            usage: entry.heartbeat.usage,
+            unreachable_nodes: &entry.heartbeat.unreachable_nodes,
+        });
+        HeartbeatList { items: items.collect() }
+    }
+
+    fn silence(&self, server: ServerStatus<'_>) -> SilenceReport<'_> {
+        let since = |time: Duration| self.clock.now.saturating_sub(time).as_millis();
+        let heard = self.entries.iter().filter(|(_, entry)| entry.available_at >= self.clock.up_since);
+        let current = self.entries.values().filter(|entry| entry.age(server.now) <= MAX_CURRENT_AGE);
+        let unreachable = current.flat_map(|entry| &entry.heartbeat.unreachable_nodes);
+        SilenceReport {
+            has_quorum: server.has_quorum,
+            uptime_millis: since(self.clock.up_since),
+            silence_millis: heard.map(|(node, entry)| (node.as_str(), since(entry.available_at))).collect(),
+            unreachable_nodes: unreachable.map(String::as_str).collect(),
+        }
+    }
+
+    fn advance(&mut self, server: ServerStatus<'_>) {
+        self.clock.advance(server.now, server.has_quorum);
+        if server.now.saturating_sub(self.pruned_at) >= PRUNE_INTERVAL {
+            self.pruned_at = server.now;
+            // `record` has just checked the nodes with a current heartbeat.
+            self.entries.retain(|node, entry| {
+                entry.age(server.now) <= MAX_CURRENT_AGE || node_exists(server.snapshot, node)
+            });
+        }
+    }
+}
+
+// === impl Entry ===
+
+impl Entry {
+    fn age(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.received_at)
+    }
+}
+
+// === impl AvailabilityClock ===
+
+impl AvailabilityClock {
+    fn advance(&mut self, now: Duration, has_quorum: bool) {
+        let elapsed = self.updated_at.replace(now).map_or(Duration::ZERO, |last| now.saturating_sub(last));
+        if has_quorum && elapsed <= MAX_GAP {
+            self.now += elapsed;
+            self.interruption = Duration::ZERO;
+        } else {
+            self.interruption += elapsed;
+            if self.interruption >= MIN_OUTAGE {
+                self.up_since = self.now + BACKLOG_TIME;
+            }
+        }
+    }
+}
+
+fn node_exists(snapshot: &Snapshot, node: &str) -> bool {
+    snapshot.get(&storage_keys::object("", "nodes", "", node)).is_some()
+}

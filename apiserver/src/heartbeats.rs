@@ -1,0 +1,66 @@
+//! Receives the heartbeats of nodes, and serves them. Neither needs the disk or a quorum.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use apiserver_core::heartbeats::{Heartbeat, HeartbeatTable, NodeUsage, ServerStatus};
+use apiserver_core::{RequestInfo, Response, User, node_names};
+use parking_lot::Mutex;
+use proto::tunnel::{HeartbeatAck, NodeHeartbeat};
+use store::{LeaderStatus, Store};
+use tokio::sync::watch;
+
+/// Heartbeats that this server has received.
+pub(crate) struct NodeHeartbeats {
+    table: Mutex<HeartbeatTable>,
+    store: Store,
+    leadership: watch::Receiver<LeaderStatus>,
+    needs_leases: bool,
+    started: Instant,
+}
+
+// === impl NodeHeartbeats ===
+
+impl NodeHeartbeats {
+    /// Creates an empty table. With `needs_leases`, nodes are asked to renew their Leases at Kubernetes' rate.
+    pub(crate) fn new(store: &Store, needs_leases: bool) -> Arc<Self> {
+        Arc::new(Self {
+            table: Mutex::default(),
+            store: store.clone(),
+            leadership: store.leadership(),
+            needs_leases,
+            started: Instant::now(),
+        })
+    }
+
+    /// Records a heartbeat for the node that `user` is. Returns `None` if the user may not send heartbeats.
+    pub(crate) fn record(&self, user: &User, heartbeat: NodeHeartbeat) -> Option<HeartbeatAck> {
+        let (snapshot, raft) = (self.store.snapshot(), *self.leadership.borrow());
+        let node = user.node().filter(|_| !node_names::is_replaced(&snapshot, user))?;
+        let usage = heartbeat
+            .usage
+            .map(|usage| NodeUsage { cpu_millis: usage.cpu_millis, memory_bytes: usage.memory_bytes });
+        let heartbeat = Heartbeat { usage, unreachable_nodes: heartbeat.unreachable_nodes };
+        // The time is read under the lock, so that it never decreases for the table.
+        let mut table = self.table.lock();
+        let server = ServerStatus {
+            now: self.started.elapsed(),
+            has_quorum: raft.leader.is_some(),
+            snapshot: &snapshot,
+        };
+        let is_recorded = table.record(node, heartbeat, server);
+        Some(HeartbeatAck {
+            server: raft.member,
+            servers: raft.members as u64,
+            needs_lease: self.needs_leases || !is_recorded,
+        })
+    }
+
+    /// Responds to an authorized request.
+    pub(crate) fn respond(&self, request: &RequestInfo) -> Response {
+        let (snapshot, has_quorum) = (self.store.snapshot(), self.leadership.borrow().leader.is_some());
+        let mut table = self.table.lock();
+        let server = ServerStatus { now: self.started.elapsed(), has_quorum, snapshot: &snapshot };
+        table.respond(&request.method, &request.path, server)
+    }
+}
