@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
 use crate::{
-    eviction, housekeeping, kubelet_dir, local_provisioner, machine, node_resources, node_status,
-    pod_manager, server, tunnel, volume_updates,
+    eviction, heartbeat, housekeeping, kubelet_dir, local_provisioner, machine, node_lease, node_resources,
+    node_status, pod_manager, server, tunnel, volume_updates,
 };
 
 /// Fatal error at the start of the agent.
@@ -35,6 +35,9 @@ pub enum KubeletError {
     /// The reservations are larger than the node.
     #[error(transparent)]
     Reservation(#[from] ReservationTooLarge),
+    /// The thread for heartbeats cannot be started.
+    #[error("cannot start the thread for heartbeats")]
+    Heartbeat(#[source] std::io::Error),
 }
 
 /// Runs the agent until `shutdown` is cancelled; containers then continue to run. If [`KubeletConfig::stop`] is set, it
@@ -60,6 +63,9 @@ pub async fn run(
     machine::apply_limits(&mut config, &limits);
     let node = KubeletContext::new(config, client, informers, runtime, recorder);
     let pod_limits = node.config.reserved.pod_limits(&node.machine, &limits)?;
+    let _heartbeats = heartbeat::start(&node.config, node.watchdog.clone(), node.acks.clone())
+        .await
+        .map_err(KubeletError::Heartbeat)?;
     for path in node.logs.dirs() {
         // The kubelet's mode for `/var/log/pods`: logs are not for all users of the host.
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&path);
@@ -98,6 +104,9 @@ pub async fn run(
         () = shutdown.cancelled() => {}
     }
     tasks.shutdown().await;
+    if node.stop_reason().is_none() {
+        node_lease::renew_before_exit(&node).await;
+    }
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use nodeagent_core::eviction::NodePressure;
 use nodeagent_core::fieldpath::FieldContext;
+use nodeagent_core::heartbeat::Acks;
 use nodeagent_core::image_gc::ImportedImageGuard;
 use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
 use nodeagent_core::node_status::NodeHealth;
@@ -32,6 +33,7 @@ use crate::object_cache::ReferencedObjects;
 use crate::pod_logs::PodLogs;
 use crate::token_manager::TokenManager;
 use crate::volume_manager::VolumeManager;
+use crate::watchdog::{RELIST_THRESHOLD, Watchdog};
 
 /// Configuration, clients and caches that all parts of the agent share.
 pub(crate) struct KubeletContext {
@@ -56,6 +58,9 @@ pub(crate) struct KubeletContext {
     pub(crate) pod_ips: Mutex<BTreeMap<String, Vec<IpAddr>>>,
     /// Pressure conditions of the node, set by the eviction manager.
     pub(crate) pressure: watch::Sender<BTreeSet<NodePressure>>,
+    /// Servers that acknowledge the heartbeats.
+    pub(crate) acks: watch::Sender<Acks>,
+    pub(crate) watchdog: Watchdog,
     stats: Mutex<StatsCollector>,
     probe_metrics: Mutex<ProbeMetrics>,
 }
@@ -106,6 +111,8 @@ impl KubeletContext {
             freezer: Arc::default(),
             pod_ips: Mutex::default(),
             pressure: watch::Sender::default(),
+            acks: watch::Sender::default(),
+            watchdog: Watchdog::new(RELIST_THRESHOLD),
             stats: Mutex::default(),
             probe_metrics: Mutex::default(),
         })

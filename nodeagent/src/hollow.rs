@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use api_typed::heartbeat::HeartbeatReach;
 use api_typed::object::Object as _;
 use client::core::reflector::CacheChange;
 use client::core::transform::{self, Transform};
@@ -18,6 +19,7 @@ use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
+use nodeagent_core::heartbeat::LEASE_RENEW_INTERVAL;
 use nodeagent_core::lifecycle::{NodeSettings, PodAction, PodEvent, PodStateMachine, RuntimePodStatus};
 use nodeagent_core::node_status::NodeHealth;
 use nodeagent_core::pod;
@@ -29,9 +31,8 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::KubeletError;
 use crate::config::KubeletConfig;
 use crate::pod_worker::{ActionExecutor, EventQueue, PodHandle};
-use crate::{executor, machine, node_status};
+use crate::{executor, machine, node_lease, node_status};
 
-const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of nodes that register at the same time.
 const MAX_PARALLEL_REGISTRATIONS: usize = 16;
 /// Maximum number of parallel pod writes of all hollow nodes. Each needs a connection, and a connection costs more
@@ -155,7 +156,7 @@ async fn run_nodes(hollow: Arc<HollowContext>) {
                     node_status::register(&hollow.client, &machine, &config, &NodeHealth::default(), &[])
                         .await;
                 let uid = node.metadata.uid;
-                node_status::renew_lease(&hollow.client, &name, uid.as_deref(), true).await;
+                renew_lease(&hollow.client, &name, uid.as_deref()).await;
                 (name, uid)
             }
         })
@@ -168,10 +169,13 @@ async fn run_nodes(hollow: Arc<HollowContext>) {
     for (name, uid) in registered.iter().cycle() {
         tick.tick().await;
         let (hollow, name, uid) = (hollow.clone(), name.clone(), uid.clone());
-        tokio::spawn(
-            async move { node_status::renew_lease(&hollow.client, &name, uid.as_deref(), false).await },
-        );
+        tokio::spawn(async move { renew_lease(&hollow.client, &name, uid.as_deref()).await });
     }
+}
+
+/// Renews the Lease of a node, which is its only heartbeat. After a failure, the next renewal is still in time.
+async fn renew_lease(client: &Client, name: &str, uid: Option<&str>) {
+    node_lease::renew(client, name, uid, HeartbeatReach::NoServer, LEASE_RENEW_INTERVAL).await;
 }
 
 /// Runs the pods of all hollow nodes. Uses a single watch of all scheduled pods.

@@ -1,10 +1,11 @@
-//! Node registration, Lease renewal (every 10 s) and node status updates.
+//! Node registration and node status updates.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::condition::HasConditions as _;
-use api_typed::json::{self, FromJson as _};
+use api_typed::heartbeat::HeartbeatReach;
+use api_typed::json;
 use api_typed::object::Object;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
@@ -14,22 +15,25 @@ use cri::Image;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self as core, NodeSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use nodeagent_core::heartbeat::Acks;
 use nodeagent_core::lifecycle::strategic_list;
 use nodeagent_core::node_registration::{NodeUpdate, Registration};
 use nodeagent_core::node_status::{self, MachineInfo, NodeHealth};
 use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
+use crate::node_lease;
 
-const LEASE_NAMESPACE: &str = "kube-node-lease";
-const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(10);
-const LEASE_DURATION_SECONDS: i64 = 40;
-/// Timeout of one renewal request. Then it is retried, with another server if there is one, because the node becomes
-/// `Unknown` when its Lease expires.
-const LEASE_RENEW_TIMEOUT: Duration = Duration::from_secs(10);
-/// The node's images are listed every this many Lease renewals.
-const STATUS_CHECK_RENEWALS: u32 = 3;
+/// Interval at which the status is compared with the one in the API.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay of one early retry after a failed update.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The node's images are listed at every this many checks.
+const CHECKS_PER_IMAGE_LIST: u32 = 3;
 /// Maximum time between two status updates, even without changes.
 const STATUS_UPDATE_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -47,22 +51,26 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     let mut registered = register(&node.client, &node.machine, &node.config, &health, &known_images).await;
     // `register` does not send a status for an existing node that is not ready yet.
     let mut sent_at = health.not_ready.is_none().then(tokio::time::Instant::now);
-    let mut renewals: u32 = 0;
+    let _lease = AbortOnDropHandle::new(tokio::spawn(node_lease::maintain(
+        node.clone(),
+        registered.metadata.uid.clone(),
+    )));
+    let (mut checks, mut interval, mut acks) = (0_u32, CHECK_INTERVAL, node.acks.subscribe());
     let mut changes = node.informers.get::<core::Node>(ListScope::all()).subscribe();
     loop {
-        renew_lease(&node.client, &node.config.node_name, registered.metadata.uid.as_deref(), renewals == 0)
-            .await;
         let mismatch = tokio::select! {
-            found = wait_for_status_mismatch(&node, &registered, &mut changes, health.not_ready.is_some()) => found,
+            found = wait_for_status_mismatch(&node, &registered, &mut changes, health.not_ready.is_some(), interval) => found,
+            stored = node_after_reconnect(&node, &mut acks) => stored,
             _ = pressure.changed() => None,
             _ = devices.changed() => None,
         };
         if let Some(mismatch) = mismatch {
             registered.status = mismatch.status.clone();
         }
+        node.watchdog.healthy().await;
         sync_extended_resources(&node).await;
-        renewals = renewals.wrapping_add(1).max(1);
-        if renewals.is_multiple_of(STATUS_CHECK_RENEWALS) {
+        checks = checks.wrapping_add(1);
+        if checks.is_multiple_of(CHECKS_PER_IMAGE_LIST) {
             known_images = images().await;
         }
         health = node.health().await;
@@ -79,8 +87,26 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
         {
             registered.status = Some(now);
             sent_at = Some(tokio::time::Instant::now());
+            interval = CHECK_INTERVAL;
+        } else if changed && interval == CHECK_INTERVAL {
+            interval = RECHECK_INTERVAL;
+        } else {
+            interval = CHECK_INTERVAL;
         }
     }
+}
+
+/// Waits until a server hears the node again after none did, and returns the stored Node. It may have become `Unknown`
+/// meanwhile, and the watch may take longer to recover.
+async fn node_after_reconnect(
+    node: &KubeletContext,
+    acks: &mut watch::Receiver<Acks>,
+) -> Option<Arc<core::Node>> {
+    for is_heard in [false, true] {
+        acks.wait_for(|acks| (acks.reach() != HeartbeatReach::NoServer) == is_heard).await.ok()?;
+    }
+    let request = node.client.get::<core::Node>(None, &node.config.node_name);
+    with_timeout(REQUEST_TIMEOUT, request).await.ok().map(Arc::new)
 }
 
 /// Updates the extended resources in `capacity` and `allocatable`.
@@ -94,12 +120,12 @@ async fn sync_extended_resources(node: &KubeletContext) {
     let body = json!({"metadata": metadata, "status": status});
     let patch = Patch::new(PatchType::Merge, body).with_subresource("status");
     let request = node.client.patch::<core::Node>(None, name, &patch);
-    if let Err(error) = with_timeout(LEASE_RENEW_TIMEOUT, request).await {
+    if let Err(error) = with_timeout(REQUEST_TIMEOUT, request).await {
         tracing::debug!(node = name, %error, "cannot update the extended resources, will retry");
     }
 }
 
-/// Updates the node status at once. The status loop would do it only after the next Lease renewal.
+/// Updates the node status at once. The status loop would do it only at its next check.
 pub(crate) async fn report_now(node: &KubeletContext) {
     let name = &node.config.node_name;
     let (known, health) = (node.own_node(), node.health().await);
@@ -121,7 +147,7 @@ async fn wait_until_ready(node: &KubeletContext, is_not_ready: bool) {
     }
 }
 
-/// Returns when the Lease must be renewed, when the node becomes ready, or when the API shows a wrong Ready status.
+/// Returns after `interval`, when the node becomes ready, or when the API shows a wrong Ready status.
 /// In the last case, it returns the node: the node lifecycle controller sets `Unknown` after missed heartbeats, and
 /// only the node itself can correct that.
 async fn wait_for_status_mismatch(
@@ -129,14 +155,14 @@ async fn wait_for_status_mismatch(
     reported: &core::Node,
     changes: &mut client::ChangeStream<core::Node>,
     is_not_ready: bool,
+    interval: Duration,
 ) -> Option<Arc<core::Node>> {
     let name = &node.config.node_name;
-    let (next_renewal, ready) =
-        (tokio::time::sleep(LEASE_RENEW_INTERVAL), wait_until_ready(node, is_not_ready));
-    tokio::pin!(next_renewal, ready);
+    let (next_check, ready) = (tokio::time::sleep(interval), wait_until_ready(node, is_not_ready));
+    tokio::pin!(next_check, ready);
     loop {
         tokio::select! {
-            () = &mut next_renewal => return None,
+            () = &mut next_check => return None,
             () = &mut ready => return None,
             change = changes.next() => match change {
                 Some(CacheChange::Applied { new, .. })
@@ -145,9 +171,9 @@ async fn wait_for_status_mismatch(
                     return Some(new);
                 }
                 Some(_) => {}
-                // The informers have stopped: wait for the next renewal.
+                // The informers have stopped: wait for the next check.
                 None => {
-                    next_renewal.await;
+                    next_check.await;
                     return None;
                 }
             },
@@ -247,89 +273,9 @@ async fn send_status(client: &Client, name: &str, status: &core::NodeStatus) -> 
     }
 }
 
-/// Renews the node's Lease, or creates it if it does not exist. With `first`, tries to create it first.
-pub(crate) async fn renew_lease(client: &Client, name: &str, uid: Option<&str>, first: bool) {
-    renew_lease_with_timeout(LEASE_RENEW_TIMEOUT, client, name, uid, first).await;
-}
-
-async fn renew_lease_with_timeout(
-    timeout: Duration,
-    client: &Client,
-    name: &str,
-    uid: Option<&str>,
-    first: bool,
-) {
-    let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
-    let spec =
-        json!({"holderIdentity": name, "leaseDurationSeconds": LEASE_DURATION_SECONDS, "renewTime": now});
-    let patch = Patch::new(PatchType::Merge, json!({ "spec": spec }));
-    use k8s_openapi::api::coordination::v1::Lease;
-    for attempt in 0..3 {
-        if !(first && attempt == 0) {
-            match with_timeout(timeout, client.patch::<Lease>(Some(LEASE_NAMESPACE), name, &patch)).await {
-                Ok(_) => return,
-                Err(error) if error.is_not_found() => {}
-                Err(error) => {
-                    tracing::debug!(node = name, %error, "cannot renew the lease, will retry");
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-            }
-        }
-        let owner = uid.map(|uid| json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid}]));
-        let document = json!({
-            "apiVersion": "coordination.k8s.io/v1",
-            "kind": "Lease",
-            "metadata": {"name": name, "namespace": LEASE_NAMESPACE, "ownerReferences": owner},
-            "spec": spec,
-        });
-        let Ok(lease) = Lease::from_json(&document.to_string()) else { return };
-        match with_timeout(timeout, client.create(&lease)).await {
-            Ok(_) => return,
-            Err(error) if error.is_already_exists() => {}
-            Err(error) => {
-                tracing::debug!(node = name, %error, "cannot create the lease, will retry");
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-        }
-    }
-}
-
 async fn with_timeout<T>(
     timeout: Duration,
     request: impl Future<Output = Result<T, client::ClientError>>,
 ) -> Result<T, client::ClientError> {
     tokio::time::timeout(timeout, request).await.map_err(client::ClientError::transport)?
-}
-
-#[cfg(test)]
-mod tests {
-    use std::convert::Infallible;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use bytes::Bytes;
-    use client::kube::client::Body;
-    use http_body_util::Full;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn lease_renewal_is_retried_after_timeout() {
-        let requests = Arc::new(AtomicUsize::new(0));
-        let seen = Arc::clone(&requests);
-        let service = tower::service_fn(move |_: http::Request<Body>| {
-            let is_first = seen.fetch_add(1, Ordering::SeqCst) == 0;
-            async move {
-                if is_first {
-                    std::future::pending::<()>().await;
-                }
-                let lease =
-                    r#"{"apiVersion":"coordination.k8s.io/v1","kind":"Lease","metadata":{"name":"one"}}"#;
-                Ok::<_, Infallible>(http::Response::new(Full::new(Bytes::from_static(lease.as_bytes()))))
-            }
-        });
-        let client = Client::in_process(service, |_| {});
-        renew_lease_with_timeout(Duration::from_millis(20), &client, "one", None, false).await;
-        assert_eq!(requests.load(Ordering::SeqCst), 2);
-    }
 }

@@ -243,6 +243,9 @@ impl PodManager {
                 return BTreeSet::new();
             }
         };
+        if only.is_none() {
+            self.node.watchdog.relisted();
+        }
         let mut by_pod: BTreeMap<String, (Vec<SandboxStatus>, Vec<ContainerStatus>)> = BTreeMap::new();
         let pod_uids: BTreeMap<_, _> =
             sandboxes.iter().map(|it| (it.id.clone(), it.pod_uid.clone())).collect();

@@ -1,8 +1,6 @@
 //! Agent's side of the tunnel: connects to the servers, accepts sessions and serves them.
 
-use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,27 +10,23 @@ use nodeagent_core::pod;
 use proto::tunnel::{
     Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
 };
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
-use tokio_rustls::TlsConnector;
 use tokio_stream_of::receiver;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Request;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::config::TunnelConfig;
 use crate::pod_manager::PodManager;
 use crate::pod_worker::PodHandle;
+use crate::server_connector::{KEEP_ALIVE_INTERVAL, ServerConnector, for_each_server};
 use crate::{netns_tcp, server};
 
 mod exec;
 mod logs;
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Size of the buffer for reading connections, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -56,117 +50,40 @@ mod tokio_stream_of {
 /// Error of a session: HTTP status code and message.
 struct HttpError(u32, String);
 
-/// Reason why a tunnel cannot be opened.
-#[derive(Debug, thiserror::Error)]
-enum ConnectError {
-    #[error("{}: {cause}", .path.display())]
-    Read { path: PathBuf, cause: std::io::Error },
-    #[error(transparent)]
-    Pem(#[from] pem::Error),
-    #[error("the node has no private key")]
-    NoKey,
-    #[error(transparent)]
-    Tls(#[from] rustls::Error),
-    #[error(transparent)]
-    ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
-    #[error(transparent)]
-    Transport(#[from] tonic::transport::Error),
-}
-
 // === Connection ===
 
-fn tls_connector(config: &TunnelConfig) -> Result<TlsConnector, ConnectError> {
-    let read = |path: &Path| {
-        std::fs::read(path).map_err(|cause| ConnectError::Read { path: path.to_owned(), cause })
-    };
-    let (ca_bundle, certificate, key) =
-        (read(&config.ca_file)?, read(&config.certificate)?, read(&config.key)?);
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&ca_bundle) {
-        roots.add(certificate?)?;
-    }
-    let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<Vec<CertificateDer>, _>>()?;
-    let key = match PrivateKeyDer::from_pem_slice(&key) {
-        Err(pem::Error::NoItemsFound) => return Err(ConnectError::NoKey),
-        key => key?,
-    };
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut client = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)?;
-    client.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(TlsConnector::from(Arc::new(client)))
-}
-
-async fn connect(config: &TunnelConfig) -> Result<Channel, ConnectError> {
-    let connector = tls_connector(config)?;
-    let name = ServerName::try_from(config.server_name.clone())?;
-    let address = config.address.clone();
-    // The scheme is `http` because the connector adds TLS.
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-        .http2_keep_alive_interval(HEARTBEAT_INTERVAL)
-        .keep_alive_while_idle(true);
-    let connect = tower::service_fn(move |_: http::Uri| {
-        let (connector, name, address) = (connector.clone(), name.clone(), address.clone());
-        async move {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            let stream = connector.connect(name, stream).await?;
-            Ok::<_, std::io::Error>(hyper_util::rt::TokioIo::new(stream))
-        }
-    });
-    Ok(endpoint.connect_with_connector(connect).await?)
-}
-
 /// Maintains a tunnel to each server until the task is dropped.
-pub(crate) async fn maintain_tunnels(mut servers: watch::Receiver<Vec<TunnelConfig>>, pods: Arc<PodManager>) {
-    let mut tunnels: HashMap<TunnelConfig, AbortOnDropHandle<()>> = HashMap::new();
-    loop {
-        let wanted = servers.borrow_and_update().clone();
-        tunnels.retain(|server, _| wanted.contains(server));
-        for server in wanted {
-            tunnels.entry(server).or_insert_with_key(|server| {
-                AbortOnDropHandle::new(tokio::spawn(maintain_tunnel(server.clone(), pods.clone())))
-            });
-        }
-        if servers.changed().await.is_err() {
-            // The sender was dropped, so the list of servers is final.
-            return std::future::pending().await;
-        }
-    }
+pub(crate) async fn maintain_tunnels(servers: watch::Receiver<Vec<TunnelConfig>>, pods: Arc<PodManager>) {
+    for_each_server(servers, move |server| maintain_tunnel(server, pods.clone())).await;
 }
 
 /// Maintains the tunnel to one server until the task is dropped.
 async fn maintain_tunnel(config: TunnelConfig, pods: Arc<PodManager>) {
-    let mut backoff = Duration::from_millis(100);
+    let server = config.address.clone();
+    let mut connector = ServerConnector::new(config);
     loop {
-        match connect(&config).await {
+        match connector.connect().await {
             Ok(channel) => {
-                backoff = Duration::from_millis(100);
                 if let Err(status) = accept_sessions(channel, &pods).await {
-                    tracing::debug!(server = config.address, %status, "the tunnel was closed, will reconnect");
+                    tracing::debug!(server, %status, "the tunnel was closed, will reconnect");
                 }
             }
-            Err(error) => {
-                tracing::debug!(server = config.address, %error, "cannot open a tunnel, will retry")
-            }
+            Err(error) => tracing::debug!(server, %error, "cannot open a tunnel, will retry"),
         }
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        connector.back_off().await;
     }
 }
 
 async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(), tonic::Status> {
     let node = pods.node.config.node_name.clone();
-    let heartbeats = futures::stream::unfold(true, move |first| {
-        let node = node.clone();
-        async move {
-            if !first {
-                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            }
-            Some((Heartbeat { node }, false))
-        }
+    let mut acks = pods.node.acks.subscribe();
+    acks.mark_changed();
+    // A keep-alive is also sent when the acknowledgements of heartbeats change. A server that has rebooted answers it
+    // with a reset, which ends the half-open connection.
+    let heartbeats = futures::stream::unfold((node, acks), |(node, mut acks)| async move {
+        let change = tokio::time::timeout(KEEP_ALIVE_INTERVAL, acks.changed()).await;
+        let has_stopped = matches!(change, Ok(Err(_)));
+        (!has_stopped).then(|| (Heartbeat { node: node.clone() }, (node, acks)))
     });
     let mut client = TunnelClient::new(channel);
     let mut session_requests = client.register(Request::new(heartbeats)).await?.into_inner();

@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ::image::{ImageStore, ImageStoreConfig, SelfImage};
 use anyhow::{Context, Result, bail};
@@ -58,6 +59,8 @@ pub const DEMO_IMAGE: &str = "orlop.dev/demo";
 pub const DEMO_RELEASES: [&str; 2] = ["v1", "v2"];
 /// Maximum number of image layers to download at the same time.
 const PARALLEL_LAYERS: usize = 3;
+/// Time that the node agent has to exit while its pods continue to run.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// File with mirrors, TLS settings and credentials of image registries.
 const REGISTRIES_FILE: &str = "/etc/orlop/registries.yaml";
 /// Environment variable with another path for [`REGISTRIES_FILE`].
@@ -323,6 +326,10 @@ impl NodeProcess {
         }
         disk_cache::flush(&self.disk_cache).await;
         self.shutdown.cancel();
+        if mode == Some(StopMode::KeepContainers) {
+            // The node agent tells the servers that it restarts. Without that, its grace period is only shorter.
+            let _ = tokio::time::timeout(EXIT_TIMEOUT, self.pods_stopped.cancelled()).await;
+        }
         self.tasks.shutdown().await;
         let removes_node = mode == Some(StopMode::StopContainers(NodeStopReason::ClusterStop));
         self.runtime.shutdown(!removes_node).await;
