@@ -6,6 +6,7 @@
 
 mod discovery;
 mod explain;
+mod heartbeats;
 mod informers;
 mod queue_metrics;
 mod workers;
@@ -81,6 +82,7 @@ pub async fn run(
         () = stop.cancelled() => return Ok(()),
         () = synced => {}
     }
+    tasks.spawn(heartbeats::poll(Arc::clone(&workers), informers.client().clone(), stop.clone()));
     let count = workers.manager.controllers().len();
     for controller in 0..count {
         tasks.spawn(Arc::clone(&workers).run(controller, stop.clone()));

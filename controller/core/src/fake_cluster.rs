@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::Key;
 use crate::framework::controller::{Context, Controller};
+use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::manager::{ControllerIndex, ControllerManager};
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults, Plan, PlannedWrite, Step};
 use crate::framework::plan_execution::ReconcileResult;
@@ -208,6 +209,11 @@ impl FakeCluster {
         let mut served = ApiResources::default();
         resources.iter().for_each(|resource| served.add(resource.clone(), &verbs, true));
         let _ = self.manager.update(self.now, |cache| cache.set_api_resources(served));
+    }
+
+    /// Passes on the result of a poll for heartbeats.
+    pub fn poll_heartbeats(&mut self, poll: &HeartbeatPoll) {
+        let _ = self.manager.update(self.now, |cache| cache.observe_heartbeats(poll, self.clock().moment));
     }
 
     /// Reconciles until the queues are empty.

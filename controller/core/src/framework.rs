@@ -4,6 +4,7 @@ pub mod api_resources;
 pub mod attempt;
 pub mod cache;
 pub mod controller;
+pub mod heartbeats;
 pub mod manager;
 pub mod plan;
 pub mod settings;

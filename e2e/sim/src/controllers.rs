@@ -4,15 +4,18 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use api::registry::{ResourceRegistry, ResourceVerb};
+use api_typed::heartbeat::SILENCE_PATH;
 use api_typed::object::TypedObject;
 use apiserver_core::User;
 use bytes::Bytes;
 use client_core::error::ClientError;
+use client_core::list_watch_codec::JSON;
 use client_core::object::RestMapping;
 use client_core::reflector::{CacheChange, CacheObject};
 use controller_core::framework::api_resources::ApiResources;
 use controller_core::framework::attempt::{ApiCall, ApiRequest, Attempt};
 use controller_core::framework::cache::Key;
+use controller_core::framework::heartbeats::{HeartbeatPoll, POLL_INTERVAL};
 use controller_core::framework::manager::{CacheUpdate, ControllerIndex, ControllerManager, InformerStarter};
 use controller_core::framework::settings::{CidrSet, ControllerSettings};
 use futures::StreamExt as _;
@@ -76,6 +79,7 @@ pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc
     let watchable = served.watchable.clone();
     manager.change(|cache| cache.set_api_resources(served));
     start_informers(&manager, &watchable, caches, process_id);
+    sim.spawn(process_id, poll_heartbeats(manager.clone(), caches.clone()));
     for controller in 0..manager.contexts.len() {
         for _ in 0..WORKERS {
             sim.spawn(process_id, run_worker(manager.clone(), controller));
@@ -234,6 +238,17 @@ impl SimControllerManager {
             ApiCall::Write(write) => context.client.write(write).await,
         };
         (request.id, response)
+    }
+}
+
+/// Polls the server for the heartbeats of nodes, once all informers have synced.
+async fn poll_heartbeats(manager: Rc<SimControllerManager>, client: ApiClient) {
+    loop {
+        if manager.pending.get() == 0 {
+            let poll = HeartbeatPoll::from_response(client.read(SILENCE_PATH, JSON).await.as_deref());
+            manager.change(|cache| cache.observe_heartbeats(&poll, manager.clock.now().moment));
+        }
+        manager.sim.sleep(POLL_INTERVAL.as_micros() as Time).await;
     }
 }
 

@@ -12,7 +12,6 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use controller::NodeLifecycleOptions;
-use jiff::SignedDuration;
 
 use crate::stop_signals::StopSignals;
 use crate::up::{LocalCluster, RuntimeKind, UpArgs};
@@ -29,9 +28,6 @@ use server::toleration_args::TolerationArgs;
 
 /// Number of nodes.
 const NODES: usize = 3;
-/// Time without heartbeat after which a node is NotReady. Heartbeats come every 10 s, and one may be late. The default
-/// of 40 s would be a long wait for the user.
-const NODE_GRACE: SignedDuration = SignedDuration::from_secs(22);
 
 /// Runs the demo. Returns whether all steps passed.
 pub async fn run() -> Result<bool> {
@@ -53,11 +49,7 @@ pub async fn run() -> Result<bool> {
         audit: AuditArgs::default(),
         backups: ScheduledBackupArgs::default(),
     };
-    let lifecycle = NodeLifecycleOptions {
-        node_monitor_grace_period: NODE_GRACE,
-        eviction_interval: SignedDuration::from_millis(100),
-        ..NodeLifecycleOptions::default()
-    };
+    let lifecycle = NodeLifecycleOptions::default();
     let before = HostSnapshot::now()?;
     let mut report = DemoReport::new();
     let mut signals = StopSignals::new()?;

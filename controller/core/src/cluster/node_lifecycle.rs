@@ -1,6 +1,8 @@
 //! Node lifecycle controller: marks nodes without heartbeats as `Unknown`, taints unhealthy nodes, and marks their pods
 //! as not ready.
 
+mod disruption;
+mod liveness;
 mod node_health;
 mod taints;
 #[cfg(test)]
@@ -18,7 +20,8 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, PodCondition};
 use serde_json::json;
 
-use self::node_health::NodeHealthTracker;
+use self::liveness::Responsiveness;
+use self::node_health::{Denial, NodeHealthTracker};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
 use crate::framework::merge_patch::to_json;
@@ -62,6 +65,10 @@ impl Controller for NodeLifecycleController {
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
+        w.heartbeats(|this, poll, at| {
+            let changed = this.health.lock().observe_poll(poll, at);
+            changed.iter().map(|name| Key::cluster(name.as_str())).collect()
+        });
         w.reconciles::<Node>()
             .when(|change| !change.is_deleted() && change.differs(|node| lifecycle_state(node)))
             .maps::<Node>(Self::node_changed)
@@ -84,25 +91,20 @@ impl NodeLifecycleController {
         Self { health: ControllerState::new(NodeHealthTracker::new(settings.node_lifecycle.clone())) }
     }
 
-    /// Records a heartbeat in the node's status. Reconciles all nodes when the last ready one has become unready.
+    /// Records a change of a Node. Another watch decides whether it requires a reconcile.
     fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
-        let mut health = self.health.lock();
         match change.new {
-            Some(node) if health.observe_node(node, change.now) => {
-                change.cache.all::<Node>().map(|node| Key::of_meta(&node.metadata)).collect()
-            }
-            Some(_) => Vec::new(),
-            None => {
-                health.forget(change.object.name());
-                Vec::new()
-            }
+            Some(node) => self.health.lock().observe_node(node),
+            None => self.health.lock().forget_node(change.object.name()),
         }
+        Vec::new()
     }
 
-    /// Records a heartbeat. It requires no reconcile.
+    /// Records a change of a Lease. It requires no reconcile.
     fn lease_changed(&self, change: &Change<Lease>) -> Vec<Key> {
-        if let Some(lease) = change.new {
-            self.health.lock().observe_lease(lease, change.now);
+        match change.new {
+            Some(lease) => self.health.lock().observe_lease(lease),
+            None => self.health.lock().forget_lease(change.object.name()),
         }
         Vec::new()
     }
@@ -119,37 +121,79 @@ fn unready_node_of(change: &Change<Pod>) -> Option<Key> {
 fn reconcile(input: &NodeLifecycleInput, tracker: &mut NodeHealthTracker, now: Timestamp) -> Plan {
     let node = input.node;
     let mut plan = Plan::default();
-    let deadline = tracker.deadline(node);
-    let is_unresponsive = now >= deadline;
+    let responsiveness = tracker.responsiveness(node.name());
+    let is_unresponsive = responsiveness.is_unresponsive();
     if is_unresponsive {
         plan.reasons.push(format!("node {} has sent no heartbeat within the grace period", node.name()));
-    } else {
-        plan.requeue_at(deadline);
     }
     let reported = node.condition("Ready").map_or("Unknown", |ready| ready.status.as_str());
     let never_reported = node.condition("Ready").is_none() && !is_unresponsive;
     let ready = if is_unresponsive { "Unknown" } else { reported };
-    if tracker.update_readiness(node, ready == "True") {
+    if tracker.update_readiness(node.name(), ready == "True") {
         let message = format!("Node {} status is now: NodeNotReady", node.name());
         plan.events.push(EventInfo::normal(&InvolvedObject::of(node), "NodeNotReady", message));
     }
+    let mut desired = taints::desired_taints(node, ready, never_reported, is_unresponsive);
+    let previous_denial = tracker.withdraw_request(node.name());
+    let is_failing = is_unresponsive || ready == "False";
+    if let Some(denial) = limit_eviction(node, &mut desired.no_execute, is_failing, tracker)
+        && previous_denial != Some(denial)
+        && !input.pods.is_empty()
+    {
+        plan.events.extend(eviction_withheld(node, denial, is_unresponsive));
+    }
     // Taints first, because their patch requires the unchanged resourceVersion.
-    taints::sync(
-        node,
-        taints::desired_taints(node, ready, never_reported, is_unresponsive),
-        tracker,
-        now,
-        &mut plan,
-    );
+    taints::sync(node, &desired, now, &mut plan);
     if is_unresponsive {
         plan.push_parallel(set_conditions_unknown(node, now).into_iter().collect());
     }
-    if ready != "True" && !never_reported {
+    if reported == "False" || responsiveness == Responsiveness::Lost {
         plan.push_parallel(
             input.pods.iter().filter(|pod| is_ready(pod)).map(|pod| set_pod_not_ready(pod, now)).collect(),
         );
     }
     plan
+}
+
+/// Replaces the desired NoExecute taint by the current one, unless the node gets a permit. Returns the denial.
+///
+/// Only a failing node asks for one. Another node that is `Unknown` is about to report its status, or has not been
+/// observed for long enough.
+fn limit_eviction(
+    node: &Node,
+    desired: &mut Option<&'static str>,
+    is_failing: bool,
+    tracker: &mut NodeHealthTracker,
+) -> Option<Denial> {
+    // As in Kubernetes, evictions are cancelled when no node is left to run the pods.
+    let current = taints::eviction_taint(node).filter(|_| !tracker.is_full_disruption());
+    if desired.is_none() || *desired == current {
+        return None;
+    }
+    let permit = is_failing.then(|| tracker.request_permit(node.name()));
+    if permit != Some(Ok(())) {
+        *desired = current;
+    }
+    permit?.err()
+}
+
+/// Returns the event that explains a denial. A node that reports that it is not ready is usually starting or stopping,
+/// so that is no warning.
+fn eviction_withheld(node: &Node, denial: Denial, is_unresponsive: bool) -> Option<EventInfo> {
+    let why = match denial {
+        Denial::ServerOutage => "the API server has just returned, and the node may still be starting",
+        Denial::Disruption => {
+            "most nodes have failed at once, so the cause is probably the network or the servers"
+        }
+        Denial::NotAssessed | Denial::RateLimit => return None,
+    };
+    let (object, message) =
+        (InvolvedObject::of(node), format!("Pods of node {} are not evicted yet: {why}", node.name()));
+    Some(if is_unresponsive {
+        EventInfo::warning(&object, "EvictionWithheld", message)
+    } else {
+        EventInfo::normal(&object, "EvictionWithheld", message)
+    })
 }
 
 /// Returns the patch that sets the conditions of an unresponsive node to `Unknown`.

@@ -6,9 +6,10 @@ pub(crate) mod cidr_set;
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::component::certificate_request::CertificateRequest;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 pub use self::address_pool::{AddressRange, InvalidAddressRange};
 pub use self::cidr_set::{CidrSet, CidrSetError};
@@ -72,28 +73,37 @@ pub trait CertificateIssuer: Debug + Send + Sync {
 pub struct IssueError(pub Box<dyn std::error::Error + Send + Sync>);
 
 /// Options of the node lifecycle controller, named like those of kube-controller-manager.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct NodeLifecycleOptions {
-    /// Time without heartbeat after which a node becomes `Unknown`.
-    pub node_monitor_grace_period: SignedDuration,
+    /// Time without heartbeat after which a node becomes `Unknown`. A node that only renews its Lease gets at least the
+    /// duration of the Lease.
+    pub node_monitor_grace_period: Duration,
     /// The same for a new node that has never sent a heartbeat.
-    pub node_startup_grace_period: SignedDuration,
-    /// Time between the evictions of two nodes in a zone.
-    pub eviction_interval: SignedDuration,
-    /// The same while most nodes of the zone are not ready.
-    pub slow_eviction_interval: SignedDuration,
-    /// Zones up to this size evict no pods while most of their nodes are not ready.
+    pub node_startup_grace_period: Duration,
+    /// Nodes per second and zone whose pods are evicted.
+    pub node_eviction_rate: f64,
+    /// The same while the zone or the cluster is unhealthy.
+    pub secondary_node_eviction_rate: f64,
+    /// Zones and clusters up to this size evict no pods while they are unhealthy.
     pub large_cluster_size_threshold: usize,
+    /// Share of unhealthy nodes from which a zone or the cluster is unhealthy, if they are at least two.
+    pub unhealthy_zone_threshold: f64,
+}
+
+impl NodeLifecycleOptions {
+    /// Default options.
+    pub const DEFAULT: Self = NodeLifecycleOptions {
+        node_monitor_grace_period: Duration::from_secs(10),
+        node_startup_grace_period: Duration::from_secs(60),
+        node_eviction_rate: 0.1,
+        secondary_node_eviction_rate: 0.01,
+        large_cluster_size_threshold: 50,
+        unhealthy_zone_threshold: 0.51,
+    };
 }
 
 impl Default for NodeLifecycleOptions {
     fn default() -> Self {
-        NodeLifecycleOptions {
-            node_monitor_grace_period: SignedDuration::from_secs(40),
-            node_startup_grace_period: SignedDuration::from_secs(60),
-            eviction_interval: SignedDuration::from_secs(10),
-            slow_eviction_interval: SignedDuration::from_secs(100),
-            large_cluster_size_threshold: 50,
-        }
+        Self::DEFAULT
     }
 }

@@ -5,12 +5,14 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use api_typed::object::{Object as _, TypedObject};
+use client_core::clock::MonotonicTime;
 use client_core::compact_meta::CompactMeta;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
+use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::selector::Labels;
 use crate::framework::write::RestMapping;
 
@@ -94,6 +96,9 @@ pub trait Watches<C>: Sized {
 
     /// Follows the list of served resources. `keys` receives the previous list.
     fn api_resources(&mut self, keys: fn(&C, &Cache, &ApiResources) -> Vec<Key>) -> &mut Self;
+
+    /// Follows the heartbeats of nodes. `keys` receives the result and the time of each poll.
+    fn heartbeats(&mut self, keys: fn(&C, &HeartbeatPoll, MonotonicTime) -> Vec<Key>) -> &mut Self;
 
     /// Adds a watch of a kind. Without `keys`, the kind is only read.
     fn add_watch<K: TypedObject>(&mut self, keys: Option<ChangeHandler<C, K>>);

@@ -1,52 +1,86 @@
-//! Tracks the last heartbeat of each node, by our own clock, and the number of ready nodes per zone.
+//! Tracks the health of all nodes, and decides whose pods may be evicted.
+//!
+//! The tracker has its own clock, which only polls of a server with quorum advance. So neither a step of the wall clock
+//! nor a pause of this process or of the server counts against a node.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use api_typed::condition::HasConditions as _;
+use api_typed::heartbeat::SilenceReport;
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
-use jiff::Timestamp;
+use client_core::clock::MonotonicTime;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 
+use super::disruption::NodeCounts;
+use super::liveness::{Liveness, Responsiveness, ServerView};
+use super::taints::eviction_taint;
+use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::settings::NodeLifecycleOptions;
-use crate::framework::time::after;
 
-#[derive(Default)]
-struct NodeHeartbeat {
-    last_heartbeat: Option<Timestamp>,
-    renewed: Option<Timestamp>,
-    status_heartbeat: Option<Timestamp>,
-    zone: String,
-    ready: bool,
-    was_ready: bool,
-}
-
-#[derive(Default)]
-struct ZoneState {
-    ready: usize,
-    unready: usize,
-    next_eviction: Option<Timestamp>,
-    /// Node with the latest permit. It gets the permit again until its taint is written.
-    permitted_node: String,
-}
+/// Maximum time that one poll adds to the clock.
+const MAX_CLOCK_STEP: Duration = Duration::from_secs(2);
+/// Maximum silence of a node whose probes show that other nodes are reachable.
+const MAX_PROBER_SILENCE_MILLIS: u64 = 3000;
+/// Time that nodes have to return after the server did. Hosts may boot much slower than the servers.
+const SERVER_RETURN_PERIOD: Duration = Duration::from_secs(300);
+/// Time that the last nodes have to return after the others did.
+const DISRUPTION_RETURN_PERIOD: Duration = Duration::from_secs(60);
+/// Time with a NoExecute taint after which a node no longer counts towards a disruption.
+const DISRUPTION_WINDOW: Duration = Duration::from_secs(300);
 
 /// State of the node lifecycle controller.
 pub struct NodeHealthTracker {
     options: NodeLifecycleOptions,
-    nodes: BTreeMap<String, NodeHeartbeat>,
-    zones: BTreeMap<String, ZoneState>,
+    now: Duration,
+    /// Monotonic time of the last poll.
+    polled_at: Option<MonotonicTime>,
+    /// Whether a poll has been answered.
+    is_assessed: bool,
+    /// Uptime of the server at the last report.
+    uptime: Duration,
+    nodes: BTreeMap<String, NodeRecord>,
+    /// Counts in which late nodes are healthy.
+    counts: NodeCounts,
+    /// Counts in which late nodes are unhealthy. Nodes that fail together do not time out in the same poll.
+    counts_with_late: NodeCounts,
+    /// Whether a Node has changed since the nodes were counted.
+    are_counts_outdated: bool,
+    /// Latest eviction permit of each zone: its time, and the node that gets it again until its taint is written.
+    permits: BTreeMap<String, (Duration, String)>,
 }
 
-/// Whether the pods of a node may be evicted now.
+#[derive(Default)]
+struct NodeRecord {
+    liveness: Liveness,
+    responsiveness: Responsiveness,
+    /// Region and zone; `None` if there is only a Lease, and no Node.
+    zone: Option<String>,
+    is_ready: bool,
+    /// Readiness at the last reconcile.
+    was_ready: bool,
+    /// Whether the server has returned recently, and the node has not yet.
+    is_awaited: bool,
+    /// Time since which the node has a NoExecute taint.
+    tainted_at: Option<Duration>,
+    /// Last time at which the node was unhealthy together with most others, unless it has recovered since.
+    disrupted_at: Option<Duration>,
+    /// Result of the last request for a permit, while the node waits for one.
+    denial: Option<Denial>,
+}
+
+/// Reason why the pods of a node may not be evicted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EvictionPermit {
-    /// Eviction is allowed.
-    Granted,
-    /// Eviction is allowed from this time on.
-    NotBefore(Timestamp),
-    /// Eviction is not allowed: so many nodes are not ready that the problem is probably in the control plane.
-    Refused,
+pub enum Denial {
+    /// The controller has just started, and knows nothing about the server yet.
+    NotAssessed,
+    /// The servers were away, and the node may still be starting.
+    ServerOutage,
+    /// So many nodes are unhealthy that the problem is probably in the network or the control plane.
+    Disruption,
+    /// The eviction rate is exhausted.
+    RateLimit,
 }
 
 // === impl NodeHealthTracker ===
@@ -54,142 +88,203 @@ pub enum EvictionPermit {
 impl NodeHealthTracker {
     /// Creates a tracker without nodes.
     pub fn new(options: NodeLifecycleOptions) -> Self {
-        NodeHealthTracker { options, nodes: BTreeMap::new(), zones: BTreeMap::new() }
-    }
-
-    /// Processes a node lease. Only a changed renew time counts as a heartbeat; its value does not matter, because the
-    /// node's clock can be wrong.
-    pub fn observe_lease(&mut self, lease: &Lease, now: Timestamp) {
-        let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref()).map(|time| time.0);
-        let health = self.nodes.entry(lease.name().to_owned()).or_default();
-        if renewed.is_some() && health.renewed != renewed {
-            health.renewed = renewed;
-            health.last_heartbeat = Some(now);
+        NodeHealthTracker {
+            options,
+            now: Duration::ZERO,
+            polled_at: None,
+            is_assessed: false,
+            uptime: Duration::ZERO,
+            nodes: BTreeMap::new(),
+            counts: NodeCounts::default(),
+            counts_with_late: NodeCounts::default(),
+            are_counts_outdated: false,
+            permits: BTreeMap::new(),
         }
     }
 
-    /// Processes a node. A changed heartbeat time in its status counts as a heartbeat. Returns whether the last ready
-    /// node has become unready: the caller then cancels evictions.
-    ///
-    /// If all nodes were unready, the problem was probably in the control plane. So when the first node becomes ready
-    /// again, every node gets a full grace period.
-    pub fn observe_node(&mut self, node: &Node, now: Timestamp) -> bool {
-        let was_down = !self.zones.is_empty() && self.is_full_disruption();
-        self.update_node(node, now);
-        let is_down = self.is_full_disruption();
-        if was_down && !is_down {
-            self.nodes.values_mut().filter(|health| health.last_heartbeat.is_some()).for_each(|health| {
-                health.last_heartbeat = Some(now);
-            });
-        }
-        is_down && !was_down
-    }
-
-    fn update_node(&mut self, node: &Node, now: Timestamp) {
-        let heartbeat =
-            node.condition("Ready").and_then(|ready| ready.last_heartbeat_time.as_ref()).map(|time| time.0);
-        let zone = zone_of(node);
-        let ready = is_node_ready(node);
-        let known = self.nodes.contains_key(node.name());
-        let health = self.nodes.entry(node.name().to_owned()).or_default();
-        let counted = known && !health.zone.is_empty();
-        if heartbeat.is_some() && health.status_heartbeat != heartbeat {
-            health.status_heartbeat = heartbeat;
-            health.last_heartbeat = Some(now);
-        }
-        let previous = counted.then(|| (std::mem::take(&mut health.zone), health.ready));
-        health.zone.clone_from(&zone);
-        health.ready = ready;
-        if let Some((old_zone, was_ready)) = previous {
-            self.count(&old_zone, was_ready, false);
-        }
-        self.count(&zone, ready, true);
-    }
-
-    /// Removes a deleted node.
-    pub fn forget(&mut self, node: &str) {
-        if let Some(health) = self.nodes.remove(node).filter(|health| !health.zone.is_empty()) {
-            self.count(&health.zone, health.ready, false);
+    /// Processes the Lease of a node.
+    pub fn observe_lease(&mut self, lease: &Lease) {
+        let (now, is_initial) = (self.now, self.polled_at.is_none());
+        let record = self.record(lease.name());
+        if record.liveness.observe_lease(lease, now, is_initial) {
+            record.responsiveness = Responsiveness::Responsive;
         }
     }
 
-    fn count(&mut self, zone: &str, ready: bool, add: bool) {
-        let counts = self.zones.entry(zone.to_owned()).or_default();
-        let slot = if ready { &mut counts.ready } else { &mut counts.unready };
-        *slot = if add { *slot + 1 } else { slot.saturating_sub(1) };
-        if counts.ready + counts.unready == 0 {
-            self.zones.remove(zone);
+    /// Processes a Node.
+    pub fn observe_node(&mut self, node: &Node) {
+        let (now, is_initial) = (self.now, self.polled_at.is_none());
+        let record = self.record(node.name());
+        if record.liveness.observe_status(node, now, is_initial) {
+            record.responsiveness = Responsiveness::Responsive;
+        }
+        let label = |key: &str| node.label(key).unwrap_or_default();
+        record.zone = Some(format!(
+            "{}:{}",
+            label("topology.kubernetes.io/region"),
+            label("topology.kubernetes.io/zone")
+        ));
+        record.is_ready = is_node_ready(node);
+        record.tainted_at = eviction_taint(node).map(|_| record.tainted_at.unwrap_or(now));
+        if !record.is_unhealthy() {
+            record.disrupted_at = None;
+        }
+        self.are_counts_outdated = true;
+    }
+
+    /// Removes a deleted Node.
+    pub fn forget_node(&mut self, name: &str) {
+        self.nodes.remove(name);
+        self.are_counts_outdated = true;
+    }
+
+    /// Removes a deleted Lease that has no Node.
+    pub fn forget_lease(&mut self, name: &str) {
+        if self.nodes.get(name).is_some_and(|record| record.zone.is_none()) {
+            self.nodes.remove(name);
         }
     }
 
-    /// Returns when the node becomes unresponsive without another heartbeat.
-    pub fn deadline(&self, node: &Node) -> Timestamp {
-        let heartbeat = self.nodes.get(node.name()).and_then(|health| health.last_heartbeat);
-        let startup_deadline = || {
-            node.creation_timestamp()
-                .saturating_add(self.options.node_startup_grace_period)
-                .unwrap_or(Timestamp::MAX)
+    /// Advances the clock, and assesses all nodes. Returns those that must be reconciled.
+    pub fn observe_poll(&mut self, poll: &HeartbeatPoll, at: MonotonicTime) -> Vec<String> {
+        let elapsed = self.polled_at.replace(at).map_or(Duration::ZERO, |last| at.saturating_sub(last));
+        let report = match poll {
+            HeartbeatPoll::Report(report) => Some(report),
+            HeartbeatPoll::Unsupported => None,
+            HeartbeatPoll::Unavailable => return Vec::new(),
         };
-        heartbeat.map_or_else(startup_deadline, |heartbeat| {
-            heartbeat.saturating_add(self.options.node_monitor_grace_period).unwrap_or(Timestamp::MAX)
-        })
+        self.now += elapsed.min(MAX_CLOCK_STEP);
+        self.is_assessed = true;
+        let mut changed = self.assess(report);
+        let is_full_disruption = self.is_full_disruption();
+        for record in self.nodes.values_mut() {
+            let is_disrupted = |zone: &str| self.counts.eviction_rate(zone, &self.options).is_none();
+            if !record.is_unhealthy() {
+                record.disrupted_at = None;
+            } else if record.zone.as_deref().is_some_and(is_disrupted) {
+                record.disrupted_at = Some(self.now);
+            }
+        }
+        let needs_reconcile = |(name, record): &(&String, &NodeRecord)| {
+            let is_cancelled = is_full_disruption && record.tainted_at.is_some();
+            is_cancelled || record.denial.is_some() && record.denial != self.denial(name, record)
+        };
+        changed.extend(self.nodes.iter().filter(needs_reconcile).map(|(name, _)| name.clone()));
+        changed
+    }
+
+    /// Updates the responsiveness of all nodes. Returns those for which it has changed.
+    fn assess(&mut self, report: Option<&SilenceReport>) -> Vec<String> {
+        let uptime = report.map_or(self.uptime, |report| Duration::from_millis(report.uptime_millis));
+        let had_outage = uptime < std::mem::replace(&mut self.uptime, uptime);
+        let has_prober = report.is_some_and(|report| {
+            report.silence_millis.values().any(|millis| *millis <= MAX_PROBER_SILENCE_MILLIS)
+        });
+        let mut changed = Vec::new();
+        for (name, record) in self.nodes.iter_mut().filter(|(_, record)| record.zone.is_some()) {
+            if had_outage {
+                record.liveness.observe_outage();
+            }
+            let server = report.map(|report| ServerView {
+                uptime,
+                silence: report.silence_millis.get(name).copied().map(Duration::from_millis),
+                is_reachable: has_prober && !report.unreachable_nodes.contains(name),
+            });
+            record.is_awaited = uptime < SERVER_RETURN_PERIOD
+                && server.is_some_and(|server| server.silence.is_none())
+                && !record.liveness.has_written();
+            let responsiveness = record.liveness.assess(server, self.now, &self.options);
+            let previous = std::mem::replace(&mut record.responsiveness, responsiveness);
+            if previous != responsiveness {
+                self.are_counts_outdated = true;
+                changed.push(name.clone());
+            }
+            // The node leaves the counts when its taint is old enough.
+            self.are_counts_outdated |= record.tainted_at.is_some();
+        }
+        changed
+    }
+
+    /// Returns the state of a node at the last poll, or since its last write.
+    pub fn responsiveness(&self, name: &str) -> Responsiveness {
+        self.nodes.get(name).map(|record| record.responsiveness).unwrap_or_default()
     }
 
     /// Records whether the node is ready. Returns whether it has just become unready.
-    pub fn update_readiness(&mut self, node: &Node, ready: bool) -> bool {
-        let health = self.nodes.entry(node.name().to_owned()).or_default();
-        let became_unready = health.was_ready && !ready;
-        health.was_ready = ready;
-        became_unready
+    pub fn update_readiness(&mut self, name: &str, is_ready: bool) -> bool {
+        let record = self.nodes.get_mut(name);
+        record.is_some_and(|record| std::mem::replace(&mut record.was_ready, is_ready) && !is_ready)
     }
 
     /// Requests a permit to evict the pods of a node. A granted permit counts towards the eviction rate.
-    pub fn may_evict(&mut self, node: &Node, now: Timestamp) -> EvictionPermit {
-        if self.is_full_disruption() || !self.nodes.values().any(|health| self.is_responsive(health, now)) {
-            return EvictionPermit::Refused;
+    ///
+    /// # Errors
+    /// The reason for a denial. [`NodeHealthTracker::observe_poll`] returns the node when it changes.
+    pub fn request_permit(&mut self, name: &str) -> Result<(), Denial> {
+        self.update_counts();
+        let Some(record) = self.nodes.get(name) else { return Err(Denial::NotAssessed) };
+        let denial = self.denial(name, record);
+        if let (None, Some(zone), None) = (denial, &record.zone, record.tainted_at) {
+            self.permits.insert(zone.clone(), (self.now, name.to_owned()));
         }
-        let key = zone_of(node);
-        let large_cluster_threshold = self.options.large_cluster_size_threshold;
-        let (normal, slow) = (self.options.eviction_interval, self.options.slow_eviction_interval);
-        let Some(zone) = self.zones.get_mut(&key) else { return EvictionPermit::Granted };
-        let total = zone.ready + zone.unready;
-        // At least three nodes and 55 % of the zone.
-        let mostly_unready = zone.ready > 0 && zone.unready > 2 && zone.unready * 100 >= total * 55;
-        if mostly_unready && total <= large_cluster_threshold {
-            return EvictionPermit::Refused;
-        }
-        match zone.next_eviction {
-            Some(at) if now < at && zone.permitted_node != node.name() => EvictionPermit::NotBefore(at),
-            _ => {
-                node.name().clone_into(&mut zone.permitted_node);
-                let interval = if mostly_unready { slow } else { normal };
-                zone.next_eviction = Some(now.saturating_add(interval).unwrap_or(Timestamp::MAX));
-                EvictionPermit::Granted
-            }
-        }
+        self.record(name).denial = denial;
+        denial.map_or(Ok(()), Err)
     }
 
-    /// Returns whether the node is ready and responsive, even if its status was not updated yet.
-    fn is_responsive(&self, health: &NodeHeartbeat, now: Timestamp) -> bool {
-        let deadline = |heartbeat: Timestamp| {
-            heartbeat.saturating_add(self.options.node_monitor_grace_period).unwrap_or(Timestamp::MAX)
+    /// Withdraws the node's request for a permit. Returns its last denial.
+    pub fn withdraw_request(&mut self, name: &str) -> Option<Denial> {
+        self.nodes.get_mut(name)?.denial.take()
+    }
+
+    /// Whether no node of the cluster is healthy.
+    pub fn is_full_disruption(&mut self) -> bool {
+        self.update_counts();
+        self.counts.is_full_disruption()
+    }
+
+    fn denial(&self, name: &str, record: &NodeRecord) -> Option<Denial> {
+        if !self.is_assessed {
+            return Some(Denial::NotAssessed);
+        }
+        if record.is_awaited {
+            return Some(Denial::ServerOutage);
+        }
+        let zone = record.zone.as_deref().unwrap_or_default();
+        let was_disrupted = record.disrupted_at.is_some_and(|at| self.now - at < DISRUPTION_RETURN_PERIOD);
+        let Some(rate) = self.counts_with_late.eviction_rate(zone, &self.options).filter(|_| !was_disrupted)
+        else {
+            return Some(Denial::Disruption);
         };
-        health.ready && health.last_heartbeat.is_some_and(|heartbeat| now < deadline(heartbeat))
+        let last = self.permits.get(zone).filter(|(_, node)| node != name);
+        let is_within_rate =
+            rate > 0.0 && last.is_none_or(|(at, _)| (self.now - *at).as_secs_f64() * rate >= 1.0);
+        (!is_within_rate && record.tainted_at.is_none()).then_some(Denial::RateLimit)
     }
 
-    /// Returns whether no node of the cluster is ready.
-    pub fn is_full_disruption(&self) -> bool {
-        self.zones.values().all(|zone| zone.ready == 0)
+    fn update_counts(&mut self) {
+        if !std::mem::take(&mut self.are_counts_outdated) {
+            return;
+        }
+        (self.counts, self.counts_with_late) = Default::default();
+        for record in self.nodes.values() {
+            let is_long_lost = record.tainted_at.is_some_and(|at| self.now - at >= DISRUPTION_WINDOW);
+            let Some(zone) = record.zone.as_deref().filter(|_| !is_long_lost) else { continue };
+            self.counts.add(zone, record.is_unhealthy());
+            self.counts_with_late
+                .add(zone, record.is_unhealthy() || record.responsiveness == Responsiveness::Late);
+        }
     }
 
-    /// Returns when to retry a refused eviction.
-    pub fn retry_at(&self, now: Timestamp) -> Timestamp {
-        after(now, 5)
+    fn record(&mut self, name: &str) -> &mut NodeRecord {
+        let liveness = Liveness::new(self.now);
+        self.nodes.entry(name.to_owned()).or_insert_with(|| NodeRecord { liveness, ..NodeRecord::default() })
     }
 }
 
-/// Returns region and zone of a node; never empty.
-fn zone_of(node: &Node) -> String {
-    let part = |key: &str| node.label(key).unwrap_or_default();
-    format!("{}:{}", part("topology.kubernetes.io/region"), part("topology.kubernetes.io/zone"))
+// === impl NodeRecord ===
+
+impl NodeRecord {
+    fn is_unhealthy(&self) -> bool {
+        !self.is_ready || self.responsiveness.is_unresponsive()
+    }
 }

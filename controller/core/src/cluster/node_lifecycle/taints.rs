@@ -7,7 +7,6 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 use serde_json::json;
 
-use super::node_health::{EvictionPermit, NodeHealthTracker};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{Plan, merge_patch_at_revision};
 
@@ -24,7 +23,8 @@ const PRESSURES: [(&str, &str); 4] = [
 /// Desired taints of a node, of those that this controller manages.
 pub struct DesiredTaints {
     no_schedule: Vec<&'static str>,
-    no_execute: Option<&'static str>,
+    /// Key of the taint that evicts pods.
+    pub no_execute: Option<&'static str>,
 }
 
 /// Returns the desired taints. A node that has never reported its status keeps the not-ready taints from its
@@ -54,34 +54,17 @@ pub fn desired_taints(
     DesiredTaints { no_schedule, no_execute: not_ready_taint.filter(|_| !never_reported) }
 }
 
-/// Updates the node's taints. NoExecute taints are limited by the eviction rate.
-pub fn sync(
-    node: &Node,
-    desired: DesiredTaints,
-    tracker: &mut NodeHealthTracker,
-    now: Timestamp,
-    plan: &mut Plan,
-) {
-    let current = taints(node);
+/// Returns the key of the NoExecute taint that this controller has set on a node.
+pub fn eviction_taint(node: &Node) -> Option<&'static str> {
+    let has = |key: &&str| taints(node).iter().any(|taint| taint.key == *key && taint.effect == "NoExecute");
+    [UNREACHABLE, NOT_READY].into_iter().find(has)
+}
+
+/// Updates the node's taints.
+pub fn sync(node: &Node, desired: &DesiredTaints, now: Timestamp, plan: &mut Plan) {
+    let (current, no_execute) = (taints(node), desired.no_execute);
     let has =
         |key: &str, effect: &str| current.iter().any(|taint| taint.key == key && taint.effect == effect);
-    let mut no_execute = desired.no_execute;
-    if let Some(key) = no_execute {
-        let evicting = has(NOT_READY, "NoExecute") || has(UNREACHABLE, "NoExecute");
-        if !evicting || tracker.is_full_disruption() {
-            no_execute = match tracker.may_evict(node, now) {
-                EvictionPermit::Granted => Some(key),
-                EvictionPermit::NotBefore(at) => {
-                    plan.requeue_at(at);
-                    None
-                }
-                EvictionPermit::Refused => {
-                    plan.requeue_at(tracker.retry_at(now));
-                    None
-                }
-            };
-        }
-    }
     let should_keep = |taint: &&Taint| match taint.effect.as_str() {
         "NoExecute" if taint.key == NOT_READY || taint.key == UNREACHABLE => {
             no_execute == Some(taint.key.as_str())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api_typed::object::TypedObject;
+use client_core::clock::MonotonicTime;
 use client_core::compact_meta::CompactMeta;
 use client_core::reflector::CacheChange;
 use client_core::transform::without_managed_fields;
@@ -11,6 +12,7 @@ use jiff::Timestamp;
 use super::{ControllerIndex, ControllerManager};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, CacheSnapshot, Key, ObjectChange, Table};
+use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::watches::{Change, ChangeKind, MetadataChange, ObjectSummary};
 use crate::framework::write::{RestMapping, WriteTarget};
 
@@ -112,6 +114,13 @@ impl<'m> CacheUpdate<'m> {
             let Some(controller) = self.manager.controllers.get(*index) else { continue };
             let keys = keys(&Cache::new(self.snapshot, &controller.readable), &previous);
             self.keys.extend(keys.into_iter().map(|key| (*index, key)));
+        }
+    }
+
+    /// Passes on the result of a poll for the heartbeats of nodes. The first one must follow the sync of the informers.
+    pub fn observe_heartbeats(&mut self, poll: &HeartbeatPoll, at: MonotonicTime) {
+        for (index, keys) in &self.manager.watches.heartbeats {
+            self.keys.extend(keys(poll, at).into_iter().map(|key| (*index, key)));
         }
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api::registry::ResourceRegistry;
 use api_typed::object::TypedObject;
+use client_core::clock::MonotonicTime;
 #[cfg(test)]
 use client_core::reflector::CacheChange;
 
@@ -14,6 +15,7 @@ use super::{CacheUpdate, ControllerIndex};
 use crate::framework::api_resources::ApiResources;
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Controller, ControllerList, Registry};
+use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::settings::ControllerSettings;
 use crate::framework::watches::{Change, ChangeHandler, MetadataChange, Restriction, Watches};
 use crate::framework::write::{RestMapping, WriteTarget};
@@ -35,10 +37,12 @@ pub(super) struct WatchedKinds {
     kinds: BTreeMap<TypeId, Box<dyn WatchedKind>>,
     pub(super) metadata: Vec<(ControllerIndex, MetadataHandler)>,
     pub(super) api_resources: Vec<(ControllerIndex, ResourcesHandler)>,
+    pub(super) heartbeats: Vec<(ControllerIndex, HeartbeatHandler)>,
 }
 
 type KeysOfChange<K> = Box<dyn Fn(&Change<K>) -> Vec<Key> + Send + Sync>;
 type MetadataHandler = Box<dyn Fn(&MetadataChange) -> Vec<Key> + Send + Sync>;
+type HeartbeatHandler = Box<dyn Fn(&HeartbeatPoll, MonotonicTime) -> Vec<Key> + Send + Sync>;
 type ResourcesHandler = Box<dyn Fn(&Cache, &ApiResources) -> Vec<Key> + Send + Sync>;
 
 /// Watches of one kind, whatever its type is.
@@ -185,6 +189,12 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
         self
     }
 
+    fn heartbeats(&mut self, keys: fn(&C, &HeartbeatPoll, MonotonicTime) -> Vec<Key>) -> &mut Self {
+        let controller = Arc::clone(self.controller);
+        self.kinds.heartbeats.push((self.index, Box::new(move |poll, at| keys(&controller, poll, at))));
+        self
+    }
+
     fn add_watch<K: TypedObject>(&mut self, keys: Option<ChangeHandler<C, K>>) {
         self.types.insert(TypeId::of::<K>());
         let controller = Arc::clone(self.controller);
@@ -238,6 +248,10 @@ impl<S: InformerStarter, C> Watches<C> for InformersOf<'_, '_, S, C> {
     }
 
     fn api_resources(&mut self, _: fn(&C, &Cache, &ApiResources) -> Vec<Key>) -> &mut Self {
+        self
+    }
+
+    fn heartbeats(&mut self, _: fn(&C, &HeartbeatPoll, MonotonicTime) -> Vec<Key>) -> &mut Self {
         self
     }
 

@@ -1,0 +1,35 @@
+//! Heartbeats of nodes, the only input of controllers that is not an API object (ADR 029).
+
+use std::time::Duration;
+
+use api_typed::heartbeat::SilenceReport;
+use client_core::error::ClientError;
+
+/// Interval at which the controller manager must request `api_typed::heartbeat::SILENCE_PATH`.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Result of one request for the heartbeats.
+#[derive(Clone, Debug)]
+pub enum HeartbeatPoll {
+    /// Report of a server with quorum.
+    Report(SilenceReport),
+    /// The server keeps no heartbeats, or does not show them. Only Leases count.
+    Unsupported,
+    /// The server has no quorum, or did not answer. No time counts against a node.
+    Unavailable,
+}
+
+// === impl HeartbeatPoll ===
+
+impl HeartbeatPoll {
+    /// Interprets the body of a response, or the error of the request.
+    pub fn from_response(response: Result<&[u8], &ClientError>) -> Self {
+        match response.map(serde_json::from_slice::<SilenceReport>) {
+            Ok(Ok(report)) if report.has_quorum => Self::Report(report),
+            Ok(Ok(_)) => Self::Unavailable,
+            Ok(Err(_)) => Self::Unsupported,
+            Err(error) if matches!(error.code(), Some(403 | 404)) => Self::Unsupported,
+            Err(_) => Self::Unavailable,
+        }
+    }
+}
