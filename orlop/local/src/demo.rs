@@ -11,7 +11,6 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use controller::NodeLifecycleOptions;
 
 use crate::stop_signals::StopSignals;
 use crate::up::{LocalCluster, RuntimeKind, UpArgs};
@@ -20,6 +19,7 @@ use cluster::DemoCluster;
 use config::data_dir::DataDir;
 use report::DemoReport;
 use server::audit::AuditArgs;
+use server::node_lifecycle_args::NodeLifecycleArgs;
 use server::oidc::OidcArgs;
 use server::scheduled_backups::ScheduledBackupArgs;
 use server::scheduling_args::SchedulingArgs;
@@ -43,17 +43,17 @@ pub async fn run() -> Result<bool> {
         runtime: RuntimeKind::Embedded,
         host: HostArgs::default(),
         services: ServiceArgs::default(),
+        node_lifecycle: NodeLifecycleArgs::default(),
         tolerations: TolerationArgs::default(),
         scheduling: SchedulingArgs::default(),
         oidc: OidcArgs::default(),
         audit: AuditArgs::default(),
         backups: ScheduledBackupArgs::default(),
     };
-    let lifecycle = NodeLifecycleOptions::default();
     let before = HostSnapshot::now()?;
     let mut report = DemoReport::new();
     let mut signals = StopSignals::new()?;
-    let cluster = report.step("start a cluster with 3 nodes", start(&arguments, lifecycle)).await;
+    let cluster = report.step("start a cluster with 3 nodes", start(&arguments)).await;
     let Some(cluster) = cluster else {
         report.finish();
         return Ok(false);
@@ -81,8 +81,8 @@ pub async fn run() -> Result<bool> {
     Ok(succeeded)
 }
 
-async fn start(arguments: &UpArgs, lifecycle: NodeLifecycleOptions) -> Result<(LocalCluster, String)> {
-    let cluster = LocalCluster::start(arguments, lifecycle).await?;
+async fn start(arguments: &UpArgs) -> Result<(LocalCluster, String)> {
+    let cluster = LocalCluster::start(arguments).await?;
     match cluster.wait_until_ready().await {
         Ok(_) => {
             let summary =

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use client::{Client, InformerFactory, ListScope};
-use controller::NodeLifecycleOptions;
 use hostnet::Ipv4Net;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use jiff::{SignedDuration, Timestamp};
@@ -33,6 +32,7 @@ use config::lock_file;
 use control_plane::LocalControlPlane;
 use nodes::AgentSupervisor;
 use server::audit::AuditArgs;
+use server::node_lifecycle_args::NodeLifecycleArgs;
 use server::oidc::OidcArgs;
 use server::scheduled_backups::ScheduledBackupArgs;
 use server::scheduling_args::SchedulingArgs;
@@ -83,6 +83,9 @@ pub struct UpArgs {
     /// Flags of the scheduler.
     #[command(flatten)]
     pub scheduling: SchedulingArgs,
+    /// Flags for nodes that fail.
+    #[command(flatten)]
+    pub node_lifecycle: NodeLifecycleArgs,
     /// Flags for the default tolerations of pods.
     #[command(flatten)]
     pub tolerations: TolerationArgs,
@@ -152,7 +155,7 @@ impl UpArgs {
 /// Runs `orlop up`.
 pub async fn run(arguments: UpArgs) -> Result<()> {
     let mut signals = StopSignals::new()?;
-    let cluster = LocalCluster::start(&arguments, NodeLifecycleOptions::default()).await?;
+    let cluster = LocalCluster::start(&arguments).await?;
     let ready = async {
         match cluster.wait_until_ready().await {
             Ok(line) => println!("{line}"),
@@ -203,7 +206,7 @@ async fn stop(cluster: LocalCluster, signals: &mut StopSignals) -> Result<()> {
 
 impl LocalCluster {
     /// Checks the host, then starts control plane and nodes. Cleans up if something fails.
-    pub async fn start(arguments: &UpArgs, node_lifecycle: NodeLifecycleOptions) -> Result<LocalCluster> {
+    pub async fn start(arguments: &UpArgs) -> Result<LocalCluster> {
         let started = Instant::now();
         let names: Vec<String> = (1..=arguments.nodes).map(|number| format!("node-{number}")).collect();
         let servers: Vec<String> = match arguments.servers {
@@ -243,18 +246,14 @@ impl LocalCluster {
             local_network: local_network.clone(),
             started,
         };
-        let cluster = Self::start_on(host, arguments, node_lifecycle).await;
+        let cluster = Self::start_on(host, arguments).await;
         if let (Err(_), Some(local_network)) = (&cluster, &local_network) {
             delete_network(local_network).await;
         }
         cluster
     }
 
-    async fn start_on(
-        host: PreparedHost,
-        arguments: &UpArgs,
-        node_lifecycle: NodeLifecycleOptions,
-    ) -> Result<LocalCluster> {
+    async fn start_on(host: PreparedHost, arguments: &UpArgs) -> Result<LocalCluster> {
         let PreparedHost { layout, lock, servers, names, networks, local_network, started } = host;
         let namespaces = local_network.as_ref().map_or(&[][..], |local_network| &local_network.nodes);
         let (server_namespaces, node_namespaces) = namespaces.split_at(servers.len());
@@ -263,15 +262,8 @@ impl LocalCluster {
             pool_routes::add(local_network, &arguments.services.load_balancer).await?;
         }
         let plane = if servers.is_empty() {
-            LocalControlPlane::in_process(
-                &layout,
-                local_network.as_ref(),
-                arguments,
-                &networks,
-                audit,
-                node_lifecycle,
-            )
-            .await?
+            LocalControlPlane::in_process(&layout, local_network.as_ref(), arguments, &networks, audit)
+                .await?
         } else {
             anyhow::ensure!(
                 !arguments.audit.uses_stdout(),

@@ -8,6 +8,7 @@ pub mod control_plane;
 pub mod kubeconfig;
 pub mod leader_components;
 mod leader_election;
+pub mod node_lifecycle_args;
 pub mod oidc;
 pub mod own_node;
 pub mod peer_discovery;
@@ -35,7 +36,6 @@ use apiserver::pki::CertificateAuthority;
 use clap::Args;
 use config::host::{hostname, own_address_towards, parse_server};
 use config::restart::Restart;
-use controller::NodeLifecycleOptions;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 use store::InitialCluster;
@@ -45,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 use crate::audit::AuditArgs;
 use crate::control_plane::ControlPlane;
 use crate::leader_components::DisabledComponents;
+use crate::node_lifecycle_args::NodeLifecycleArgs;
 use crate::oidc::OidcArgs;
 use crate::own_node::{OwnNode, OwnNodeArgs};
 use crate::peer_discovery::PeerDiscovery;
@@ -115,6 +116,9 @@ pub struct ServerArgs {
     /// OpenID Connect flags.
     #[command(flatten)]
     pub oidc: OidcArgs,
+    /// Flags for nodes that fail.
+    #[command(flatten)]
+    pub node_lifecycle: NodeLifecycleArgs,
     /// Flags for the default tolerations of pods.
     #[command(flatten)]
     pub tolerations: TolerationArgs,
@@ -310,7 +314,7 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         tolerations: arguments.tolerations,
         issuers: arguments.oidc.issuers()?,
         audit: arguments.audit.options()?,
-        node_lifecycle: NodeLifecycleOptions::default(),
+        node_lifecycle: arguments.node_lifecycle.options(),
         disabled: arguments.disabled,
         scheduling: arguments.scheduling,
         backups: arguments.backups.clone(),

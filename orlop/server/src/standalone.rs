@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader_components::{self, shared_informers};
 use crate::leader_election::{ElectedRunner, ElectionExit};
+use crate::node_lifecycle_args::NodeLifecycleArgs;
 use crate::scheduling_args::SchedulingArgs;
 use crate::service_args::LoadBalancerArgs;
 use config::cluster_network::ClusterNetwork;
@@ -60,6 +61,8 @@ pub struct ControllerManagerArgs {
     /// HTTPS port for /metrics and /healthz; 0: none
     #[arg(long, value_name = "PORT", default_value_t = 10257)]
     secure_port: u16,
+    #[command(flatten)]
+    node_lifecycle: NodeLifecycleArgs,
 }
 
 /// Runs `orlop kube-scheduler`.
@@ -91,6 +94,7 @@ pub async fn controller(arguments: ControllerManagerArgs) -> Result<()> {
     let settings = ControllerSettings {
         cluster_cidr: Some(leader_components::node_cidr_set(&networks)?),
         load_balancer: arguments.load_balancer.options(&networks)?,
+        node_lifecycle: arguments.node_lifecycle.options(),
         root_ca: ca_bundle(&arguments.kubeconfig)?,
         ..ControllerSettings::default()
     };

@@ -8,7 +8,6 @@ use apiserver::AuditOptions;
 use apiserver::User;
 use apiserver::pki::CertificateAuthority;
 use client::Client;
-use controller::NodeLifecycleOptions;
 use network::local_network::LocalNetwork;
 use store::InitialCluster;
 
@@ -43,7 +42,6 @@ impl LocalControlPlane {
         arguments: &UpArgs,
         networks: &ClusterNetwork,
         audit: Option<AuditOptions>,
-        node_lifecycle: NodeLifecycleOptions,
     ) -> Result<LocalControlPlane> {
         let port = arguments.port;
         let localhost = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
@@ -64,7 +62,7 @@ impl LocalControlPlane {
             tolerations: arguments.tolerations,
             issuers: arguments.oidc.issuers()?,
             audit,
-            node_lifecycle,
+            node_lifecycle: arguments.node_lifecycle.options(),
             disabled: DisabledComponents::default(),
             scheduling: arguments.scheduling,
             manifests: layout.manifests(),

@@ -159,6 +159,7 @@ impl ServerProcess {
             netns: Some(netns.netns.clone()),
             manifests: Some(layout.manifests()),
             services: cluster.services.clone(),
+            node_lifecycle: cluster.node_lifecycle,
             tolerations: cluster.tolerations,
             oidc: cluster.oidc.clone(),
             audit: cluster.audit.for_server(&name),
