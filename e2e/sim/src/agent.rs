@@ -1,5 +1,6 @@
-//! Simulated agent: registers its node, renews the lease, and runs the pod state machines with a simulated runtime.
+//! Simulated agent: registers its node, sends heartbeats, and runs the pod state machines with a simulated runtime.
 
+mod heartbeats;
 mod volumes;
 
 use std::cell::{Cell, RefCell};
@@ -17,6 +18,7 @@ use client_core::object::{ObjectRef, RestMapping};
 use client_core::reflector::CacheChange;
 use client_core::writes::{PatchType, Precondition, delete_options};
 use cri::Image;
+use futures::future::select;
 use http::Method;
 use k8s_openapi::api::core::v1::{Node, NodeSystemInfo, Pod};
 use nodeagent_core::PodStateMachine;
@@ -36,7 +38,6 @@ use crate::informer::{Informer, InformerConfig};
 use crate::network::HostId;
 use crate::runtime::Runtime;
 
-const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 /// Interval of a full relist of the runtime.
 const RELIST_INTERVAL: Time = 60 * SECOND;
 
@@ -495,12 +496,14 @@ async fn delete_pod(agent: Rc<SimKubelet>, target: Arc<Pod>, uid: String) {
     agent.send_event(target.uid(), PodEvent::Deleted(outcome));
 }
 
-/// Registers the node, renews its lease, and updates its status.
+/// Registers the node, starts its heartbeats and the renewals of its Lease, and updates its status.
 async fn run_node(agent: Rc<SimKubelet>) {
     let sim = agent.sim().clone();
     let path = format!("/api/v1/nodes/{}", agent.name);
     let machine = agent.machine_info();
-    let mut status_sent = false;
+    let (mut status_sent, mut has_lease_task) = (false, false);
+    let acks = Rc::new(heartbeats::Acknowledgements::default());
+    agent.in_process(heartbeats::send_heartbeats(agent.clone(), acks.clone()));
     loop {
         let node = match agent.client.get(&path).await {
             Ok(node) => serde_json::from_value::<Node>(node).ok(),
@@ -508,7 +511,13 @@ async fn run_node(agent: Rc<SimKubelet>) {
             Err(_) => None,
         };
         if let Some(node) = node {
-            renew(&agent, node.metadata.uid.as_deref()).await;
+            if !std::mem::replace(&mut has_lease_task, true) {
+                agent.in_process(heartbeats::maintain_lease(
+                    agent.clone(),
+                    acks.clone(),
+                    node.metadata.uid.clone(),
+                ));
+            }
             let old = node.status.as_ref();
             let status = node_status::status(&machine, &NodeHealth::default(), &[], old, agent.clock.wall());
             if !status_sent || old.is_none_or(|old| node_status::status_changed(old, &status)) {
@@ -520,7 +529,7 @@ async fn run_node(agent: Rc<SimKubelet>) {
                 status_sent = sent.is_ok();
             }
             *agent.node.borrow_mut() = Some(node);
-            sim.sleep(10 * SECOND).await;
+            select(std::pin::pin!(acks.reconnected.wait()), sim.sleep(10 * SECOND)).await;
         } else {
             sim.sleep(SECOND).await;
         }
@@ -536,23 +545,4 @@ async fn register(agent: &SimKubelet, machine: &MachineInfo) -> Option<Node> {
     });
     let created = agent.client.send_object(Method::POST, "/api/v1/nodes", &wanted).await.ok()?;
     serde_json::from_value(created).ok()
-}
-
-async fn renew(agent: &SimKubelet, uid: Option<&str>) {
-    let now = agent.clock.wall().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
-    let spec = json!({"holderIdentity": agent.name, "leaseDurationSeconds": 40, "renewTime": now});
-    let path = format!("{LEASES}/{}", agent.name);
-    let patched = agent.client.patch(&path, PatchType::Merge.content_type(), &json!({ "spec": spec })).await;
-    if patched.is_err_and(|error| error.is_not_found()) {
-        let owner =
-            uid.map(|uid| json!([{"apiVersion": "v1", "kind": "Node", "name": agent.name, "uid": uid}]));
-        let lease = json!({
-            "apiVersion": "coordination.k8s.io/v1",
-            "kind": "Lease",
-            "metadata": {"name": agent.name, "namespace": "kube-node-lease", "ownerReferences": owner},
-            "spec": spec,
-        });
-        // If this fails, the next renewal retries it.
-        let _ = agent.client.send_object(Method::POST, LEASES, &lease).await;
-    }
 }

@@ -6,7 +6,8 @@ use std::rc::Rc;
 use apiserver_core::request::RequestVerb;
 use apiserver_core::{
     ClusterState, CommitResponse, Consistency, DeletedObjects, DeletionBatch, DeletionCursor, IdGenerator,
-    ParsedRequest, PlanProgress, RequestInfo, RequestPlan, User, bootstrap, fencing, resume_request,
+    ParsedRequest, PlanProgress, RequestInfo, RequestPlan, User, authz, bootstrap, fencing, heartbeats,
+    resume_request,
 };
 use bytes::Bytes;
 use futures::channel::mpsc;
@@ -75,6 +76,11 @@ pub async fn handle_request(
     if info.verb != RequestVerb::Watch && cluster.should_reject() {
         return failure(429, "TooManyRequests", "too many requests");
     }
+    if heartbeats::is_heartbeat_path(path) {
+        let response = read_heartbeats(&cluster, &server, &info, &request.user);
+        return response
+            .map_or_else(|| unavailable("the server is shutting down"), |response| respond(&response));
+    }
     let mut headers = HeaderMap::new();
     headers.insert(header::ACCEPT, HeaderValue::from_static(request.accept));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(request.content_type));
@@ -125,6 +131,22 @@ pub async fn handle_request(
         }
     }
     failure(409, "Conflict", "too many conflicts")
+}
+
+/// Authorizes and answers a request for the heartbeats of nodes.
+fn read_heartbeats(
+    cluster: &SimCluster,
+    server: &SimServer,
+    info: &RequestInfo,
+    user: &User,
+) -> Option<apiserver_core::Response> {
+    let view = server.view()?;
+    let state =
+        ClusterState { snapshot: &view.snapshot, derived: &view.derived, config: cluster.config.as_ref()? };
+    match authz::check(&state, user, &heartbeats::required_permission()) {
+        Ok(()) => server.heartbeats(info),
+        Err(forbidden) => Some(*forbidden),
+    }
 }
 
 /// Deletes a collection in several batches.

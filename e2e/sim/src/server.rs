@@ -1,6 +1,7 @@
 //! Simulated server: a store replica on a simulated disk. This code takes the role of the store thread.
 
 mod environment;
+mod heartbeats;
 mod lifecycle;
 mod peers;
 
@@ -10,6 +11,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use apiserver_core::StateIndexes;
+use apiserver_core::heartbeats::HeartbeatTable;
 use futures::channel::oneshot;
 use raft::eraftpb::MessageType;
 use store_core::disk::SimDisk;
@@ -69,6 +71,7 @@ struct ServerProcess {
     waiters: Vec<(u64, oneshot::Sender<()>)>,
     queued_txns: Vec<(u64, Txn)>,
     watchers: Watchers,
+    heartbeats: HeartbeatTable,
     /// Time of the next tick.
     next_tick: Option<u64>,
 }

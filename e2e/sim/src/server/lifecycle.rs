@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use apiserver_core::StateIndexes;
+use apiserver_core::heartbeats::HeartbeatTable;
 use raft::eraftpb::MessageType;
 use store_core::crypt::{EncryptionKey, EncryptionKeys};
 use store_core::disk::{DiskError, DiskFaults};
@@ -74,6 +75,7 @@ impl SimServer {
             waiters: Vec::new(),
             queued_txns: Vec::new(),
             watchers: Watchers::default(),
+            heartbeats: HeartbeatTable::default(),
             next_tick: None,
         });
         self.perform(outputs);
