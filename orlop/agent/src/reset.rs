@@ -29,7 +29,10 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
     for node in nodes {
         let dir = node.with_context(|| format!("reading {}", layout.nodes().display()))?.path();
         let Some(_lock) = lock_file::take(&dir.join(data_dir::AGENT_LOCK))? else {
-            bail!("the agent in {} is still running; stop it first", dir.display());
+            bail!(
+                "the agent in {} is still running; stop it first, or the server that runs it",
+                dir.display()
+            );
         };
         nodeagent::remove_pod_logs(&dir).context("removing the logs of pods")?;
         runtime::purge(&dir)?;

@@ -65,7 +65,7 @@ fn data(build: &Build) -> Result<Vec<Entry>> {
     );
     let mut entries = vec![
         Entry::file("usr/bin/orlop", 0o755, build.binary.clone()),
-        // For server.env and agent.env, which contain join tokens.
+        // For config.yaml, server.env and agent.env, which contain join tokens.
         Entry::directory("etc/orlop", 0o700),
         Entry::file(
             "usr/share/bash-completion/completions/orlop",
