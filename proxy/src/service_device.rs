@@ -13,7 +13,7 @@ const DEVICE: &str = "orlop-services";
 const MAC: [u8; 6] = [0x0a, 0x58, 0, 0, 0, 1];
 
 /// Creates the device with the address `dns` and the route to `services`. Connections of the node itself get the source
-/// address `node`.
+/// address `node`. Leaves the route alone if it is that of another program.
 pub async fn ensure_device(
     links: &Netlink,
     services: Ipv4Net,
@@ -26,6 +26,11 @@ pub async fn ensure_device(
     };
     links.up(device).await?;
     links.add_address(device, dns, 32).await?;
+    // The agent reports the overlap. DNAT works with any route.
+    let used = links.used_networks().await?;
+    if used.iter().any(|it| it.network == services && it.link.as_deref() != Some(DEVICE)) {
+        return Ok(());
+    }
     links.set_link_route(device, services, node).await
 }
 

@@ -1,6 +1,7 @@
 //! Links, addresses, neighbours and routes of one network namespace, over rtnetlink.
 
 mod floating_address;
+mod used_networks;
 mod vxlan;
 
 use std::io;
@@ -19,6 +20,7 @@ use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, Ro
 
 use crate::{Ipv4Net, NetError};
 pub use floating_address::EthernetLink;
+pub use used_networks::UsedNetwork;
 
 /// MAC address.
 pub type Mac = [u8; 6];
@@ -283,15 +285,22 @@ impl Netlink {
         request.execute().await.map_err(NetError::of(format!("set the route to {to}")))
     }
 
-    /// Sets the route to an address that is reached directly through a link.
+    /// Sets the route to an address that is reached directly through a link. Replaces only a route of `protocol`.
     pub async fn set_host_route(&self, index: u32, ip: Ipv4Addr, protocol: u8) -> Result<(), NetError> {
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(ip, 32)
             .output_interface(index)
             .scope(RouteScope::Link)
-            .protocol(RouteProtocol::from(protocol));
-        let request = self.handle.route().add(route.build()).replace();
-        request.execute().await.map_err(NetError::of(format!("set the route to {ip}")))
+            .protocol(RouteProtocol::from(protocol))
+            .build();
+        let what = format!("set the route to {ip}");
+        if self.add(route.clone(), &what).await? {
+            return Ok(());
+        }
+        if !self.routes(protocol).await?.iter().any(|route| route.to == Ipv4Net::from(ip)) {
+            return Err(NetError::new(what, "another program has a route to this address"));
+        }
+        self.handle.route().add(route).replace().execute().await.map_err(NetError::of(what))
     }
 
     /// Sets the route to a network behind a link. Connections of the host itself get the source address `source`.

@@ -31,7 +31,7 @@ const SUBNET_PREFIX: u8 = 24;
 /// Shortest prefix of a route that makes its destination unavailable, first and second choice. VPNs split the default
 /// route into parts, which are shorter than the first. Some VPNs have routes to all private networks; then a subnet in
 /// such a large network is used, because its own route is more specific.
-const USED_PREFIXES: [u8; 2] = [8, 17];
+const USED_PREFIXES: [u8; 2] = [network_core::host_networks::MIN_PREFIX, 17];
 
 /// Metric of the unreachable route for the service CIDR. It is high, so that any other route wins.
 pub const UNREACHABLE_METRIC: u32 = 4096;

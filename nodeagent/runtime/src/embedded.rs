@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 
 use crate::cgroup::{CgroupManager, NodeResources};
-pub use cleanup::{PurgeError, purge};
+pub use cleanup::{PurgeError, has_state, purge};
 use image::{ImageError, ImageStore};
 use metadata::{ContainerPhase, ContainerRecord, RuntimePaths, SandboxRecord};
 use network::{ExistingPod, NetworkError, PodNetwork};

@@ -9,7 +9,8 @@ mod error_chain;
 pub mod shim;
 
 pub use embedded::{
-    EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, NetworkHookError, OpenError, PurgeError, purge,
+    EmbeddedRuntime, EmbeddedRuntimeConfig, NetworkHook, NetworkHookError, OpenError, PurgeError, has_state,
+    purge,
 };
 
 /// Environment variable and value that make jemalloc use little memory: one arena, small thread caches, and free pages

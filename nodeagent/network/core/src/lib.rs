@@ -5,11 +5,13 @@
 //! - [`ipam`]: the addresses of pods.
 //! - [`probes`]: from the answers of other nodes to those that are unreachable.
 //! - [`firewall`]: the traffic that other firewalls of the host must accept.
+//! - [`host_networks`]: overlaps between the CIDRs of the cluster and the host's own networks.
 //!
 //! It knows no objects of the Kubernetes API, because the container runtime depends on it.
 
 pub mod cidr;
 pub mod firewall;
+pub mod host_networks;
 pub mod ipam;
 pub mod peers;
 pub mod probes;

@@ -30,6 +30,11 @@ pub enum PurgeError {
     Network(#[from] NetworkError),
 }
 
+/// Returns whether a runtime was opened in `state_dir` since the last [`purge`].
+pub fn has_state(state_dir: &Path) -> bool {
+    state_dir.join(STATE_FILE).exists()
+}
+
 /// Removes the leftovers of a node's runtime: processes, mounts, loop and network devices, cgroups, sandboxes and
 /// containers, but not images. Works after a crash. Blocks, so it must not be called in an async task.
 pub fn purge(state_dir: &Path) -> Result<(), PurgeError> {

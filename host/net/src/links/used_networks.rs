@@ -1,0 +1,32 @@
+//! Networks to which a host has routes, for finding overlaps with those of the cluster.
+
+use rtnetlink::packet_route::route::RouteType;
+
+use super::{Netlink, route};
+use crate::{Ipv4Net, NetError};
+
+/// Destination of a route, or address of the host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UsedNetwork {
+    /// Destination.
+    pub network: Ipv4Net,
+    /// Name of the outgoing link. `None` if the route has several.
+    pub link: Option<String>,
+    /// Routing protocol number.
+    pub protocol: u8,
+}
+
+impl Netlink {
+    /// Returns the networks and local addresses in all routing tables, without default routes and those that only
+    /// refuse packets.
+    pub async fn used_networks(&self) -> Result<Vec<UsedNetwork>, NetError> {
+        let (links, routes) = (self.links().await?, self.all_routes().await?);
+        let used = routes.iter().filter(|it| matches!(it.header.kind, RouteType::Unicast | RouteType::Local));
+        let used = used.filter_map(|message| {
+            let route = route(message)?;
+            let link = links.iter().find(|link| Some(link.index) == route.link).map(|link| link.name.clone());
+            Some(UsedNetwork { network: route.to, link, protocol: message.header.protocol.into() })
+        });
+        Ok(used.collect())
+    }
+}
