@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test without the usual harness")]
 
+#[path = "packets/neighbours.rs"]
+mod neighbours;
 #[path = "packets/nodes.rs"]
 mod nodes;
 #[path = "packets/policies.rs"]
@@ -68,6 +70,7 @@ fn main() -> ExitCode {
     ];
     tests.extend(policies::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT], *run)));
     tests.extend(vxlan::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT, IP], *run)));
+    tests.extend(neighbours::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT, IP], *run)));
     // All tests use the network namespace of this program.
     e2e::harness::run(Threads::One, tests)
 }
@@ -118,7 +121,8 @@ fn beside_firewall(firewall: Firewall, bridged_frames: bool) -> Result<(), Faile
         if blocked.is_ok() {
             return Err("the rules of the other firewall have no effect".into());
         }
-        nodes.open_firewalls();
+        nodes.open_firewalls(&[]);
+        nodes.check_probes()?;
         check_all(&nodes)?;
         if firewall.program == IPTABLES {
             // It refuses to work with a table that has rules which it does not understand.

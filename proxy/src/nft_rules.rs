@@ -13,14 +13,14 @@ mod elements;
 use std::net::Ipv4Addr;
 
 use hostnet::Ipv4Net;
-use hostnet::ipv4::LOOPBACK;
+use hostnet::ipv4::{LOOPBACK, MASQUERADE_MARK};
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
     self, FAMILY_IPV4, Fingerprint, Hook, NftExpr, NftTransaction, REGISTER, match_network,
 };
 use proxy_core::ruleset::{Clients, Entry, RulesetChange};
 
-use self::chains::{KEY, MASQUERADE_MARK, VALUE, destination, dispatch, frontend_key, reject_rules, source};
+use self::chains::{KEY, VALUE, destination, dispatch, frontend_key, reject_rules, source};
 use self::elements::{
     FRONTENDS, HAIRPINS, HOST_PORTS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SOURCE_RANGES, Scope,
 };
@@ -215,20 +215,14 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
         NftExpr::Masquerade,
     ];
     transaction.add_rule("postrouting", &hairpin);
-    let mark = MASQUERADE_MARK.to_ne_bytes();
-    let marked = [
-        NftExpr::LoadMark { register: REGISTER },
-        NftExpr::Bitwise { register: REGISTER, mask: mark, xor: [0; 4] },
-        NftExpr::Equal { register: REGISTER, value: mark.to_vec() },
-        // If the packet is encapsulated, it passes this chain again.
-        NftExpr::LoadMark { register: REGISTER },
-        NftExpr::Bitwise { register: REGISTER, mask: (!MASQUERADE_MARK).to_ne_bytes(), xor: [0; 4] },
-        NftExpr::StoreMark { register: REGISTER },
+    let remote = [
         destination(REGISTER),
         NftExpr::NotInSet { set: LOCAL_BACKENDS, key: REGISTER },
         NftExpr::Masquerade,
     ];
-    transaction.add_rule("postrouting", &marked);
+    // The mark is cleared, because a packet that is encapsulated passes this chain again.
+    let marked = [nftables::match_mark(MASQUERADE_MARK), nftables::set_mark(MASQUERADE_MARK, false), remote];
+    transaction.add_rule("postrouting", &marked.concat());
     // A connection to a host port on 127.0.0.1 also comes from there, and the pod could not respond to that address.
     let mut from_loopback = match_network(LOOPBACK, REGISTER, SOURCE, true).to_vec();
     from_loopback.extend(match_network(cidrs.pods, REGISTER, DESTINATION, true));

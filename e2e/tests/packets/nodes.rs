@@ -12,7 +12,7 @@ use hostnet::{Ipv4Net, netns};
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use network::{ExistingPod, PodNetlink, PodNetwork};
 use network_core::NetworkConfig;
-use network_core::firewall::pod_traffic;
+use network_core::probes::{NetworkHealth, Peer, probe_address};
 use network_core::routes::PodRoute;
 use nix::sched::CloneFlags;
 use preconditions::harness::Failed;
@@ -201,19 +201,28 @@ impl TestNodes {
         (self.network.bridge_ip, self.api_port)
     }
 
-    /// Adds the exceptions in other firewalls.
-    pub fn open_firewalls(&self) {
-        let config = NetworkConfig {
-            cluster_cidrs: vec![cidrs().pods.into()],
-            cluster_dns: vec![DNS.into()],
-            ..NetworkConfig::default()
-        };
+    /// Adds the exceptions in other firewalls. The nodes forward no foreign packets from `closed_links`.
+    pub fn open_firewalls(&self, closed_links: &[&str]) {
+        let closed_links = closed_links.iter().map(ToString::to_string).collect();
         self.runtime.block_on(async {
-            for pod_network in &self.pod_networks {
-                pod_network.set_firewall_exceptions(&pod_traffic(&config)).await;
+            for (node, pod_network) in self.pod_networks.iter().enumerate() {
+                let config = NetworkConfig {
+                    node_ips: vec![self.address(node).into()],
+                    cluster_cidrs: vec![cidrs().pods.into()],
+                    service_cidrs: vec![cidrs().services.into()],
+                    cluster_dns: vec![DNS.into()],
+                    ..NetworkConfig::default()
+                };
+                let route = PodRoute { cidr: pod_cidr(1 - node).into(), via: self.address(1 - node).into() };
+                pod_network.set_firewall(&config, &[route], &closed_links).await.unwrap();
             }
             local_network::firewall_exceptions(&self.network, self.api_port).restore().await;
         });
+    }
+
+    /// Waits until the second node answers the probes of the first.
+    pub fn check_probes(&self) -> Result<(), Failed> {
+        self.runtime.block_on(check_probes(&self.pod_networks[0], &self.pod_networks[1]))
     }
 
     /// Restores the exceptions, like the agents and `orlop up` after a change.
@@ -230,7 +239,7 @@ impl TestNodes {
     pub fn close_firewalls(&self) -> Result<(), Failed> {
         self.runtime.block_on(async {
             for pod_network in &self.pod_networks {
-                pod_network.set_firewall_exceptions(&[]).await;
+                pod_network.set_firewall(&NetworkConfig::default(), &[], &Default::default()).await.unwrap();
             }
         });
         Ok(local_network::firewall_exceptions(&self.network, self.api_port).remove()?)
@@ -311,6 +320,17 @@ pub fn shell(space: &Path, commands: &str) -> Result<String, Failed> {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => Err(format!("{commands}: {}", String::from_utf8_lossy(&output.stderr)).into()),
     }
+}
+
+/// Waits until `second`, which has the pod CIDR 10.244.1.0/24, answers the probes of `first`.
+pub async fn check_probes(first: &PodNetwork, second: &PodNetwork) -> Result<(), Failed> {
+    second.answer_probes().await?;
+    let peer = Peer { address: probe_address(pod_cidr(1).into()), is_ready: true };
+    let peers = tokio::sync::watch::Sender::new([("second".to_owned(), peer)].into());
+    let mut report = first.start_probes(peers.subscribe()).await?;
+    let health = report.wait_for(|report| report.health != NetworkHealth::Pending).await?.health.clone();
+    assert_eq!(health, NetworkHealth::Healthy);
+    Ok(())
 }
 
 /// Checks that `nft` can load what it lists in a network namespace, as it does when a host boots.

@@ -13,7 +13,7 @@ use preconditions::harness::Failed;
 use tempfile::TempDir;
 
 use crate::Test;
-use crate::nodes::{check_saved_ruleset, fetch, only_ipv4, serve, shell};
+use crate::nodes::{check_probes, check_saved_ruleset, fetch, only_ipv4, serve, shell};
 
 pub const TESTS: &[Test] = &[
     ("pods_reach_other_networks_through_vxlan", transfer),
@@ -135,6 +135,7 @@ fn transfer() -> Result<(), Failed> {
         assert_eq!(send_stream(&from.0, to)?, from.1);
     }
     check_saved_ruleset(&nodes.node(0))?;
+    nodes.runtime.block_on(check_probes(&nodes.networks[0], &nodes.networks[1]))?;
     let node_ip = Ipv4Addr::new(10, 244, 0, 1);
     assert_eq!(send_stream(&nodes.node(0), &late[1])?, node_ip);
     // Connections of a node to Services have its own address as their source.
@@ -185,6 +186,10 @@ fn lifecycle() -> Result<(), Failed> {
     assert!(state()?.contains("10.244.3.0/24 via 10.0.0.3 dev eth0") && state()?.contains("dst 10.2.0.2"));
     nodes.connect()?;
     assert!(!state()?.contains("10.2.0.2") && !state()?.contains("10.244.3.0"), "{}", state()?);
+
+    shell(&node, "ip route add 10.244.2.0/24 via 10.0.0.9")?;
+    nodes.set_routes(0, &[route_to(1), route_to(2)])?;
+    assert!(state()?.contains("10.244.2.0/24 via 10.0.0.9"), "the route of another program was replaced");
 
     // The tunnel works without an agent, and with the next one.
     let (pod, ip) = nodes.start_pod(1, 0)?;

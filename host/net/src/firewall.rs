@@ -6,6 +6,7 @@
 
 mod legacy;
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ const NFPROTO_IPV4: u8 = 2;
 const ICMP: u8 = 1;
 
 /// Chain that a packet must pass.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FilterHook {
     /// Packets to this host.
     Input,
@@ -35,7 +36,7 @@ pub enum FilterHook {
 }
 
 /// Transport protocol of a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Transport {
     /// TCP.
     Tcp,
@@ -44,7 +45,7 @@ pub enum Transport {
 }
 
 /// Condition of an accept rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Match {
     /// The packet comes from this network device.
     InputLink(String),
@@ -58,10 +59,12 @@ pub enum Match {
     Port(Transport, u16),
     /// The packet is ICMP.
     Icmp,
+    /// The packet mark has these bits.
+    Mark(u32),
 }
 
 /// Rule that accepts packets which meet all conditions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AcceptRule {
     /// Chains that get the rule.
     pub hook: FilterHook,
@@ -109,6 +112,11 @@ impl FirewallExceptions {
     pub fn new(netns: Option<&Path>, owner: &str, rules: Vec<AcceptRule>) -> FirewallExceptions {
         let (netns, owner) = (netns.map(Path::to_owned), owner.to_owned());
         FirewallExceptions { netns, owner, rules, reported: Arc::default() }
+    }
+
+    /// Returns whether `other` has the same rules.
+    pub fn has_rules_of(&self, other: &FirewallExceptions) -> bool {
+        self.rules == other.rules
     }
 
     /// Inserts the rules where they are missing. A failure is logged; the next call tries again.
@@ -196,10 +204,14 @@ fn owner_comment(owner: &str) -> String {
     format!("orlop/{owner}/")
 }
 
-/// Returns the rules with their comments.
+/// Returns the rules with their comments. These have a hash of the rule, so that a saved or outdated one is replaced.
 fn comments<'a>(owner: &str, rules: &'a [AcceptRule]) -> impl Iterator<Item = (String, &'a AcceptRule)> {
     let owner = owner_comment(owner);
-    rules.iter().enumerate().map(move |(number, rule)| (format!("{owner}{number}/"), rule))
+    rules.iter().enumerate().map(move |(number, rule)| {
+        let mut hasher = DefaultHasher::new();
+        rule.hash(&mut hasher);
+        (format!("{owner}{number}/{:08x}", hasher.finish() as u32), rule)
+    })
 }
 
 /// Returns whether an encoded rule contains a comment. `nft` and the versions of `iptables` encode comments
@@ -224,6 +236,7 @@ fn expressions(rule: &AcceptRule, family: u8) -> Vec<NftExpr> {
             Match::OutputLink(name) => list.extend([NftExpr::OutputLink { register }, link_name(name)]),
             Match::Source(network) => list.extend(match_network(*network, register, SOURCE, true)),
             Match::Destination(network) => list.extend(match_network(*network, register, DESTINATION, true)),
+            Match::Mark(bits) => list.extend(nftables::match_mark(*bits)),
             Match::Icmp => {
                 list.extend([NftExpr::Protocol { register }, NftExpr::Equal { register, value: vec![ICMP] }]);
             }

@@ -12,7 +12,9 @@ use crate::nfnetlink::{
     attribute, number, text,
 };
 
-pub use filter::{accept_established, match_ports, replace_owned_table};
+pub use filter::{
+    accept_established, match_established, match_mark, match_ports, replace_owned_table, set_mark,
+};
 pub use fingerprint::Fingerprint;
 pub use sets::{Field, MapType};
 
@@ -101,6 +103,10 @@ pub enum NftExpr {
     StoreMark { register: u32 },
     /// Load the conntrack state of the packet (`NF_CT_STATE_BIT`).
     ConntrackState { register: u32 },
+    /// Load the conntrack status of the packet (`IPS_*`).
+    ConntrackStatus { register: u32 },
+    /// Load the IPv4 address to which the connection went before DNAT.
+    OriginalDestination { register: u32 },
     /// Continue only if the value is between two numbers in network byte order, inclusive.
     InRange { register: u32, first: Vec<u8>, last: Vec<u8> },
     /// Continue only if equal.
@@ -109,6 +115,8 @@ pub enum NftExpr {
     NotEqual { register: u32, value: Vec<u8> },
     /// `register = (register & mask) ^ xor`.
     Bitwise { register: u32, mask: [u8; 4], xor: [u8; 4] },
+    /// Put a constant into a register.
+    Constant { register: u32, value: Vec<u8> },
     /// Load the type of the destination address (`RTN_*`).
     DestinationType { register: u32 },
     /// Load a random number below `modulus`.
@@ -126,6 +134,8 @@ pub enum NftExpr {
     Return,
     /// Translate the destination to the address and port in two registers.
     DestinationNat { address: u32, port: u32 },
+    /// Translate the source to the address in a register.
+    SourceNat { address: u32 },
     /// Translate the source to the address of the outgoing interface.
     Masquerade,
     /// Reject with a TCP reset.
@@ -416,18 +426,22 @@ fn dynamic_set(set: &str, operation: u32, key: u32, value: u32) -> NlAttributes 
     NlAttributes::default().text(1, set).number(3, operation).number(4, key).number(5, value)
 }
 
+fn immediate(register: u32, data: NlAttributes) -> (&'static str, NlAttributes) {
+    ("immediate", NlAttributes::default().number(1, register).nested(2, data))
+}
+
+fn payload(register: u32, base: u32, offset: u32, length: u32) -> (&'static str, NlAttributes) {
+    (
+        "payload",
+        NlAttributes::default().number(1, register).number(2, base).number(3, offset).number(4, length),
+    )
+}
+
 fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
     let attributes = NlAttributes::default();
-    let payload = |register: &u32, base: u32, offset: &u32, length: &u32| {
-        NlAttributes::default().number(1, *register).number(2, base).number(3, *offset).number(4, *length)
-    };
     let (name, data) = match expression {
-        NftExpr::NetworkHeader { register, offset, length } => {
-            ("payload", payload(register, 1, offset, length))
-        }
-        NftExpr::TransportHeader { register, offset, length } => {
-            ("payload", payload(register, 2, offset, length))
-        }
+        NftExpr::NetworkHeader { register, offset, length } => payload(*register, 1, *offset, *length),
+        NftExpr::TransportHeader { register, offset, length } => payload(*register, 2, *offset, *length),
         NftExpr::Protocol { register } => ("meta", attributes.number(1, *register).number(2, 16)),
         NftExpr::InputLink { register } => ("meta", attributes.number(1, *register).number(2, 6)),
         NftExpr::OutputLink { register } => ("meta", attributes.number(1, *register).number(2, 7)),
@@ -435,6 +449,10 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
         NftExpr::LoadMark { register } => ("meta", attributes.number(1, *register).number(2, 3)),
         NftExpr::StoreMark { register } => ("meta", attributes.number(2, 3).number(3, *register)),
         NftExpr::ConntrackState { register } => ("ct", attributes.number(1, *register).number(2, 0)),
+        NftExpr::ConntrackStatus { register } => ("ct", attributes.number(1, *register).number(2, 2)),
+        NftExpr::OriginalDestination { register } => {
+            ("ct", attributes.number(1, *register).number(2, 20).bytes(3, &[0]))
+        }
         NftExpr::InRange { register, first, last } => (
             "range",
             attributes.number(1, *register).number(2, 0).nested(3, value(first)).nested(4, value(last)),
@@ -449,6 +467,7 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
             let registers = attributes.number(1, *register).number(2, *register).number(3, 4);
             ("bitwise", registers.nested(4, value(mask)).nested(5, value(xor)))
         }
+        NftExpr::Constant { register, value: bytes } => immediate(*register, value(bytes)),
         NftExpr::DestinationType { register } => {
             ("fib", attributes.number(1, *register).number(2, 3).number(3, 2))
         }
@@ -465,21 +484,20 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
             ("dynset", dynamic_set(set, 1, *key, *value).bytes(6, &timeout_ms.to_be_bytes()))
         }
         NftExpr::DeleteElement { set, key, value } => ("dynset", dynamic_set(set, 2, *key, *value)),
-        NftExpr::Return => {
-            ("immediate", attributes.number(1, VERDICT).nested(2, verdict(VERDICT_RETURN, None)))
-        }
+        NftExpr::Return => immediate(VERDICT, verdict(VERDICT_RETURN, None)),
         NftExpr::DestinationNat { address, port } => {
             let to = attributes.number(1, 1).number(2, u32::from(FAMILY_IPV4));
             ("nat", to.number(3, *address).number(5, *port))
         }
+        NftExpr::SourceNat { address } => {
+            ("nat", attributes.number(1, 0).number(2, u32::from(FAMILY_IPV4)).number(3, *address))
+        }
         NftExpr::Masquerade => return ("masq", None),
         NftExpr::RejectTcp => ("reject", attributes.number(1, 1).bytes(2, &[0])),
         NftExpr::RejectIcmp => ("reject", attributes.number(1, 0).bytes(2, &[3])),
-        NftExpr::Jump(chain) => {
-            ("immediate", attributes.number(1, VERDICT).nested(2, verdict(VERDICT_JUMP, Some(chain))))
-        }
-        NftExpr::Accept => ("immediate", attributes.number(1, VERDICT).nested(2, verdict(1, None))),
-        NftExpr::Drop => ("immediate", attributes.number(1, VERDICT).nested(2, verdict(0, None))),
+        NftExpr::Jump(chain) => immediate(VERDICT, verdict(VERDICT_JUMP, Some(chain))),
+        NftExpr::Accept => immediate(VERDICT, verdict(1, None)),
+        NftExpr::Drop => immediate(VERDICT, verdict(0, None)),
     };
     (name, Some(data))
 }

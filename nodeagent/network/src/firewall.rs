@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
+use hostnet::ipv4::CLUSTER_MARK;
 use network_core::IpNet;
 use network_core::firewall::PodTraffic;
 
@@ -13,8 +14,14 @@ use crate::{NetworkError, ipv4};
 const OWNER: &str = "pods";
 
 /// Returns the rules for `traffic` in the node's network namespace. There are none for IPv6, which pods cannot send.
+///
+/// They accept only packets that the cluster filter has marked. A mark is used, because `iptables` refuses to work with
+/// a table that has the sets and conntrack expressions of nf_tables.
 pub fn exceptions(netns: Option<&Path>, traffic: &[PodTraffic]) -> FirewallExceptions {
-    let rules = traffic.iter().filter_map(|traffic| accept_rule(*traffic).ok());
+    let rules = traffic.iter().filter_map(|traffic| accept_rule(*traffic).ok()).map(|mut rule| {
+        rule.matches.push(Match::Mark(CLUSTER_MARK));
+        rule
+    });
     FirewallExceptions::new(netns, OWNER, rules.collect())
 }
 

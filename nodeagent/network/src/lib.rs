@@ -10,7 +10,9 @@
 //! [`network_core`] decides on peers, routes and addresses. Its types, and so those of this interface, take both IP
 //! families, but only IPv4 can be set up: see [`NetworkError::Ipv6`].
 
+mod cluster_filter;
 mod firewall;
+pub mod forwarding;
 mod ipv4;
 pub mod local_network;
 mod probes;
@@ -28,13 +30,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use hostnet::firewall::FirewallExceptions;
 use hostnet::links::{Mac, Netlink, VethEnd};
 use hostnet::{Ipv4Net, NetError};
-use network_core::IpNet;
-use network_core::firewall::PodTraffic;
+use network_core::firewall::pod_traffic;
+use network_core::host_networks::HostNetwork;
 use network_core::ipam::{Exhausted, HostLocalIpam};
 use network_core::probes::{Peer, ProbeReport};
 use network_core::routes::{PodRoute, plan_routes};
+use network_core::{IpNet, NetworkConfig};
 use tokio::sync::{Mutex, RwLock, watch};
 
+use cluster_filter::{ClusterFilter, FilterConfig};
 use source_filter::{PodAddress, SourceFilter};
 use vxlan::{Tunnel, TunnelConfig};
 
@@ -92,6 +96,7 @@ pub struct PodNetwork {
     existing: parking_lot::Mutex<Vec<ExistingPod>>,
     /// Locked while the addresses are read from `ipam` and written to the kernel.
     source_filter: Mutex<SourceFilter>,
+    cluster_filter: Mutex<ClusterFilter>,
     firewall: RwLock<Option<FirewallExceptions>>,
     /// Locked while the routes to other nodes change.
     tunnel: Mutex<Tunnel>,
@@ -113,6 +118,7 @@ impl PodNetwork {
             ipam: parking_lot::Mutex::new(ipam),
             existing: parking_lot::Mutex::new(existing),
             source_filter: Mutex::new(SourceFilter::open(netns)?),
+            cluster_filter: Mutex::new(ClusterFilter::open(netns)?),
             firewall: RwLock::new(None),
             tunnel: Mutex::new(Tunnel::open(netns)?),
             answers_probes: AtomicBool::new(false),
@@ -258,11 +264,25 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Makes the other firewalls on this node accept `traffic`.
-    pub async fn set_firewall_exceptions(&self, traffic: &[PodTraffic]) {
-        let exceptions = firewall::exceptions(self.netns.as_deref(), traffic);
-        exceptions.restore().await;
-        *self.firewall.write().await = Some(exceptions);
+    /// Makes the other firewalls on this node accept the traffic of the cluster, whose other nodes are those of
+    /// `routes`. Of the packets from `closed_links`, the node forwards no others: see [`forwarding::record`]. It must
+    /// come before [`PodNetwork::set_pod_cidrs`], which enables IP forwarding. Idempotent.
+    pub async fn set_firewall(
+        &self,
+        config: &NetworkConfig,
+        routes: &[PodRoute],
+        closed_links: &BTreeSet<String>,
+    ) -> Result<(), NetworkError> {
+        let links = self.netlink.links().await?;
+        if let Some(filter) = FilterConfig::new(config, routes, closed_links, &links)? {
+            self.cluster_filter.lock().await.set(filter).await?;
+        }
+        let exceptions = firewall::exceptions(self.netns.as_deref(), &pod_traffic(config));
+        let mut firewall = self.firewall.write().await;
+        if firewall.as_ref().is_none_or(|current| !current.has_rules_of(&exceptions)) {
+            firewall.insert(exceptions).restore().await;
+        }
+        Ok(())
     }
 
     /// Restores what other programs have removed: rules, routes to pods, IP forwarding.
@@ -272,6 +292,7 @@ impl PodNetwork {
             tracing::warn!("the rules for pods were removed or replaced by another program, restoring them");
             self.restore_source_filter().await?;
         }
+        self.cluster_filter.lock().await.restore().await?;
         if let Some(firewall) = &*self.firewall.read().await {
             firewall.restore().await;
         }
@@ -306,11 +327,14 @@ impl PodNetwork {
     }
 
     /// Replaces the routes to other nodes' pods. `node_ips` are the addresses of this node. A route that cannot be set
-    /// does not affect the others.
+    /// does not affect the others, and a route of another program to the same network is left alone.
     pub async fn set_routes(&self, node_ips: &[IpAddr], wanted: &[PodRoute]) -> Result<(), NetworkError> {
         let (address, cidr) = (ipv4::only(node_ips, ipv4::address)?, self.pod_cidr().await);
         let mut tunnel = self.tunnel.lock().await;
         let installed = routes::installed(&self.netlink).await?;
+        let foreign = routes::foreign(&self.netlink).await?;
+        let wanted = wanted.iter().filter(|route| foreign.iter().all(|it| it.cidr != route.cidr));
+        let wanted: &[PodRoute] = &wanted.copied().collect::<Vec<_>>();
         let plan = plan_routes(wanted, &routes::host_routes(&self.netlink, wanted).await?, &installed);
         let mut outcome = Ok(());
         for route in plan.delete {
@@ -332,6 +356,7 @@ impl PodNetwork {
         *self.firewall.write().await = None;
         self.tunnel.lock().await.remove(&self.netlink).await?;
         self.source_filter.lock().await.remove().await?;
+        self.cluster_filter.lock().await.remove().await?;
         remove_exceptions_and_routes(self.netns.as_deref(), &self.netlink).await
     }
 }
@@ -346,6 +371,11 @@ impl PodNetlink {
     }
 }
 
+/// Returns the addresses and routes in a network namespace (`None`: the current one) that are not Orlop's.
+pub async fn host_networks(netns: Option<&Path>) -> Result<Vec<HostNetwork>, NetworkError> {
+    Ok(routes::foreign(&Netlink::open(netns)?).await?)
+}
+
 /// Removes the pod interfaces, routes and rules that an earlier agent has left in the node's network namespace.
 pub async fn remove_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> {
     let netlink = Netlink::open(netns)?;
@@ -356,6 +386,7 @@ pub async fn remove_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> 
     }
     Tunnel::open(netns)?.remove(&netlink).await?;
     SourceFilter::open(netns)?.remove().await?;
+    ClusterFilter::open(netns)?.remove().await?;
     remove_exceptions_and_routes(netns, &netlink).await
 }
 
@@ -391,7 +422,7 @@ async fn connect_pod_end(inside: &Netlink, ip: Ipv4Addr) -> Result<(), NetError>
     inside.set_onlink_default_route(eth0, GATEWAY).await
 }
 
-/// Enables IP forwarding. It is never disabled again, because other programs may rely on it by then.
+/// Enables IP forwarding. Only [`forwarding::restore`] disables it again.
 fn enable_forwarding(netns: Option<&Path>) -> Result<(), NetError> {
     hostnet::netns::run_in(netns, || {
         // The file can be read-only, for example in a container.
@@ -425,6 +456,11 @@ fn link_name(sandbox: &str) -> String {
 fn is_pod_link(name: &str) -> bool {
     name.strip_prefix(LINK_PREFIX)
         .is_some_and(|id| id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit()))
+}
+
+/// Returns whether a network device is that of a pod, or another one of a node.
+fn is_own_link(name: &str) -> bool {
+    name.starts_with("orlop-") || is_pod_link(name)
 }
 
 /// Derives a locally administered MAC address from an IP address. So a reused pod IP has the same MAC address, and

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 
 use hostnet::NetError;
 use hostnet::links::Netlink;
+use network_core::host_networks::HostNetwork;
 use network_core::routes::{HostRoute, Path, PodRoute};
 
-use crate::{NetworkError, ROUTE_PROTOCOL, ipv4, vxlan};
+use crate::{NetworkError, ROUTE_PROTOCOL, ipv4, is_own_link, vxlan};
 
 /// Returns the kernel's routes to the pods of other nodes.
 pub async fn installed(netlink: &Netlink) -> Result<BTreeMap<PodRoute, Path>, NetError> {
@@ -17,6 +18,14 @@ pub async fn installed(netlink: &Netlink) -> Result<BTreeMap<PodRoute, Path>, Ne
         Some((PodRoute { cidr: route.to.into(), via: route.gateway?.into() }, path))
     });
     Ok(routes.collect())
+}
+
+/// Returns the addresses and routes that are not Orlop's.
+pub async fn foreign(netlink: &Netlink) -> Result<Vec<HostNetwork>, NetError> {
+    let used = netlink.used_networks().await?.into_iter();
+    let foreign =
+        used.filter(|it| it.protocol != ROUTE_PROTOCOL && !it.link.as_deref().is_some_and(is_own_link));
+    Ok(foreign.map(|it| HostNetwork { cidr: it.network.into(), device: it.link }).collect())
 }
 
 /// Returns the kernel's routes to the nodes of `routes`. A node to which there is none is not included, nor is one that

@@ -13,6 +13,7 @@ mod gateway_config;
 mod host_args;
 mod host_dns;
 mod host_lock;
+pub mod host_networks;
 pub mod image;
 mod join;
 pub mod kube_proxy;
@@ -130,8 +131,11 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, requests: Sto
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(renewal.run()));
     match &file.role {
         NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,
-        NodeKind::Embedded { netns, .. } => {
+        NodeKind::Embedded { netns, state_dir, .. } => {
             if netns.is_none() {
+                if !runtime::has_state(state_dir) {
+                    host_networks::check_for_new_node(&file.networks).await?;
+                }
                 config::oom_score::lower_or_warn();
             }
             let node = NodeProcess::start(&path, &file, client, flags, clock_steps, shutdown).await?;
@@ -210,6 +214,12 @@ impl NodeProcess {
         };
         let network =
             pod_routes::NodeNetwork::new(name, *address, netns.clone(), &file.networks, &file.servers)?;
+        let network = network.record_forwarding(state_dir).await?;
+        let events = client::event_recorder::EventRecorder::new(&client, "kubelet", Some(name));
+        node.spawn(
+            "host networks",
+            host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events),
+        );
         let unreachable_nodes = node.spawn_pod_network(name, network, &informers);
         let policies =
             network_policy::enforce(name.clone(), netns.clone(), &file.networks, &informers, &node.runtime);

@@ -1,8 +1,9 @@
 //! Configures a node's pod network from the Node objects: the node's own pod CIDR, and routes to those of the other
 //! nodes. Also keeps the node's rules in place.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,6 @@ use client::SharedInformer;
 use hostnet::ruleset_monitor::RulesetMonitor;
 use k8s_openapi::api::core::v1::Node;
 use network_core::NetworkConfig;
-use network_core::firewall::pod_traffic;
 use network_core::peers::{PeerPlan, plan_peers};
 use nodeagent_core::pod_network::node_claim;
 use runtime::EmbeddedRuntime;
@@ -33,6 +33,8 @@ pub struct NodeNetwork {
     config: NetworkConfig,
     /// Network namespace of the node. `None`: that of this process.
     netns: Option<PathBuf>,
+    /// Network devices whose packets the host did not forward before the agent enabled it.
+    closed_links: BTreeSet<String>,
 }
 
 impl NodeNetwork {
@@ -56,7 +58,20 @@ impl NodeNetwork {
             cluster_dns: vec![cluster.cluster_dns.into()],
             api_servers: servers.iter().filter_map(|server| server.parse().ok()).collect(),
         };
-        Ok(NodeNetwork { config, netns })
+        Ok(NodeNetwork { config, netns, closed_links: BTreeSet::new() })
+    }
+
+    /// Records the host's settings for IP forwarding in `state_dir`, unless the node has its own network namespace.
+    ///
+    /// # Errors
+    /// When the settings cannot be read.
+    pub async fn record_forwarding(mut self, state_dir: &Path) -> Result<NodeNetwork> {
+        if self.netns.is_none() {
+            let dir = state_dir.to_owned();
+            self.closed_links =
+                tokio::task::spawn_blocking(move || network::forwarding::record(&dir)).await??;
+        }
+        Ok(self)
     }
 }
 
@@ -71,9 +86,8 @@ pub async fn follow(
     plan: watch::Sender<PeerPlan>,
 ) -> Result<()> {
     let monitor = RulesetMonitor::open(network.netns.as_deref()).context("observing the nf_tables rules")?;
-    runtime.network().set_firewall_exceptions(&pod_traffic(&network.config)).await;
     tokio::select! {
-        () = follow_nodes(&network.config, nodes, &runtime, &plan) => {}
+        () = follow_nodes(&network, nodes, &runtime, &plan) => {}
         () = keep_rules(monitor, &runtime) => {}
     }
     Ok(())
@@ -94,11 +108,12 @@ async fn keep_rules(mut monitor: RulesetMonitor, runtime: &EmbeddedRuntime) {
 }
 
 async fn follow_nodes(
-    config: &NetworkConfig,
+    network: &NodeNetwork,
     nodes: SharedInformer<Node>,
     runtime: &EmbeddedRuntime,
     plan: &watch::Sender<PeerPlan>,
 ) {
+    let config = &network.config;
     // With an incomplete cache, routes to existing nodes would be removed.
     nodes.synced().await;
     let mut changes = nodes.subscribe();
@@ -121,6 +136,12 @@ async fn follow_nodes(
             for (node, reason) in &desired.rejected {
                 warn!("no route to the pods of node {node}: {reason}");
             }
+        }
+        if let Err(error) =
+            runtime.network().set_firewall(config, &desired.routes, &network.closed_links).await
+        {
+            warn!(%error, "cannot set up the firewall rules of the pod network, will retry");
+            continue;
         }
         if let Err(error) = runtime.network().set_pod_cidrs(&desired.own_cidrs).await {
             warn!(%error, "cannot set up the pod network, will retry");

@@ -1,4 +1,4 @@
-//! `orlop reset`: removes this host from its cluster, with its containers, mounts and network rules.
+//! `orlop reset`: removes this host from its cluster, with its containers, mounts, network rules and settings.
 //!
 //! Containers keep running when an agent stops, so that the next agent can take them over. `orlop reset` is for hosts
 //! that leave their cluster.
@@ -35,6 +35,14 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
             );
         };
         nodeagent::remove_pod_logs(&dir).context("removing the logs of pods")?;
+        // Before the rules are removed that limit what the host forwards.
+        let added = network::forwarding::restore(&dir)?;
+        if !added.is_empty() {
+            eprintln!(
+                "IP forwarding stays on, because these network devices were added while it was on: {}; if nothing needs it, run `sysctl -w net.ipv4.ip_forward=0`",
+                added.join(", ")
+            );
+        }
         runtime::purge(&dir)?;
         nodeagent::unmount_volumes(&dir).context("unmounting the volumes of pods")?;
         crate::disk_cache::delete(&dir)?;

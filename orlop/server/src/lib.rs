@@ -351,7 +351,11 @@ async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<Server
     };
     let file = match join_target(arguments)? {
         Some((server, token)) => join(arguments, layout, name, server, token).await?,
-        None => init_cluster(arguments, name)?,
+        None => {
+            let file = init_cluster(arguments, name)?;
+            agent::host_networks::check_for_new_cluster(&file.networks).await?;
+            file
+        }
     };
     own_node::enable_by_default(layout)?;
     file.write(layout)?;

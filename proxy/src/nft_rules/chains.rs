@@ -1,14 +1,12 @@
 //! Chains that frontends share, and the expressions that the fixed chains use too.
 
-use hostnet::nftables::{NftExpr, NftTransaction, REGISTER, VERDICT};
+use hostnet::ipv4::MASQUERADE_MARK;
+use hostnet::nftables::{NftExpr, NftTransaction, REGISTER, VERDICT, set_mark};
 use proxy_core::ruleset::{Chain, Selector};
 use proxy_core::services::{Protocol, SessionAffinity};
 
 use super::elements::{AFFINITY, AFFINITY_BACKENDS, AFFINITY_IDS, BACKENDS, CHAINS, Scope, chain_name};
 use super::{DESTINATION, SOURCE};
-
-/// Packet mark of connections to masquerade, unless their backend is on this node.
-pub const MASQUERADE_MARK: u32 = 0x4000;
 
 // The client's address, the frontend and an ID are in consecutive registers, so that neighbours form the longer keys.
 /// Three registers with the address, protocol and port of the frontend.
@@ -89,12 +87,7 @@ fn selection_rules(selector: &Selector) -> Vec<Vec<NftExpr>> {
     let translate = [NftExpr::DestinationNat { address: VALUE + 1, port: VALUE + 2 }];
     let mut rules = Vec::new();
     if selector.masquerade {
-        let (mask, xor) = ((!MASQUERADE_MARK).to_ne_bytes(), MASQUERADE_MARK.to_ne_bytes());
-        rules.push(vec![
-            NftExpr::LoadMark { register: REGISTER },
-            NftExpr::Bitwise { register: REGISTER, mask, xor },
-            NftExpr::StoreMark { register: REGISTER },
-        ]);
+        rules.push(set_mark(MASQUERADE_MARK, true).to_vec());
     }
     if let SessionAffinity::ClientIp(timeout_seconds) = selector.selection {
         let (client, set) = (frontend - 1, scope.name(AFFINITY));

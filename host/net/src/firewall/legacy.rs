@@ -78,6 +78,10 @@ fn arguments(rule: &AcceptRule) -> Vec<String> {
             Match::OutputLink(name) => arguments.extend(["-o".to_owned(), name.clone()]),
             Match::Source(network) => arguments.extend(["-s".to_owned(), network.to_string()]),
             Match::Destination(network) => arguments.extend(["-d".to_owned(), network.to_string()]),
+            Match::Mark(bits) => {
+                arguments.extend(["-m", "mark", "--mark"].map(str::to_owned));
+                arguments.push(format!("{bits:#x}/{bits:#x}"));
+            }
             Match::Icmp => arguments.extend(["-p", "icmp"].map(str::to_owned)),
             Match::Port(transport, port) => {
                 let transport = match transport {

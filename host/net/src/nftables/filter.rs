@@ -40,13 +40,36 @@ pub fn replace_owned_table(
 }
 
 /// Returns a rule that accepts the packets of known connections, and the ICMP errors about them.
-pub fn accept_established() -> [NftExpr; 4] {
+pub fn accept_established() -> Vec<NftExpr> {
+    [&match_established()[..], &[NftExpr::Accept]].concat()
+}
+
+/// Returns expressions that continue only for the packets of known connections, and the ICMP errors about them.
+pub fn match_established() -> [NftExpr; 3] {
     let mask = (STATE_ESTABLISHED | STATE_RELATED).to_ne_bytes();
     [
         NftExpr::ConntrackState { register: REGISTER },
         NftExpr::Bitwise { register: REGISTER, mask, xor: [0; 4] },
         NftExpr::NotEqual { register: REGISTER, value: vec![0; 4] },
-        NftExpr::Accept,
+    ]
+}
+
+/// Returns expressions that continue only if the packet mark has all these `bits`.
+pub fn match_mark(bits: u32) -> [NftExpr; 3] {
+    [
+        NftExpr::LoadMark { register: REGISTER },
+        NftExpr::Bitwise { register: REGISTER, mask: bits.to_ne_bytes(), xor: [0; 4] },
+        NftExpr::Equal { register: REGISTER, value: bits.to_ne_bytes().to_vec() },
+    ]
+}
+
+/// Returns expressions that set or clear `bits` of the packet mark.
+pub fn set_mark(bits: u32, is_set: bool) -> [NftExpr; 3] {
+    let xor = if is_set { bits.to_ne_bytes() } else { [0; 4] };
+    [
+        NftExpr::LoadMark { register: REGISTER },
+        NftExpr::Bitwise { register: REGISTER, mask: (!bits).to_ne_bytes(), xor },
+        NftExpr::StoreMark { register: REGISTER },
     ]
 }
 

@@ -9,7 +9,7 @@ use crate::cidr::IpFamily;
 
 const DNS_PORT: u16 = 53;
 
-/// Packets that must be accepted. The network is a pod CIDR of the cluster.
+/// Packets that must be accepted, if they belong to the cluster. The network is a pod CIDR of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PodTraffic {
     /// Packets from pods that the node forwards.
