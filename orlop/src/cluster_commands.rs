@@ -149,6 +149,7 @@ impl InternalCommand {
             Self::Gateway { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);
                 gateway::serve(argument, memory::release)?;
+                logging::flush();
                 Ok(ExitCode::SUCCESS)
             }
             Self::Workload(arguments) => {
@@ -194,6 +195,7 @@ fn run_with_log(
     let result = runtime.block_on(task);
     // Do not wait longer for blocking threads, for example those that read stdin.
     runtime.shutdown_timeout(Duration::from_secs(1));
+    logging::flush();
     if result.as_ref().is_err_and(|error| error.is::<restart::Restart>()) {
         return Err(restart::exec());
     }

@@ -1,18 +1,29 @@
 //! Log of a process: its level, its format, and the variables with which its child processes inherit them.
 
+mod queue;
+
 use std::fmt::Display;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
+
+use self::queue::{LogQueue, QueueWriter};
 
 const FILTER_VARIABLE: &str = "ORLOP_LOG";
 const FORMAT_VARIABLE: &str = "ORLOP_LOG_FORMAT";
 
 /// Default filter of services: warnings, and the targets `orlop::{process,leadership,membership}`.
 pub const SERVICE_FILTER: &str = "warn,orlop::process=info,orlop::leadership=info,orlop::membership=info";
+
+/// Maximum time that an exit or a panic waits for the last lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lines that wait for stderr.
+static QUEUE: LogQueue = LogQueue::new(write_to_stderr, report_dropped);
 
 /// Filter and format with which the log was started.
 static STARTED: OnceLock<(String, LogFormat)> = OnceLock::new();
@@ -47,6 +58,8 @@ impl LogFormat {
 }
 
 /// Starts the log on stderr. `default_filter`, such as `warn`, applies unless `ORLOP_LOG` has a valid one.
+///
+/// Logging never waits for stderr. Call [`flush`] before the process exits.
 pub fn start(default_filter: &str, format: LogFormat) {
     let chosen = std::env::var(FILTER_VARIABLE)
         .ok()
@@ -54,7 +67,7 @@ pub fn start(default_filter: &str, format: LogFormat) {
     // kube-client also logs errors that it returns, so they would be reported twice.
     let filter = chosen.unwrap_or_else(|| format!("{default_filter},kube_client=off"));
     let log = tracing_subscriber::fmt()
-        .with_writer(std::io::stderr)
+        .with_writer(|| QueueWriter(&QUEUE))
         // Reports errors of stderr on stderr, which panics when the terminal was closed.
         .log_internal_errors(false)
         // No filter may hide why the process exits.
@@ -64,6 +77,25 @@ pub fn start(default_filter: &str, format: LogFormat) {
         LogFormat::Json => log.json().flatten_event(true).with_current_span(false).init(),
     }
     STARTED.get_or_init(|| (filter, format));
+    let report_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        flush();
+        report_panic(panic);
+    }));
+}
+
+/// Waits until the log is written, but at most two seconds.
+pub fn flush() {
+    QUEUE.flush(FLUSH_TIMEOUT);
+}
+
+fn write_to_stderr(line: &[u8]) {
+    // There is no other place to report an error.
+    let _ = std::io::stderr().write_all(line);
+}
+
+fn report_dropped(lines: u64) {
+    tracing::warn!(target: "orlop::process", lines, "dropped lines of the log, because stderr was too slow");
 }
 
 /// Returns the environment variables with which a child process logs like this one.
@@ -77,7 +109,9 @@ pub fn child_environment() -> Vec<(&'static str, String)> {
 pub fn report_exit(error: impl Display) {
     if let Some((_, LogFormat::Json)) = STARTED.get() {
         tracing::error!(target: "orlop::exit", "{error:#}");
+        flush();
     } else {
+        flush();
         eprintln!("error: {error:#}");
     }
 }
