@@ -8,6 +8,7 @@ use std::sync::Arc;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory};
 use cri::{ContainerRuntime, RuntimeError};
+use hostfs::blocking::may_block;
 use nodeagent_core::reservation::ReservationTooLarge;
 use tokio_util::sync::CancellationToken;
 
@@ -53,7 +54,7 @@ pub async fn run(
     runtime: Arc<dyn ContainerRuntime>,
     shutdown: CancellationToken,
 ) -> Result<(), KubeletError> {
-    create_pods_dir(&config.data_dir)?;
+    hostfs::blocking::run(|| create_pods_dir(&config.data_dir))?;
     if let Err(error) = hostfs::loop_volume::snapshot::recover(&config.data_dir) {
         tracing::error!(%error, "cannot thaw the volumes of an interrupted snapshot; use fsfreeze --unfreeze");
     }
@@ -79,16 +80,16 @@ pub async fn run(
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
     tasks.spawn(node_resources::limit_pods(node.runtime.clone(), pod_limits));
-    tasks.spawn(pods.clone().run());
-    tasks.spawn(housekeeping::run(pods.clone()));
+    tasks.spawn(may_block(pods.clone().run()));
+    tasks.spawn(may_block(housekeeping::run(pods.clone())));
     tasks.spawn(eviction::relieve_pressure(pods.clone()));
     tasks.spawn(eviction::enforce_limits(pods.clone()));
     tasks.spawn(housekeeping::collect_stats(node.clone()));
     tasks.spawn(volume_updates::follow_trust_bundles(pods.clone()));
     tasks.spawn(volume_updates::follow_certificate_requests(pods.clone()));
     tasks.spawn(volume_updates::follow_server_clocks(pods.clone()));
-    tasks.spawn(volume_updates::follow_drivers(pods.clone()));
-    tasks.spawn(serve_device_plugins(node.clone()));
+    tasks.spawn(may_block(volume_updates::follow_drivers(pods.clone())));
+    tasks.spawn(may_block(serve_device_plugins(node.clone())));
     tasks.spawn(local_provisioner::run(node.clone()));
     tasks.spawn(server::listener::run(pods.clone()));
     tasks.spawn(tunnel::maintain_tunnels(node.config.tunnels.clone(), pods.clone()));

@@ -239,12 +239,24 @@ impl ActionExecutor for PodActionExecutor {
             return record_event(&node.recorder, &pod, event_info);
         }
         let first_seen = self.first_seen;
+        let needs_disk = !matches!(
+            action,
+            PodAction::Probe { .. }
+                | PodAction::PatchStatus(_)
+                | PodAction::DeletePod { .. }
+                | PodAction::WaitForEndpointDrain
+        );
         let run = async move {
             if let Some(event) = execute(&node, &pods, &pod, action, &events, first_seen).await {
                 events.send(event);
             }
         };
-        tokio::spawn(tracing::Instrument::in_current_span(run));
+        let run = tracing::Instrument::in_current_span(run);
+        if needs_disk {
+            tokio::spawn(hostfs::blocking::may_block(run));
+        } else {
+            tokio::spawn(run);
+        }
     }
 }
 

@@ -318,7 +318,7 @@ impl PodManager {
     fn remove_orphan(&self, uid: &str, sandboxes: Vec<SandboxStatus>) {
         tracing::info!(uid, "removing a pod that does not exist in the API");
         let (node, uid) = (self.node.clone(), uid.to_owned());
-        tokio::spawn(async move {
+        tokio::spawn(hostfs::blocking::may_block(async move {
             for sandbox in &sandboxes {
                 if let Err(error) = node.runtime.stop_sandbox(&sandbox.id).await {
                     // Its containers may still use the volumes and the user ids. The next relist tries again.
@@ -340,7 +340,7 @@ impl PodManager {
                     tracing::warn!(sandbox = sandbox.id.0, %error, "cannot remove the sandbox of an orphaned pod");
                 }
             }
-        });
+        }));
     }
 }
 

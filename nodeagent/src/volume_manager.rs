@@ -57,6 +57,8 @@ pub(crate) struct VolumeManager {
     recorder: client::event_recorder::EventRecorder,
     dir: Arc<KubeletDir>,
     state: Mutex<State>,
+    /// Locked while the table is saved. `state` is not, so that a stalled disk does not block its readers.
+    table_file: Mutex<()>,
     /// Serializes the updates of the Node and the CSINode.
     node_update: tokio::sync::Mutex<()>,
     /// Notified when a driver has registered, or a volume was attached or restored.
@@ -154,6 +156,7 @@ impl VolumeManager {
             recorder,
             dir,
             state: Mutex::new(State { table, built_in: built_in_drivers(config), ..State::default() }),
+            table_file: Mutex::default(),
             node_update: tokio::sync::Mutex::default(),
             became_available: Notify::new(),
             released: Notify::new(),
@@ -206,11 +209,13 @@ impl VolumeManager {
 
     /// Changes the table and saves it. The change stays in memory even if it cannot be saved.
     fn update_table(&self, change: impl FnOnce(&mut MountTable)) -> io::Result<()> {
-        let mut state = self.state();
+        let (_file, mut state) = (self.table_file.lock(), self.state());
         change(&mut state.table);
+        let content = serde_json::to_vec(&state.table)?;
+        drop(state);
         // No sync is needed: no mount outlasts a power failure.
         let path = self.config.data_dir.join(TABLE_FILE);
-        hostfile::write(&path, &serde_json::to_vec(&state.table)?, Access::Umask, Durability::Unsynced)
+        hostfile::write(&path, &content, Access::Umask, Durability::Unsynced)
     }
 
     /// Waits until no other operation works on a volume.

@@ -1,16 +1,16 @@
 //! Gateway process, as the agent sees it. Dropping this handle leaves the process running.
 
-use std::fs::{DirBuilder, File};
 use std::io;
 use std::net::TcpListener;
 use std::os::fd::{BorrowedFd, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use gateway_core::model::Config;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use tokio::fs::{DirBuilder, File};
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -45,16 +45,17 @@ impl Process {
     /// Starts a process. It exits if this handle is dropped before the first configuration. A failure is logged,
     /// except after `shutdown`: a node that stops kills the process together with its containers.
     pub(super) async fn start(settings: &Settings, shutdown: CancellationToken) -> io::Result<Process> {
-        DirBuilder::new().recursive(true).mode(0o700).create(SocketDir::path(&settings.state_dir))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(SocketDir::path(&settings.state_dir)).await?;
         let dir = Arc::new(SocketDir::open(&settings.state_dir)?);
         let (ours, theirs) = UnixStream::pair()?;
+        let access_log = access_log(settings).await?;
         let mut child = tokio::process::Command::new(EXECUTABLE)
             .arg0("orlop")
             .args(["internal", "gateway", &argument(settings)?])
             .env_clear()
             .envs(settings.environment.iter().cloned())
             .stdin(OwnedFd::from(theirs.into_std()?))
-            .stdout(access_log(settings)?)
+            .stdout(access_log)
             .spawn()?;
         let process = Process::new(child.id().ok_or(io::ErrorKind::NotFound)?, Channel(ours), dir)?;
         tokio::spawn(async move {
@@ -148,9 +149,9 @@ fn argument(settings: &Settings) -> io::Result<String> {
 }
 
 /// Opens the access log, which is the stdout of the process.
-fn access_log(settings: &Settings) -> io::Result<Stdio> {
+async fn access_log(settings: &Settings) -> io::Result<Stdio> {
     let Some(path) = &settings.options.access_log else { return Ok(Stdio::null()) };
-    let file = File::options().append(true).create(true).mode(0o600).open(path);
-    file.map(Stdio::from)
-        .map_err(|error| io::Error::other(format!("cannot open {}: {error}", path.display())))
+    let file = File::options().append(true).create(true).mode(0o600).open(path).await;
+    let file = file.map_err(|error| io::Error::other(format!("cannot open {}: {error}", path.display())))?;
+    Ok(file.into_std().await.into())
 }

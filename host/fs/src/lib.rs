@@ -2,6 +2,7 @@
 //!
 //! The node agent and the container runtime use it, which must not depend on each other.
 
+pub mod blocking;
 pub mod ext4;
 mod loop_device;
 pub mod loop_volume;

@@ -235,7 +235,9 @@ impl ImageStore {
             .get_or_init(|| async {
                 let this = Arc::clone(self);
                 // Use a separate task, so that a caller that gives up does not cancel the pull for the others.
-                let task = tokio::spawn(async move { puller::pull(&this, &name, auth).await });
+                let task = tokio::spawn(hostfs::blocking::may_block(async move {
+                    puller::pull(&this, &name, auth).await
+                }));
                 task.await.unwrap_or_else(|error| Err(ImageError::Registry(error.to_string())))
             })
             .await

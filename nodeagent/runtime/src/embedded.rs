@@ -490,7 +490,11 @@ impl ContainerRuntime for EmbeddedRuntime {
     }
 
     fn list_images(&self) -> BoxFuture<'_, Result<Vec<Image>, RuntimeError>> {
-        let list = self.config.images.list().iter().map(|record| Image::from(&**record)).collect();
+        // The index of the images can be locked by a thread that waits for the disk.
+        let list = hostfs::blocking::run(|| self.config.images.list())
+            .iter()
+            .map(|record| Image::from(&**record))
+            .collect();
         futures::future::ready(Ok(list)).boxed()
     }
 

@@ -39,7 +39,7 @@ fn follow_every(interval: Duration, file: Option<OsString>, node_dns: Ipv4Addr) 
         let mut known = text;
         while !(resolv_conf.is_closed() && upstream.is_closed()) {
             tokio::time::sleep(interval).await;
-            let text = read(file.as_deref().map(Path::new));
+            let text = hostfs::blocking::run(|| read(file.as_deref().map(Path::new)));
             // A file can be empty for a moment while it is written.
             if text == known || text.trim().is_empty() {
                 continue;

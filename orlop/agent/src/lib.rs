@@ -39,6 +39,7 @@ use api_typed::heartbeat::NodeUsage;
 use clap::Args;
 use client::disk_cache::DiskCache;
 use client::{Client, InformerFactory};
+use hostfs::blocking::may_block;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::lifecycle::NodeStopReason;
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
@@ -124,11 +125,11 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, requests: Sto
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
-    tokio::spawn(cert_reload::follow(file.clone(), client.clone(), shutdown.clone()));
+    tokio::spawn(may_block(cert_reload::follow(file.clone(), client.clone(), shutdown.clone())));
     let (renews, (stepped, clock_steps)) =
         (matches!(requests, StopRequests::Signals { .. }), watch::channel(()));
     let renewal = cert_renewal::CertRenewal::new(file.clone(), client.clone(), renews, stepped);
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(renewal.run()));
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(may_block(renewal.run())));
     match &file.role {
         NodeKind::Hollow { names } => run_hollow(names, client, shutdown, requests).await,
         NodeKind::Embedded { netns, state_dir, .. } => {

@@ -76,7 +76,7 @@ pub async fn follow(
             continue;
         }
         tunnels.send_replace(self::tunnels(&file));
-        if let Err(error) = file.write(&path) {
+        if let Err(error) = hostfs::blocking::run(|| file.write(&path)) {
             warn!("cannot save the API server list: {error:#}");
         }
     }

@@ -422,7 +422,7 @@ impl EmbeddedRuntime {
     /// Starts a task that waits until a running container exits.
     pub(super) fn watch_exit(&self, id: String) {
         let (this, dir) = (self.weak_self.clone(), self.paths.container(&id));
-        tokio::spawn(async move {
+        tokio::spawn(hostfs::blocking::may_block(async move {
             loop {
                 // If the connection broke, `update_phase` finds the phase in the container's files.
                 let exit_code = shim_client::wait(&dir).await;
@@ -436,7 +436,7 @@ impl EmbeddedRuntime {
                 // A killed shim closes its socket shortly before its process disappears: check again.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-        });
+        }));
     }
 
     /// Sends the stop signal, waits for `grace`, then kills.
