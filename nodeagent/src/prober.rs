@@ -6,7 +6,7 @@ mod http_get;
 mod tls;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::core::event_correlator::{EventInfo, EventType};
 use cri::{ContainerId, RuntimeError};
@@ -22,6 +22,8 @@ use crate::context::KubeletContext;
 
 const PROBE_USER_AGENT: &str = "kube-probe/1.37";
 const HOOK_USER_AGENT: &str = "kube-lifecycle/1.37";
+/// Interval at which a running probe checks that the agent is not stalled.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reason why a probe or hook has no valid target.
 #[derive(Debug, thiserror::Error)]
@@ -38,8 +40,28 @@ enum TargetError {
     Http(#[from] InvalidRequest),
 }
 
-/// Runs a probe once.
+/// Runs a probe once. A failure does not count if the agent itself was stalled meanwhile.
 pub(crate) async fn probe(
+    node: &Arc<KubeletContext>,
+    pod: &Pod,
+    container: &str,
+    id: &ContainerId,
+    kind: ProbeType,
+    timeout: Duration,
+) -> ProbeResult {
+    let mut run = std::pin::pin!(run_probe(node, pod, container, id, kind, timeout));
+    let mut stalled = Duration::ZERO;
+    loop {
+        let start = Instant::now();
+        let outcome = tokio::time::timeout(STALL_CHECK_INTERVAL, &mut run).await;
+        stalled += start.elapsed().saturating_sub(2 * STALL_CHECK_INTERVAL);
+        if let Ok(result) = outcome {
+            return result.unless_stalled(stalled, timeout);
+        }
+    }
+}
+
+async fn run_probe(
     node: &Arc<KubeletContext>,
     pod: &Pod,
     container: &str,

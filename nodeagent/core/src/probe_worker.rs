@@ -51,6 +51,22 @@ pub struct ProbeWorker {
     result: Option<bool>,
 }
 
+// === impl ProbeResult ===
+
+impl ProbeResult {
+    /// Returns the result of a run during which the node agent itself was stalled for the time `stalled`. A failure does
+    /// not count if that has taken half of the `timeout` or more.
+    #[must_use]
+    pub fn unless_stalled(self, stalled: Duration, timeout: Duration) -> Self {
+        match self {
+            Self::Failure(detail) if stalled >= timeout / 2 => {
+                Self::Unknown(format!("the node agent was stalled, so this failure is ignored: {detail}"))
+            }
+            result => result,
+        }
+    }
+}
+
 // === impl ProbeWorker ===
 
 impl ProbeWorker {
@@ -220,5 +236,13 @@ mod tests {
         assert!(!probe_worker.begin(at(1000)), "its container may have just started");
         assert_eq!(probe_worker.next_at(), Some(at(1030)));
         assert!(probe_worker.begin(at(1030)));
+    }
+
+    #[test]
+    fn failure_during_a_stall_of_the_agent_is_ignored() {
+        let (timeout, failure) = (Duration::from_secs(1), ProbeResult::Failure("timed out".into()));
+        assert_eq!(failure.clone().unless_stalled(timeout / 10, timeout), failure);
+        assert!(matches!(failure.unless_stalled(timeout, timeout), ProbeResult::Unknown(_)));
+        assert_eq!(ProbeResult::Success.unless_stalled(timeout, timeout), ProbeResult::Success);
     }
 }
