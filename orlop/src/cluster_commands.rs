@@ -70,6 +70,8 @@ pub enum InternalCommand {
     Workload(demo_server::DemoServerArgs),
     /// Process of `orlop doctor`.
     ProbeHost,
+    /// Process that keeps the DNS port of a node open.
+    DnsSockets,
     /// Gateway of a node.
     Gateway {
         /// Settings from the agent.
@@ -146,6 +148,9 @@ impl InternalCommand {
             Self::Agent { file } => run_child(agent::run_as_child(file)),
             Self::ServerAgent => run_child(agent::run_for_server()),
             Self::ProbeHost => Ok(doctor::probe_process::run()),
+            Self::DnsSockets => {
+                Ok(agent::dns_sockets::hold().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
+            }
             Self::Gateway { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);
                 gateway::serve(argument, memory::release)?;

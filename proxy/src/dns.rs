@@ -2,15 +2,15 @@
 //! host's DNS servers.
 
 mod query_metrics;
+mod server;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
-use std::path::Path;
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{io, str};
 
 use arc_swap::ArcSwap;
-use hickory_server::Server;
 use hickory_server::net::runtime::Time;
 use hickory_server::net::xfer::Protocol;
 use hickory_server::proto::op::{Edns, Message, Metadata, ResponseCode};
@@ -18,14 +18,14 @@ use hickory_server::proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_server::proto::rr::{Name, RData, RecordType};
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
-use hostnet::netns;
 use proxy_core::zone::{ClusterZone, LookupResult, QueryType, Record};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tracing::debug;
 
 use self::query_metrics::Query;
+pub use self::server::{DnsServer, DnsSockets};
 
 type DnsRecord = hickory_server::proto::rr::Record;
 
@@ -34,32 +34,21 @@ const TTL_SECONDS: u32 = 5;
 const PORT: u16 = 53;
 /// Time limit for one upstream server before the next one is tried.
 const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
-const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-const TCP_RESPONSE_BUFFER: usize = 32;
 const MIN_UDP_RESPONSE_BYTES: u16 = 512;
 const MAX_UDP_RESPONSE_BYTES: u16 = 4096;
 /// Maximum number of cluster names to look up when following CNAMEs.
 const MAX_CNAME_LOOKUPS: usize = 8;
 
-/// Serves DNS on `address` in the network namespace at `netns` until the returned server is dropped.
+/// Serves DNS on `sockets` until the returned server is dropped. Queries wait in the sockets until the zone is synced.
+///
+/// # Errors
+/// If the thread of the server cannot be started.
 pub fn serve(
-    address: Ipv4Addr,
-    netns: Option<&Path>,
+    sockets: &DnsSockets,
     zone: Arc<ArcSwap<ClusterZone>>,
     upstream: watch::Receiver<Vec<SocketAddr>>,
-) -> io::Result<Server<impl RequestHandler>> {
-    let (udp, tcp) = netns::run_in(netns, move || {
-        let udp = std::net::UdpSocket::bind((address, PORT))?;
-        let tcp = std::net::TcpListener::bind((address, PORT))?;
-        udp.set_nonblocking(true)?;
-        tcp.set_nonblocking(true)?;
-        Ok::<_, io::Error>((udp, tcp))
-    })
-    .flatten()?;
-    let mut server = Server::new(DnsHandler { zone, upstream });
-    server.register_socket(UdpSocket::from_std(udp)?);
-    server.register_listener(TcpListener::from_std(tcp)?, TCP_IDLE_TIMEOUT, TCP_RESPONSE_BUFFER);
-    Ok(server)
+) -> io::Result<DnsServer> {
+    DnsServer::start(sockets, DnsHandler { zone, upstream, activity: Arc::default() })
 }
 
 /// Returns the DNS servers of the host, parsed from its `resolv.conf`.
@@ -83,6 +72,14 @@ fn name_server(text: &str) -> Option<SocketAddr> {
 struct DnsHandler {
     zone: Arc<ArcSwap<ClusterZone>>,
     upstream: watch::Receiver<Vec<SocketAddr>>,
+    activity: Arc<Activity>,
+}
+
+/// Numbers of queries so far.
+#[derive(Default)]
+struct Activity {
+    received: AtomicU64,
+    answered: AtomicU64,
 }
 
 /// Sections of a DNS response.
@@ -105,7 +102,9 @@ impl RequestHandler for DnsHandler {
         mut response: R,
     ) -> ResponseInfo {
         let start = Instant::now();
+        self.activity.received.fetch_add(1, Ordering::Relaxed);
         let sections = self.resolve(request).await;
+        self.activity.answered.fetch_add(1, Ordering::Relaxed);
         let query = Query {
             is_udp: request.protocol() == Protocol::Udp,
             kind: request.request_info().ok().map(|info| info.query.query_type()),

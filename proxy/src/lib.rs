@@ -69,6 +69,8 @@ pub struct ProxyConfig {
     pub service_cidr: Ipv4Net,
     /// Service IP of the cluster DNS.
     pub cluster_dns: Ipv4Addr,
+    /// Sockets on the DNS port of `cluster_dns`. `None`: the proxy binds them.
+    pub dns_sockets: Option<Arc<dns::DnsSockets>>,
     /// Cluster domain, for instance `cluster.local`.
     pub domain: String,
     /// DNS servers for names outside the cluster. Can change at any time.
@@ -125,9 +127,13 @@ pub async fn run(
     let ruleset_monitor = RulesetMonitor::open(config.netns.as_deref())
         .map_err(|source| Error::Open { socket: "a netfilter netlink socket", source })?;
     let zone = Arc::new(ArcSwap::from_pointee(ClusterZone::new_unsynced(&config.domain)));
-    let dns_server =
-        dns::serve(config.cluster_dns, config.netns.as_deref(), zone.clone(), config.upstream.clone())
-            .map_err(|source| Error::Open { socket: "the DNS port", source })?;
+    let bind = || dns::DnsSockets::bind(config.cluster_dns, config.netns.as_deref()).map(Arc::new);
+    let dns_server = config
+        .dns_sockets
+        .clone()
+        .map_or_else(bind, Ok)
+        .and_then(|sockets| dns::serve(&sockets, zone.clone(), config.upstream.clone()))
+        .map_err(|source| Error::Open { socket: "the DNS port", source })?;
     let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
     let synced_revision =
         sync_status::publish(client, config.node_name.clone(), config.gateway_revision.clone());

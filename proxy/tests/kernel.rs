@@ -396,9 +396,8 @@ fn dns_queries(mut node: Node) -> Result<(), Failed> {
     let slice: EndpointSlice = serde_json::from_value(slice)?;
     zone.set("default", "many", Some((&many, &mut std::iter::once(&slice))));
     let upstream = tokio::sync::watch::Sender::new(vec![start_upstream_dns()]).subscribe();
-    let entered = node.runtime.enter();
-    let server = proxy::dns::serve(DNS, None, Arc::new(ArcSwap::from_pointee(zone)), upstream)?;
-    drop(entered);
+    let sockets = proxy::dns::DnsSockets::bind(DNS, None)?;
+    let server = proxy::dns::serve(&sockets, Arc::new(ArcSwap::from_pointee(zone)), upstream)?;
     let lookups = std::thread::spawn(move || {
         let responses = ["web.default", "no.default", "out.default"]
             .map(|name| look_up(&format!("{name}.svc.cluster.local.")));

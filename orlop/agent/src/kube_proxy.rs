@@ -86,6 +86,7 @@ pub fn config(
         cluster_cidr: networks.pods()?,
         service_cidr: networks.services()?,
         cluster_dns: networks.cluster_dns,
+        dns_sockets: None,
         domain: networks.cluster_domain.clone(),
         upstream,
         gateway_revision: watch::channel(u64::MAX).1,

@@ -7,6 +7,7 @@ mod agent_config;
 mod cert_reload;
 mod cert_renewal;
 mod disk_cache;
+pub mod dns_sockets;
 pub mod doctor;
 mod gateway_args;
 mod gateway_config;
@@ -49,6 +50,7 @@ use tracing::{error, warn};
 
 pub use agent_config::{AgentConfig, HostAddresses, NodeKind, OwnServer};
 use config::{data_dir, lock_file};
+use dns_sockets::SocketHolder;
 use gateway_config::NodeGateway;
 pub use host_args::HostArgs;
 pub use node_args::NodeArgs;
@@ -232,15 +234,15 @@ impl NodeProcess {
             NodeGateway::new(name, *address, settings, unreachable_nodes.clone()),
             informers.clone(),
         );
-        if !flags.disable_proxy {
+        if flags.disable_proxy {
+            dns_sockets::release(cgroup_root);
+        } else {
             let (name, upstream) = (name.clone(), dns.upstream);
             let config = kube_proxy::config(name, &file.networks, Some(*address), netns.clone(), upstream)?;
             let unreachable_nodes = unreachable_nodes.clone();
             let config =
                 proxy::ProxyConfig { gateway_revision, gateway_sockets, unreachable_nodes, ..config };
-            let client = client.with_user_agent("kube-proxy");
-            let proxy = proxy::run(config, client, informers.clone(), node.shutdown.clone());
-            node.spawn("service proxy", async move { Ok(proxy.await?) });
+            node.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
         let (tunnels, tunnel_updates) = watch::channel(server_list::tunnels(file));
         let slices = informers.get::<EndpointSlice>(client::ListScope::all());
@@ -288,6 +290,23 @@ impl NodeProcess {
             pod_probes::PodProbes { name, informers, runtime, plan, unreachable }.run(),
         );
         receiver
+    }
+
+    /// Starts the service proxy and the cluster DNS, with the sockets of the previous agent.
+    fn spawn_proxy(
+        &mut self,
+        config: proxy::ProxyConfig,
+        state_dir: &Path,
+        cgroup_root: &str,
+        informers: &InformerFactory,
+    ) -> Result<()> {
+        let holder = SocketHolder::open(state_dir, cgroup_root, config.cluster_dns, config.netns.as_deref())?;
+        let config = proxy::ProxyConfig { dns_sockets: Some(holder.sockets()), ..config };
+        self.tasks.spawn(holder.run());
+        let client = informers.client().with_user_agent("kube-proxy");
+        let proxy = proxy::run(config, client, informers.clone(), self.shutdown.clone());
+        self.spawn("service proxy", async move { Ok(proxy.await?) });
+        Ok(())
     }
 
     /// Starts the gateway. Returns the resource version of EndpointSlices that is in effect in it, and its sockets.

@@ -113,6 +113,11 @@ impl ClusterZone {
         self.is_partial = false;
     }
 
+    /// Returns whether the zone has all Services.
+    pub fn is_synced(&self) -> bool {
+        !self.is_partial
+    }
+
     /// Returns the cluster domain without leading and trailing dots.
     pub fn domain(&self) -> &str {
         &self.domain

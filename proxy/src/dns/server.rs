@@ -1,0 +1,147 @@
+//! Sockets and thread of the DNS server. With a thread of its own, it answers whatever the rest of the process waits for.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use hickory_server::Server;
+use hostnet::netns;
+use proxy_core::zone::ClusterZone;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{Activity, DnsHandler, PORT};
+
+const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const TCP_RESPONSE_BUFFER: usize = 32;
+/// Space for the queries that arrive while no process reads them: about 10,000. It takes memory only then.
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
+const TCP_BACKLOG: i32 = 4096;
+/// Maximum time for which queries stay in the sockets because the Services are not known yet. After it, names outside the
+/// cluster are resolved, and the others get SERVFAIL.
+const ZONE_TIMEOUT: Duration = Duration::from_secs(10);
+const ZONE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum time to wait for the answers to the last queries.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Sockets on the DNS port. While any process has them open, the kernel queues queries instead of refusing them.
+#[derive(Debug)]
+pub struct DnsSockets {
+    /// Socket for queries over UDP.
+    pub udp: UdpSocket,
+    /// Socket for queries over TCP.
+    pub tcp: TcpListener,
+}
+
+/// Running DNS server. Dropping it waits shortly for the answers to the queries that it has read.
+#[derive(Debug)]
+pub struct DnsServer {
+    stop: CancellationToken,
+    thread: Option<JoinHandle<()>>,
+}
+
+// === impl DnsSockets ===
+
+impl DnsSockets {
+    /// Binds the DNS port of `address` in the network namespace at `netns`. No device needs to have the address yet.
+    ///
+    /// # Errors
+    /// If the namespace cannot be entered, or the port is in use.
+    pub fn bind(address: Ipv4Addr, netns: Option<&Path>) -> io::Result<Self> {
+        let bind = |kind: SocketType| {
+            let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+            let socket =
+                netns::run_in(netns, || rustix::net::socket_with(AddressFamily::INET, kind, flags, None))??;
+            sockopt::set_ip_freebind(&socket, true)?;
+            sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
+            rustix::net::bind(&socket, &SocketAddrV4::new(address, PORT))?;
+            Ok::<_, io::Error>(socket)
+        };
+        let (udp, tcp) = (bind(SocketType::DGRAM)?, bind(SocketType::STREAM)?);
+        // In a user namespace, the size is limited to `net.core.rmem_max`.
+        sockopt::set_socket_recv_buffer_size_force(&udp, RECEIVE_BUFFER_BYTES)
+            .or_else(|_| sockopt::set_socket_recv_buffer_size(&udp, RECEIVE_BUFFER_BYTES))?;
+        rustix::net::listen(&tcp, TCP_BACKLOG)?;
+        Ok(Self { udp: udp.into(), tcp: tcp.into() })
+    }
+}
+
+// === impl DnsServer ===
+
+impl DnsServer {
+    pub(super) fn start(sockets: &DnsSockets, handler: DnsHandler) -> io::Result<Self> {
+        let (udp, tcp, stop) = (sockets.udp.try_clone()?, sockets.tcp.try_clone()?, CancellationToken::new());
+        let (stopped, (report, started)) = (stop.clone(), std::sync::mpsc::channel());
+        let serve = move || {
+            let open = || {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                let entered = runtime.enter();
+                let sockets =
+                    (tokio::net::UdpSocket::from_std(udp)?, tokio::net::TcpListener::from_std(tcp)?);
+                drop(entered);
+                Ok::<_, io::Error>((runtime, sockets))
+            };
+            // Sending cannot fail, because the caller waits for it.
+            match open() {
+                Ok((runtime, (udp, tcp))) => {
+                    let _ = report.send(Ok(()));
+                    runtime.block_on(answer(udp, tcp, handler, stopped));
+                }
+                Err(error) => drop(report.send(Err(error))),
+            }
+        };
+        let thread = std::thread::Builder::new().name("dns".to_owned()).spawn(serve)?;
+        started.recv().map_err(io::Error::other)??;
+        Ok(Self { stop, thread: Some(thread) })
+    }
+}
+
+impl Drop for DnsServer {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        // A panic of the thread has been logged.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Answers queries from the time at which the zone is complete until `stop`.
+async fn answer(
+    udp: tokio::net::UdpSocket,
+    tcp: tokio::net::TcpListener,
+    handler: DnsHandler,
+    stop: CancellationToken,
+) {
+    if stop.run_until_cancelled(timeout(ZONE_TIMEOUT, synced(&handler.zone))).await.is_none() {
+        return;
+    }
+    let activity = handler.activity.clone();
+    let mut server = Server::new(handler);
+    server.register_socket(udp);
+    server.register_listener(tcp, TCP_IDLE_TIMEOUT, TCP_RESPONSE_BUFFER);
+    stop.cancelled().await;
+    // After the timeout, the clients of the remaining queries ask again.
+    let _ = timeout(DRAIN_TIMEOUT, idle(&activity)).await;
+}
+
+async fn synced(zone: &Arc<ArcSwap<ClusterZone>>) {
+    while !zone.load().is_synced() {
+        sleep(ZONE_POLL_INTERVAL).await;
+    }
+}
+
+/// Waits for a moment in which every query that was read has been answered.
+async fn idle(activity: &Activity) {
+    loop {
+        let answered = activity.answered.load(Ordering::Relaxed);
+        sleep(Duration::from_millis(1)).await;
+        if activity.received.load(Ordering::Relaxed) == answered {
+            return;
+        }
+    }
+}
