@@ -199,6 +199,11 @@ impl SimKubelet {
             return;
         }
         let (uid, id) = &running[self.sim().index(running.len())];
+        self.crash(uid, id);
+    }
+
+    /// Lets a container of a pod exit with code 1.
+    pub fn crash(self: &Rc<Self>, uid: &str, id: &cri::ContainerId) {
         self.sim().trace(format_args!("{}: container {} exits", self.name, id.0));
         self.runtime.stop(id, 1, self.clock.wall());
         self.observe(uid);

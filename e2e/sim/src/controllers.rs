@@ -85,7 +85,21 @@ pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc
             sim.spawn(process_id, run_worker(manager.clone(), controller));
         }
     }
+    sim.spawn(process_id, follow_clock(manager.clone()));
     manager
+}
+
+/// Wakes all controllers after each step of the wall clock.
+async fn follow_clock(manager: Rc<SimControllerManager>) {
+    let mut detector = client_core::clock::StepDetector::default();
+    loop {
+        let now = manager.clock.now();
+        if detector.observe(now).is_some() {
+            manager.manager.observe_clock(now);
+            manager.contexts.iter().for_each(|context| context.added.notify_all());
+        }
+        manager.sim.sleep(2 * crate::event_loop::SECOND).await;
+    }
 }
 
 /// Returns all resources that support list and delete.

@@ -1,6 +1,7 @@
 //! A simulation run: starts a cluster, injects faults while clients use it, then ends the faults and checks that the
 //! cluster converges.
 
+mod clock_steps;
 mod full_cluster;
 mod node_failures;
 
@@ -26,6 +27,8 @@ pub enum Level {
     NodeLoss,
     /// Whole cluster with fixed workloads, in which disks stall and processes are slow.
     Stalls,
+    /// Whole cluster with fixed workloads, in which clocks are set by hours and years.
+    ClockSteps,
 }
 
 impl Level {
@@ -36,6 +39,7 @@ impl Level {
             Level::Cluster => "cluster",
             Level::NodeLoss => "node-loss",
             Level::Stalls => "stalls",
+            Level::ClockSteps => "clock-steps",
         }
     }
 }
@@ -82,6 +86,7 @@ pub fn run(options: Options) -> Report {
         Level::Cluster => full_cluster::run(&sim, options),
         Level::NodeLoss => node_failures::node_loss(&sim, options),
         Level::Stalls => node_failures::stalls(&sim, options),
+        Level::ClockSteps => clock_steps::run(&sim, options),
     };
     // A panic in a core crate is a bug too.
     let operations = catch_unwind(AssertUnwindSafe(simulate)).unwrap_or_else(|panic| {

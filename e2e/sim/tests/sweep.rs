@@ -37,3 +37,8 @@ fn lost_nodes_heal() {
 fn stalls_evict_nothing() {
     sweep(Level::Stalls, 100..101, 130);
 }
+
+#[test]
+fn clock_steps_change_no_duration() {
+    sweep(Level::ClockSteps, 100..102, 60);
+}
