@@ -177,3 +177,19 @@ async fn expired_certificate_allows_only_the_renewal_and_only_with_the_current_k
     assert_eq!(certificate(&cluster, &mut deleted, RENEW).await.0, StatusCode::FORBIDDEN);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_server_takes_over_only_its_own_node() {
+    let cluster = Cluster::start().await;
+    let join_as = async |server: &str| {
+        let user = apiserver::node_names::server_node_user(server);
+        let issued = cluster.ca.issue_client(&user.name, Some("system:masters"), Duration::from_secs(3600));
+        certificate(&cluster, &mut cluster.client(Some(&issued.expect("issued"))).await, JOIN).await
+    };
+    let mut before = join_as("s1").await.2.expect("a certificate");
+    assert_eq!(register(&mut before).await.0, StatusCode::CREATED);
+    assert_eq!(join_as("s2").await.0, StatusCode::CONFLICT);
+    let mut restored = join_as("s1").await.2.expect("a certificate");
+    assert_eq!(certificate(&cluster, &mut restored, RENEW).await.0, StatusCode::OK);
+    cluster.stop().await;
+}
