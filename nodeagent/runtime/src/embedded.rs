@@ -206,6 +206,7 @@ impl EmbeddedRuntime {
                 Some(phase) => phase,
                 None => self.handle_lost_shim(&record),
             };
+            self.remove_task_file(&id, &phase);
             let running = matches!(phase, ContainerPhase::Running { .. });
             self.lock().containers.insert(id.clone(), ContainerEntry { record, phase });
             if running {

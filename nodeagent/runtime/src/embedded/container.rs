@@ -395,10 +395,19 @@ impl EmbeddedRuntime {
         if phase == container.phase {
             return;
         }
+        self.remove_task_file(&container.record.id, &phase);
         if let Some(known) = self.lock().containers.get_mut(&container.record.id) {
             known.phase = phase;
         }
         self.notify_changed(&container.record.pod_uid);
+    }
+
+    /// Removes the configuration of a container's shim once that has read it, because its environment can have Secrets.
+    pub(super) fn remove_task_file(&self, id: &str, phase: &ContainerPhase) {
+        if *phase != ContainerPhase::Created {
+            // Usually it was removed before. Otherwise, the next agent tries again.
+            let _ = fs::remove_file(self.paths.container(id).join(bundle::TASK_FILE));
+        }
     }
 
     /// Kills the remaining processes of a container whose shim is lost, and records it as exited.
