@@ -233,11 +233,11 @@ pub async fn run(arguments: ServerArgs) -> Result<()> {
         server: OwnServer { local: arguments.local_address(), advertised: file.address },
         flags: arguments.node.clone(),
     };
-    let (mut node, mut plane) = (OwnNode::start(arguments.own_node, agent), None);
+    let (node, mut plane) = (OwnNode::start(arguments.own_node, agent), None);
     let serving = async {
         let plane = plane.insert(start(&arguments, layout.clone(), &file).await?);
         report_ready(&arguments, &layout, &file);
-        if let Some(node) = &mut node {
+        if let Some(node) = &node {
             node.set_client(plane.client(apiserver::node_names::server_node_user(&file.name)));
         }
         plane.failed().await;

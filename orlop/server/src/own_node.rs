@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, ChildStdin};
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
@@ -21,6 +21,8 @@ use tracing::{error, warn};
 const MIN_DELAY: Duration = Duration::from_secs(1);
 /// Maximum delay between two attempts. An agent that has run for longer resets the backoff.
 const MAX_DELAY: Duration = Duration::from_secs(30);
+/// Time that the first start of the agent waits for the API server, so that it does not log failed requests.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for the agent to exit, in addition to that of its pods.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -37,7 +39,7 @@ pub struct OwnNodeArgs {
 
 /// Supervisor of the agent.
 pub(crate) struct OwnNode {
-    client: Option<oneshot::Sender<Client>>,
+    client: watch::Sender<Option<Client>>,
     stopping: CancellationToken,
     killing: CancellationToken,
     task: JoinHandle<()>,
@@ -116,12 +118,12 @@ fn node_to_run(flags: OwnNodeArgs, agent: &ServerAgent) -> Result<Option<HostNod
 // === impl OwnNode ===
 
 impl OwnNode {
-    /// Starts the agent, if this server runs one. It does not wait for the control plane, which may have no quorum.
+    /// Starts the agent, if this server runs one. It waits only briefly for the control plane, which may have no quorum.
     pub(crate) fn start(flags: OwnNodeArgs, agent: ServerAgent) -> Option<OwnNode> {
         let node =
             node_to_run(flags, &agent).inspect_err(|error| error!("this server runs no pods: {error:#}"));
         let has_identity = node.ok()?? != HostNode::None;
-        let (client, receiver) = oneshot::channel();
+        let (client, receiver) = watch::channel(None);
         let (stopping, killing) = (CancellationToken::new(), CancellationToken::new());
         let (stop, kill) = (stopping.clone(), killing.clone());
         let task = tokio::spawn(async move {
@@ -129,15 +131,12 @@ impl OwnNode {
             stop.run_until_cancelled(supervise(&agent, has_identity, receiver, &mut process)).await;
             stop_agent(&agent, &mut process, &kill).await;
         });
-        Some(OwnNode { client: Some(client), stopping, killing, task })
+        Some(OwnNode { client, stopping, killing, task })
     }
 
     /// Passes the client of the ready API server, with which the node gets its identity.
-    pub(crate) fn set_client(&mut self, client: Client) {
-        if let Some(sender) = self.client.take() {
-            // Nobody receives it on a host that cannot run containers.
-            let _ = sender.send(client);
-        }
+    pub(crate) fn set_client(&self, client: Client) {
+        self.client.send_replace(Some(client));
     }
 
     /// Stops the agent. If the host shuts down, the agent first stops its pods, and kills them when `hurry` ends.
@@ -156,7 +155,7 @@ impl OwnNode {
 async fn supervise(
     agent: &ServerAgent,
     has_identity: bool,
-    client: oneshot::Receiver<Client>,
+    mut client: watch::Receiver<Option<Client>>,
     process: &mut Option<AgentProcess>,
 ) {
     if !has_identity {
@@ -168,6 +167,8 @@ async fn supervise(
             return;
         }
     }
+    // Both outcomes mean that it is time to start the agent.
+    let _ = tokio::time::timeout(READY_TIMEOUT, client.wait_for(Option::is_some)).await;
     let identity = tokio::select! {
         never = keep_running(agent, process), if has_identity => match never {},
         identity = new_identity(agent, client) => identity,
@@ -180,8 +181,9 @@ async fn supervise(
 }
 
 /// Returns a new identity for the node. Never returns if it needs none.
-async fn new_identity(agent: &ServerAgent, client: oneshot::Receiver<Client>) -> NodeIdentity {
-    let Ok(client) = client.await else { return std::future::pending().await };
+async fn new_identity(agent: &ServerAgent, mut client: watch::Receiver<Option<Client>>) -> NodeIdentity {
+    let ready = client.wait_for(Option::is_some).await.ok().and_then(|client| client.clone());
+    let Some(client) = ready else { return std::future::pending().await };
     let mut delay = MIN_DELAY;
     loop {
         match agent.request_identity(&client).await {
