@@ -96,7 +96,8 @@ impl Error {
                 vec![status_line(status, Some(&format!("error when {action} \"{source_name}\": ")))]
             }
             Self::Server(error) | Self::Sourced { source: error, .. } => {
-                vec![format!("Unable to connect to the server: {}", with_causes(error))]
+                let cause = with_causes(error);
+                vec![format!("Unable to connect to the server: {cause}{}", clock_advice(&cause))]
             }
             Self::Stream(kube::Error::Api(status)) => {
                 let reason = if status.reason.is_empty() { "Unknown" } else { &status.reason };
@@ -168,6 +169,17 @@ fn invalid(status: &Status, text: &str) -> String {
     }
 }
 
+/// Returns advice for an error of rustls about the validity period of a certificate; otherwise nothing.
+fn clock_advice(cause: &str) -> &'static str {
+    if cause.contains("alert: CertificateExpired") {
+        "; by the server's clock, the client certificate has expired or is not valid yet. Check that clock, or get a new kubeconfig"
+    } else if cause.contains("certificate expired") || cause.contains("certificate not valid yet") {
+        "; check the clocks of this host and the server"
+    } else {
+        ""
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -177,6 +189,15 @@ mod tests {
     fn check(status: serde_json::Value, prefix: Option<&str>, expected: &str) {
         let status: Status = serde_json::from_value(status).expect("a status");
         assert_eq!(status_line(&status, prefix), expected);
+    }
+
+    #[test]
+    fn errors_about_the_validity_of_certificates_name_the_clock() {
+        for (cause, names_clock) in [("received fatal alert: CertificateExpired", true), ("timed out", false)]
+        {
+            let lines = Error::Server(client::ClientError::transport(cause)).lines();
+            assert_eq!(lines[0].contains("clock"), names_clock, "{lines:?}");
+        }
     }
 
     #[test]
