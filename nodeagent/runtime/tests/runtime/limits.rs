@@ -14,6 +14,7 @@ use super::fixture::{
 pub fn all() -> Vec<(&'static str, Test)> {
     vec![
         ("pod_above_memory_limit_is_oom_killed", |w| pod_limit(w).boxed_local()),
+        ("pods_share_the_allocatable_memory", |w| allocatable(w).boxed_local()),
         ("too_low_memory_limit_is_named", |w| too_low(w).boxed_local()),
         ("memory_limit_below_usage_waits", |w| shrink(w).boxed_local()),
         ("pods_leave_processes_for_the_host", |w| process_limits(w).boxed_local()),
@@ -30,6 +31,18 @@ async fn pod_limit(fixture: &mut RuntimeFixture) -> Outcome {
         ContainerState::Exited { oom_killed: true, .. } => Ok(()),
         other => Err(format!("{other:?}")),
     }
+}
+
+async fn allocatable(fixture: &mut RuntimeFixture) -> Outcome {
+    let (node, limit) = (&fixture.nodes[0], 32 << 20);
+    let resources = CgroupResources { memory_limit_bytes: Some(limit), ..CgroupResources::default() };
+    node.limit_pods(resources).await.map_err(|error| error.to_string())?;
+    let available = node.available_memory();
+    let (_, id) = start(node, fixture.pod(), fixture.container(&["eat"])).await?;
+    let state = wait_for_exit(node, &id).await?.state;
+    node.limit_pods(CgroupResources::default()).await.map_err(|error| error.to_string())?;
+    check_equal("killed", matches!(state, ContainerState::Exited { exit_code: 137, .. }), true)?;
+    check_equal("limited", available.is_some_and(|bytes| bytes <= limit.unsigned_abs()), true)
 }
 
 async fn too_low(fixture: &mut RuntimeFixture) -> Outcome {
