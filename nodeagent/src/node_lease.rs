@@ -32,7 +32,11 @@ pub(crate) async fn maintain(node: Arc<KubeletContext>, uid: Option<String>) {
             );
             node.watchdog.healthy().await;
         }
-        schedule.observe(&acks.borrow_and_update());
+        let current = acks.borrow_and_update().clone();
+        if schedule.observe(&current) {
+            // A request to the lost server would use up most of the grace period.
+            node.client.prefer_servers(|address| current.contains(address));
+        }
         let delay = schedule.delay(monotonic_now());
         if !delay.is_zero() {
             // The schedule tells what to do after either.

@@ -144,6 +144,17 @@ impl ServerPool {
         Ok(())
     }
 
+    /// Continues with the next server whose `HOST:PORT` is preferred, unless the current one is or none is.
+    pub(crate) fn prefer(&self, is_preferred: impl Fn(&str) -> bool) {
+        let (servers, current) = (self.servers.load(), self.current.load(Ordering::Relaxed));
+        let found = (0..servers.len()).map(|step| current.wrapping_add(step)).find(|index| {
+            servers[index % servers.len()].0.authority().is_some_and(|address| is_preferred(address.as_str()))
+        });
+        if let Some(index) = found {
+            self.current.store(index, Ordering::Relaxed);
+        }
+    }
+
     /// Probes all servers at once, and returns whether one is available. After an outage, that one becomes the current
     /// server.
     pub(crate) async fn probe(&self) -> bool {
@@ -318,6 +329,15 @@ mod tests {
             urls[2],
             "the reachable server is used from now on"
         );
+    }
+
+    #[tokio::test]
+    async fn preferred_server_becomes_current_unless_the_current_one_is_preferred() {
+        let pool = pool(&["http://a:1", "http://b:1", "http://c:1"].map(str::to_owned)).await;
+        for preferred in [&["c:1"][..], &["a:1", "c:1"], &[]] {
+            pool.prefer(|address| preferred.contains(&address));
+            assert_eq!(pool.current().0.host(), Some("c"));
+        }
     }
 
     #[tokio::test]

@@ -193,6 +193,14 @@ impl Client {
         }
     }
 
+    /// Sends later requests to a server whose `HOST:PORT` is preferred, if there is one. Does nothing for in-process
+    /// clients.
+    pub fn prefer_servers(&self, is_preferred: impl Fn(&str) -> bool) {
+        if let ClientTransport::Network(network) = &self.inner.transport {
+            network.prefer(is_preferred);
+        }
+    }
+
     /// Observes whether a server is available, until the future is dropped. Without it, and for in-process clients, the
     /// servers always count as available.
     pub async fn monitor_servers(self) {

@@ -77,6 +77,11 @@ impl Acks {
         }
     }
 
+    /// Whether the server at this address hears the node.
+    pub fn contains(&self, address: &str) -> bool {
+        self.0.contains_key(address)
+    }
+
     fn servers(&self) -> BTreeSet<u64> {
         self.0.values().map(|ack| ack.server).collect()
     }
@@ -86,13 +91,15 @@ impl Acks {
 
 impl LeaseSchedule {
     /// Processes the current acknowledgements. A renewal is due at once if the reach has changed, or if a server has
-    /// stopped hearing the node: the controllers may run there.
-    pub fn observe(&mut self, acks: &Acks) {
+    /// stopped hearing the node: the controllers may run there. Returns whether a server has.
+    pub fn observe(&mut self, acks: &Acks) -> bool {
         let (reach, servers) = (acks.reach(), acks.servers());
-        if reach != self.reach || !self.servers.is_subset(&servers) {
+        let has_lost_server = !self.servers.is_subset(&servers);
+        if reach != self.reach || has_lost_server {
             (self.due_at, self.backoff) = (Duration::ZERO, Duration::ZERO);
         }
         (self.reach, self.servers) = (reach, servers);
+        has_lost_server
     }
 
     /// Returns the reach for the next renewal.
