@@ -29,6 +29,8 @@ pub struct SchedulerCache {
     pub(crate) cluster: ClusterState,
     /// Pending pods that have or had a nominated node. The entries are newer than the status of the pods.
     pub(crate) nominations: BTreeMap<ObjectKey, Nomination>,
+    /// Pod that the rebalancer is moving, and the node for its replacement: the next pod with its namespace and labels.
+    pub(crate) replacement_target: Option<(Arc<PodInfo>, Arc<str>)>,
     pub(crate) node_fits: EquivalenceCache,
     volume_waits: VolumeWaits,
     equivalence_classes: EquivalenceClasses,

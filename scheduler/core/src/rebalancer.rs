@@ -1,8 +1,8 @@
 //! Rebalancer: moves stateless pods off nodes that stay overloaded, and onto nodes that have joined or returned
 //! (ADR 032).
 //!
-//! A move works like a drain: an annotation makes the pod's ReplicaSet start a replacement, which the scheduler places
-//! like any other pod. The pod is evicted when the replacement is available.
+//! A move works like a drain: an annotation makes the pod's ReplicaSet start a replacement, which the scheduler puts on
+//! the selected node if it still fits. The pod is evicted when the replacement is available.
 
 mod moves;
 mod node_history;
@@ -115,7 +115,7 @@ impl Rebalancer {
     }
 
     /// Observes the nodes, continues the moves in progress, and starts at most one. The cache must have the current usage
-    /// of the nodes; its content is not changed.
+    /// of the nodes.
     pub fn poll(
         &mut self,
         cache: &mut SchedulerCache,
@@ -136,6 +136,9 @@ impl Rebalancer {
                 // The end of a move may allow the next one.
                 self.next_search = now;
             }
+            if self.moves.in_progress().all(|it| it.target.is_some()) {
+                cache.replacement_target = None;
+            }
             if is_search_due && actions.is_empty() && self.moves.can_start() {
                 let search = Search {
                     scheduler_name: &self.scheduler_name,
@@ -145,7 +148,7 @@ impl Rebalancer {
                     pod_usage: self.pod_usage.as_ref().map(|(_, usage)| usage),
                 };
                 let result = search.run(cache, &workloads, rng);
-                actions.extend(self.handle_search_result(result, input.now));
+                actions.extend(self.handle_search_result(cache, result, input.now));
             }
         }
         let is_busy = !actions.is_empty() || self.moves.in_progress().next().is_some();
@@ -155,17 +158,23 @@ impl Rebalancer {
 
     fn handle_search_result(
         &mut self,
+        cache: &mut SchedulerCache,
         result: SearchResult<'_>,
         now: ClockReading,
     ) -> Option<RebalanceAction> {
-        let SearchResult::Found(found) = result else {
-            self.next_search = now.moment + SEARCH_INTERVAL;
-            return matches!(result, SearchResult::NeedsPodUsage).then_some(RebalanceAction::ReadPodUsage);
+        let SearchResult::Found(found, target) = result else {
+            let needs_usage = matches!(result, SearchResult::NeedsPodUsage);
+            // A node is busy for a moment while it starts the replacements.
+            let retries_soon = !needs_usage && !self.moves.recent().is_empty();
+            self.next_search = now.moment + if retries_soon { IDLE_INTERVAL } else { SEARCH_INTERVAL };
+            return needs_usage.then_some(RebalanceAction::ReadPodUsage);
         };
         if found.is_overloaded {
             self.nodes.set_relieved(found.source, now.moment);
         }
         let until = self.moves.start(found.workload, found.pod, found.usage, now)?;
+        let moved = cache.cluster.pods.get(&found.pod.key());
+        cache.replacement_target = moved.map(|placed| (Arc::clone(&placed.info), target));
         Some(RebalanceAction::Start(PodUpdate::new(found.pod, Some(until), found.message)))
     }
 }

@@ -44,9 +44,13 @@ impl SchedulerCache {
         }
         self.prepare(pod);
         let reserved = self.reserved_nodes(pod);
+        let target = self
+            .replacement_target
+            .take_if(|(moved, _)| moved.key.namespace == pod.key.namespace && moved.labels == pod.labels);
         let cycle = self.cycle(pod);
         let plugins = PluginStates::pre_filter(&cycle);
-        let nominated = self.nominated_node(&pod.key).and_then(|name| self.cluster.names.get(name)).copied();
+        let nominated = self.nominated_node(&pod.key).or(target.as_ref().map(|(_, node)| node));
+        let nominated = nominated.and_then(|name| self.cluster.names.get(name)).copied();
         let first = match nominated {
             _ if cycle.nodes.len() <= MIN_NODES_TO_CHECK => 0,
             Some(index) => index,

@@ -183,11 +183,17 @@ impl Cluster {
                 self.rebalancer.set_pod_usage(&json!({"items": items}), now);
             }
             RebalanceAction::Start(PodUpdate { pod, patch, message }) => {
+                // The target was checked for this pod, so a spike on it must not send the replacement elsewhere.
+                let target = NODES.into_iter().find(|name| message.contains(&format!(" to {name}:")));
+                let hog = std::mem::replace(&mut self.hog, target);
+                self.measure(now);
+                self.hog = hog;
                 self.events.push(message);
                 self.update(&pod.key(), |pod| {
                     pod.metadata.annotations = parse(patch["metadata"]["annotations"].clone())
                 });
                 self.create_pod(owner(&pod));
+                assert_eq!(self.pods.last().and_then(|pod| node_name(pod)), target);
             }
             RebalanceAction::Evict(pod) => {
                 self.evictions += 1;

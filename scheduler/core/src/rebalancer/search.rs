@@ -34,7 +34,8 @@ pub(super) enum SearchResult<'w> {
     Nothing,
     /// The scheduler has another node for some pod, and the rest depends on what the pod uses.
     NeedsPodUsage,
-    Found(Candidate<'w>),
+    /// Move this pod to this node.
+    Found(Candidate<'w>, Arc<str>),
 }
 
 /// Pod that may be moved.
@@ -88,11 +89,8 @@ impl Search<'_> {
                 None => format!("{target} has fewer pods than {source}"),
             };
             let message = format!("Moving the pod from {source} to {target}: {reason}");
-            return SearchResult::Found(Candidate {
-                message,
-                is_overloaded: overload.is_some(),
-                ..candidate
-            });
+            let found = Candidate { message, is_overloaded: overload.is_some(), ..candidate };
+            return SearchResult::Found(found, target);
         }
         SearchResult::Nothing
     }
