@@ -66,7 +66,9 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
     let native = name("native");
     let compat = name("32-bit");
     let unknown = dir.join(format!("unknown-{version}.bpf"));
-    if !native.exists() {
+    // Earlier versions did not sync the files, so a power failure may have left them empty.
+    let is_empty = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() == 0);
+    if !native.exists() || [&native, &compat, &unknown].into_iter().any(is_empty) {
         fs::create_dir_all(dir)?;
         let rules = RuleSet {
             matched: SeccompAction::Allow,
@@ -74,9 +76,9 @@ pub fn runtime_default(dir: &Path, capabilities: u64) -> Result<Vec<PathBuf>, Se
             rules: rules(capabilities)?,
         };
         let filters = rules.compile(Architectures { x32: true, compat: true })?;
-        hostfile::write(&unknown, &unknown_syscalls_filter(), Access::Umask, Durability::Unsynced)?;
+        hostfile::write(&unknown, &unknown_syscalls_filter(), Access::Umask, Durability::Synced)?;
         for (path, filter) in [&native, &compat].into_iter().zip(&filters).rev() {
-            hostfile::write(path, filter, Access::Umask, Durability::Unsynced)?;
+            hostfile::write(path, filter, Access::Umask, Durability::Synced)?;
         }
     }
     let mut files = vec![native];
@@ -259,6 +261,17 @@ mod tests {
     fn default_profile_has_only_known_syscalls() {
         for rule in rules(u64::MAX).unwrap().iter().chain(&rules(0).unwrap()) {
             assert!(compiler::is_known(&rule.syscall), "{}", rule.syscall);
+        }
+    }
+
+    #[test]
+    fn empty_filter_is_compiled_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = runtime_default(dir.path(), 0).unwrap();
+        let filters = load(&files);
+        for file in &files {
+            fs::write(file, "").unwrap();
+            assert_eq!(load(&runtime_default(dir.path(), 0).unwrap()), filters, "{}", file.display());
         }
     }
 
