@@ -165,7 +165,7 @@ impl ContentStore {
         let digest = digest_of(bytes);
         let path = self.blob_path(&digest)?;
         if !path.exists() {
-            self.write_atomically(&path, bytes, Durability::Synced)?;
+            self.write_atomically(&path, bytes)?;
         }
         Ok(digest)
     }
@@ -235,16 +235,11 @@ impl ContentStore {
         fs::metadata(self.records_dir(namespace).ok()?).ok()?.modified().ok()
     }
 
-    /// Writes an image record. If `durable`, syncs it to disk.
-    pub fn write_record(
-        &self,
-        namespace: &str,
-        record: &ImageRecord,
-        durable: bool,
-    ) -> Result<(), ImageError> {
+    /// Writes an image record. It is synced, because a damaged record loses the image.
+    pub fn write_record(&self, namespace: &str, record: &ImageRecord) -> Result<(), ImageError> {
         let path = self.records_dir(namespace)?.join(format!("{}.json", digest_hex(&record.id)?));
         let bytes = serde_json::to_vec(record).map_err(|error| ImageError::Malformed(error.to_string()))?;
-        self.write_atomically(&path, &bytes, if durable { Durability::Synced } else { Durability::Unsynced })
+        self.write_atomically(&path, &bytes)
     }
 
     /// Deletes an image record.
@@ -319,12 +314,12 @@ impl ContentStore {
         Ok(dir)
     }
 
-    fn write_atomically(&self, path: &Path, bytes: &[u8], durability: Durability) -> Result<(), ImageError> {
+    fn write_atomically(&self, path: &Path, bytes: &[u8]) -> Result<(), ImageError> {
         let write = || {
             // What a crash leaves in this directory is removed when the store is opened.
             let mut file = AtomicFile::create_in(&self.dir.join("tmp"), path, Access::Umask)?;
             file.write_all(bytes)?;
-            file.commit(durability)
+            file.commit(Durability::Synced)
         };
         write().map_err(ImageError::io(format!("write {}", path.display())))
     }

@@ -332,7 +332,7 @@ impl ImageStore {
             *record = Arc::clone(&updated);
             updated
         };
-        if let Err(error) = self.content.write_record(&self.config.namespace, &updated, false) {
+        if let Err(error) = self.content.write_record(&self.config.namespace, &updated) {
             tracing::debug!(%error, "cannot save the last-used time of an image");
         }
     }
@@ -365,9 +365,9 @@ impl ImageStore {
             })
             .collect();
         let record = Arc::new(record);
-        self.content.write_record(&self.config.namespace, &record, true)?;
+        self.content.write_record(&self.config.namespace, &record)?;
         for old in retagged {
-            self.content.write_record(&self.config.namespace, &old, true)?;
+            self.content.write_record(&self.config.namespace, &old)?;
             records.insert(old.id.clone(), Arc::new(old));
         }
         records.insert(record.id.clone(), Arc::clone(&record));

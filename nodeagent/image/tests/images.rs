@@ -403,7 +403,7 @@ fn replaced_layers_are_removed_with_their_image() {
     std::fs::create_dir(&mounted).unwrap();
     let record = ImageRecord { layers: vec!["mounted".to_owned()], ..ImageRecord::clone(&loaded[0]) };
     let shared = ContentStore::open(&content).unwrap();
-    shared.write_record("n", &record, false).unwrap();
+    shared.write_record("n", &record).unwrap();
     let images = store(&content, "n");
     for _ in 0..2 {
         images.load_archive(&archive).unwrap();
