@@ -195,14 +195,13 @@ impl NodeProcess {
         let Some(lock) = lock_file::take(&state_dir.join(data_dir::AGENT_LOCK))? else {
             bail!("{} is locked by another process; stop it first", state_dir.display())
         };
-        let store = open_images(images.clone(), name.clone()).await?;
         let runtime = EmbeddedRuntime::open(EmbeddedRuntimeConfig {
             state_dir: state_dir.clone(),
-            images: store,
+            images: open_images(images.clone(), name.clone()).await?,
             netns: netns.clone(),
             cgroup_root: cgroup_root.clone(),
-        })
-        .await?;
+        });
+        let runtime = runtime.await?;
         let disk_cache = disk_cache::start(state_dir, name);
         let informers = InformerFactory::new(client.clone()).with_disk_cache(Some(disk_cache.clone()));
         let mut node = NodeProcess {
@@ -219,10 +218,8 @@ impl NodeProcess {
             pod_routes::NodeNetwork::new(name, *address, netns.clone(), &file.networks, &file.servers)?;
         let network = network.record_forwarding(state_dir).await?;
         let events = client::event_recorder::EventRecorder::new(&client, "kubelet", Some(name));
-        node.spawn(
-            "host networks",
-            host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events),
-        );
+        let overlaps = host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events);
+        node.spawn("host networks", overlaps);
         let unreachable_nodes = node.spawn_pod_network(name, network, &informers);
         let policies =
             network_policy::enforce(name.clone(), netns.clone(), &file.networks, &informers, &node.runtime);
@@ -230,10 +227,8 @@ impl NodeProcess {
         node.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
-        let (gateway_revision, gateway_sockets) = node.spawn_gateway(
-            NodeGateway::new(name, *address, settings, unreachable_nodes.clone()),
-            informers.clone(),
-        );
+        let gateway = NodeGateway::new(name, *address, settings, unreachable_nodes.clone());
+        let (gateway_revision, gateway_sockets) = node.spawn_gateway(gateway, informers.clone());
         if flags.disable_proxy {
             dns_sockets::release(cgroup_root);
         } else {
@@ -244,33 +239,51 @@ impl NodeProcess {
                 proxy::ProxyConfig { gateway_revision, gateway_sockets, unreachable_nodes, ..config };
             node.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
-        let (tunnels, tunnel_updates) = watch::channel(server_list::tunnels(file));
-        let slices = informers.get::<EndpointSlice>(client::ListScope::all());
-        let updates = server_list::follow(path.to_owned(), file.clone(), client.clone(), slices, tunnels);
-        node.spawn("API server list", async move {
-            updates.await;
-            Ok(())
-        });
-        let mut config = kubelet_config(file, flags, tunnel_updates)?;
+        let mut config = kubelet_config(file, flags, node.spawn_server_list(path, file, &informers))?;
         config.resolv_conf = dns.resolv_conf;
-        config.shutdown_grace_periods = host.shutdown_grace_periods();
-        config.pod_pids_limit = host.pod_pids_limit(node.runtime.default_pids_limit());
-        config.eviction = host.eviction();
-        host.set_allocatable(&mut config);
-        config.usage = node.spawn_usage_measurement();
-        config.port = host.kubelet_port();
         config.unreachable_nodes = unreachable_nodes;
         config.server_clock_steps = clock_steps;
-        config.stop = node.stop_pods.subscribe();
-        let agent = nodeagent::run(config, client, informers, node.runtime.clone(), node.shutdown.clone());
-        let exited = node.pods_stopped.clone().drop_guard();
-        node.spawn("node agent", async move {
-            let _exited = exited;
-            Ok(agent.await?)
-        });
+        node.spawn_node_agent(config, host, informers);
         let (version, servers) = (env!("CARGO_PKG_VERSION"), &file.servers);
         tracing::info!(target: "orlop::process", version, node = name, %address, ?servers, "agent started");
         Ok(node)
+    }
+
+    /// Starts to follow the list of API servers. Returns the tunnels to them.
+    fn spawn_server_list(
+        &mut self,
+        path: &Path,
+        file: &AgentConfig,
+        informers: &InformerFactory,
+    ) -> watch::Receiver<Vec<nodeagent::TunnelConfig>> {
+        let (tunnels, receiver) = watch::channel(server_list::tunnels(file));
+        let (client, slices) =
+            (informers.client().clone(), informers.get::<EndpointSlice>(client::ListScope::all()));
+        self.tasks.spawn(server_list::follow(path.to_owned(), file.clone(), client, slices, tunnels));
+        receiver
+    }
+
+    /// Starts the node agent, with the settings of the host.
+    fn spawn_node_agent(
+        &mut self,
+        mut config: nodeagent::KubeletConfig,
+        host: &HostArgs,
+        informers: InformerFactory,
+    ) {
+        config.shutdown_grace_periods = host.shutdown_grace_periods();
+        config.pod_pids_limit = host.pod_pids_limit(self.runtime.default_pids_limit());
+        config.eviction = host.eviction();
+        host.set_allocatable(&mut config);
+        config.usage = self.spawn_usage_measurement();
+        config.port = host.kubelet_port();
+        config.stop = self.stop_pods.subscribe();
+        let client = informers.client().clone();
+        let agent = nodeagent::run(config, client, informers, self.runtime.clone(), self.shutdown.clone());
+        let exited = self.pods_stopped.clone().drop_guard();
+        self.spawn("node agent", async move {
+            let _exited = exited;
+            Ok(agent.await?)
+        });
     }
 
     /// Starts the routes to other nodes, and the probes of them. Returns the nodes that have stopped answering.
