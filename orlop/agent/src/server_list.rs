@@ -56,8 +56,10 @@ pub async fn follow(
                     return;
                 }
                 while changes.try_next().is_some() {}
+                // The disk cache may be older than the saved list of servers.
+                let Some(listed) = slices.listed_store() else { continue };
                 let current = api_servers::addresses(
-                    slices.store().by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref),
+                    listed.by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref),
                 );
                 // Unchanged endpoints must not replace the result of a search: they may be outdated.
                 if std::mem::replace(&mut endpoints, current) == endpoints {
