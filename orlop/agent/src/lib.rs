@@ -369,7 +369,7 @@ impl NodeProcess {
         }
         disk_cache::flush(&self.disk_cache).await;
         self.shutdown.cancel();
-        if mode == Some(StopMode::KeepContainers) {
+        if matches!(mode, Some(StopMode::KeepContainers | StopMode::Restart)) {
             // The node agent tells the servers that it restarts. Without that, its grace period is only shorter.
             let _ = tokio::time::timeout(EXIT_TIMEOUT, self.pods_stopped.cancelled()).await;
         }
