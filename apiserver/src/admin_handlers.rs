@@ -131,8 +131,7 @@ impl ServerState {
         request: &JoinNodeRequest,
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
-        let uid = node_names::server_node_uid(&caller.user)
-            .unwrap_or_else(|| IdGenerator::new(&mut rand::rng()).uid());
+        let uid = node_names::node_uid(&caller.user, IdGenerator::new(&mut rand::rng()).uid());
         let claim = node_names::claim(&*self.latest().await?, &request.name, &uid)?;
         self.sign_node_cert(request, &uid, None, claim).await
     }

@@ -23,11 +23,19 @@ pub fn server_node_user(name: &str) -> User {
     User::authenticated(&format!("{SERVER_NODE_USER}{name}"), &[MASTERS.to_owned()])
 }
 
-/// Returns the UID for a node that `caller` joins, if that is a server. It is always the same, so that a restored server
-/// takes over its Node, but never that of another host.
-pub fn server_node_uid(caller: &User) -> Option<String> {
-    let server = caller.name.strip_prefix(SERVER_NODE_USER).filter(|_| caller.in_group(MASTERS))?;
-    Some(format!("{SERVER_NODE_UID}{server}"))
+/// Returns the UID for a node that `caller` joins. That of a server's node begins with the server's name, so that a
+/// restored server takes over its Node, but never that of another host. Because of `random`, the certificates of an
+/// earlier join are rejected.
+pub fn node_uid(caller: &User, random: String) -> String {
+    match caller.name.strip_prefix(SERVER_NODE_USER).filter(|_| caller.in_group(MASTERS)) {
+        Some(server) => format!("{SERVER_NODE_UID}{server}/{random}"),
+        None => random,
+    }
+}
+
+/// Returns the part of a node's UID that names its server.
+fn server_of(uid: &str) -> Option<&str> {
+    Some(uid.rsplit_once('/')?.0)
 }
 
 /// Certificate renewal of a node.
@@ -46,7 +54,9 @@ pub struct NodeRenewal {
 pub fn claim(snapshot: &Snapshot, name: &str, uid: &str) -> Result<Txn, ApiError> {
     check_name(name)?;
     let (node, key) = (node_key(name), storage_keys::node_name(name));
-    if let Some(entry) = snapshot.get(&key).filter(|entry| entry.value == uid.as_bytes()) {
+    let is_same_server =
+        server_of(uid).is_some() && claimed_by(snapshot, name).and_then(server_of) == server_of(uid);
+    if let Some(entry) = snapshot.get(&key).filter(|_| is_same_server) {
         return Ok(Txn::put(key.clone(), uid.to_owned())
             .with_condition(key, Condition::Revision(entry.mod_revision)));
     }

@@ -191,5 +191,9 @@ async fn restored_server_takes_over_only_its_own_node() {
     assert_eq!(join_as("s2").await.0, StatusCode::CONFLICT);
     let mut restored = join_as("s1").await.2.expect("a certificate");
     assert_eq!(certificate(&cluster, &mut restored, RENEW).await.0, StatusCode::OK);
+    assert!(
+        certificate(&cluster, &mut before, RENEW).await.0.is_client_error(),
+        "the previous host is rejected"
+    );
     cluster.stop().await;
 }
