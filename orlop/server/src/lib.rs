@@ -246,7 +246,8 @@ pub async fn run(arguments: ServerArgs) -> Result<()> {
     let outcome = tokio::select! {
         failed = serving => failed,
         () = signals.next() => Ok(()),
-        _ = selector.changed(file.address.ip()) => Err(Restart.into()),
+        // A server that listens on one address could not start again without it.
+        _ = selector.changed(file.address.ip()), if arguments.bind_address.is_unspecified() => Err(Restart.into()),
     };
     if plane.is_some() {
         tracing::info!(target: "orlop::process", "server stopping");
