@@ -150,7 +150,8 @@ impl AddressSelector {
             IpAddr::V6(ip) => !ip.is_loopback(),
         };
         if let Some(device) = sources.filter_map(find).find(is_usable) {
-            if device.has_network {
+            // A single address may be a floating one. On some clouds, it is the only kind that a host has.
+            if device.has_network || history.known.is_empty() {
                 history.known.push(device.ip);
                 history.known.drain(..history.known.len().saturating_sub(MAX_KNOWN));
             }
