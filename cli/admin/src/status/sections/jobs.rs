@@ -16,6 +16,8 @@ use crate::status::report::{Finding, Health, Section};
 
 /// Time in which a Job is expected to be created, and to create a pod.
 const START_TIME: SignedDuration = SignedDuration::from_secs(60);
+/// Longest delay before a failed pod of a Job is replaced.
+const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(600);
 
 /// Checks that no Job has failed or is stuck, and that the CronJobs run.
 pub fn check(observation: &Observation) -> Reading<Section> {
@@ -53,6 +55,13 @@ fn check_job(observation: &Observation, job: &Value) -> Reading<Option<Finding>>
     if pods.is_empty() && !has_had_pods {
         let is_overdue = observation.age(fields::spec_changed(job)) > START_TIME;
         return Ok(Some(Health::problem_if(is_overdue).finding("NoPods", "has created no pod")));
+    }
+    let last_change = pods.iter().filter_map(|pod| fields::transition_time(pod, "Ready")).max();
+    if last_change.is_some()
+        && pods.iter().all(|pod| json::is_terminal(pod))
+        && observation.age(last_change.max(fields::spec_changed(job))) > MAX_BACKOFF + START_TIME
+    {
+        return Ok(Some(Health::Problem.finding("NoPods", "is not finished, but creates no pod")));
     }
     let check_pod = |pod: &Value| {
         let finding = pod_health::check(observation, pod, START_DEADLINE)?;

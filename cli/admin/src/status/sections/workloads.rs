@@ -105,6 +105,15 @@ fn check_workload(
             );
         }
     }
+    // Pods that keep failing and being replaced are always young, and look as if they were starting.
+    let unavailable_since =
+        condition_with(workload, "Available", "False").and(fields::transition_time(workload, "Available"));
+    if unavailable_since.is_some()
+        && observation.age(unavailable_since) > deadline
+        && findings.iter().all(|finding| finding.health != Health::Problem)
+    {
+        findings.push(Health::Problem.finding("Unavailable", "unavailable beyond its progress deadline"));
+    }
     if findings.is_empty() {
         let is_paused = workload["spec"]["paused"] == true && available >= desired;
         findings.push(if is_paused {
