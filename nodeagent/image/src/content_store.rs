@@ -74,8 +74,12 @@ impl ContentStore {
         let lock = content.lock_file()?;
         if lock.try_lock().is_ok() {
             // No process is adding content, so these are leftovers of a crash.
-            let _ = hostfs::remove_tree(&dir.join("tmp"));
-            fs::create_dir_all(dir.join("tmp")).map_err(ImageError::io(failed()))?;
+            // The directory itself stays, because it could not be created again on a full disk.
+            for entry in fs::read_dir(dir.join("tmp")).map_err(ImageError::io(failed()))?.flatten() {
+                if fs::remove_file(entry.path()).is_err() {
+                    let _ = hostfs::remove_tree(&entry.path());
+                }
+            }
         }
         Ok(content)
     }

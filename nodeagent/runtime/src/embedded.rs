@@ -157,7 +157,7 @@ impl EmbeddedRuntime {
         }
         let state_file =
             RuntimeStateFile { netns: config.netns.clone(), cgroup_root: config.cgroup_root.clone() };
-        metadata::write(&config.state_dir.join(STATE_FILE), &state_file)?;
+        metadata::write_if_changed(&config.state_dir.join(STATE_FILE), &state_file)?;
         let cgroups = CgroupManager::detect()?;
         let shims_cgroup = format!("{}/shims", config.cgroup_root);
         cgroups.create(&shims_cgroup, &CgroupResources::default()).map_err(io::Error::other)?;

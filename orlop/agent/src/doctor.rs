@@ -44,11 +44,13 @@ pub struct Problem {
     description: String,
     /// How to fix it.
     fix: String,
+    /// Whether the cause is a full disk. A node then starts all the same, to report `DiskPressure` and to free space.
+    is_disk_full: bool,
 }
 
 impl Problem {
     fn new(description: impl fmt::Display, fix: impl fmt::Display) -> Problem {
-        Problem { description: description.to_string(), fix: fix.to_string() }
+        Problem { description: description.to_string(), fix: fix.to_string(), is_disk_full: false }
     }
 }
 
@@ -71,7 +73,8 @@ pub fn run(arguments: &DoctorArgs) -> ExitCode {
     for HostCheck { name, required, result } in check_host(&arguments.data_dir) {
         match result {
             Ok(found) => println!("ok    {name}: {found}"),
-            Err(Problem { description, fix }) => {
+            Err(Problem { description, fix, is_disk_full }) => {
+                let required = required && !is_disk_full;
                 healthy &= !required;
                 let severity = if required { "FAIL" } else { "warn" };
                 println!("{severity}  {name}: {description}\n      fix: {fix}");
@@ -82,9 +85,16 @@ pub fn run(arguments: &DoctorArgs) -> ExitCode {
 }
 
 /// Runs all checks for a node with this data directory, and fails with the first problem that prevents it from running.
+/// Logs a warning if the disk is full.
 pub fn first_problem(data_dir: &Path) -> Result<(), Problem> {
-    let failed = check_host(data_dir).into_iter().filter(|check| check.required);
-    failed.into_iter().find_map(|check| check.result.err()).map_or(Ok(()), Err)
+    for check in check_host(data_dir) {
+        match check.result {
+            Err(problem) if problem.is_disk_full => tracing::warn!("{problem}"),
+            Err(problem) if check.required => return Err(problem),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Runs all checks at the same time. Without the necessary privileges, only those that need none.

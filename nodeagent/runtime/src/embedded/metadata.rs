@@ -312,6 +312,13 @@ fn load<T: DeserializeOwned>(dir: &Path, file: &str) -> io::Result<(Vec<T>, Vec<
     Ok((records, broken))
 }
 
+/// Writes a record unless the file has it already. In that case, it also succeeds on a full disk.
+pub fn write_if_changed<T: Serialize>(path: &Path, record: &T) -> io::Result<()> {
+    let stored =
+        fs::read(path).ok().and_then(|bytes| serde_json::from_slice::<serde_json::Value>(&bytes).ok());
+    if stored == Some(serde_json::to_value(record)?) { Ok(()) } else { write(path, record) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -341,5 +348,16 @@ mod tests {
             phase(dir, exits_during_check),
             Some(ContainerPhase::Exited { started_at: Some(1), exited: exited.clone() })
         );
+    }
+
+    #[test]
+    fn unchanged_record_is_not_written() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("record");
+        fs::write(&path, " 1 ").unwrap();
+        write_if_changed(&path, &1).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), " 1 ");
+        write_if_changed(&path, &2).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap().trim(), "2");
     }
 }
