@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
 use crate::{
-    eviction, heartbeat, housekeeping, kubelet_dir, local_provisioner, machine, node_lease, node_resources,
-    node_status, pod_manager, server, tunnel, volume_updates,
+    disk_check, eviction, heartbeat, housekeeping, kubelet_dir, local_provisioner, machine, node_lease,
+    node_resources, node_status, pod_manager, server, tunnel, volume_updates,
 };
 
 /// Fatal error at the start of the agent.
@@ -79,6 +79,7 @@ pub async fn run(
     let pods = pod_manager::PodManager::new(node.clone());
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(node_status::run_node_status_loop(node.clone()));
+    tasks.spawn(disk_check::run(node.clone()));
     tasks.spawn(node_resources::limit_pods(node.runtime.clone(), pod_limits));
     tasks.spawn(may_block(pods.clone().run()));
     tasks.spawn(may_block(housekeeping::run(pods.clone())));

@@ -30,6 +30,8 @@ pub struct KubeletConfig {
     pub node_name: String,
     /// Directory of the node's state.
     pub data_dir: PathBuf,
+    /// Existing file in `data_dir` that is opened for writing, but never changed, to detect a failed disk. `None`: no check.
+    pub disk_check_file: Option<PathBuf>,
     /// IP addresses of the node. The first one is the primary address.
     pub addresses: Vec<IpAddr>,
     /// Kubelet port on the primary address, for monitoring. `None`: the agent opens no port.
@@ -101,6 +103,7 @@ impl KubeletConfig {
         Self {
             node_name: node_name.into(),
             data_dir: data_dir.into(),
+            disk_check_file: None,
             addresses,
             port: None,
             netns: None,

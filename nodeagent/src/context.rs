@@ -58,6 +58,8 @@ pub(crate) struct KubeletContext {
     pub(crate) pod_ips: Mutex<BTreeMap<String, Vec<IpAddr>>>,
     /// Pressure conditions of the node, set by the eviction manager.
     pub(crate) pressure: watch::Sender<BTreeSet<NodePressure>>,
+    /// Description of the failure of the node's disk. `None` while it works.
+    pub(crate) disk_failure: watch::Sender<Option<String>>,
     /// Servers that acknowledge the heartbeats.
     pub(crate) acks: watch::Sender<Acks>,
     pub(crate) watchdog: Watchdog,
@@ -111,6 +113,7 @@ impl KubeletContext {
             freezer: Arc::default(),
             pod_ips: Mutex::default(),
             pressure: watch::Sender::default(),
+            disk_failure: watch::Sender::default(),
             acks: watch::Sender::default(),
             watchdog: Watchdog::new(RELIST_THRESHOLD),
             stats: Mutex::default(),
@@ -167,8 +170,10 @@ impl KubeletContext {
 
     /// Returns why the node is not ready. `None` if it is ready.
     pub(crate) async fn not_ready(&self) -> Option<String> {
+        let disk_failure = self.disk_failure.borrow().clone();
         match self.stop_reason() {
             Some(NodeStopReason::HostShutdown) => Some("node is shutting down".to_owned()),
+            _ if disk_failure.is_some() => disk_failure,
             _ => self.runtime.network_not_ready().await,
         }
     }

@@ -7,6 +7,7 @@ mod container_file;
 mod container_log;
 mod context;
 mod device_manager;
+mod disk_check;
 mod endpoint_drain;
 mod eviction;
 mod executor;

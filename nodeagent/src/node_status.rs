@@ -45,6 +45,7 @@ const MAX_READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     let images = || async { node.runtime.list_images().await.unwrap_or_default() };
     let mut pressure = node.pressure.subscribe();
+    let mut disk_failure = node.disk_failure.subscribe();
     let mut devices = node.devices.subscribe();
     let mut health = node.health().await;
     let mut known_images = images().await;
@@ -62,6 +63,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
             found = wait_for_status_mismatch(&node, &registered, &mut changes, health.not_ready.is_some(), interval) => found,
             stored = node_after_reconnect(&node, &mut acks) => stored,
             _ = pressure.changed() => None,
+            _ = disk_failure.changed() => None,
             _ = devices.changed() => None,
         };
         if let Some(mismatch) = mismatch {

@@ -419,6 +419,7 @@ fn kubelet_config(
         bail!("not a node with containers")
     };
     let mut config = nodeagent::KubeletConfig::new(name, state_dir, vec![(*address).into()]);
+    config.disk_check_file = Some(state_dir.join(data_dir::AGENT_LOCK));
     config.netns = netns.clone();
     config.cluster_dns = vec![file.networks.cluster_dns.into()];
     config.cluster_domain = file.networks.cluster_domain.clone();
