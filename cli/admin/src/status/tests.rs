@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::observation::{Cause, Members, Observation, ReadFailure, Reading, SOURCES, ServerReadings};
+use super::observation::{Cause, Members, NODES, Observation, ReadFailure, Reading, SOURCES, ServerReadings};
 use super::report::Health;
 use super::{fetch, sections, text};
 
@@ -139,6 +139,13 @@ fn fixtures_have_the_expected_output() {
             assert!(actual == expected, "{} differs from the actual output:\n{actual}", path.display());
         }
     }
+}
+
+#[test]
+fn cluster_without_nodes_is_a_problem() {
+    let mut observation = observation("");
+    observation.lists.insert(NODES, Ok(Default::default()));
+    assert_eq!(sections::report(&observation).health(), Health::Problem);
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
         }
     };
     if nodes.is_empty() {
-        let finding = Health::Warning.finding("NoNodes", "none, so no pod can run");
+        let finding = Health::Problem.finding("NoNodes", "none, so no pod can run");
         return Ok(Section {
             summary: finding.message.clone(),
             findings: vec![finding],
