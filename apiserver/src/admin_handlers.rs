@@ -329,6 +329,7 @@ fn to_member_info(member: MemberStatus) -> MemberInfo {
         },
         leader: member.is_leader,
         applied_index: member.applied,
+        available_bytes: member.available_bytes,
     }
 }
 

@@ -91,6 +91,7 @@ pub(crate) mod tests {
             is_leader: false,
             applied,
             match_index: None,
+            available_bytes: None,
         }
     }
 

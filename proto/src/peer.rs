@@ -64,6 +64,9 @@ pub struct StatusResponse {
     pub revision: u64,
     #[prost(message, repeated, tag = "5")]
     pub members: ::prost::alloc::vec::Vec<Member>,
+    /// Available space on the disk of the member's store, in bytes.
+    #[prost(uint64, optional, tag = "6")]
+    pub available_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

@@ -133,6 +133,9 @@ pub struct MemberInfo {
     /// Log index that the member has applied. `None` if it did not answer the responding member during this request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_index: Option<u64>,
+    /// Available space on the disk of the member's store, in bytes. `None` if it did not answer or does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub available_bytes: Option<u64>,
 }
 
 /// Rejects names that are invalid for a machine.

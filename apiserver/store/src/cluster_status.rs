@@ -21,6 +21,8 @@ pub struct MemberStatus {
     pub applied: Option<u64>,
     /// Raft match index of the member; `None` if the leader is unreachable.
     pub match_index: Option<u64>,
+    /// Available space on the disk of its store, in bytes; `None` if it is unreachable or does not report it.
+    pub available_bytes: Option<u64>,
 }
 
 /// Current leader, as this member knows it.
@@ -156,6 +158,7 @@ pub(crate) struct MemberView {
     pub(crate) leader: Option<u64>,
     pub(crate) applied: u64,
     pub(crate) revision: u64,
+    pub(crate) available_bytes: Option<u64>,
     /// Id, name and address, role, match index.
     pub(crate) members: Vec<(u64, Member, Role, Option<u64>)>,
 }
@@ -163,7 +166,7 @@ pub(crate) struct MemberView {
 // === impl MemberView ===
 
 impl MemberView {
-    pub(crate) fn of(member: u64, node: &RaftNode) -> Self {
+    pub(crate) fn of(member: u64, node: &RaftNode, available_bytes: Option<u64>) -> Self {
         let matched = node.match_indexes();
         let learners = &node.conf_state().learners;
         let members = node.state().members().iter().map(|(id, member)| {
@@ -175,6 +178,7 @@ impl MemberView {
             leader: node.leader(),
             applied: node.state().applied().index,
             revision: node.state().snapshot().revision(),
+            available_bytes,
             members: members.collect(),
         }
     }
@@ -228,6 +232,7 @@ mod tests {
             is_leader,
             applied,
             match_index,
+            available_bytes: None,
         }
     }
 

@@ -4,6 +4,7 @@
 mod open;
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -28,7 +29,7 @@ use crate::peer_service::PeerService;
 use crate::shared_state::SharedState;
 use crate::store_request::StoreRequest;
 use crate::wakeup_timer::WakeupTimer;
-use crate::{CommitError, ReadError, background_jobs};
+use crate::{CommitError, ReadError, background_jobs, real_disk};
 
 pub(crate) use open::start;
 
@@ -54,6 +55,7 @@ pub(crate) struct StoreHandles {
 
 struct StoreThread {
     member: u64,
+    dir: PathBuf,
     replica: Replica,
     peers: Option<PeerClients>,
     members: Arc<ArcSwap<Membership>>,
@@ -268,7 +270,8 @@ impl StoreThread {
             }
             // An error means that the caller has stopped waiting.
             StoreRequest::Status { reply } => {
-                drop(reply.send(MemberView::of(self.member, self.replica.node())));
+                let available_bytes = real_disk::available_bytes(&self.dir);
+                drop(reply.send(MemberView::of(self.member, self.replica.node(), available_bytes)));
             }
             StoreRequest::CheckpointData { reply } => {
                 drop(reply.send(Box::new(self.replica.node().checkpoint_data())))

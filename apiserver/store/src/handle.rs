@@ -197,6 +197,13 @@ impl Store {
             true => Some(view.applied),
             false => replies.iter().find(|reply| reply.member == id).map(|reply| reply.applied_index),
         };
+        let available_bytes = |id: u64| {
+            if id == view.member {
+                view.available_bytes
+            } else {
+                replies.iter().find(|reply| reply.member == id).and_then(|reply| reply.available_bytes)
+            }
+        };
         let status = |(id, member, role, local): &(u64, Member, _, Option<u64>)| MemberStatus {
             id: *id,
             name: member.name.clone(),
@@ -205,6 +212,7 @@ impl Store {
             is_leader: view.leader == Some(*id),
             applied: applied(*id),
             match_index: matched(*id, *local),
+            available_bytes: available_bytes(*id),
         };
         view.members.iter().map(status).collect()
     }

@@ -212,6 +212,7 @@ fn status_response(view: MemberView) -> StatusResponse {
         WireMember { id, name: member.name, address: member.address, voter, match_index: matched }
     };
     StatusResponse {
+        available_bytes: view.available_bytes,
         member: view.member,
         leader: view.leader.unwrap_or(0),
         applied_index: view.applied,

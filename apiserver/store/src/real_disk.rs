@@ -138,6 +138,13 @@ impl Disk for RealDisk {
     }
 }
 
+/// Returns the available space of the file system with `dir` in bytes, as `df` shows it. Returns `None` if the file system
+/// reports no size.
+pub(crate) fn available_bytes(dir: &Path) -> Option<u64> {
+    let stat = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;
+    Some(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
 /// Allocates disk space for a file, so that later writes cannot fail with a full disk and do not change the file
 /// size. Returns up to which offset the space has been written.
 fn preallocate(file: &mut File, bytes: u64) -> io::Result<u64> {

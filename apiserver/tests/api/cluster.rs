@@ -22,6 +22,7 @@ async fn server_can_join_again_after_an_incomplete_join() {
     }
     assert_ne!(ids[0], ids[1], "member ids are not reused");
     let (_, members) = admin.get("/orlop/v1/members").await;
+    assert!(members[0]["availableBytes"].is_u64(), "{members}");
     let members_named_s2 = members.as_array().expect("a list").iter().filter(|member| member["name"] == "s2");
     let members_named_s2: Vec<(Option<u64>, Option<&str>)> =
         members_named_s2.map(|member| (member["id"].as_u64(), member["role"].as_str())).collect();

@@ -73,6 +73,7 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
     let (leadership, leaderships) = watch::channel(LeaderStatus { member, ..LeaderStatus::default() });
     let driver = StoreThread {
         member,
+        dir: options.dir,
         replica,
         peers,
         members,

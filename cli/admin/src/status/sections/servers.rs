@@ -1,11 +1,15 @@
 //! Section about the servers: reachability, quorum and fault tolerance.
 
+use api_typed::size::human_size;
 use apiserver_core::admin_api::MemberInfo;
 
 use crate::status::observation::{Cause, Members, Observation, ReadFailure, Reading};
 use crate::status::report::{Finding, Health, Section};
 
-/// Checks that all members answer and keep up.
+/// Available space below which the disk of a store counts as full: four segments of its log.
+const MIN_AVAILABLE_BYTES: u64 = 64 << 20;
+
+/// Checks that all members answer, keep up and have disk space.
 pub fn check(observation: &Observation) -> Reading<Section> {
     if observation.is_other_distribution() {
         return Ok(Section::new("not an Orlop cluster", Vec::new()));
@@ -16,6 +20,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     }
     let finding = |member: &MemberInfo| Some(check_member(members, member)?.named("Server", &member.name));
     let mut findings: Vec<Finding> = members.list.iter().filter_map(finding).collect();
+    findings.extend(members.list.iter().filter_map(check_disk));
     let answering = || members.list.iter().filter(|member| member.applied_index.is_some());
     let (reachable, total) = (answering().count(), members.list.len());
     let (_, voters) = members.voters();
@@ -61,6 +66,13 @@ fn check_member(members: &Members, member: &MemberInfo) -> Option<Finding> {
     }
     let message = format!("lags behind by {} log entries", members.expected_index.saturating_sub(applied));
     members.is_lagging(member).then(|| Health::Problem.finding("Lagging", message))
+}
+
+fn check_disk(member: &MemberInfo) -> Option<Finding> {
+    let available = human_size(member.available_bytes.filter(|bytes| *bytes < MIN_AVAILABLE_BYTES)?);
+    let message =
+        format!("the store's disk has {available} available, so writes fail or soon will; free some space");
+    Some(Health::Problem.finding("DiskFull", message).named("Server", &member.name))
 }
 
 fn table(members: &[MemberInfo]) -> Vec<Vec<String>> {
