@@ -45,6 +45,8 @@ pub struct Progress {
     pub applied: watch::Sender<Arc<Config>>,
     /// Addresses of the listening sockets, from the first configuration on.
     pub sockets: watch::Sender<Option<BTreeSet<SocketAddr>>>,
+    /// Listeners that are not served, from the first configuration on.
+    pub failures: watch::Sender<Option<Vec<ListenError>>>,
 }
 
 /// Serves `config` until `shutdown` is cancelled, or the sender is dropped.
@@ -69,6 +71,10 @@ pub async fn supervise(
             let previous = std::mem::replace(&mut failures, supervisor.reconcile(desired.clone()).await);
             let sockets = Some(BTreeSet::from_iter(supervisor.sockets.addresses()));
             progress.sockets.send_if_modified(|sent| std::mem::replace(sent, sockets.clone()) != sockets);
+            let errors = failures
+                .iter()
+                .map(|(address, reason)| ListenError { address: *address, reason: reason.clone() });
+            progress.failures.send_replace(Some(errors.collect()));
             progress.applied.send_replace(desired);
             for (address, reason) in failures.iter().filter(|(key, reason)| previous.get(key) != Some(reason))
             {

@@ -10,6 +10,7 @@ pub mod devices;
 pub mod env;
 pub mod eviction;
 pub mod fieldpath;
+pub mod gateway_condition;
 pub mod heartbeat;
 pub mod image_gc;
 pub mod image_pull;

@@ -3,23 +3,30 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_typed::object::ObjectKey;
 use client::core::event_correlator::{EventInfo, EventType};
 use client::core::reflector::CacheChange;
+use client::core::writes::PatchType;
 use client::event_recorder::EventRecorder;
+use client::params::Patch;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
 use gateway::{ListenError, Progress};
 use gateway_core::fragment::{self, Source};
 use gateway_core::model::Config;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Secret};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use nodeagent_core::gateway_condition;
 use proxy_core::changes::{BY_SERVICE, service_of};
 use proxy_core::gateway_config::{GatewayInputs, InvalidFragment};
 use proxy_core::services::LocalNode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{debug, warn};
+
+/// Minimum time between two writes of the Node's condition.
+const CONDITION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Gateway of this node.
 pub struct NodeGateway {
@@ -70,6 +77,7 @@ impl NodeGateway {
         let (desired, config) = watch::channel(inputs.build());
         let sources = watch::Sender::new(inputs.state.sources());
         let (applied, mut in_effect) = watch::channel(Arc::<Config>::default());
+        let (failures, current_failures) = watch::channel(None);
         let report = |error: ListenError| {
             for source in sources.borrow().get(&error.address).into_iter().flatten() {
                 events.record(listen_event(source, format!("node {node_name} {error}")));
@@ -93,8 +101,39 @@ impl NodeGateway {
             }
         };
         tokio::select! {
-            () = gateway::supervise(settings, config, Progress { applied, sockets }, report, shutdown) => {}
+            () = gateway::supervise(settings, config, Progress { applied, sockets, failures }, report, shutdown) => {}
             () = follow => {}
+            () = update_condition(&node_name, &informers, current_failures) => {}
+        }
+    }
+}
+
+/// Keeps the condition of the Node in line with the listeners that are not served.
+async fn update_condition(
+    node_name: &str,
+    informers: &InformerFactory,
+    mut failures: watch::Receiver<Option<Vec<ListenError>>>,
+) {
+    let nodes = informers.get::<Node>(ListScope::all());
+    let mut changes = nodes.subscribe();
+    loop {
+        while changes.try_next().is_some() {}
+        let errors = failures.borrow_and_update().clone();
+        let body = nodes.find(&ObjectKey::cluster(node_name)).zip(errors).and_then(|(node, errors)| {
+            let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            gateway_condition::patch(&node, &messages, jiff::Timestamp::now())
+        });
+        if let Some(body) = body {
+            let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
+            if let Err(error) = informers.client().patch::<Node>(None, node_name, &patch).await {
+                debug!(%error, "cannot update the condition of the gateway, will retry");
+            }
+            tokio::time::sleep(CONDITION_INTERVAL).await;
+            continue;
+        }
+        tokio::select! {
+            change = changes.next() => if change.is_none() { return },
+            Ok(()) = failures.changed() => {}
         }
     }
 }

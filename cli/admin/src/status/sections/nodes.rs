@@ -17,8 +17,14 @@ use crate::status::report::{Finding, Health, Section};
 /// Condition of a node that cannot reach the pods of other nodes.
 const POD_NETWORK: &str = "PodNetworkUnreachable";
 /// Conditions that are a problem if they are true.
-const BAD_CONDITIONS: [&str; 5] =
-    ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable", POD_NETWORK];
+const BAD_CONDITIONS: [&str; 6] = [
+    "MemoryPressure",
+    "DiskPressure",
+    "PIDPressure",
+    "NetworkUnavailable",
+    "GatewayUnavailable",
+    POD_NETWORK,
+];
 
 /// Checks that all nodes are ready, send heartbeats and reach each other.
 pub fn check(observation: &Observation) -> Reading<Section> {

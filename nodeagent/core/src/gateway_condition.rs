@@ -1,0 +1,53 @@
+//! Condition of a Node whose gateway does not serve all listeners of Ingresses and Gateways.
+
+use api_typed::condition::{Condition as _, HasConditions as _};
+use api_typed::time::to_api_time;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, NodeCondition};
+use serde_json::{Value, json};
+
+/// Type of the condition.
+const CONDITION: &str = "GatewayUnavailable";
+
+/// Returns a strategic merge patch for the status of `node`, or `None` if its condition needs no change. `failures` has a
+/// message for each listener that is not served. A node gets the condition with its first failure.
+pub fn patch(node: &Node, failures: &[String], now: Timestamp) -> Option<Value> {
+    let previous = node.condition(CONDITION);
+    if failures.is_empty() && previous.is_none() {
+        return None;
+    }
+    let (status, reason, message) = if failures.is_empty() {
+        ("False", "Listening", "all listeners are served".to_owned())
+    } else {
+        ("True", "FailedListen", failures.join("; "))
+    };
+    if previous.is_some_and(|it| it.status == status && it.message.as_ref() == Some(&message)) {
+        return None;
+    }
+    let condition = NodeCondition {
+        type_: CONDITION.to_owned(),
+        status: status.to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message),
+        last_heartbeat_time: Some(to_api_time(now)),
+        ..NodeCondition::default()
+    };
+    Some(json!({"status": {"conditions": [condition.replacing(previous, now)]}}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn condition_lasts_as_long_as_the_failure_and_is_written_only_on_change() {
+        let (now, failures) = (Timestamp::UNIX_EPOCH, ["cannot listen on 10.0.0.1:80".to_owned()]);
+        let mut node = Node::default();
+        assert_eq!(patch(&node, &[], now), None);
+        for (current, is_true) in [(&failures[..], true), (&failures[..0], false)] {
+            node = serde_json::from_value(patch(&node, current, now).unwrap()).unwrap();
+            assert_eq!(node.true_condition(CONDITION).is_some(), is_true);
+            assert_eq!(patch(&node, current, now), None);
+        }
+    }
+}
