@@ -246,6 +246,8 @@ pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
             conditions.sort_by(|one, other| one.type_.cmp(&other.type_));
             conditions.iter_mut().for_each(|it| it.last_heartbeat_time = None);
         }
+        // The API server omits an empty list.
+        status.images.take_if(|images| images.is_empty());
         for list in status.capacity.iter_mut().chain(&mut status.allocatable) {
             list.retain(|name, _| !has_domain(name));
         }
@@ -274,6 +276,12 @@ mod tests {
         assert!(!status_changed(&stored, &own));
         stored.capacity = own.capacity;
         assert_eq!(patch(&stored), Some(json!({"allocatable": {name: null}})));
+    }
+
+    #[test]
+    fn omitted_list_of_images_is_no_change() {
+        let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
+        assert!(!status_changed(&NodeStatus { images: None, ..own.clone() }, &own));
     }
 
     #[test]
