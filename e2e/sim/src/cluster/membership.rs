@@ -57,10 +57,14 @@ impl RaftConfig {
 
 /// Raft settings with small limits, so that checkpoints, snapshot transfers and hash checks happen often.
 pub(super) fn settings(sim: &Sim) -> RaftSettings {
+    let checkpoint_log_bytes = sim.between(4_000, 200_000);
+    let catch_up_bytes = sim.between(2_000, 100_000) as usize;
+    let hash_check_ticks = sim.between(10, 100);
     RaftSettings {
-        checkpoint_log_bytes: sim.between(4_000, 200_000),
-        catch_up_bytes: sim.between(2_000, 100_000) as usize,
-        hash_check_ticks: sim.between(10, 100),
+        checkpoint_log_bytes,
+        catch_up_bytes,
+        hash_check_ticks,
+        idle_hash_check_ticks: hash_check_ticks,
         request_timeout_ticks: sim.between(20, 200),
         join_timeout_ticks: sim.between(40, 400) as usize,
         ..RaftSettings::new(1)

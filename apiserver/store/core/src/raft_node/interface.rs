@@ -229,6 +229,9 @@ pub struct RaftSettings {
     pub join_timeout_ticks: usize,
     /// Interval of the corruption check in ticks.
     pub hash_check_ticks: u64,
+    /// The same while there are only a few writes. A check takes a log entry for each member and one more, so it would
+    /// multiply the writes of an idle cluster.
+    pub idle_hash_check_ticks: u64,
 }
 
 // === impl RaftSettings ===
@@ -250,6 +253,7 @@ impl RaftSettings {
             request_timeout_ticks: 200,
             join_timeout_ticks: 2400,
             hash_check_ticks: 100,
+            idle_hash_check_ticks: 2400,
         }
     }
 }

@@ -10,6 +10,8 @@ use super::quorum_first::DeferredAppends;
 use crate::command::RaftRequest;
 use crate::membership::ConfChangeContext;
 
+/// Number of writes since the last corruption check below which the cluster counts as idle.
+const IDLE_REVISIONS: u64 = 16;
 /// Ticks between two checks of a learner. It is promoted if it has all entries that were committed at the previous
 /// check.
 const PROMOTION_CHECK_TICKS: u64 = 10;
@@ -187,7 +189,10 @@ impl RaftNode {
     fn maybe_check_hashes(&mut self) {
         let revision = self.state.snapshot().revision();
         let (at, checked_revision) = *self.leader_state.last_hash_check.get_or_insert((self.tick, 0));
-        if self.tick >= at + self.settings.hash_check_ticks && revision != checked_revision {
+        let is_idle = revision.abs_diff(checked_revision) < IDLE_REVISIONS;
+        let interval =
+            if is_idle { self.settings.idle_hash_check_ticks } else { self.settings.hash_check_ticks };
+        if self.tick >= at + interval && revision != checked_revision {
             self.leader_state.last_hash_check = Some((self.tick, revision));
             self.propose_once(vec![RaftRequest::ComputeHash]);
         }

@@ -44,8 +44,12 @@ fn node(members: u64, member: u64, seed: u64) -> RaftNode {
         uses_retired_key: false,
         notes: Vec::new(),
     };
-    let settings =
-        RaftSettings { request_timeout_ticks: 40, hash_check_ticks: 10, ..RaftSettings::new(member) };
+    let settings = RaftSettings {
+        request_timeout_ticks: 40,
+        hash_check_ticks: 10,
+        idle_hash_check_ticks: 10,
+        ..RaftSettings::new(member)
+    };
     RaftNode::new(settings, recovered, 1, seed, 0).unwrap()
 }
 

@@ -78,6 +78,7 @@ impl Group {
         settings.checkpoint_log_bytes = 20_000;
         settings.catch_up_bytes = 4000;
         settings.hash_check_ticks = 10;
+        settings.idle_hash_check_ticks = 10;
         let mut group = Self {
             machines: BTreeMap::new(),
             now_ms: 0,
