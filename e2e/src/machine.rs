@@ -18,7 +18,7 @@ use preconditions::{IP, LOOP_DEVICES, MKFS_EXT4, MOUNT, Need, UNSHARE, programs}
 use crate::binary;
 use crate::wait::eventually;
 
-/// What machines need, besides containers. [`Machine::set_clock`] also needs libfaketime.
+/// Preconditions of machines, besides those of containers. [`Machine::set_clock`] also needs libfaketime.
 pub const NEEDS: &[Need] = &[IP, LOOP_DEVICES, MKFS_EXT4, MOUNT, UNSHARE];
 
 const BRIDGE: &str = "machines";
