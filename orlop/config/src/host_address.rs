@@ -83,7 +83,7 @@ impl AddressHistory {
 // === impl AddressSelector ===
 
 impl AddressSelector {
-    /// Returns the address for now, or `None` if the host has none that can be used.
+    /// Selects an address among those that the host has at present. Returns `None` if none is usable.
     pub fn select(&mut self) -> Option<IpAddr> {
         let devices = device_addresses()?;
         let gone = self.policy.previous.filter(|previous| !devices.iter().any(|it| it.ip == *previous));

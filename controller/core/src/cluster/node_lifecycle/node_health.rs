@@ -77,7 +77,7 @@ pub enum Denial {
     NotAssessed,
     /// The servers were away, and the node may still be starting.
     ServerOutage,
-    /// So many nodes are unhealthy that the problem is probably in the network or the control plane.
+    /// The share of unhealthy nodes has reached the threshold, which suggests a failed network or control plane.
     Disruption,
     /// The eviction rate is exhausted.
     RateLimit,
