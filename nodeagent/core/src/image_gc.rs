@@ -7,6 +7,7 @@ use client_core::clock::{ClockReading, MonotonicTime, StepDetector};
 use cri::Image;
 use jiff::{SignedDuration, Timestamp};
 
+use crate::disk_thresholds::{IMAGE_GC_HIGH_PERCENT, IMAGE_GC_LOW_PERCENT};
 use crate::eviction::Observation;
 use crate::saturating_time;
 
@@ -45,7 +46,11 @@ pub struct ImageGcPolicy {
 
 impl Default for ImageGcPolicy {
     fn default() -> Self {
-        Self { high_percent: 85, low_percent: 80, min_age: Duration::from_secs(120) }
+        Self {
+            high_percent: IMAGE_GC_HIGH_PERCENT,
+            low_percent: IMAGE_GC_LOW_PERCENT,
+            min_age: Duration::from_secs(120),
+        }
     }
 }
 

@@ -7,6 +7,7 @@ pub mod backoff;
 pub mod certificate_renewal;
 pub mod cri_config;
 pub mod devices;
+pub mod disk_thresholds;
 pub mod env;
 pub mod eviction;
 pub mod fieldpath;

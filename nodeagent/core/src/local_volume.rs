@@ -1,9 +1,6 @@
 //! Decides whether a local volume fits on the disk of its node.
 
-/// Local volumes leave this percentage of the disk free, for the cluster's store, images and logs.
-const RESERVE_PERCENT: u64 = 10;
-/// Maximum size of this reserve.
-const MAX_RESERVE_BYTES: u64 = 10 << 30;
+use crate::disk_thresholds::volume_reserve;
 
 /// A volume does not fit. Sizes are in MiB.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +19,7 @@ pub struct NoSpace {
 /// # Errors
 /// If less than the reserve would be left.
 pub fn check_fit(needed: u64, capacity: u64, available: u64) -> Result<(), NoSpace> {
-    let reserve = (capacity / 100 * RESERVE_PERCENT).min(MAX_RESERVE_BYTES);
+    let reserve = volume_reserve(capacity);
     let usable = available.saturating_sub(reserve);
     match needed <= usable {
         true => Ok(()),

@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use api::quantity::{Quantity, QuantityFormat};
 
+use crate::disk_thresholds;
+
 /// Resource of a node that can run out. Resources are reclaimed in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
@@ -99,8 +101,7 @@ impl Signal {
     fn default_threshold(self, capacity: u64) -> u64 {
         match self {
             Self::MemoryAvailable => 100 << 20,
-            // The kubelet's 10% would leave much of a large disk unused.
-            Self::NodeFsAvailable => (capacity / 20).min(2 << 30),
+            Self::NodeFsAvailable => disk_thresholds::eviction(capacity),
             Self::NodeFsInodesFree => capacity / 20,
             // The runtime lets all containers together have 90%.
             Self::PidAvailable => capacity / 100 * 15,
