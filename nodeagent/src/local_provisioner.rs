@@ -121,7 +121,7 @@ fn execute(config: &KubeletConfig, name: &str, request: &Request) -> io::Result<
         false => LoopVolume::new(&config.data_dir, name, content),
     };
     match request {
-        Request::Create { bytes, block, source } => {
+        Request::Create { bytes, block, source, .. } => {
             let content = content_of(*block);
             let created = volume(name, content)?;
             if created.size()?.is_none() {

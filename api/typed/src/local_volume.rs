@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::component::storage::{LOCAL_DRIVER, PROVISIONED_BY};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -24,6 +25,14 @@ pub const REQUEST_PREFIX: &str = "request.local.orlop.dev/";
 pub const RESPONSE_PREFIX: &str = "response.local.orlop.dev/";
 /// Annotation of a claim. The value is a [`Placement`].
 pub const PLACEMENT: &str = "local.orlop.dev/placement";
+/// Annotation of a Node. The value is a [`Space`].
+pub const SPACE: &str = "local.orlop.dev/space";
+/// Parameter of a StorageClass, and attribute of its volumes: [`ALLOCATION_THIN`] or [`ALLOCATION_FULL`].
+pub const ALLOCATION: &str = "allocation";
+/// Default value of [`ALLOCATION`]: a file system uses the disk of its node as it fills.
+pub const ALLOCATION_THIN: &str = "thin";
+/// Value of [`ALLOCATION`]: a volume takes its whole size from the disk when it is created.
+pub const ALLOCATION_FULL: &str = "full";
 /// Start of the name of a snapshot. Requests use these names like those of volumes.
 pub const SNAPSHOT_PREFIX: &str = "snapshot-";
 
@@ -44,6 +53,9 @@ pub enum Request {
         /// Volume or snapshot of the same node to copy.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         source: Option<String>,
+        /// Whether the class has [`ALLOCATION_FULL`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        full: bool,
     },
     /// Enlarges its file.
     Expand {
@@ -112,6 +124,26 @@ pub struct Placement {
     pub until: Timestamp,
 }
 
+/// Disk space of a node for local volumes. The agent updates it only after a large change, so it is an estimate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Space {
+    /// Size of the disk.
+    pub capacity_bytes: u64,
+    /// Space that volumes can still take, without the reserve of the node.
+    pub available_bytes: u64,
+}
+
+/// Returns whether the parameters of a class, or the attributes of a volume, have [`ALLOCATION_FULL`].
+pub fn has_full_allocation(parameters: Option<&BTreeMap<String, String>>) -> bool {
+    parameters.and_then(|it| it.get(ALLOCATION)).is_some_and(|value| value == ALLOCATION_FULL)
+}
+
+/// Returns whether the volume for a claim takes its whole size from the disk at once. Block volumes always do.
+pub fn is_fully_allocated(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
+    storage::requests_block(claim) || has_full_allocation(class.parameters.as_ref())
+}
+
 /// Returns the value of an annotation.
 pub fn encode(value: &impl Serialize) -> Value {
     json!(value).to_string().into()
@@ -153,6 +185,15 @@ impl NodeRequests {
         let response = self.responses.get(volume).filter(|response| response.request == *request)?;
         (self.requests.get(volume) == Some(request))
             .then(|| response.error.clone().map(NodeFailure).map_or(Ok(()), Err))
+    }
+}
+
+// === impl Space ===
+
+impl Space {
+    /// Reads the annotation of a node. `None` if the node has not reported its space.
+    pub fn of(node: &Node) -> Option<Self> {
+        serde_json::from_str(node.annotation(SPACE)?).ok()
     }
 }
 

@@ -1,7 +1,10 @@
 //! Creates the volume of a claim on the node that the scheduler has selected.
 
 use api::component::storage::{PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER};
-use api_typed::local_volume::{DRIVER, PLACEMENT, Placement, Request, encode, node_of, set_node};
+use api_typed::local_volume::{
+    ALLOCATION, ALLOCATION_FULL, ALLOCATION_THIN, DRIVER, PLACEMENT, Placement, Request, encode,
+    has_full_allocation, node_of, set_node,
+};
 use api_typed::object::Object as _;
 use api_typed::snapshot::{VolumeSnapshot, source_snapshot};
 use api_typed::storage;
@@ -44,7 +47,10 @@ pub(super) enum ProvisionError {
     NoClass(String),
     #[error("StorageClass {0:?} must have the volumeBindingMode WaitForFirstConsumer")]
     ImmediateBinding(String),
-    #[error("StorageClass {class:?} has the parameter {parameter:?}, but {DRIVER} has no parameters")]
+    #[error(
+        "StorageClass {class:?} has the parameter {parameter:?}, but {DRIVER} only knows \
+         {ALLOCATION}={ALLOCATION_THIN} and {ALLOCATION}={ALLOCATION_FULL}"
+    )]
     Parameter { class: String, parameter: String },
     #[error("a local volume is on one node, so it cannot be {0}; use ReadWriteOnce or another StorageClass")]
     AccessMode(String),
@@ -98,10 +104,8 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
         }
         DataSource::File { name, .. } => Some(name.to_owned()),
     };
-    match work.request(
-        &name,
-        Request::Create { bytes: size_for(claim), block: storage::requests_block(claim), source },
-    ) {
+    let (block, full) = (storage::requests_block(claim), has_full_allocation(class.parameters.as_ref()));
+    match work.request(&name, Request::Create { bytes: size_for(claim), block, source, full }) {
         None => {}
         Some(Err(why)) => {
             reschedule(claim, work, None, format!("cannot create the volume on node {}: {why}", work.name))
@@ -138,8 +142,13 @@ pub(super) fn check<'a>(
     if !storage::waits_for_first_consumer(class) {
         return Err(ProvisionError::ImmediateBinding(name.to_owned()));
     }
-    if let Some((parameter, _)) = class.parameters.iter().flatten().next() {
-        return Err(ProvisionError::Parameter { class: name.to_owned(), parameter: parameter.clone() });
+    let is_known =
+        |key: &str, value: &str| key == ALLOCATION && [ALLOCATION_THIN, ALLOCATION_FULL].contains(&value);
+    if let Some((key, value)) = class.parameters.iter().flatten().find(|(key, value)| !is_known(key, value)) {
+        return Err(ProvisionError::Parameter {
+            class: name.to_owned(),
+            parameter: format!("{key}={value}"),
+        });
     }
     if let Some(mode) = storage::claim_access_modes(claim).iter().find(|mode| mode.ends_with("Many")) {
         return Err(ProvisionError::AccessMode(mode.clone()));
@@ -234,6 +243,9 @@ fn volume_document(name: &str, claim: &PersistentVolumeClaim, class: &StorageCla
     let mut source = json!({"driver": DRIVER, "volumeHandle": name});
     if !storage::requests_block(claim) {
         source["fsType"] = json!("ext4");
+    }
+    if has_full_allocation(class.parameters.as_ref()) {
+        source["volumeAttributes"] = json!({ALLOCATION: ALLOCATION_FULL});
     }
     let mut volume = json!({
         "metadata": {"name": name, "annotations": {PROVISIONED_BY: DRIVER}, "finalizers": [FINALIZER]},

@@ -233,7 +233,8 @@ fn copy_is_made_on_the_node_of_its_source() {
     assert!(fixture.placement("copy").is_some_and(|it| it.allows("a") && !it.allows("c")));
     fixture.select("copy", "a");
     fixture.cluster.settle();
-    let expected = Request::Create { bytes: 1 << 30, block: false, source: Some("pvc-data".into()) };
+    let expected =
+        Request::Create { bytes: 1 << 30, block: false, source: Some("pvc-data".into()), full: false };
     assert_eq!(fixture.requests("a").requests["pvc-copy"], expected);
 }
 
@@ -295,7 +296,7 @@ fn file_is_kept_if_its_volume_is_not_cached_yet() {
     let volume = fixture.cluster.get(VOLUMES, "pvc-data").clone();
     fixture.cluster.remove(VOLUMES, &Key::cluster("pvc-data"));
     fixture.cluster.objects.insert((VOLUMES.into(), Key::cluster("pvc-data")), volume);
-    let request = Request::Create { bytes: 1 << 30, block: false, source: None };
+    let request = Request::Create { bytes: 1 << 30, block: false, source: None, full: false };
     fixture.annotate("a", REQUEST_PREFIX, "pvc-data", encode(&request));
     fixture.run();
     fixture.check(&["a/pvc-data"]);
@@ -306,7 +307,7 @@ fn node_cannot_answer_for_another_node() {
     let mut fixture = Fixture::with_volume();
     fixture.release("data");
     fixture.claim("new", "a", "1Gi");
-    let create = Request::Create { bytes: 1 << 30, block: false, source: None };
+    let create = Request::Create { bytes: 1 << 30, block: false, source: None, full: false };
     for (volume, request) in [("pvc-data", Request::Delete), ("pvc-new", create)] {
         fixture.annotate("b", REQUEST_PREFIX, volume, encode(&request));
         fixture.annotate(

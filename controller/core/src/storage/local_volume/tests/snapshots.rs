@@ -56,7 +56,7 @@ fn snapshot_is_taken_restored_on_its_node_and_deleted() {
     let file = fixture.snapshot_files()[0].replace("a/", "");
     fixture.select("copy", "a");
     fixture.cluster.settle();
-    let request = Request::Create { bytes: 1 << 30, block: false, source: Some(file) };
+    let request = Request::Create { bytes: 1 << 30, block: false, source: Some(file), full: false };
     assert_eq!(fixture.requests("a").requests["pvc-copy"], request);
     fixture.run();
     fixture.bind("copy");
