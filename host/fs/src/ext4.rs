@@ -1,26 +1,29 @@
 //! Creates and grows ext4 file systems, so that a host needs neither `mkfs.ext4` nor `resize2fs`.
 //!
-//! There is one layout. With the feature `meta_bg` and without `flex_bg`, a block group contains all its own metadata,
+//! With the feature `meta_bg` and without `flex_bg`, a block group contains all its own metadata,
 //! so a file system grows by appending groups, and nothing has to move. Fields have their names and offsets from
 //! <https://docs.kernel.org/filesystems/ext4/>.
 
 mod block_group;
+mod free_blocks;
 mod inodes;
+mod layout;
 mod record;
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
-use block_group::{BLOCKS_PER_GROUP, Group, INODES_PER_GROUP, RESERVED_INODES};
+use block_group::{BLOCKS_PER_GROUP, Group, RESERVED_INODES};
+pub(crate) use free_blocks::{estimate_unused, unused};
+pub(crate) use layout::Layout;
 use record::{BLOCK_SIZE, Checksum, Record, offset_of};
 
-/// Size of the smallest file system.
-const MIN_BYTES: u64 = 16 << 20;
-/// A last group with fewer blocks is left out, because it would consist mostly of its inode table.
-const MIN_GROUP_BLOCKS: u32 = 1024;
+/// Size of a block group in bytes.
+pub(crate) const GROUP_BYTES: u64 = BLOCKS_PER_GROUP as u64 * BLOCK_SIZE as u64;
+/// Label of the file system of a thin volume. Changing a label needs `CAP_SYS_ADMIN`.
+const THIN_LABEL: &[u8] = b"orlop-thin\0";
 
 const SUPERBLOCK_OFFSET: u64 = 1024;
 const SUPERBLOCK_SIZE: usize = 1024;
@@ -29,10 +32,12 @@ const S_BLOCKS_COUNT: usize = 0x4;
 const S_FREE_BLOCKS_COUNT: usize = 0xC;
 const S_FREE_INODES_COUNT: usize = 0x10;
 const S_INODES_PER_GROUP: usize = 0x28;
+const S_STATE: usize = 0x3A;
 const S_BLOCK_GROUP_NR: usize = 0x5A;
 const S_FEATURE_INCOMPAT: usize = 0x60;
 const S_FEATURE_RO_COMPAT: usize = 0x64;
 const S_UUID: usize = 0x68;
+const S_VOLUME_NAME: usize = 0x78;
 const S_OVERHEAD_CLUSTERS: usize = 0x248;
 const S_CHECKSUM: usize = 0x3FC;
 
@@ -40,6 +45,8 @@ const S_CHECKSUM: usize = 0x3FC;
 const FEATURES_COMPAT: u32 = 0x4 | 0x8 | 0x20;
 /// `filetype`, `meta_bg`, `extent`, `64bit`.
 const FEATURES_INCOMPAT: u32 = 0x2 | 0x10 | 0x40 | 0x80;
+/// `needs_recovery`: the journal must be replayed.
+const FEATURE_RECOVER: u32 = 0x4;
 /// `sparse_super`, `large_file`, `huge_file`, `dir_nlink`, `extra_isize`, `metadata_csum`.
 const FEATURES_RO_COMPAT: u32 = 0x1 | 0x2 | 0x8 | 0x20 | 0x40 | 0x400;
 
@@ -62,73 +69,87 @@ pub struct Identity {
 ///
 /// Its root directory is writable for all users. It has no `lost+found`, because databases refuse to initialize a
 /// directory that is not empty; `e2fsck` creates one when it needs it.
-pub(crate) fn format(file: &File, identity: &Identity) -> io::Result<()> {
-    format_with_journal(file, identity, u32::MAX)
-}
-
-/// Returns the number of blocks of the journal, which does not grow with its file system.
-pub(crate) fn journal_blocks(file: &File) -> io::Result<u32> {
-    inodes::journal_blocks(file, Group { number: 0, checksum: Checksum::START })
-}
-
-/// Like [`format`], with a limit for the size of the journal.
-pub(crate) fn format_with_journal(
-    file: &File,
-    identity: &Identity,
-    max_journal_blocks: u32,
-) -> io::Result<()> {
-    let blocks = usable_blocks(file)?;
-    let checksum = Checksum::START.update(&identity.uuid);
-    let first = Group { number: 0, checksum };
-    let journal_blocks = (blocks / 32).min(max_journal_blocks);
-    let data_blocks = inodes::write(file, first, journal_blocks, &identity.uuid, identity.created)?;
-    let mut superblock = new_superblock(identity);
+pub(crate) fn format(file: &File, identity: &Identity, layout: Layout) -> io::Result<()> {
+    let blocks = layout.usable_blocks(file.metadata()?.len())?;
+    let mut superblock = new_superblock(identity, layout);
+    let first = first_group(&superblock);
+    let data_blocks = inodes::write(file, first, layout.journal_blocks, &identity.uuid, identity.created)?;
     let mut descriptors = Record::zeroed(BLOCK_SIZE);
     let free_blocks = first.initialize(file, blocks, data_blocks, &mut descriptors)?;
     file.write_all_at(&descriptors.0, first.descriptor_offset())?;
     superblock.set_u32(S_BLOCKS_COUNT, blocks.min(BLOCKS_PER_GROUP));
     superblock.set_u32(S_FREE_BLOCKS_COUNT, free_blocks);
-    superblock.set_u32(S_FREE_INODES_COUNT, INODES_PER_GROUP - RESERVED_INODES);
+    superblock.set_u32(S_FREE_INODES_COUNT, first.inodes - RESERVED_INODES);
     add_blocks(file, superblock, blocks)
+}
+
+/// Reads the layout of a file system.
+pub(crate) fn layout(file: &File) -> io::Result<Layout> {
+    let superblock = read_superblock(file)?;
+    let first = first_group(&superblock);
+    if first.inodes > BLOCKS_PER_GROUP {
+        return Err(io::Error::other("the superblock of the file system is damaged"));
+    }
+    Ok(Layout {
+        inodes_per_group: first.inodes,
+        journal_blocks: inodes::journal_blocks(file, first)?,
+        is_thin: superblock.0[S_VOLUME_NAME..].starts_with(THIN_LABEL),
+    })
+}
+
+/// Returns the size of a file system in bytes. If it is mounted, only its device has the current value.
+pub(crate) fn size(file: &File) -> io::Result<u64> {
+    Ok(offset_of(read_superblock(file)?.u32(S_BLOCKS_COUNT)))
+}
+
+/// Returns the size in bytes to which the file system in a file can grow.
+pub(crate) fn max_size(file: &File) -> io::Result<u64> {
+    layout(file)?.usable_blocks(file.metadata()?.len()).map(offset_of)
 }
 
 /// Grows a file system that is not mounted to the size of its file. Does nothing if its journal must be replayed first.
 ///
 /// The superblock is written last. If this function is interrupted, it must be called again before the next mount.
 pub(crate) fn grow(file: &File) -> io::Result<()> {
-    let (superblock, blocks) = (read_superblock(file)?, usable_blocks(file)?);
-    // A journal that needs recovery is a feature too. Other differences mean that someone has used `tune2fs`.
-    let is_clean = superblock.u32(S_FEATURE_INCOMPAT) == FEATURES_INCOMPAT
-        && superblock.u32(S_FEATURE_RO_COMPAT) == FEATURES_RO_COMPAT
-        && superblock.u32(S_INODES_PER_GROUP) == INODES_PER_GROUP
-        && superblock.u32(S_CHECKSUM) == Checksum::START.update(&superblock.0[..S_CHECKSUM]).0;
-    match is_clean && (1..blocks).contains(&superblock.u32(S_BLOCKS_COUNT)) {
-        true => add_blocks(file, superblock, blocks),
-        false => Ok(()),
+    let superblock = read_superblock(file)?;
+    if !is_clean(&superblock) {
+        return Ok(());
+    }
+    let blocks = layout(file)?.usable_blocks(file.metadata()?.len())?;
+    if (1..blocks).contains(&superblock.u32(S_BLOCKS_COUNT)) {
+        add_blocks(file, superblock, blocks)
+    } else {
+        Ok(())
     }
 }
 
-/// Grows the file system on `device`, which is mounted at `mount_point`, to the size of its backing `file`.
+/// Grows the mounted file system that has this directory to a size in bytes.
 ///
 /// # Errors
-/// `PermissionDenied` without the capability `CAP_SYS_RESOURCE`.
-pub(crate) fn grow_mounted(file: &File, device: &File, mount_point: &Path) -> io::Result<()> {
-    let blocks = usable_blocks(file)?;
-    if read_superblock(device)?.u32(S_BLOCKS_COUNT) < blocks {
-        let root = File::open(mount_point)?;
-        // SAFETY: the kernel only reads the number, which outlives the call.
-        unsafe { ioctl::resize_fs(root.as_raw_fd(), &u64::from(blocks)) }?;
-    }
+/// `PermissionDenied` without the capability `CAP_SYS_RESOURCE`, even if the file system has this size already.
+pub(crate) fn grow_mounted(directory: &impl AsRawFd, bytes: u64) -> io::Result<()> {
+    // SAFETY: the kernel only reads the number, which outlives the call.
+    unsafe { ioctl::resize_fs(directory.as_raw_fd(), &(bytes / BLOCK_SIZE as u64)) }?;
     Ok(())
 }
 
-/// Returns the number of blocks of a file system that fills a file.
-fn usable_blocks(file: &File) -> io::Result<u32> {
-    let bytes = file.metadata()?.len();
-    let blocks = u32::try_from(bytes / BLOCK_SIZE as u64).ok().filter(|_| bytes >= MIN_BYTES);
-    let blocks = blocks.ok_or_else(|| io::Error::other("a file system needs between 16Mi and 16Ti"))?;
-    let rest = blocks % BLOCKS_PER_GROUP;
-    Ok(if rest < MIN_GROUP_BLOCKS { blocks - rest } else { blocks })
+/// Returns whether a file system has the features of [`format`]. Someone may have changed them with `tune2fs`.
+fn has_known_format(superblock: &Record) -> bool {
+    superblock.u32(S_FEATURE_INCOMPAT) & !FEATURE_RECOVER == FEATURES_INCOMPAT
+        && superblock.u32(S_FEATURE_RO_COMPAT) == FEATURES_RO_COMPAT
+        && superblock.u32(S_INODES_PER_GROUP) <= BLOCKS_PER_GROUP
+}
+
+/// Returns whether a file system has the known format and an empty journal.
+fn is_clean(superblock: &Record) -> bool {
+    has_known_format(superblock)
+        && superblock.u32(S_FEATURE_INCOMPAT) & FEATURE_RECOVER == 0
+        && superblock.u32(S_CHECKSUM) == Checksum::START.update(&superblock.0[..S_CHECKSUM]).0
+}
+
+fn first_group(superblock: &Record) -> Group {
+    let checksum = Checksum::START.update(&superblock.0[S_UUID..S_UUID + 16]);
+    Group { number: 0, inodes: superblock.u32(S_INODES_PER_GROUP), checksum }
 }
 
 fn read_superblock(file: &File) -> io::Result<Record> {
@@ -136,16 +157,16 @@ fn read_superblock(file: &File) -> io::Result<Record> {
 }
 
 /// Returns a superblock without the numbers of blocks and inodes.
-fn new_superblock(identity: &Identity) -> Record {
+fn new_superblock(identity: &Identity, layout: Layout) -> Record {
     let mut superblock = Record::zeroed(SUPERBLOCK_SIZE);
     superblock.set_u32(0x18, BLOCK_SIZE.ilog2() - 10); // s_log_block_size
     superblock.set_u32(0x1C, BLOCK_SIZE.ilog2() - 10); // s_log_cluster_size
     superblock.set_u32(0x20, BLOCKS_PER_GROUP); // s_blocks_per_group
     superblock.set_u32(0x24, BLOCKS_PER_GROUP); // s_clusters_per_group
-    superblock.set_u32(S_INODES_PER_GROUP, INODES_PER_GROUP);
+    superblock.set_u32(S_INODES_PER_GROUP, layout.inodes_per_group);
     superblock.set_u16(0x36, 0xFFFF); // s_max_mnt_count: no periodic checks
     superblock.set_u16(0x38, 0xEF53); // s_magic
-    superblock.set_u16(0x3A, 1); // s_state: clean
+    superblock.set_u16(S_STATE, 1); // clean
     superblock.set_u16(0x3C, 2); // s_errors: remount read-only
     superblock.set_u32(0x4C, 1); // s_rev_level
     superblock.set_u32(0x54, RESERVED_INODES + 1); // s_first_ino
@@ -154,6 +175,9 @@ fn new_superblock(identity: &Identity) -> Record {
     superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT);
     superblock.set_u32(S_FEATURE_RO_COMPAT, FEATURES_RO_COMPAT);
     superblock.set(S_UUID, &identity.uuid);
+    if layout.is_thin {
+        superblock.set(S_VOLUME_NAME, THIN_LABEL);
+    }
     superblock.set_u32(0xE0, inodes::JOURNAL); // s_journal_inum
     superblock.set(0xEC, &identity.hash_seed); // s_hash_seed
     superblock.set(0xFC, &[1]); // s_def_hash_version: half MD4
@@ -169,11 +193,11 @@ fn new_superblock(identity: &Identity) -> Record {
 
 /// Fills up the last group and appends further ones, until the file system has `blocks` blocks.
 fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()> {
-    let checksum = Checksum::START.update(&superblock.0[S_UUID..S_UUID + 16]);
+    let first = first_group(&superblock);
     let old_blocks = superblock.u32(S_BLOCKS_COUNT);
     let (old_groups, groups) = (old_blocks.div_ceil(BLOCKS_PER_GROUP), blocks.div_ceil(BLOCKS_PER_GROUP));
     let mut free_blocks = superblock.u32(S_FREE_BLOCKS_COUNT);
-    for group in (old_groups - 1..groups).map(|number| Group { number, checksum }) {
+    for group in (old_groups - 1..groups).map(|number| Group { number, ..first }) {
         let mut descriptors = Record::read(file, group.descriptor_offset(), BLOCK_SIZE)?;
         free_blocks += match group.number < old_groups {
             true => group.extend(file, old_blocks, blocks, &mut descriptors)?,
@@ -183,8 +207,8 @@ fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()
             file.write_all_at(&descriptors.0, offset)?;
         }
     }
-    let free_inodes = superblock.u32(S_FREE_INODES_COUNT) + (groups - old_groups) * INODES_PER_GROUP;
-    superblock.set_u32(S_INODES_COUNT, groups * INODES_PER_GROUP);
+    let free_inodes = superblock.u32(S_FREE_INODES_COUNT) + (groups - old_groups) * first.inodes;
+    superblock.set_u32(S_INODES_COUNT, groups * first.inodes);
     superblock.set_u32(S_BLOCKS_COUNT, blocks);
     superblock.set_u32(S_FREE_BLOCKS_COUNT, free_blocks);
     superblock.set_u32(S_FREE_INODES_COUNT, free_inodes);
@@ -205,6 +229,7 @@ fn add_blocks(file: &File, mut superblock: Record, blocks: u32) -> io::Result<()
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::path::Path;
     use std::process::Command;
 
     use tempfile::NamedTempFile;
@@ -224,6 +249,7 @@ pub(crate) mod tests {
         let is_expected = |line: &str| {
             line.is_empty()
                 || line.starts_with("Pass ")
+                || line.contains("extent tree (at level")
                 || line.starts_with("/lost+found not found")
                 || line.starts_with(path.to_str().unwrap())
         };
@@ -234,14 +260,14 @@ pub(crate) mod tests {
     fn formatted(mib: u64) -> NamedTempFile {
         let image = NamedTempFile::new().unwrap();
         image.as_file().set_len(mib << 20).unwrap();
-        format(image.as_file(), &IDENTITY).unwrap();
+        format(image.as_file(), &IDENTITY, Layout::full(mib << 20)).unwrap();
         image
     }
 
     #[test]
     #[ignore = "needs e2fsck"]
     fn new_file_systems_are_consistent() {
-        for (mib, usable) in [(16, 16), (128, 128), (131, 128), (132, 132), (1024, 1024), (17_000, 17_000)] {
+        for (mib, usable) in [(16, 16), (128, 128), (131, 128), (138, 138), (1024, 1024), (17_000, 17_000)] {
             assert_eq!(check(formatted(mib).path(), &[]), usable);
         }
     }
@@ -281,7 +307,7 @@ pub(crate) mod tests {
     fn file_system_that_needs_recovery_is_not_changed() {
         let image = formatted(16);
         let mut superblock = read_superblock(image.as_file()).unwrap();
-        superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT | 0x4);
+        superblock.set_u32(S_FEATURE_INCOMPAT, FEATURES_INCOMPAT | FEATURE_RECOVER);
         superblock.set_u32(S_CHECKSUM, Checksum::START.update(&superblock.0[..S_CHECKSUM]).0);
         image.as_file().write_all_at(&superblock.0, SUPERBLOCK_OFFSET).unwrap();
         image.as_file().set_len(32 << 20).unwrap();

@@ -129,6 +129,11 @@ impl LoopDevice {
         Path::new("/dev").join(&self.name)
     }
 
+    /// Returns the path of a setting of the ext4 file system that is mounted from the device.
+    pub fn ext4_setting(&self, name: &str) -> PathBuf {
+        Path::new("/sys/fs/ext4").join(&self.name).join(name)
+    }
+
     /// Returns the open device.
     pub fn file(&self) -> &File {
         &self.file

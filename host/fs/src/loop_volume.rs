@@ -1,11 +1,13 @@
-//! Volumes on fully allocated files, which are used through loop devices: `docs/adr/024-local-volumes.md`.
+//! Volumes on files, which are used through loop devices: `docs/adr/024-local-volumes.md`.
 //!
 //! Every operation can be repeated after a crash at any point. A loop device holds a lock on its file, so a file is
 //! never attached twice, and never changed or deleted while it is attached.
 
+pub mod balloon;
 mod extents;
 mod freezer;
 pub mod snapshot;
+mod thin;
 pub mod transfer;
 
 use std::fs::{self, File, TryLockError};
@@ -19,9 +21,10 @@ pub use ::transfer::Content;
 use nix::mount::MsFlags;
 use rustix::fs::{FallocateFlags, IFlags};
 
-use crate::ext4::{self, Identity};
+use crate::ext4::{self, Identity, Layout};
 use crate::loop_device::LoopDevice;
 use crate::mounts;
+use balloon::Balloon;
 pub use freezer::Freezer;
 
 /// Directory of the volumes in the directory of a node.
@@ -85,29 +88,36 @@ impl LoopVolume {
         }
     }
 
-    /// Creates an empty volume, unless it exists.
+    /// Creates an empty volume that is fully allocated, unless it exists.
     pub fn create(&self, bytes: u64, identity: &Identity) -> io::Result<()> {
-        self.create_with(bytes, |file| match self.content {
-            Content::Ext4 => ext4::format(file, identity),
-            Content::Block => Ok(()),
+        self.create_with(|file| {
+            allocate(file, bytes)?;
+            match self.content {
+                Content::Ext4 => ext4::format(file, identity, Layout::full(bytes)),
+                Content::Block => Ok(()),
+            }
         })
     }
 
-    /// Creates the volume as a copy of `source`, unless it exists.
+    /// Creates the volume as a copy of `source`, unless it exists. It is thin if the source is.
     ///
     /// # Errors
     /// `ResourceBusy` while the source is attached.
     pub fn create_copy(&self, bytes: u64, source: &LoopVolume) -> io::Result<()> {
         source.require(self.content)?;
-        self.create_with(bytes, |file| extents::copy(&lock(source.open()?)?, file, &AtomicBool::new(false)))
+        self.create_with(|file| {
+            let (locked, layout) = (lock(source.open()?)?, source.thin_layout()?);
+            resize(file, layout, bytes)?;
+            extents::copy(&locked, self.content, file, &AtomicBool::new(false))?;
+            if layout.is_some() { thin::complete_copy(file) } else { Ok(()) }
+        })
     }
 
     /// Creates the file, which gets its name only when it is complete and on the disk.
-    fn create_with(&self, bytes: u64, initialize: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    fn create_with(&self, initialize: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
         if self.size()?.is_none() {
-            let file = self.create_partial()?;
+            let file = lock(self.create_partial()?)?;
             disable_copy_on_write(&file);
-            allocate(&file, bytes)?;
             initialize(&file)?;
             file.sync_all()?;
             fs::rename(self.path.with_extension(PARTIAL), &self.path)?;
@@ -132,15 +142,22 @@ impl LoopVolume {
     /// Enlarges the file to at least `bytes`. Pods get the space after [`LoopVolume::expand`] or the next mount.
     pub fn extend(&self, bytes: u64) -> io::Result<()> {
         let file = self.open()?;
-        allocate(&file, bytes.max(file.metadata()?.len()))
+        resize(&file, self.thin_layout()?, bytes.max(file.metadata()?.len()))
     }
 
-    /// Allocates the holes of the file again. A loop device punches one when it is asked to write zeros, and there is
-    /// no setting that prevents it.
-    pub fn fill_holes(&self) -> io::Result<()> {
+    /// Returns the size of the holes in a fully allocated volume. A loop device punches one when it is asked to write
+    /// zeros, and there is no setting that prevents it.
+    pub fn hole_bytes(&self) -> io::Result<u64> {
         let metadata = fs::metadata(&self.path)?;
-        if metadata.blocks() * 512 < metadata.len() {
-            rustix::fs::fallocate(self.open()?, FallocateFlags::KEEP_SIZE, 0, metadata.len())?;
+        let holes = metadata.len().saturating_sub(metadata.blocks() * 512);
+        Ok(if holes > 0 && self.is_thin()? { 0 } else { holes })
+    }
+
+    /// Allocates the holes of a fully allocated volume again.
+    pub fn fill_holes(&self) -> io::Result<()> {
+        if self.hole_bytes()? > 0 {
+            let file = self.open()?;
+            rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, file.metadata()?.len())?;
         }
         Ok(())
     }
@@ -179,14 +196,17 @@ impl LoopVolume {
     pub fn mount(&self, target: &Path, flags: MsFlags, options: &str) -> io::Result<()> {
         self.require(Content::Ext4)?;
         let device = self.attach()?;
-        if fs::metadata(target)?.dev() == device.file().metadata()?.rdev() {
-            return Ok(());
+        if fs::metadata(target)?.dev() != device.file().metadata()?.rdev() {
+            // Without `noinit_itable`, the kernel would punch holes in the background after an expansion.
+            let options = format!("{options},nodiscard,noinit_itable");
+            let flags = flags | MsFlags::MS_NODEV;
+            nix::mount::mount(Some(&device.path()), target, Some("ext4"), flags, Some(options.as_str()))?;
         }
-        // Without `noinit_itable`, the kernel would punch holes in the background after an expansion.
-        let options = format!("{options},nodiscard,noinit_itable");
-        let flags = flags | MsFlags::MS_NODEV;
-        nix::mount::mount(Some(&device.path()), target, Some("ext4"), flags, Some(options.as_str()))?;
-        Ok(())
+        if self.is_thin()? {
+            thin::expose_data(&Balloon::open(self.open()?, device)?, target)
+        } else {
+            Ok(())
+        }
     }
 
     /// Attaches a block volume until [`LoopVolume::release`], and returns the path of its device.
@@ -210,8 +230,14 @@ impl LoopVolume {
         let device =
             LoopDevice::find(&self.path)?.ok_or_else(|| io::Error::other("the volume is not attached"))?;
         device.update_size()?;
+        if self.is_thin()? {
+            return Balloon::open(self.open()?, device)?.grow_file_system();
+        }
         if self.content == Content::Ext4 {
-            ext4::grow_mounted(&self.open()?, device.file(), mount_point)?;
+            let bytes = ext4::max_size(&self.open()?)?;
+            if ext4::size(device.file())? < bytes {
+                ext4::grow_mounted(&File::open(mount_point)?, bytes)?;
+            }
         }
         // Fails if the disk of the host is full. The volume has grown nevertheless.
         let _ = self.fill_holes();
@@ -274,6 +300,11 @@ impl LoopVolume {
 fn disable_copy_on_write(empty: &File) {
     let _ = rustix::fs::ioctl_getflags(empty)
         .and_then(|it| rustix::fs::ioctl_setflags(empty, it | IFlags::NOCOW));
+}
+
+/// Enlarges the file of a volume, which has a layout if it is thin.
+fn resize(file: &File, thin_layout: Option<Layout>, bytes: u64) -> io::Result<()> {
+    thin_layout.map_or_else(|| allocate(file, bytes), |layout| thin::extend(file, layout, bytes))
 }
 
 /// Allocates all blocks of a file up to `bytes`, and only then gives it that size.

@@ -9,8 +9,6 @@ use super::record::{BLOCK_SIZE, Checksum, Record, offset_of};
 
 /// Number of blocks that one block of bitmap describes: 128 MiB.
 pub(super) const BLOCKS_PER_GROUP: u32 = 8 * BLOCK_SIZE as u32;
-/// One inode per 16 KiB, as `mkfs.ext4` does by default.
-pub(super) const INODES_PER_GROUP: u32 = BLOCKS_PER_GROUP / 4;
 /// Number of reserved inodes, at the start of the first group.
 pub(super) const RESERVED_INODES: u32 = 10;
 /// Size of an inode in bytes.
@@ -22,6 +20,8 @@ const META_GROUP_SIZE: u32 = BLOCK_SIZE as u32 / DESCRIPTOR_SIZE;
 
 const BG_BLOCK_BITMAP: usize = 0x0;
 const BG_CHECKSUM: usize = 0x1E;
+/// Flag of a group: the bitmap of its blocks was never written.
+const BLOCK_UNINIT: u32 = 0x2;
 /// Flag of a group: the kernel need not write zeros to its inode table.
 const INODE_ZEROED: u32 = 0x4;
 
@@ -30,6 +30,8 @@ const INODE_ZEROED: u32 = 0x4;
 pub(super) struct Group {
     /// Position in the file system, from 0.
     pub number: u32,
+    /// Number of inodes in each group.
+    pub inodes: u32,
     /// Checksum of the file system's UUID, with which all other checksums start.
     pub checksum: Checksum,
 }
@@ -75,7 +77,18 @@ impl Group {
 
     /// Returns the first block after the inode table.
     pub fn first_data_block(self) -> u32 {
-        self.inode_table() + INODES_PER_GROUP * INODE_SIZE / BLOCK_SIZE as u32
+        self.inode_table() + self.inodes * INODE_SIZE / BLOCK_SIZE as u32
+    }
+
+    /// Reads the bitmap of the blocks. `None` if it does not have the checksum in the descriptor, for example because
+    /// the kernel has added the group and has not used it yet.
+    pub fn read_block_bitmap(self, file: &File) -> io::Result<Option<Record>> {
+        let offset = self.descriptor_offset() + self.position() as u64;
+        let descriptor = Record::read(file, offset, DESCRIPTOR_SIZE as usize)?;
+        let bitmap = Record::read(file, offset_of(descriptor.u32(BG_BLOCK_BITMAP)), BLOCK_SIZE)?;
+        let stored = (descriptor.u32(0x18) & 0xFFFF) | (descriptor.u32(0x38) << 16); // bg_block_bitmap_csum
+        let is_initialized = descriptor.u32(0x12) & BLOCK_UNINIT == 0; // bg_flags
+        Ok((is_initialized && stored == self.checksum.update(&bitmap.0).0).then_some(bitmap))
     }
 
     /// Returns how many of the first `blocks` blocks of the file system are in this group.
@@ -103,11 +116,11 @@ impl Group {
         descriptor.set_u32(0x4, inode_bitmap); // bg_inode_bitmap
         descriptor.set_u32(0x8, self.inode_table()); // bg_inode_table
         let (used_inodes, directories) = if self.number == 0 { (RESERVED_INODES, 1) } else { (0, 0) };
-        descriptor.set_u16(0xE, INODES_PER_GROUP - used_inodes); // bg_free_inodes_count
+        descriptor.set_u16(0xE, self.inodes - used_inodes); // bg_free_inodes_count
         descriptor.set_u16(0x10, directories); // bg_used_dirs_count
         descriptor.set_u16(0x12, INODE_ZEROED); // bg_flags
-        descriptor.set_u16(0x1C, INODES_PER_GROUP - used_inodes); // bg_itable_unused
-        let mut bitmap = Record::zeroed(INODES_PER_GROUP as usize / 8);
+        descriptor.set_u16(0x1C, self.inodes - used_inodes); // bg_itable_unused
+        let mut bitmap = Record::zeroed(self.inodes as usize / 8);
         bitmap.set_bits(0..used_inodes, true);
         descriptor.set_split(0x1A, 0x3A, self.checksum.update(&bitmap.0).0); // bg_inode_bitmap_csum
         bitmap.0.resize(BLOCK_SIZE, u8::MAX);

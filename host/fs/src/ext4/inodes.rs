@@ -17,8 +17,21 @@ pub(super) const EXTRA_SIZE: u32 = 32;
 
 /// Returns the number of blocks of the journal.
 pub(super) fn journal_blocks(file: &File, first: Group) -> io::Result<u32> {
+    Ok(read_journal_inode(file, first)?.u32(0x4) / BLOCK_SIZE as u32) // i_size_lo
+}
+
+/// Returns the blocks of the journal after its superblock. `None` unless the journal is one extent.
+pub(super) fn journal_records(file: &File, first: Group) -> io::Result<Option<Range<u32>>> {
+    let inode = read_journal_inode(file, first)?;
+    // eh_magic and eh_entries; eh_depth.
+    let is_one_extent = inode.u32(0x28) == 0x1_F30A && inode.u32(0x2C) >> 16 == 0;
+    let (start, blocks) = (inode.u32(0x3C), inode.u32(0x38) & 0x7FFF); // ee_start, ee_len
+    Ok(is_one_extent.then(|| start.saturating_add(1)..start.saturating_add(blocks)))
+}
+
+fn read_journal_inode(file: &File, first: Group) -> io::Result<Record> {
     let offset = offset_of(first.inode_table()) + u64::from((JOURNAL - 1) * INODE_SIZE);
-    Ok(Record::read(file, offset, INODE_SIZE as usize)?.u32(0x4) / BLOCK_SIZE as u32) // i_size_lo
+    Record::read(file, offset, INODE_SIZE as usize)
 }
 
 /// Writes both files to the `first` group of a file system. Returns how many data blocks they use.
@@ -30,8 +43,6 @@ pub(super) fn write(
     time: u32,
 ) -> io::Result<u32> {
     let root = first.first_data_block();
-    // Between 4 and 64 MiB, so that the journal is one extent.
-    let journal_blocks = journal_blocks.clamp(1024, 16_384);
     let journal = root + 1..root + 1 + journal_blocks;
     file.write_all_at(&root_directory(first).0, offset_of(root))?;
     file.write_all_at(&journal_superblock(journal_blocks, uuid).0, offset_of(journal.start))?;

@@ -14,7 +14,11 @@ use rustix::mount::{
     fsmount, fsopen,
 };
 
+use crate::ext4;
 use crate::loop_device::LoopDevice;
+
+/// Directory of a thin volume that pods see as its root.
+pub(super) const DATA_DIR: &str = "data";
 
 mod ioctl {
     nix::ioctl_readwrite!(freeze, b'X', 119, nix::libc::c_int);
@@ -40,9 +44,19 @@ pub(super) struct Frozen {
     pub(super) root: OwnedFd,
 }
 
+/// Opens the directory that pods see as the root of the volume on a device. See [`open_file_system`].
+pub(super) fn open_root(device: &LoopDevice) -> io::Result<OwnedFd> {
+    let root = open_file_system(device)?;
+    if !ext4::layout(device.file())?.is_thin {
+        return Ok(root);
+    }
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(root, DATA_DIR, flags, Mode::empty())?)
+}
+
 /// Opens the root directory of the file system on a device, through a mount that is in no mount namespace. So it does
 /// not matter where the file system is mounted, or whether it is unmounted meanwhile.
-pub(super) fn open_root(device: &LoopDevice) -> io::Result<OwnedFd> {
+pub(super) fn open_file_system(device: &LoopDevice) -> io::Result<OwnedFd> {
     let mount = |mode: &str| {
         let context = fsopen("ext4", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_set_string(&context, "source", device.path())?;

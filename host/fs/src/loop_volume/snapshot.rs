@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use super::freezer::{Freezer, Frozen, open_root};
 use super::{Content, LoopVolume, PARTIAL, extents, list, lock};
+use crate::ext4;
 use crate::loop_device::LoopDevice;
 
 /// Directory of the snapshots in the directory of a node.
@@ -39,9 +40,14 @@ pub fn taken_at(snapshots: &[Snapshot]) -> Option<SystemTime> {
     times.collect::<Option<Vec<_>>>()?.into_iter().min()
 }
 
-/// Returns the disk space that a snapshot of a volume needs at most, in bytes.
+/// Estimates the disk space that a snapshot of a volume needs, in bytes.
 pub fn needed_bytes(volume: &LoopVolume) -> io::Result<u64> {
-    Ok(extents::written(&volume.open()?)?.iter().map(|range| range.end - range.start).sum())
+    let file = volume.open()?;
+    let ranges = match LoopDevice::find(&volume.path)?.filter(|_| volume.content == Content::Ext4) {
+        Some(device) => extents::subtract(&extents::written(&file)?, &ext4::estimate_unused(device.file())?),
+        None => extents::used(&file, volume.content)?,
+    };
+    Ok(extents::total(&ranges))
 }
 
 /// Takes snapshots of several volumes at one point in time, and returns that time. It replaces existing snapshots.
@@ -117,7 +123,9 @@ fn write_files(
     }
     let time = freezer.while_frozen(roots, freeze_timeout, |is_cancelled| {
         let time = SystemTime::now();
-        files.iter().try_for_each(|(source, target)| extents::copy(source, target, is_cancelled))?;
+        for (snapshot, (source, target)) in snapshots.iter().zip(&files) {
+            extents::copy(source, snapshot.source.content, target, is_cancelled)?;
+        }
         Ok(time)
     })?;
     drop(locks);

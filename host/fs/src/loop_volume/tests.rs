@@ -184,7 +184,7 @@ fn holes_are_filled() {
 #[ignore = "needs root, loop devices"]
 fn block_volume_is_never_mounted() {
     let fixture = Fixture::new(Content::Block, 16);
-    ext4::format(&fixture.volume.open().unwrap(), &IDENTITY).unwrap();
+    ext4::format(&fixture.volume.open().unwrap(), &IDENTITY, Layout::full(16 * MIB)).unwrap();
     let as_ext4 = LoopVolume::new(fixture.node_dir.path(), "pvc-1", Content::Ext4).unwrap();
     for volume in [&fixture.volume, &as_ext4] {
         volume.mount(&fixture.mount_point, MsFlags::empty(), "").unwrap_err();

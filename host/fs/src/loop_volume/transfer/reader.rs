@@ -116,7 +116,11 @@ impl Reader {
     pub fn list(&mut self, node: &Node, freeze_timeout: Duration) -> io::Result<&[Listing]> {
         (self.listings, self.copies) = (Vec::new(), None);
         // Fills the caches of the kernel, which shortens the freeze. It can fail while pods write.
-        let _ = self.list_sources(&AtomicBool::new(false));
+        if let (Ok(listings), Some(since)) = (self.list_sources(&AtomicBool::new(false)), self.first_listed) {
+            let changed = listings.iter().flat_map(|it| &it.entries).filter(|entry| entry.ctime >= since);
+            // A thin volume cannot give space back while it is frozen. The check that counts is made then.
+            let _ = (node.require_copy_space)(changed.map(|entry| entry.size).fold(0, u64::saturating_add));
+        }
         let roots = self.sources.iter().flat_map(|source| &source.root).map(OwnedFd::try_clone);
         let roots = roots.collect::<io::Result<_>>()?;
         let (file, marker) = snapshot::create_freeze_marker(node.dir)?;
@@ -181,7 +185,7 @@ impl Reader {
                 });
             }
         }
-        (node.require_space)(end).map_err(|error| {
+        (node.require_copy_space)(end).map_err(|error| {
             io::Error::other(format!("cannot copy the files that are being written: {error}"))
         })?;
         let mut buffer = vec![0; MAX_PART_BYTES];
@@ -223,7 +227,7 @@ impl Source {
             return Err(io::Error::other(message));
         }
         let journal_blocks =
-            if self.root.is_some() { ext4::journal_blocks(&self.volume.open()?)? } else { 0 };
+            if self.root.is_some() { ext4::layout(&self.volume.open()?)?.journal_blocks } else { 0 };
         Ok(Listing { size: Size { bytes: metadata.len(), journal_blocks }, entries })
     }
 

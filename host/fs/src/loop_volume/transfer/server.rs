@@ -21,6 +21,8 @@ pub struct Node<'a> {
     pub freezer: &'a Freezer,
     /// Fails unless the disk has room for this many more bytes.
     pub require_space: &'a (dyn Fn(u64) -> io::Result<()> + Sync),
+    /// Like `require_space`, for the temporary copies of a backup.
+    pub require_copy_space: &'a (dyn Fn(u64) -> io::Result<()> + Sync),
     /// Returns the identity of a new file system.
     pub new_identity: fn() -> Identity,
     /// Called when a volume was created or renamed, for the pods that wait for it.
@@ -97,7 +99,7 @@ impl Session<'_> {
             }
             Request::Create { volume, size, replace } => {
                 self.writer = Err(WriterError::NotCreated);
-                (self.node.require_space)(size.bytes)?;
+                (self.node.require_space)(self.volume(&volume)?.bytes_to_restore(size)?)?;
                 self.writer =
                     Ok(Writer::create(self.volume(&volume)?, size, replace, &(self.node.new_identity)())?);
             }
@@ -139,7 +141,7 @@ impl Session<'_> {
     /// Executes a request without a response. An error discards the new volume.
     fn write<T>(&mut self, work: impl FnOnce(&mut Writer) -> io::Result<()>) -> io::Result<Option<T>> {
         if let Ok(writer) = &mut self.writer
-            && let Err(error) = work(writer)
+            && let Err(error) = writer.make_room(self.node.require_space).and_then(|()| work(writer))
         {
             self.writer = Err(WriterError::Failed(Arc::new(error)));
         }

@@ -32,6 +32,7 @@ fn connect(fixture: &Fixture, test: impl FnOnce(Client, Client)) {
         dir: fixture.node_dir.path(),
         freezer: &freezer,
         require_space: &|_| Ok(()),
+        require_copy_space: &|_| Ok(()),
         new_identity: || IDENTITY,
         on_new_volume: &|| (),
     };

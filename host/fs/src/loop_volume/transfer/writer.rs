@@ -16,8 +16,9 @@ use transfer::{Entry, FileType, Size};
 use super::files::{open_beneath, path_of};
 use crate::ext4::{self, Identity};
 use crate::loop_device::LoopDevice;
+use crate::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
 use crate::loop_volume::freezer::open_root;
-use crate::loop_volume::{Content, LoopVolume, allocate, disable_copy_on_write, lock};
+use crate::loop_volume::{Content, LoopVolume, allocate, disable_copy_on_write, lock, thin};
 
 /// Blocks of this size that contain only zeros are not written, so that sparse files fit into the volume again.
 const ZERO_BLOCK: [u8; 4096] = [0; 4096];
@@ -30,6 +31,8 @@ pub(super) struct Writer {
     image: File,
     /// Root directory of a file system; `None` for a block volume.
     root: Option<OwnedFd>,
+    /// Balloon of a thin volume.
+    balloon: Option<Balloon>,
     current: Option<OpenFile>,
     /// Directories get their metadata last: new files would change their times, and inherit their default ACLs.
     directories: Vec<Entry>,
@@ -84,14 +87,34 @@ impl Writer {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let image = lock(rustix::fs::open(volume.dir(), flags, Mode::from_raw_mode(0o600))?.into())?;
         disable_copy_on_write(&image);
-        allocate(&image, size.bytes)?;
-        let mount = || {
-            ext4::format_with_journal(&image, identity, size.journal_blocks)?;
-            image.sync_all()?;
-            open_root(&LoopDevice::attach(&image)?)
+        let layout = volume.layout_of_copy(size)?;
+        let balloon =
+            layout.is_thin.then(|| thin::format(&image, size.bytes, layout, identity)).transpose()?;
+        let root = if let Some(balloon) = &balloon {
+            balloon.lower_kernel_reserve();
+            Some(open_root(balloon.device())?)
+        } else {
+            allocate(&image, size.bytes)?;
+            let mount = || {
+                ext4::format(&image, identity, layout)?;
+                image.sync_all()?;
+                open_root(&LoopDevice::attach(&image)?)
+            };
+            (volume.content == Content::Ext4).then(mount).transpose()?
         };
-        let root = (volume.content == Content::Ext4).then(mount).transpose()?;
-        Ok(Self { volume, replaced, image, root, current: None, directories: Vec::new() })
+        Ok(Self { volume, replaced, image, root, balloon, current: None, directories: Vec::new() })
+    }
+
+    /// Gives a thin volume enough free space for the next request, if `require_space` permits it.
+    pub fn make_room(&self, require_space: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
+        const STEP_BYTES: u64 = MIN_FREE_BYTES / 2;
+        let Some(balloon) = &self.balloon else { return Ok(()) };
+        let usage = balloon.usage()?;
+        if usage.free < STEP_BYTES && usage.unallocated > 0 {
+            require_space(STEP_BYTES)?;
+            balloon.deflate(STEP_BYTES)?;
+        }
+        Ok(())
     }
 
     /// Adds a file whose directory was added before. A regular file must then get all its data.
@@ -165,6 +188,7 @@ impl Writer {
             self.directories.iter().try_for_each(|directory| set_metadata(&root, directory))?;
             rustix::fs::syncfs(root)?;
         }
+        self.balloon = None;
         self.image.sync_all()?;
         if self.replaced.is_some() {
             fs::remove_file(self.volume.path())?;

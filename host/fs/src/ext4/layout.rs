@@ -1,0 +1,111 @@
+//! Sizes of the journal and of the inode tables, which are chosen when a file system is created and never change.
+
+use std::io;
+use std::ops::Range;
+
+use super::block_group::{BLOCKS_PER_GROUP, Group, INODE_SIZE};
+use super::record::{BLOCK_SIZE, Checksum, offset_of};
+
+/// Size of the smallest file system.
+const MIN_BYTES: u64 = 16 << 20;
+/// A smaller file system gets one inode per block, like the type `small` of mke2fs.conf(5).
+const SMALL_BYTES: u64 = 512 << 20;
+/// One inode per 16 KiB, as `mkfs.ext4` does by default.
+const DEFAULT_INODES_PER_GROUP: u32 = BLOCKS_PER_GROUP / 4;
+const INODES_PER_BLOCK: u32 = BLOCK_SIZE as u32 / INODE_SIZE;
+/// A last group is left out unless it has this many blocks besides its inode table.
+const MIN_GROUP_BLOCKS: u32 = 512;
+/// The journal has between 4 and 64 MiB, so that it is one extent.
+const MIN_JOURNAL_BLOCKS: u32 = 1024;
+const MAX_JOURNAL_BLOCKS: u32 = 16_384;
+
+/// Parameters of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Layout {
+    /// Number of inodes in each 128 MiB.
+    pub inodes_per_group: u32,
+    /// Size of the journal.
+    pub journal_blocks: u32,
+    /// Whether the file system belongs to a thin volume.
+    pub is_thin: bool,
+}
+
+fn blocks_in(bytes: u64) -> u32 {
+    u32::try_from(bytes / BLOCK_SIZE as u64).unwrap_or(u32::MAX)
+}
+
+// === impl Layout ===
+
+impl Layout {
+    /// Returns the layout for a fully allocated file of this size.
+    pub fn full(bytes: u64) -> Self {
+        let inodes_per_group = if bytes < SMALL_BYTES {
+            blocks_in(bytes)
+                .clamp(DEFAULT_INODES_PER_GROUP, BLOCKS_PER_GROUP)
+                .next_multiple_of(INODES_PER_BLOCK)
+        } else {
+            DEFAULT_INODES_PER_GROUP
+        };
+        let journal_blocks = (blocks_in(bytes) / 32).clamp(MIN_JOURNAL_BLOCKS, MAX_JOURNAL_BLOCKS);
+        Self { inodes_per_group, journal_blocks, is_thin: false }
+    }
+
+    /// Returns the layout for a thin volume. Journal and inode tables are always allocated, so their size follows that
+    /// of the disk if the volume is larger.
+    pub fn thin(bytes: u64, disk_bytes: u64) -> Self {
+        let mut layout = Self { is_thin: true, ..Self::full(bytes) };
+        if bytes > disk_bytes.max(SMALL_BYTES) {
+            let inodes = blocks_in(disk_bytes) / 4 / blocks_in(bytes).div_ceil(BLOCKS_PER_GROUP);
+            layout.inodes_per_group = inodes.next_multiple_of(INODES_PER_BLOCK).max(2 * INODES_PER_BLOCK);
+        }
+        layout.with_journal_limit(blocks_in(disk_bytes) / 64)
+    }
+
+    /// Limits the number of blocks of the journal, as far as possible.
+    pub fn with_journal_limit(self, blocks: u32) -> Self {
+        Self { journal_blocks: self.journal_blocks.min(blocks).max(MIN_JOURNAL_BLOCKS), ..self }
+    }
+
+    /// Returns the number of blocks of a file system that fills a file of this size.
+    pub fn usable_blocks(self, bytes: u64) -> io::Result<u32> {
+        let blocks = u32::try_from(bytes / BLOCK_SIZE as u64).ok().filter(|_| bytes >= MIN_BYTES);
+        let blocks = blocks.ok_or_else(|| io::Error::other("a file system needs between 16Mi and 16Ti"))?;
+        let rest = blocks % BLOCKS_PER_GROUP;
+        let is_too_short = rest < self.inodes_per_group / INODES_PER_BLOCK + MIN_GROUP_BLOCKS;
+        Ok(if is_too_short { blocks - rest } else { blocks })
+    }
+
+    /// Returns the byte ranges with metadata that a file system gets when its file grows from `old_bytes`, which is 0
+    /// for a new one, to `bytes`.
+    pub fn metadata(self, old_bytes: u64, bytes: u64) -> io::Result<Vec<Range<u64>>> {
+        let groups = |bytes| self.usable_blocks(bytes).map(|blocks| blocks.div_ceil(BLOCKS_PER_GROUP));
+        let old_groups = if old_bytes == 0 { 0 } else { groups(old_bytes)? };
+        let range = |number| {
+            let group = Group { number, inodes: self.inodes_per_group, checksum: Checksum::START };
+            // The root directory and the journal.
+            let files = if number == 0 { 1 + self.journal_blocks } else { 0 };
+            offset_of(number * BLOCKS_PER_GROUP)..offset_of(group.first_data_block() + files)
+        };
+        Ok((old_groups..groups(bytes)?).map(range).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_file_systems_have_one_inode_per_block() {
+        let inodes = [16, 64, 128, 511, 512].map(|mib| Layout::full(mib << 20).inodes_per_group);
+        assert_eq!(inodes, [8192, 16_384, 32_768, 32_768, 8192]);
+    }
+
+    #[test]
+    fn metadata_of_a_thin_volume_is_limited_by_the_disk() {
+        let mib = |gib: u64, disk_gib: u64| {
+            let ranges = Layout::thin(gib << 30, disk_gib << 30).metadata(0, gib << 30).unwrap();
+            ranges.iter().map(|range| range.end - range.start).sum::<u64>() >> 20
+        };
+        assert_eq!([mib(8, 1), mib(8, 2), mib(8, 100), mib(100, 2)], [32, 64, 192, 72]);
+    }
+}
