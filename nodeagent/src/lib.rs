@@ -18,6 +18,7 @@ mod housekeeping;
 mod image_manager;
 mod kubelet_dir;
 mod lazy_informer;
+mod local_disk;
 mod local_provisioner;
 mod machine;
 mod metrics;

@@ -1,14 +1,14 @@
 //! Creates, enlarges and deletes the files of local volumes and their snapshots, as the controller requests in
-//! annotations of the Node.
+//! annotations of the Node. Reports the free space in another one.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::local_volume::{
-    NodeFailure, NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SnapshotRequest, encode,
+    NodeFailure, NodeRequests, RESPONSE_PREFIX, Request, Response, SNAPSHOT_PREFIX, SPACE, SnapshotRequest,
+    Space, encode,
 };
 use api_typed::object::Object;
 use client::ListScope;
@@ -20,15 +20,13 @@ use hostfs::loop_volume::snapshot::{self, Snapshot};
 use hostfs::loop_volume::{self, Content, Freezer, LoopVolume};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
-use nodeagent_core::local_volume::check_fit;
-use serde_json::{Map, json};
+use nodeagent_core::local_volume::must_report;
+use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::config::KubeletConfig;
 use crate::context::KubeletContext;
-use crate::machine;
 
-/// Interval at which failed requests are repeated, and holes in the files are filled.
+/// Interval at which failed requests are repeated, holes in the files are filled, and the free space is checked.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -44,6 +42,9 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     let mut changes = node.informers.get::<Node>(ListScope::all()).subscribe();
     let mut retry_at = Instant::now() + RETRY_INTERVAL;
     let mut snapshotter = Snapshotter { freezer: node.freezer.clone(), responses: BTreeMap::new() };
+    if let Err(error) = blocking(&node, |node| node.volumes.local_disk.resume()).await {
+        tracing::warn!(%error, "cannot list the local volumes");
+    }
     loop {
         let is_retry = Instant::now() >= retry_at;
         if is_retry && let Err(error) = blocking(&node, fill_holes).await {
@@ -54,7 +55,7 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
         for (name, request) in stored.requests.iter().filter(|(_, it)| !matches!(it, Request::Snapshot(_))) {
             if stored.result(name, request).is_none_or(|result| result.is_err() && is_retry) {
                 let arguments = (name.clone(), request.clone());
-                let result = blocking(&node, move |config| execute(config, &arguments.0, &arguments.1)).await;
+                let result = blocking(&node, move |node| execute(node, &arguments.0, &arguments.1)).await;
                 let error = result.err().map(|error| error.to_string());
                 respond(
                     &node,
@@ -64,6 +65,7 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
             }
         }
         if is_retry {
+            report_space(&node).await;
             retry_at = Instant::now() + RETRY_INTERVAL;
         }
         loop {
@@ -79,10 +81,10 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
 
 async fn blocking<T: Send + 'static>(
     node: &Arc<KubeletContext>,
-    work: impl FnOnce(&KubeletConfig) -> io::Result<T> + Send + 'static,
+    work: impl FnOnce(&KubeletContext) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let node = node.clone();
-    tokio::task::spawn_blocking(move || work(&node.config)).await?
+    tokio::task::spawn_blocking(move || work(&node)).await?
 }
 
 /// Writes the responses whose requests still exist. If that fails, the caller tries again later.
@@ -104,10 +106,24 @@ async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
     // With the resource version, a delayed response cannot be taken for that to a later request.
     let body =
         json!({"metadata": {"resourceVersion": cached.resource_version(), "annotations": annotations}});
+    patch_node(node, body).await;
+}
+
+/// Writes the free space to the Node if it has changed much.
+async fn report_space(node: &Arc<KubeletContext>) {
+    // A disk that cannot be measured makes the node not ready.
+    let Ok(space) = blocking(node, |node| node.volumes.local_disk.space()).await else { return };
+    if node.own_node().is_some_and(|cached| must_report(Space::of(&cached), space)) {
+        patch_node(node, json!({"metadata": {"annotations": {SPACE: encode(&space)}}})).await;
+    }
+}
+
+async fn patch_node(node: &KubeletContext, body: Value) {
     let patch = Patch::new(PatchType::Merge, body);
-    let sent = timeout(RESPONSE_TIMEOUT, node.client.patch::<Node>(None, cached.name(), &patch)).await;
+    let sent =
+        timeout(RESPONSE_TIMEOUT, node.client.patch::<Node>(None, &node.config.node_name, &patch)).await;
     if let Err(error) = sent.map_err(client::ClientError::transport).and_then(|result| result) {
-        tracing::debug!(%error, "cannot respond to a request for a local volume, will retry");
+        tracing::debug!(%error, "cannot write the state of local volumes to the Node, will retry");
     }
 }
 
@@ -115,44 +131,62 @@ fn content_of(is_block: bool) -> Content {
     if is_block { Content::Block } else { Content::Ext4 }
 }
 
-fn execute(config: &KubeletConfig, name: &str, request: &Request) -> io::Result<()> {
+fn execute(node: &KubeletContext, name: &str, request: &Request) -> io::Result<()> {
+    let config = &node.config;
     let volume = |name: &str, content| match name.starts_with(SNAPSHOT_PREFIX) {
         true => snapshot::file(&config.data_dir, name, content),
         false => LoopVolume::new(&config.data_dir, name, content),
     };
     match request {
-        Request::Create { bytes, block, source, .. } => {
-            let content = content_of(*block);
-            let created = volume(name, content)?;
-            if created.size()?.is_none() {
-                // Frees the space of an interrupted attempt.
-                created.delete()?;
-                require_space(config, *bytes)?;
-            }
-            match source {
-                Some(source) => created.create_copy(*bytes, &volume(source, content)?)?,
-                None => created.create(*bytes, &new_identity())?,
-            }
+        Request::Create { bytes, block, source, full } => {
+            let created = volume(name, content_of(*block))?;
+            let source = source.as_ref().map(|source| volume(source, content_of(*block))).transpose()?;
+            create(node, &created, *bytes, source.as_ref(), *full)?;
             // The claim may have been changed since an earlier request.
-            extend(config, &created, *bytes)
+            extend(node, &created, *bytes)
         }
         Request::Expand { bytes } => {
             let file_system = volume(name, Content::Ext4)?;
             let found =
                 if file_system.size()?.is_some() { file_system } else { volume(name, Content::Block)? };
-            extend(config, &found, *bytes)
+            extend(node, &found, *bytes)
         }
         Request::Delete => Content::ALL.into_iter().try_for_each(|content| volume(name, content)?.delete()),
         Request::Snapshot(_) => Err(io::Error::other("snapshots are taken in groups")),
     }
 }
 
+/// Creates a volume, unless it exists.
+fn create(
+    node: &KubeletContext,
+    volume: &LoopVolume,
+    bytes: u64,
+    source: Option<&LoopVolume>,
+    is_full: bool,
+) -> io::Result<()> {
+    if volume.size()?.is_none() {
+        // Frees the space of an interrupted attempt.
+        volume.delete()?;
+        node.volumes.local_disk.require_space(match source {
+            _ if is_full => bytes,
+            Some(source) => source.bytes_to_copy(bytes)?,
+            None => volume.bytes_to_create_thin(bytes)?,
+        })?;
+    }
+    match source {
+        Some(source) => volume.create_copy(bytes, source),
+        None if is_full => volume.create(bytes, &new_identity()),
+        None => volume.create_thin(bytes, &new_identity()),
+    }
+}
+
 /// Takes snapshots at one point in time, unless all of them exist. Returns that time.
 fn take_group(
-    config: &KubeletConfig,
+    node: &KubeletContext,
     freezer: &Freezer,
     requests: &[(String, SnapshotRequest)],
 ) -> io::Result<Timestamp> {
+    let config = &node.config;
     let mut snapshots = Vec::new();
     for (name, SnapshotRequest { source, block, .. }) in requests {
         snapshots.push(Snapshot {
@@ -165,7 +199,7 @@ fn take_group(
         None => {
             let needed =
                 snapshots.iter().map(|it| snapshot::needed_bytes(&it.source)).sum::<io::Result<u64>>()?;
-            require_space(config, needed)?;
+            node.volumes.local_disk.require_copy_space(needed)?;
             let seconds = requests.iter().map(|(_, request)| request.freeze_timeout_seconds).min();
             snapshot::take(&snapshots, freezer, Duration::from_secs(seconds.unwrap_or_default().into()))?
         }
@@ -173,21 +207,9 @@ fn take_group(
     Timestamp::try_from(time).map_err(io::Error::other)
 }
 
-fn extend(config: &KubeletConfig, volume: &LoopVolume, bytes: u64) -> io::Result<()> {
-    let size = volume.size()?.ok_or_else(|| io::Error::other("its file does not exist"))?;
-    require_space(config, bytes.saturating_sub(size))?;
+fn extend(node: &KubeletContext, volume: &LoopVolume, bytes: u64) -> io::Result<()> {
+    node.volumes.local_disk.require_space(volume.bytes_to_extend(bytes)?)?;
     volume.extend(bytes)
-}
-
-/// Fails unless the disk has room for this many more bytes, besides its reserve.
-pub(crate) fn require_space(config: &KubeletConfig, bytes: u64) -> io::Result<()> {
-    let disk =
-        machine::disk(config).ok_or_else(|| io::Error::other("the free space of the disk is unknown"))?;
-    // A pod can punch holes into its block volume. They are filled again later, so their space is not free.
-    let volumes = loop_volume::list(&config.data_dir)?;
-    let files = volumes.iter().filter_map(|volume| volume.path().metadata().ok());
-    let holes: u64 = files.map(|file| file.len().saturating_sub(file.blocks() * 512)).sum();
-    check_fit(bytes, disk.capacity, disk.available.saturating_sub(holes)).map_err(io::Error::other)
 }
 
 /// Returns the identity of a new file system.
@@ -196,8 +218,8 @@ pub(crate) fn new_identity() -> Identity {
     Identity { uuid: rand::random(), hash_seed: rand::random(), created }
 }
 
-fn fill_holes(config: &KubeletConfig) -> io::Result<()> {
-    for volume in loop_volume::list(&config.data_dir)? {
+fn fill_holes(node: &KubeletContext) -> io::Result<()> {
+    for volume in loop_volume::list(&node.config.data_dir)? {
         if let Err(error) = volume.fill_holes() {
             tracing::warn!(path = ?volume.path(), %error, "cannot allocate all blocks of a local volume");
         }
@@ -221,7 +243,7 @@ impl Snapshotter {
         }
         for group in groups.into_values() {
             let (requests, freezer) = (group.clone(), self.freezer.clone());
-            let taken = blocking(node, move |config| take_group(config, &freezer, &requests)).await;
+            let taken = blocking(node, move |node| take_group(node, &freezer, &requests)).await;
             let (time, error) = (taken.as_ref().ok().copied(), taken.err().map(|error| error.to_string()));
             for (name, request) in group {
                 let response = Response { request: Request::Snapshot(request), error: error.clone(), time };

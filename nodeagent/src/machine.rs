@@ -1,6 +1,7 @@
 //! Detects the capacity and the free resources of the host.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use cri::NodeLimits;
 use k8s_openapi::api::core::v1::NodeSystemInfo;
@@ -97,7 +98,12 @@ fn process_ids() -> Option<Observation> {
 
 /// Returns capacity and free space of the file system with the node's data, in bytes. `None` if unknown.
 pub(crate) fn disk(config: &KubeletConfig) -> Option<Observation> {
-    let found = nix::sys::statvfs::statvfs(&config.data_dir).ok()?;
+    disk_of(&config.data_dir)
+}
+
+/// Returns the size and the free space of the file system with a directory.
+pub(crate) fn disk_of(dir: &Path) -> Option<Observation> {
+    let found = nix::sys::statvfs::statvfs(dir).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
     Some(Observation { capacity: bytes(found.blocks()), available: bytes(found.blocks_available()) })
 }

@@ -39,6 +39,7 @@ pub(crate) use self::publish::PodVolume;
 pub use self::unpublish::unmount_volumes;
 use crate::config::KubeletConfig;
 use crate::kubelet_dir::KubeletDir;
+use crate::local_disk::LocalDisk;
 use crate::object_cache::ReferencedObjects;
 use crate::token_manager::TokenManager;
 
@@ -51,6 +52,8 @@ const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 
 /// Drivers and volumes of one node.
 pub(crate) struct VolumeManager {
+    /// Disk of the volumes of the built-in provisioner.
+    pub(crate) local_disk: Arc<LocalDisk>,
     config: KubeletConfig,
     client: client::Client,
     informers: client::InformerFactory,
@@ -127,14 +130,17 @@ pub(crate) enum MountError {
 }
 
 /// Returns the drivers that are part of the agent.
-fn built_in_drivers(config: &KubeletConfig) -> BTreeMap<&'static str, Arc<dyn NodeDriver>> {
+fn built_in_drivers(
+    config: &KubeletConfig,
+    disk: Arc<LocalDisk>,
+) -> BTreeMap<&'static str, Arc<dyn NodeDriver>> {
     let mut drivers = BTreeMap::<_, Arc<dyn NodeDriver>>::new();
     drivers.insert(HOST_PATH_DRIVER, Arc::new(host_path::HostPathDriver(config.clone())));
     drivers.insert(LOCAL_DRIVER, Arc::new(local_path::LocalPathDriver));
     drivers.insert(NFS_DRIVER, Arc::new(nfs::NfsDriver { netns: config.netns.clone() }));
     drivers.insert(
         local_volume::DRIVER,
-        Arc::new(loop_volume::LoopVolumeDriver { node_dir: config.data_dir.clone() }),
+        Arc::new(loop_volume::LoopVolumeDriver { node_dir: config.data_dir.clone(), disk }),
     );
     drivers
 }
@@ -149,13 +155,16 @@ impl VolumeManager {
         dir: Arc<KubeletDir>,
     ) -> Self {
         let table = load_table(&config.data_dir);
+        let local_disk = Arc::new(LocalDisk::new(&config.data_dir));
+        let built_in = built_in_drivers(config, local_disk.clone());
         Self {
+            local_disk,
             config: config.clone(),
             client: informers.client().clone(),
             informers: informers.clone(),
             recorder,
             dir,
-            state: Mutex::new(State { table, built_in: built_in_drivers(config), ..State::default() }),
+            state: Mutex::new(State { table, built_in, ..State::default() }),
             table_file: Mutex::default(),
             node_update: tokio::sync::Mutex::default(),
             became_available: Notify::new(),

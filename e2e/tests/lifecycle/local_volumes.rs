@@ -118,7 +118,7 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
     kubectl.apply(DATABASE)?;
     create_pod_with_claim(&kubectl, "other", "1Mi", json!({}))?;
     create_pod_with_claim(&kubectl, "device", "16Mi", json!({"volumeMode": "Block"}))?;
-    create_pod_with_claim(&kubectl, "huge", "1Pi", json!({}))?;
+    create_pod_with_claim(&kubectl, "huge", "1Pi", json!({"volumeMode": "Block"}))?;
 
     exec(&kubectl, "db-0", &["write", "/data/row", "kept"])?;
     let size = fill(&kubectl, "db-0", "/data/large")?;

@@ -1,6 +1,22 @@
-//! Decides whether a local volume fits on the disk of its node.
+//! Decides how local volumes share the disk of their node: whether one fits, and how much free space each thin volume
+//! gets. See `docs/adr/024-local-volumes.md`.
 
-use crate::disk_thresholds::volume_reserve;
+use std::time::Duration;
+
+use api_typed::local_volume::Space;
+
+const MIB: u64 = 1 << 20;
+/// Free space that a volume gets on a large disk, unless a fifth of its size is more. With a fifth, programs that watch
+/// the percentage of `df` do not take the volume for full.
+const IDLE_FREE_BYTES: u64 = 512 * MIB;
+/// Free space that a volume gets on a large disk while it is filling.
+const FILLING_FREE_BYTES: u64 = 2048 * MIB;
+/// A volume is filling after its files have grown by this many bytes within a second.
+const FILLING_BYTES_PER_SECOND: u64 = 4 * MIB;
+/// Time for which it then counts as filling.
+const FILLING_DURATION: Duration = Duration::from_secs(5);
+/// Rate at which a pod is assumed to write at most.
+const MAX_BYTES_PER_MILLISECOND: u64 = 4 * MIB;
 
 /// A volume does not fit. Sizes are in MiB.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -14,18 +30,126 @@ pub struct NoSpace {
     reserve: u64,
 }
 
-/// Checks whether `needed` bytes may be allocated on a disk with `capacity` bytes, of which `available` are free.
-///
-/// # Errors
-/// If less than the reserve would be left.
-pub fn check_fit(needed: u64, capacity: u64, available: u64) -> Result<(), NoSpace> {
-    let reserve = volume_reserve(capacity);
-    let usable = available.saturating_sub(reserve);
-    match needed <= usable {
-        true => Ok(()),
-        false => {
-            Err(NoSpace { needed: needed.div_ceil(1 << 20), usable: usable >> 20, reserve: reserve >> 20 })
+/// Thin volume that is in use. Sizes are in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ThinVolume {
+    /// Space that its files occupy.
+    pub used: u64,
+    /// Space that is allocated on the disk, and that pods can write.
+    pub free: u64,
+    /// Rest of its size.
+    pub unallocated: u64,
+    /// Result of [`FillDetector::observe`].
+    pub is_filling: bool,
+}
+
+/// Disk of a node with its thin volumes. Sizes are in bytes.
+#[derive(Clone, Debug)]
+pub struct SharedDisk {
+    /// Free space of the disk.
+    pub available: u64,
+    /// Part of it that volumes must leave.
+    pub reserve: u64,
+    /// Free space that a volume never gives back.
+    pub min_free: u64,
+    /// Thin volumes that are in use.
+    pub volumes: Vec<ThinVolume>,
+}
+
+/// Change of the free space of a thin volume, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Adjustment {
+    /// Takes space from the disk.
+    Grow(u64),
+    /// Gives space back.
+    Shrink(u64),
+}
+
+/// Detects that the files of a volume grow quickly.
+#[derive(Debug, Default)]
+pub struct FillDetector {
+    /// Start of the current second, and the least used bytes since.
+    window: Option<(Duration, u64)>,
+    filling_until: Duration,
+}
+
+/// Returns whether a node's space differs so much from what it has reported that a write of the Node is justified.
+pub fn must_report(reported: Option<Space>, current: Space) -> bool {
+    let differs = |a: u64, b: u64| a.abs_diff(b) > (a.min(b) / 4).max(64 * MIB);
+    reported.is_none_or(|reported| {
+        differs(reported.available_bytes, current.available_bytes)
+            || differs(reported.capacity_bytes, current.capacity_bytes)
+    })
+}
+
+// === impl SharedDisk ===
+
+impl SharedDisk {
+    /// Returns the space that volumes can still take, including what thin volumes would give back.
+    pub fn spare(&self) -> u64 {
+        let returnable: u64 = self.volumes.iter().map(|it| it.free.saturating_sub(self.min_free)).sum();
+        (self.available + returnable).saturating_sub(self.reserve)
+    }
+
+    /// Returns whether `needed` bytes may be allocated now. If not, thin volumes must first give space back.
+    ///
+    /// # Errors
+    /// If less than the reserve would be left even then.
+    pub fn check_fit(&self, needed: u64) -> Result<bool, NoSpace> {
+        let usable = self.spare();
+        if needed > usable {
+            return Err(NoSpace {
+                needed: needed.div_ceil(MIB),
+                usable: usable / MIB,
+                reserve: self.reserve / MIB,
+            });
         }
+        Ok(needed <= self.available.saturating_sub(self.reserve))
+    }
+
+    /// Returns how the free space of one of the volumes must change.
+    pub fn adjustment(&self, volume: ThinVolume) -> Option<Adjustment> {
+        let target = self.min_free + self.share(volume);
+        if volume.free < target / 8 * 7 {
+            let bytes = (target - volume.free).min(self.available.saturating_sub(self.reserve));
+            return (bytes >= MIB && volume.unallocated > 0)
+                .then(|| Adjustment::Grow(bytes.min(volume.unallocated)));
+        }
+        let tolerance = if self.available < self.reserve { MIB } else { (target / 4).max(8 * MIB) };
+        (volume.free > target + tolerance).then(|| Adjustment::Shrink(volume.free - target))
+    }
+
+    /// Returns the time after which a volume must be checked again, so that a pod cannot use up its free space.
+    pub fn check_interval(&self, volume: ThinVolume) -> Duration {
+        let can_grow = volume.unallocated > 0 && self.spare() > 0;
+        let milliseconds = if can_grow { volume.free / MAX_BYTES_PER_MILLISECOND } else { u64::MAX };
+        Duration::from_millis(milliseconds.clamp(10, 250))
+    }
+
+    /// Returns a volume's part of the spare space. One half of it is for all volumes, the other for those that fill.
+    fn share(&self, volume: ThinVolume) -> u64 {
+        let limit = ((volume.used + volume.free + volume.unallocated) / 5).max(IDLE_FREE_BYTES);
+        let (count, limit) = if volume.is_filling {
+            (self.volumes.iter().filter(|it| it.is_filling).count().max(1), limit.max(FILLING_FREE_BYTES))
+        } else {
+            (self.volumes.len().max(3), limit)
+        };
+        (self.spare() / 2 / count as u64).min(limit)
+    }
+}
+
+// === impl FillDetector ===
+
+impl FillDetector {
+    /// Records the used bytes of the volume at a monotonic time, and returns whether it is filling.
+    pub fn observe(&mut self, used: u64, now: Duration) -> bool {
+        let (start, least) = self.window.unwrap_or((now, used));
+        if used >= least + FILLING_BYTES_PER_SECOND {
+            self.filling_until = now + FILLING_DURATION;
+        }
+        let is_over = now >= start + Duration::from_secs(1);
+        self.window = Some(if is_over { (now, used) } else { (start, least.min(used)) });
+        now < self.filling_until
     }
 }
 
@@ -33,15 +157,94 @@ pub fn check_fit(needed: u64, capacity: u64, available: u64) -> Result<(), NoSpa
 mod tests {
     use super::*;
 
+    /// Returns a disk with a reserve of 200 MiB, and empty volumes of 8 GiB.
+    fn disk(available_mib: u64, volumes: usize) -> SharedDisk {
+        let volume = ThinVolume { unallocated: 8192 * MIB, ..ThinVolume::default() };
+        SharedDisk {
+            available: available_mib * MIB,
+            reserve: 200 * MIB,
+            min_free: 32 * MIB,
+            volumes: vec![volume; volumes],
+        }
+    }
+
+    /// Adjusts the volumes until nothing changes. Returns their free MiB.
+    fn settle(disk: &mut SharedDisk) -> Vec<u64> {
+        for index in (0..disk.volumes.len()).cycle().take(100) {
+            let bytes = match disk.adjustment(disk.volumes[index]) {
+                Some(Adjustment::Grow(bytes)) => bytes.cast_signed(),
+                Some(Adjustment::Shrink(bytes)) => -bytes.cast_signed(),
+                None => 0,
+            };
+            let volume = &mut disk.volumes[index];
+            volume.free = volume.free.checked_add_signed(bytes).unwrap();
+            volume.unallocated = volume.unallocated.checked_add_signed(-bytes).unwrap();
+            disk.available = disk.available.checked_add_signed(-bytes).unwrap();
+        }
+        assert!(disk.volumes.iter().all(|volume| disk.adjustment(*volume).is_none()));
+        disk.volumes.iter().map(|volume| volume.free / MIB).collect()
+    }
+
     #[test]
-    fn reserve_is_a_percentage_capped_at_a_fixed_size() {
-        let check = |needed: u64, capacity: u64, available: u64| {
-            check_fit(needed << 30, capacity << 30, available << 30)
-        };
-        assert_eq!(check(5, 50, 10), Ok(()));
-        assert_eq!(check(6, 50, 10), Err(NoSpace { needed: 6144, usable: 5120, reserve: 5120 }));
-        assert_eq!(check(90, 1000, 100), Ok(()));
-        assert_eq!(check(1, 1000, 5), Err(NoSpace { needed: 1024, usable: 0, reserve: 10_240 }));
-        assert_eq!(check(0, 1000, 5), Ok(()));
+    fn idle_volumes_leave_most_of_the_disk() {
+        assert_eq!(settle(&mut disk(100_000, 2)), [1670, 1670]);
+        assert_eq!(settle(&mut disk(800, 1)), [132]);
+    }
+
+    #[test]
+    fn one_volume_can_fill_the_disk_up_to_the_reserve_and_gives_the_space_back() {
+        let mut disk = disk(1800, 3);
+        disk.volumes[0].is_filling = true;
+        for _ in 0..100 {
+            settle(&mut disk);
+            assert!(disk.available >= disk.reserve);
+            disk.volumes[0].used += std::mem::take(&mut disk.volumes[0].free);
+        }
+        assert!(disk.volumes[0].used > 1500 * MIB && settle(&mut disk)[1] >= 32, "{disk:?}");
+
+        disk.volumes[0].free = std::mem::take(&mut disk.volumes[0].used);
+        disk.volumes[0].is_filling = false;
+        settle(&mut disk);
+        assert!(disk.available > 900 * MIB, "{disk:?}");
+    }
+
+    #[test]
+    fn volumes_keep_their_minimum_when_another_program_fills_the_disk() {
+        let mut disk = disk(1800, 2);
+        for _ in 0..20 {
+            settle(&mut disk);
+            disk.available = 0;
+        }
+        assert_eq!(settle(&mut disk), [32, 32]);
+    }
+
+    #[test]
+    fn free_space_of_thin_volumes_counts_for_a_new_volume() {
+        let mut disk = disk(800, 1);
+        settle(&mut disk);
+        assert_eq!([468, 469, 568].map(|mib| disk.check_fit(mib * MIB)), [Ok(true), Ok(false), Ok(false)]);
+        assert_eq!(disk.check_fit(569 * MIB), Err(NoSpace { needed: 569, usable: 568, reserve: 200 }));
+        disk.reserve += 560 * MIB;
+        settle(&mut disk);
+        assert!(disk.available >= disk.reserve);
+    }
+
+    #[test]
+    fn only_fast_growth_counts_as_filling() {
+        let mut detector = FillDetector::default();
+        let steps = [(0, 100), (1, 102), (2, 104), (3, 120), (7, 120), (8, 50)];
+        let filling = steps.map(|(second, mib)| detector.observe(mib * MIB, Duration::from_secs(second)));
+        assert_eq!(filling, [false, false, false, true, true, false]);
+    }
+
+    #[test]
+    fn only_large_changes_are_reported() {
+        let space = |mib: u64| Space { capacity_bytes: 1 << 40, available_bytes: mib * MIB };
+        let changes = [(1000, 850), (1000, 700), (10, 60), (0, 100)];
+        assert_eq!(
+            changes.map(|(old, new)| must_report(Some(space(old)), space(new))),
+            [false, true, false, true]
+        );
+        assert!(must_report(None, space(0)));
     }
 }

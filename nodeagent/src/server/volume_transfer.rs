@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio_util::io::SyncIoBridge;
 
 use crate::context::KubeletContext;
-use crate::local_provisioner::{new_identity, require_space};
+use crate::local_provisioner::new_identity;
 
 /// Returns whether a request asks for the protocol. Only POST does, so that the permission to get `nodes/proxy`, which
 /// monitoring tools have, gives no access to volumes.
@@ -45,7 +45,8 @@ async fn serve(upgrade: OnUpgrade, node: Arc<KubeletContext>) -> io::Result<()> 
         let served = transfer::Node {
             dir: &node.config.data_dir,
             freezer: &node.freezer,
-            require_space: &|bytes| require_space(&node.config, bytes),
+            require_space: &|bytes| node.volumes.local_disk.require_space(bytes),
+            require_copy_space: &|bytes| node.volumes.local_disk.require_copy_space(bytes),
             new_identity,
             on_new_volume: &|| node.volumes.became_available.notify_one(),
         };

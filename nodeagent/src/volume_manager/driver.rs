@@ -148,7 +148,8 @@ impl Drop for BusyPath {
     }
 }
 
-fn file_system_usage(path: &Path) -> io::Result<VolumeUsage> {
+/// Measures the file system with a directory.
+pub(super) fn file_system_usage(path: &Path) -> io::Result<VolumeUsage> {
     let stat = rustix::fs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     Ok(VolumeUsage {

@@ -2,17 +2,22 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use api_typed::local_volume::has_full_allocation;
 use hostfs::loop_volume::{Content, LoopVolume};
 use hostfs::mounts::is_mount_point;
+use nodeagent_core::volume::usage::VolumeUsage;
 
-use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking};
+use super::driver::{Capabilities, DriverFuture, NodeDriver, Request, blocking, file_system_usage};
 use super::mount;
+use crate::local_disk::LocalDisk;
 
 /// Driver `local.orlop.dev`.
 pub(super) struct LoopVolumeDriver {
     /// State directory of the node.
     pub(super) node_dir: PathBuf,
+    pub(super) disk: Arc<LocalDisk>,
 }
 
 impl LoopVolumeDriver {
@@ -20,7 +25,7 @@ impl LoopVolumeDriver {
     fn with_volume(
         &self,
         request: &Request,
-        work: fn(&LoopVolume, &Request, &Path) -> io::Result<()>,
+        work: impl FnOnce(&LoopVolume, &Request, &Path) -> io::Result<()> + Send + 'static,
     ) -> DriverFuture<'static, ()> {
         let content = if request.volume.is_block { Content::Block } else { Content::Ext4 };
         let volume = LoopVolume::new(&self.node_dir, &request.volume.handle, content);
@@ -45,20 +50,34 @@ impl NodeDriver for LoopVolumeDriver {
     }
 
     fn stage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, ()> {
-        self.with_volume(request, |volume, request, staging| {
+        let disk = self.disk.clone();
+        self.with_volume(request, move |volume, request, staging| {
             if request.volume.is_block {
                 return volume.attach_block().map(drop);
             }
             let (flags, options) = mount::parse_options(&request.volume.mount_options);
-            volume.mount(staging, flags, &options)
+            volume.mount(staging, flags, &options)?;
+            let Some(balloon) = volume.balloon()? else { return Ok(()) };
+            // A restore or a copy has made a thin volume, whatever its class is.
+            let is_full = has_full_allocation(Some(&request.volume.attributes));
+            if is_full {
+                disk.require_space(balloon.usage()?.unallocated).map_err(|error| {
+                    io::Error::other(format!(
+                        "cannot allocate the whole volume, as its class demands: {error}"
+                    ))
+                })?;
+            }
+            balloon.set_full(is_full)?;
+            disk.manage(volume, balloon)
         })
     }
 
     fn unstage<'a>(&'a self, handle: &'a str, staging: &'a Path) -> DriverFuture<'a, ()> {
         // A volume with an invalid handle was never staged.
         let volumes = Content::ALL.map(|content| LoopVolume::new(&self.node_dir, handle, content).ok());
-        let path = staging.to_owned();
+        let (path, disk) = (staging.to_owned(), self.disk.clone());
         blocking(staging, move || {
+            volumes.iter().flatten().for_each(|volume| disk.release(volume));
             Ok(volumes.iter().flatten().try_for_each(|volume| volume.release(Some(&path)))?)
         })
     }
@@ -74,6 +93,24 @@ impl NodeDriver for LoopVolumeDriver {
                 }
             };
             mount::bind(&source, &request.target, &[], request.volume.read_only)
+        })
+    }
+
+    fn usage<'a>(&'a self, request: &'a Request) -> DriverFuture<'a, Option<VolumeUsage>> {
+        let volume = LoopVolume::new(&self.node_dir, &request.volume.handle, Content::Ext4);
+        let (target, is_block, disk) = (request.target.clone(), request.volume.is_block, self.disk.clone());
+        blocking(&request.target.join("usage"), move || {
+            if is_block {
+                return Ok(None);
+            }
+            let mut usage = file_system_usage(&target)?;
+            // The balloon is no data. Its space is available as far as the disk has it.
+            if let (Some(balloon), Some(bytes)) = (volume?.balloon()?, &mut usage.bytes) {
+                let thin = balloon.usage()?;
+                let obtainable = thin.free.max(disk.space()?.available_bytes);
+                (bytes.used, bytes.available) = (thin.used, obtainable.min(thin.free + thin.unallocated));
+            }
+            Ok(Some(usage))
         })
     }
 

@@ -27,11 +27,16 @@ impl VolumeUsage {
     /// Returns the message of an event if the volume is nearly full.
     pub fn warning(&self) -> Option<String> {
         [("space", self.bytes), ("inodes", self.inodes)].into_iter().find_map(|(resource, amount)| {
-            let Amount { used, available, .. } = amount?;
+            let Amount { total, used, available } = amount?;
             let percent = used.saturating_mul(100).checked_div(used.saturating_add(available))?;
-            (percent >= NEARLY_FULL).then(|| {
-                format!("The volume uses {percent}% of its {resource}; delete files, or request more storage")
-            })
+            // A thin volume has less available than its size permits if the disk is short of space.
+            let advice = if used.saturating_add(available) < total / 10 * 9 {
+                "delete files, or free space on the disk of its node"
+            } else {
+                "delete files, or request more storage"
+            };
+            (percent >= NEARLY_FULL)
+                .then(|| format!("The volume uses {percent}% of its {resource}; {advice}"))
         })
     }
 }
@@ -50,5 +55,7 @@ mod tests {
         assert_eq!(warning(amount(84, 16), amount(0, 0)), "");
         assert!(warning(amount(85, 15), None).contains("85% of its space"));
         assert!(warning(amount(1, 99), amount(10, 0)).contains("100% of its inodes"));
+        assert!(warning(amount(500, 1), None).ends_with("free space on the disk of its node"));
+        assert!(warning(amount(970, 10), None).ends_with("request more storage"));
     }
 }

@@ -1,0 +1,246 @@
+//! Shares the node's disk between local volumes: keeps free space allocated for each thin volume that is in use, and
+//! takes it back when the disk runs short.
+//!
+//! Volumes are safe without this module. Their pods then get ENOSPC when the allocated space is used up.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use api_typed::local_volume::Space;
+use hostfs::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
+use hostfs::loop_volume::{self, LoopVolume};
+use nodeagent_core::disk_thresholds::{copy_reserve, volume_reserve};
+use nodeagent_core::eviction::Observation;
+use nodeagent_core::local_volume::{Adjustment, FillDetector, SharedDisk, ThinVolume};
+use parking_lot::Mutex;
+
+use crate::machine;
+
+/// Priority of the threads, which must keep up with pods that write on a busy host.
+const NICE: i32 = -10;
+/// Maximum size of one step in which a volume gives space back. It cannot grow during a step.
+const MAX_SHRINK_BYTES: u64 = 256 << 20;
+/// Interval at which holes are filled. Also the minimum time between two warnings about a volume.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum time to wait for thin volumes to give space back.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(20);
+const RECLAIM_INTERVAL: Duration = Duration::from_millis(20);
+/// Time for which thin volumes leave reclaimed space to the caller who has asked for it.
+const RECLAIM_HOLD: Duration = Duration::from_secs(2);
+
+/// Disk with the local volumes of a node. Dropping it ends its threads.
+pub(crate) struct LocalDisk {
+    accounts: Arc<Accounts>,
+    /// One thread for each thin volume in use, by the path of its file: a frozen volume must not delay the others.
+    threads: Mutex<BTreeMap<PathBuf, BalancerThread>>,
+}
+
+struct BalancerThread {
+    release: Sender<()>,
+    handle: JoinHandle<()>,
+}
+
+/// Numbers that the threads share.
+struct Accounts {
+    data_dir: PathBuf,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    volumes: BTreeMap<PathBuf, ThinVolume>,
+    /// Bytes that volumes are allocating.
+    growing: u64,
+    /// Free bytes of the disk that a caller of [`LocalDisk::require_space`] needs, and until when.
+    demand: Option<(u64, Instant)>,
+}
+
+/// Adjusts the free space of one thin volume.
+struct Balancer {
+    accounts: Arc<Accounts>,
+    path: PathBuf,
+    balloon: Balloon,
+    detector: FillDetector,
+    started: Instant,
+}
+
+// === impl LocalDisk ===
+
+impl LocalDisk {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        let accounts = Accounts { data_dir: data_dir.to_owned(), state: Mutex::default() };
+        Self { accounts: Arc::new(accounts), threads: Mutex::default() }
+    }
+
+    /// Begins to adjust the thin volumes that an earlier agent has mounted.
+    pub(crate) fn resume(&self) -> io::Result<()> {
+        for volume in loop_volume::list(&self.accounts.data_dir)? {
+            if let Err(error) =
+                volume.balloon().and_then(|it| it.map_or(Ok(()), |it| self.manage(&volume, it)))
+            {
+                tracing::warn!(path = ?volume.path(), %error, "cannot manage the space of a local volume");
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a mounted volume its share of the disk, and keeps adjusting it until [`LocalDisk::release`].
+    pub(crate) fn manage(&self, volume: &LoopVolume, balloon: Balloon) -> io::Result<()> {
+        let path = volume.path().to_owned();
+        if self.threads.lock().contains_key(&path) || !balloon.is_adjustable()? {
+            return Ok(());
+        }
+        let (accounts, detector) = (self.accounts.clone(), FillDetector::default());
+        let mut balancer =
+            Balancer { accounts, path: path.clone(), balloon, detector, started: Instant::now() };
+        // The thread repeats this, and logs the error.
+        let _ = balancer.adjust();
+        let (sender, receiver) = mpsc::channel();
+        let thread =
+            std::thread::Builder::new().name("thin-volume".into()).spawn(move || balancer.run(&receiver))?;
+        self.threads.lock().insert(path, BalancerThread { release: sender, handle: thread });
+        Ok(())
+    }
+
+    /// Takes the free space of a volume back, and stops adjusting it.
+    pub(crate) fn release(&self, volume: &LoopVolume) {
+        let Some(thread) = self.threads.lock().remove(volume.path()) else { return };
+        // Both fail only if the thread has ended already.
+        let _ = thread.release.send(());
+        let _ = thread.handle.join();
+    }
+
+    /// Returns the space for volumes.
+    pub(crate) fn space(&self) -> io::Result<Space> {
+        let disk = self.disk_without_holes()?;
+        let shared = self.accounts.state.lock().shared(disk, volume_reserve(disk.capacity));
+        Ok(Space { capacity_bytes: disk.capacity, available_bytes: shared.spare() })
+    }
+
+    /// Fails unless the disk has room for this many more bytes of volumes, besides its reserve.
+    pub(crate) fn require_space(&self, bytes: u64) -> io::Result<()> {
+        self.reclaim(bytes, volume_reserve)
+    }
+
+    /// Fails unless the disk has room for this many more bytes of snapshots or of temporary copies.
+    pub(crate) fn require_copy_space(&self, bytes: u64) -> io::Result<()> {
+        self.reclaim(bytes, copy_reserve)
+    }
+
+    /// Waits until thin volumes have given back enough of their free space.
+    fn reclaim(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
+        let started = Instant::now();
+        while started.elapsed() < RECLAIM_TIMEOUT {
+            let disk = self.disk_without_holes()?;
+            let (mut state, reserve) = (self.accounts.state.lock(), reserve_of(disk.capacity));
+            if state.shared(disk, reserve).check_fit(bytes).map_err(io::Error::other)? {
+                return Ok(());
+            }
+            state.demand = Some((reserve + bytes, Instant::now() + RECLAIM_HOLD));
+            drop(state);
+            std::thread::sleep(RECLAIM_INTERVAL);
+        }
+        Err(io::Error::other(
+            "the disk is nearly full, and volumes did not give space back in time; free some space",
+        ))
+    }
+
+    /// Measures the disk. A pod can punch holes into its block volume. They are filled again, so their space is not free.
+    fn disk_without_holes(&self) -> io::Result<Observation> {
+        let volumes = loop_volume::list(&self.accounts.data_dir)?;
+        let holes = volumes.iter().filter_map(|volume| volume.hole_bytes().ok()).sum();
+        let disk = self.accounts.disk()?;
+        Ok(Observation { available: disk.available.saturating_sub(holes), ..disk })
+    }
+}
+
+// === impl Accounts ===
+
+impl Accounts {
+    fn disk(&self) -> io::Result<Observation> {
+        machine::disk_of(&self.data_dir)
+            .ok_or_else(|| io::Error::other("the free space of the disk is unknown"))
+    }
+}
+
+// === impl State ===
+
+impl State {
+    fn shared(&self, disk: Observation, reserve: u64) -> SharedDisk {
+        let volumes = self.volumes.values().copied().collect();
+        SharedDisk { available: disk.available, reserve, min_free: MIN_FREE_BYTES, volumes }
+    }
+}
+
+// === impl Balancer ===
+
+impl Balancer {
+    /// Adjusts the volume until it is released, which is the only message, or the agent stops.
+    fn run(mut self, released: &Receiver<()>) {
+        // Without the permission, the thread only reacts later.
+        let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
+        let (mut interval, mut repair_at, mut failure) = (Duration::ZERO, Instant::now(), None);
+        loop {
+            match released.recv_timeout(interval) {
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+                Ok(()) => break,
+            }
+            interval = self.adjust().map_err(|error| failure = Some(error)).unwrap_or(RETRY_INTERVAL);
+            if Instant::now() >= repair_at {
+                repair_at = Instant::now() + REPAIR_INTERVAL;
+                if let Some(error) = self.balloon.fill_holes().err().or(failure.take()) {
+                    tracing::warn!(path = ?self.path, %error, "cannot adjust the space of a local volume");
+                }
+            }
+        }
+        let excess = self.balloon.usage().map(|usage| usage.free.saturating_sub(MIN_FREE_BYTES));
+        if let Err(error) = excess.and_then(|bytes| self.balloon.inflate(bytes)) {
+            tracing::warn!(path = ?self.path, %error, "cannot free the unused space of a local volume");
+        }
+    }
+
+    /// Makes one change if one is needed. Returns the time until the next call.
+    fn adjust(&mut self) -> io::Result<Duration> {
+        let (usage, disk) = (self.balloon.usage()?, self.accounts.disk()?);
+        let is_filling = self.detector.observe(usage.used, self.started.elapsed());
+        let volume =
+            ThinVolume { used: usage.used, free: usage.free, unallocated: usage.unallocated, is_filling };
+        let mut state = self.accounts.state.lock();
+        state.volumes.insert(self.path.clone(), volume);
+        let demand = state.demand.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes);
+        let mut shared = state.shared(disk, volume_reserve(disk.capacity).max(demand));
+        match shared.adjustment(volume) {
+            None => return Ok(shared.check_interval(volume)),
+            Some(Adjustment::Shrink(bytes)) => {
+                drop(state);
+                self.balloon.inflate(bytes.min(MAX_SHRINK_BYTES))?;
+            }
+            Some(Adjustment::Grow(_)) => {
+                // Two volumes must not count on the same free space.
+                shared.reserve += state.growing;
+                let Some(Adjustment::Grow(bytes)) = shared.adjustment(volume) else {
+                    return Ok(RECLAIM_INTERVAL);
+                };
+                state.growing += bytes;
+                drop(state);
+                let deflated = self.balloon.deflate(bytes);
+                self.accounts.state.lock().growing -= bytes;
+                deflated?;
+            }
+        }
+        Ok(Duration::from_millis(1))
+    }
+}
+
+impl Drop for Balancer {
+    fn drop(&mut self) {
+        self.accounts.state.lock().volumes.remove(&self.path);
+    }
+}
