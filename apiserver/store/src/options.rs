@@ -62,6 +62,8 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Minimum log size for a checkpoint, in bytes. The log also grows at least to the size of the data.
     pub checkpoint_log_bytes: u64,
+    /// Disk space that the store holds for the time when another program has filled the disk, in bytes.
+    pub spare_bytes: u64,
     /// Maximum size of a transaction in bytes.
     pub max_txn_bytes: usize,
     /// Optional wrapper around the disk.
@@ -93,6 +95,7 @@ impl Options {
             history: HistoryLimits::default(),
             segment_bytes: 16 << 20,
             checkpoint_log_bytes: 8 << 20,
+            spare_bytes: 0,
             max_txn_bytes: 8 << 20,
             disk_layer: None,
             on_fatal: Arc::new(abort_process),

@@ -4,6 +4,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use rustix::io::Errno;
@@ -11,6 +12,7 @@ use store_core::disk::{Disk, DiskError, DiskFile, DiskReader};
 
 use crate::OpenError;
 use crate::direct_io::{BLOCK, DirectFile};
+use crate::spare_space::{self, Purpose, SpareSpace, is_full};
 
 const LOCK: &str = "LOCK";
 
@@ -18,6 +20,7 @@ const LOCK: &str = "LOCK";
 pub(crate) struct RealDisk {
     dir: PathBuf,
     handle: File,
+    spare: Arc<SpareSpace>,
 }
 
 /// Lock on the directory. The kernel releases it when the process exits.
@@ -28,6 +31,7 @@ pub(crate) struct DirLock {
 struct RealFile {
     file: WriteMode,
     name: String,
+    spare: Arc<SpareSpace>,
 }
 
 /// Write mode of a file.
@@ -37,6 +41,9 @@ enum WriteMode {
     /// With direct I/O.
     Direct(DirectFile),
 }
+
+/// Writes to a file, and uses the spare space if the disk is full.
+struct SpareWriter<'a>(&'a mut File, &'a SpareSpace);
 
 struct RealReader {
     file: File,
@@ -60,7 +67,18 @@ impl RealDisk {
             Err(error) => return Err(failed(error.into())),
         }
         let handle = File::open(dir).map_err(failed)?;
-        Ok((Self { dir: dir.to_owned(), handle }, DirLock { _file: file }))
+        Ok((Self { dir: dir.to_owned(), handle, spare: Arc::default() }, DirLock { _file: file }))
+    }
+
+    /// Holds up to `bytes` of the disk for the time when it is full.
+    pub(crate) fn keep_spare_space(&mut self, bytes: u64) -> Result<(), OpenError> {
+        let failed = |source| OpenError::Directory { dir: self.dir.clone(), source };
+        self.spare = Arc::new(SpareSpace::open(&self.dir, bytes).map_err(failed)?);
+        Ok(())
+    }
+
+    fn file(&self, file: WriteMode, name: &str) -> Box<dyn DiskFile> {
+        Box::new(RealFile { file, name: name.to_owned(), spare: self.spare.clone() })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -74,7 +92,9 @@ impl Disk for RealDisk {
         let mut names = Vec::new();
         for entry in entries {
             let entry = entry.map_err(disk_error("list", ""))?;
-            names.extend(entry.file_name().into_string().ok().filter(|name| name != LOCK));
+            names.extend(
+                entry.file_name().into_string().ok().filter(|name| name != LOCK && name != spare_space::NAME),
+            );
         }
         names.sort_unstable();
         Ok(names)
@@ -90,19 +110,16 @@ impl Disk for RealDisk {
             .open(&path)
             .map_err(disk_error("create", name))?;
         if reserve == 0 {
-            return Ok(Box::new(RealFile { file: WriteMode::Cached(file), name: name.to_owned() }));
+            return Ok(self.file(WriteMode::Cached(file), name));
         }
         let capacity = reserve.next_multiple_of(BLOCK as u64);
-        let reserved =
-            preallocate(&mut file, capacity).and_then(|filled| DirectFile::open(&path, capacity, filled));
-        match reserved {
-            Ok(direct) => {
-                let file = direct.map_or(WriteMode::Cached(file), WriteMode::Direct);
-                Ok(Box::new(RealFile { file, name: name.to_owned() }))
-            }
+        let reserved = self.spare.retry(Purpose::Log, || preallocate(&mut file, capacity));
+        match reserved.and_then(|filled| DirectFile::open(&path, capacity, filled)) {
+            Ok(direct) => Ok(self.file(direct.map_or(WriteMode::Cached(file), WriteMode::Direct), name)),
             Err(error) => {
                 // Delete the file, so that the next attempt can create it.
                 let _ = std::fs::remove_file(&path);
+                self.spare.refill();
                 Err(disk_error("reserve", name)(error))
             }
         }
@@ -119,13 +136,17 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        std::fs::remove_file(self.path(name)).map_err(disk_error("remove", name))
+        std::fs::remove_file(self.path(name)).map_err(disk_error("remove", name))?;
+        self.spare.refill();
+        Ok(())
     }
 
     fn truncate(&self, name: &str, len: u64) -> Result<(), DiskError> {
         let file =
             OpenOptions::new().write(true).open(self.path(name)).map_err(disk_error("truncate", name))?;
-        file.set_len(len).and_then(|()| file.sync_all()).map_err(disk_error("truncate", name))
+        file.set_len(len).and_then(|()| file.sync_all()).map_err(disk_error("truncate", name))?;
+        self.spare.refill();
+        Ok(())
     }
 
     fn sync(&self, name: &str) -> Result<(), DiskError> {
@@ -169,7 +190,7 @@ fn preallocate(file: &mut File, bytes: u64) -> io::Result<u64> {
 fn disk_error(operation: &'static str, name: &str) -> impl FnOnce(io::Error) -> DiskError {
     let name = name.to_owned();
     move |error| match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskError::Full,
+        _ if is_full(&error) => DiskError::Full,
         io::ErrorKind::NotFound => DiskError::NotFound { name },
         io::ErrorKind::AlreadyExists => DiskError::Exists { name },
         _ => DiskError::Io { operation, name, reason: error.to_string() },
@@ -181,7 +202,9 @@ fn disk_error(operation: &'static str, name: &str) -> impl FnOnce(io::Error) -> 
 impl DiskFile for RealFile {
     fn append(&mut self, data: &[u8]) -> Result<(), DiskError> {
         match &mut self.file {
-            WriteMode::Cached(file) => file.write_all(data).map_err(disk_error("append", &self.name)),
+            WriteMode::Cached(file) => {
+                SpareWriter(file, &self.spare).write_all(data).map_err(disk_error("append", &self.name))
+            }
             WriteMode::Direct(file) => {
                 file.append(data);
                 Ok(())
@@ -195,6 +218,19 @@ impl DiskFile for RealFile {
             WriteMode::Direct(file) => file.sync(),
         };
         synced.map_err(disk_error("sync", &self.name))
+    }
+}
+
+// === impl SpareWriter ===
+
+impl Write for SpareWriter<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let Self(file, spare) = self;
+        spare.retry(Purpose::Other, || file.write(data))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

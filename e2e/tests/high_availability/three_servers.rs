@@ -370,7 +370,10 @@ impl Drop for SmallDisk {
 fn copy(from: &Path, to: &Path) -> Result<()> {
     for file in std::fs::read_dir(from)? {
         let file = file?;
-        std::fs::copy(file.path(), to.join(file.file_name()))?;
+        // The store creates its spare space again, in proportion to the disk.
+        if file.file_name() != "spare" {
+            std::fs::copy(file.path(), to.join(file.file_name()))?;
+        }
     }
     Ok(())
 }

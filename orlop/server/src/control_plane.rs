@@ -198,6 +198,8 @@ async fn open_store(
     store_options.retired_keys = keys.collect();
     store_options.member = member;
     store_options.start = start;
+    // Two log segments, and as much again for checkpoints.
+    store_options.spare_bytes = 4 * store_options.segment_bytes;
     store_options.peers = Some(Arc::new(PeerConnector::new(ca.clone(), member)));
     // Fatal store error: memory may contain unpersisted writes, or this member was removed. Exit immediately
     // instead of serving stale data.

@@ -41,7 +41,10 @@ pub(crate) fn start(options: Options) -> Result<StoreHandles, OpenError> {
         Some(_) => Some(client_runtime.clone().ok_or(OpenError::NoRuntime)?),
         None => None,
     };
-    let (disk, lock) = RealDisk::open(&options.dir)?;
+    let (mut disk, lock) = RealDisk::open(&options.dir)?;
+    if options.spare_bytes > 0 {
+        disk.keep_spare_space(options.spare_bytes)?;
+    }
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let disk = options.disk_layer.as_ref().map_or(disk.clone(), |layer| layer(disk));
     let now = now_ms();

@@ -1,0 +1,125 @@
+//! Disk space that the store holds in a file of its own, and uses when another program has filled the disk.
+//!
+//! Space that the store frees goes back to this file first. So the store can go on writing log segments and
+//! checkpoints for as long as its data is much smaller than the file.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+
+/// Name of the file.
+pub(crate) const NAME: &str = "spare";
+/// The file takes at most this fraction of its disk.
+const DISK_FRACTION: u64 = 16;
+/// Amount by which the file grows and shrinks.
+const STEP_BYTES: u64 = 2 << 20;
+
+/// Purpose for which space is needed.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    /// The log, which may use all of the space.
+    Log,
+    /// Other files, which leave half of it: writes are accepted without a checkpoint, but not without the log.
+    Other,
+}
+
+/// Spare space of a store. The default has none.
+#[derive(Default)]
+pub(crate) struct SpareSpace {
+    file: Mutex<Option<File>>,
+    wanted_bytes: u64,
+}
+
+impl SpareSpace {
+    /// Holds up to `bytes` in a directory, as far as the disk has them.
+    pub(crate) fn open(dir: &Path, bytes: u64) -> io::Result<Self> {
+        let mut options = OpenOptions::new();
+        let file = match options.create(true).truncate(false).write(true).mode(0o600).open(dir.join(NAME)) {
+            Err(error) if is_full(&error) => return Ok(Self::default()),
+            file => file?,
+        };
+        let disk = fstatvfs(&file)?;
+        let wanted_bytes = bytes.min(disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_FRACTION);
+        let spare = Self { file: Mutex::new(Some(file)), wanted_bytes };
+        spare.refill();
+        Ok(spare)
+    }
+
+    /// Takes free space of the disk until the file has its size again.
+    pub(crate) fn refill(&self) {
+        let guard = self.file.lock();
+        let Some((file, metadata)) = guard.as_ref().and_then(|file| Some((file, file.metadata().ok()?)))
+        else {
+            return;
+        };
+        let mut size = metadata.len();
+        // After an error, the store has less spare space until the next call.
+        while size + STEP_BYTES <= self.wanted_bytes
+            && fallocate(file, FallocateFlags::empty(), size, STEP_BYTES).is_ok()
+        {
+            size += STEP_BYTES;
+        }
+    }
+
+    /// Runs an operation. While it fails because the disk is full, frees some of the space and repeats it.
+    pub(crate) fn retry<T>(
+        &self,
+        purpose: Purpose,
+        mut operation: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let kept_bytes = match purpose {
+            Purpose::Log => 0,
+            Purpose::Other => self.wanted_bytes / 2,
+        };
+        loop {
+            match operation() {
+                Err(error) if is_full(&error) && self.shrink(kept_bytes)? => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Frees one step. Returns `false` if the file has no more than `kept_bytes`.
+    fn shrink(&self, kept_bytes: u64) -> io::Result<bool> {
+        let guard = self.file.lock();
+        let Some(file) = guard.as_ref() else { return Ok(false) };
+        let size = file.metadata()?.len();
+        if size > kept_bytes {
+            file.set_len(size.saturating_sub(STEP_BYTES))?;
+        }
+        Ok(size > kept_bytes)
+    }
+}
+
+/// Returns whether an operation has failed because the disk is full.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_freed_as_needed_and_half_is_kept_for_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let spare = SpareSpace::open(dir.path(), 8 << 20).unwrap();
+        let mib = || dir.path().join(NAME).metadata().unwrap().len() >> 20;
+        let write = |purpose, fits_at_mib: u64| {
+            spare
+                .retry(purpose, || {
+                    if mib() <= fits_at_mib { Ok(()) } else { Err(ErrorKind::StorageFull.into()) }
+                })
+                .is_ok()
+        };
+        assert_eq!((write(Purpose::Other, 6), mib()), (true, 6));
+        assert_eq!((write(Purpose::Other, 0), mib()), (false, 4));
+        assert_eq!((write(Purpose::Log, 0), mib()), (true, 0));
+        spare.refill();
+        assert_eq!(mib(), 8);
+    }
+}
