@@ -6,6 +6,8 @@
 mod addresses;
 #[path = "operations/clocks.rs"]
 mod clocks;
+#[path = "operations/full_disk.rs"]
+mod full_disk;
 #[path = "operations/installation.rs"]
 mod installation;
 #[path = "operations/lost_node.rs"]
@@ -23,7 +25,7 @@ use std::process::ExitCode;
 
 use e2e::harness::{self, Case, Threads};
 use e2e::machine;
-use preconditions::{LIBFAKETIME, NFT};
+use preconditions::{E2FSCK, LIBFAKETIME, MARIADB, NFT, PGBENCH, REDIS};
 
 const TESTS: &[Case] = &[
     ("node_outlasts_its_server", &[], restarts::without_server),
@@ -39,6 +41,8 @@ const LONG_TESTS: &[Case] = &[
     ("hour_of_overload_evicts_no_pod", &[], lost_node::hour_of_overload),
     ("nodes_follow_a_late_server", &[], restarts::late_server),
     ("idle_servers_hardly_work", &[], resources::idle),
+    ("databases_outlast_a_full_disk", &[E2FSCK, MARIADB, PGBENCH, REDIS], full_disk::twenty_times),
+    ("pgbench_is_nearly_as_fast_on_a_volume", &[PGBENCH], full_disk::pgbench),
 ];
 
 fn main() -> ExitCode {

@@ -32,7 +32,11 @@ const STAGES: &[Stage] = &[
     Stage { name: "vm", needs: &[&[ROOT, QEMU, DEBOOTSTRAP, E2FSCK]], run: vm },
     Stage { name: "simulator", needs: &[&[GIT]], run: simulator },
     Stage { name: "load", needs: &[CONTAINERS, &[KUBECTL]], run: load },
-    Stage { name: "operations", needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK]], run: operations },
+    Stage {
+        name: "operations",
+        needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK, MARIADB, PGBENCH, REDIS]],
+        run: operations,
+    },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
 ];

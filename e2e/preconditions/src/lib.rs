@@ -81,6 +81,8 @@ needs! {
     LIBFAKETIME = "libfaketime", |_| programs::libfaketime().is_some(), "apt-get install libfaketime";
     /// Command for loop devices.
     LOSETUP = "losetup", programs::is_installed, "apt-get install mount";
+    /// The MariaDB server, and its client.
+    MARIADB = "mariadbd", programs::is_installed, "apt-get install mariadb-server-core mariadb-client-core";
     /// Formatter of ext4 file systems.
     MKFS_EXT4 = "mkfs.ext4", programs::is_installed, "apt-get install e2fsprogs";
     /// Command for mounts.
@@ -89,6 +91,10 @@ needs! {
     NFT = "nft", programs::is_installed, "apt-get install nftables";
     /// Node.js.
     NODE = "node", programs::is_installed, "apt-get install nodejs";
+    /// PostgreSQL, in the directories of Debian.
+    PGBENCH = "pgbench", programs::is_installed, "apt-get install postgresql";
+    /// The Redis server, and its client.
+    REDIS = "redis-server", programs::is_installed, "apt-get install redis-server";
     /// Command for keys and certificates.
     OPENSSL = "openssl", programs::is_installed, "apt-get install openssl";
     /// Reader of executables.
