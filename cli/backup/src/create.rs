@@ -122,8 +122,16 @@ fn read_group(
             let (files, claim) = (Files { entries: listing.entries, open: Box::new(open) }, claim_of(volume));
             let archived = repository.write_volume(volume.name(), &claim, time, files)?;
             is_complete &= archived.is_complete;
-            let Size { bytes, journal_blocks } = listing.size;
-            read.push(VolumeBackup { tree: archived.tree(), time, bytes, journal_blocks, claim });
+            let Size { bytes, journal_blocks, inodes_per_group } = listing.size;
+            let inodes_per_group = Some(inodes_per_group);
+            read.push(VolumeBackup {
+                tree: archived.tree(),
+                time,
+                bytes,
+                journal_blocks,
+                inodes_per_group,
+                claim,
+            });
             attempts.push(archived);
             connection.lock().error.take().map_or(Ok(()), Err)?;
         }

@@ -106,11 +106,15 @@ impl Restore<'_> {
             let advice =
                 "choose another one with --backup, or delete the claim and its pods to get an empty volume";
             ensure!(self.is_excluded(volume)?, "its data is not in backup {}; {advice}", self.backup.id);
-            client.create(&id, Size { bytes: capacity, journal_blocks: u32::MAX }, exists)?.commit()?;
+            client
+                .create(&id, Size { bytes: capacity, journal_blocks: u32::MAX, inodes_per_group: 0 }, exists)?
+                .commit()?;
             (cluster.report)(&format!("created an empty volume for {claim}, which is excluded from backups"));
             return Ok(node);
         };
-        let size = Size { bytes: data.bytes.max(capacity), journal_blocks: data.journal_blocks };
+        let inodes_per_group = data.inodes_per_group.unwrap_or_else(transfer::default_inodes_per_group);
+        let size =
+            Size { bytes: data.bytes.max(capacity), journal_blocks: data.journal_blocks, inodes_per_group };
         let mut upload = client.create(&id, size, exists)?;
         self.repository.read_volume(volume.name(), data, &mut upload)?;
         upload.commit()?;

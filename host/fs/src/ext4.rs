@@ -249,6 +249,7 @@ pub(crate) mod tests {
         let is_expected = |line: &str| {
             line.is_empty()
                 || line.starts_with("Pass ")
+                || line.starts_with("orlop-thin: ") && line.ends_with(" blocks")
                 || line.contains("extent tree (at level")
                 || line.starts_with("/lost+found not found")
                 || line.starts_with(path.to_str().unwrap())

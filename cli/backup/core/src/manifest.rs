@@ -26,6 +26,9 @@ pub struct VolumeBackup {
     pub bytes: u64,
     /// Number of blocks of the journal of its file system.
     pub journal_blocks: u32,
+    /// Number of inodes in each 128 MiB of its file system. Releases without this field always made 8192.
+    #[serde(default)]
+    pub inodes_per_group: Option<u32>,
     /// Namespace and name of its claim, for users.
     pub claim: String,
 }

@@ -44,6 +44,7 @@ mod tests {
             time: old,
             bytes: 1,
             journal_blocks: 0,
+            inodes_per_group: None,
             claim: String::new(),
         };
         let volumes = [("lost".into(), data("last")), ("deleted".into(), data("unused"))].into();

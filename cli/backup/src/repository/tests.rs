@@ -27,8 +27,14 @@ fn back_up(repository: &mut Repository, files: Files) -> Option<Vec<u8>> {
         repository.delete_attempts(&[archived], &[]).unwrap();
         return None;
     }
-    let volume =
-        VolumeBackup { tree: archived.tree(), time, bytes: 1, journal_blocks: 0, claim: String::new() };
+    let volume = VolumeBackup {
+        tree: archived.tree(),
+        time,
+        bytes: 1,
+        journal_blocks: 0,
+        inodes_per_group: None,
+        claim: String::new(),
+    };
     let manifest = Manifest { volumes: [("pvc-1".into(), volume)].into(), ..Manifest::default() };
     repository.write_backup("state".into(), manifest, time).unwrap();
     repository.reload().unwrap();

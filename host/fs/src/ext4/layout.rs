@@ -66,6 +66,18 @@ impl Layout {
         Self { journal_blocks: self.journal_blocks.min(blocks).max(MIN_JOURNAL_BLOCKS), ..self }
     }
 
+    /// Takes over the inodes of an original, so that its files fit. If either file system is larger than its disk, the
+    /// number also follows the size of this disk.
+    pub fn with_inodes_like(self, original: u32) -> Self {
+        let inodes = if original < DEFAULT_INODES_PER_GROUP {
+            original.max(self.inodes_per_group)
+        } else {
+            let own = self.inodes_per_group.min(DEFAULT_INODES_PER_GROUP);
+            own * original.min(BLOCKS_PER_GROUP) / DEFAULT_INODES_PER_GROUP
+        };
+        Self { inodes_per_group: inodes.next_multiple_of(INODES_PER_BLOCK), ..self }
+    }
+
     /// Returns the number of blocks of a file system that fills a file of this size.
     pub fn usable_blocks(self, bytes: u64) -> io::Result<u32> {
         let blocks = u32::try_from(bytes / BLOCK_SIZE as u64).ok().filter(|_| bytes >= MIN_BYTES);
@@ -98,6 +110,14 @@ mod tests {
     fn small_file_systems_have_one_inode_per_block() {
         let inodes = [16, 64, 128, 511, 512].map(|mib| Layout::full(mib << 20).inodes_per_group);
         assert_eq!(inodes, [8192, 16_384, 32_768, 32_768, 8192]);
+    }
+
+    #[test]
+    fn copy_has_the_inodes_of_its_original_as_far_as_the_disk_needs_them() {
+        let inodes =
+            |mib: u64, original| Layout::thin(mib << 20, 2 << 30).with_inodes_like(original).inodes_per_group;
+        assert_eq!([inodes(128, 8192), inodes(1024, 32_768), inodes(128, 0)], [8192, 32_768, 32_768]);
+        assert_eq!([inodes(8192, 8192), inodes(8192, 1024), inodes(8192, 4096)], [2048, 2048, 4096]);
     }
 
     #[test]

@@ -125,7 +125,8 @@ impl LoopVolume {
 
     /// Returns the layout for a new volume that gets the files of another one.
     pub(super) fn layout_of_copy(&self, size: Size) -> io::Result<Layout> {
-        Ok(self.preferred_layout(size.bytes)?.with_journal_limit(size.journal_blocks))
+        let layout = self.preferred_layout(size.bytes)?.with_journal_limit(size.journal_blocks);
+        Ok(layout.with_inodes_like(size.inodes_per_group))
     }
 
     /// Returns the layout of the volume, if it exists and is thin.

@@ -85,7 +85,8 @@ fn writer_gets_enospc_and_no_io_error_when_the_disk_is_full() {
     small.balloon().deflate(8 * MIB).unwrap();
     small.fill_disk();
     assert_eq!(small.balloon().deflate(8 * MIB).unwrap_err().kind(), ErrorKind::StorageFull);
-    assert!((36..=40).contains(&small.fill_volume()));
+    let mib = small.fill_volume();
+    assert!((36..=40).contains(&mib), "{mib}");
     assert_eq!(small.check(), 8192);
 
     small.mount();

@@ -226,9 +226,10 @@ impl Source {
             );
             return Err(io::Error::other(message));
         }
-        let journal_blocks =
-            if self.root.is_some() { ext4::layout(&self.volume.open()?)?.journal_blocks } else { 0 };
-        Ok(Listing { size: Size { bytes: metadata.len(), journal_blocks }, entries })
+        let layout = self.root.as_ref().map(|_| ext4::layout(&self.volume.open()?)).transpose()?;
+        let (journal_blocks, inodes_per_group) =
+            layout.map_or((0, 0), |it| (it.journal_blocks, it.inodes_per_group));
+        Ok(Listing { size: Size { bytes: metadata.len(), journal_blocks, inodes_per_group }, entries })
     }
 
     /// Opens the file at the path of an entry. `None` if a pod has removed or replaced it, or holds a lease on it.

@@ -19,7 +19,7 @@ use crate::loop_volume::Freezer;
 use crate::loop_volume::tests::{Fixture, MIB};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const SIZE: Size = Size { bytes: 16 * MIB, journal_blocks: 0 };
+const SIZE: Size = Size { bytes: 16 * MIB, journal_blocks: 0, inodes_per_group: 0 };
 
 fn id(name: &str, content: Content) -> VolumeId {
     VolumeId { name: name.to_owned(), content }
