@@ -167,6 +167,14 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
         })?;
     }
 
+    // The agent must give a thin volume more than the 32 MiB with which it is created.
+    create_pod_with_claim(&kubectl, "thin", "80Mi", json!({}))?;
+    eventually("the thin volume takes its whole size", || {
+        let size = fill(&kubectl, "thin", "/data/large")?;
+        ensure!((60..80).contains(&size), "{size} MiB fit into 80Mi");
+        Ok(())
+    })?;
+
     kubectl.ok(&["delete", "pods,pvc", "--all"])?;
     eventually("all volumes are deleted", || {
         let (volumes, files) = (kubectl.ok(&["get", "pv", "-o=name"])?, files(&dir)?);

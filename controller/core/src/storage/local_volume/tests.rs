@@ -350,3 +350,23 @@ fn crashes_and_changes_of_the_claim_neither_leak_nor_lose_a_file() {
         assert!(fixture.files.len() >= fixture.cluster.list(CLAIMS).len(), "seed {seed}");
     }
 }
+
+#[test]
+fn class_decides_whether_a_volume_is_fully_allocated() {
+    for (value, attribute) in [("thin", Value::Null), ("full", json!("full"))] {
+        let mut fixture = Fixture::new(1);
+        fixture.cluster.patch("storageclasses", "local", json!({"parameters": {"allocation": value}}));
+        fixture.claim("data", "a", "1Gi");
+        fixture.cluster.settle();
+        let expected = Request::Create { bytes: 1 << 30, block: false, source: None, full: value == "full" };
+        assert_eq!(fixture.requests("a").requests["pvc-data"], expected);
+        fixture.run();
+        let volume = fixture.cluster.get(VOLUMES, "pvc-data");
+        assert_eq!(volume["spec"]["csi"]["volumeAttributes"]["allocation"], attribute);
+    }
+    let mut fixture = Fixture::new(1);
+    fixture.cluster.patch("storageclasses", "local", json!({"parameters": {"allocation": "thick"}}));
+    fixture.claim("data", "a", "1Gi");
+    fixture.run();
+    assert!(fixture.cluster.log.last().unwrap().contains("allocation=thick"), "{:?}", fixture.cluster.log);
+}

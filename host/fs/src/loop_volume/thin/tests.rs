@@ -49,8 +49,9 @@ impl SmallDisk {
         rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, 200 * MIB).unwrap_err();
     }
 
-    /// Creates directories and files until the volume is full. Returns their size in MiB.
-    fn fill_volume(&self) -> u64 {
+    /// Creates directories and files until the volume is full. They must get the space that was free.
+    fn fill_volume(&self) {
+        let free_mib = self.balloon().usage().unwrap().free / MIB;
         let write = |number: u64| {
             let dir = self.mount_point.join(format!("dir-{number}"));
             fs::create_dir(&dir)?;
@@ -59,7 +60,7 @@ impl SmallDisk {
         let (count, error) = (0..).find_map(|number| Some((number, write(number).err()?))).unwrap();
         assert_eq!(error.kind(), ErrorKind::StorageFull);
         self.balloon().sync().unwrap();
-        count / 8
+        assert!(free_mib > 0 && count >= free_mib * 7, "{count} files in {free_mib} MiB");
     }
 
     /// Unmounts the volume and checks it. Returns its size in MiB.
@@ -85,8 +86,7 @@ fn writer_gets_enospc_and_no_io_error_when_the_disk_is_full() {
     small.balloon().deflate(8 * MIB).unwrap();
     small.fill_disk();
     assert_eq!(small.balloon().deflate(8 * MIB).unwrap_err().kind(), ErrorKind::StorageFull);
-    let mib = small.fill_volume();
-    assert!((36..=40).contains(&mib), "{mib}");
+    small.fill_volume();
     assert_eq!(small.check(), 8192);
 
     small.mount();
@@ -134,7 +134,7 @@ fn expanded_volume_has_no_free_block_that_is_not_allocated() {
     small.check();
     small.mount();
     small.fill_disk();
-    assert!((28..=32).contains(&small.fill_volume()));
+    small.fill_volume();
     assert_eq!(small.check(), 9000);
 }
 
