@@ -18,6 +18,7 @@ mod limit_ranger;
 mod mutating_admission_policy;
 mod mutating_admission_webhook;
 mod namespace_lifecycle;
+mod namespace_restore;
 mod node_declared_feature_validator;
 mod node_restriction;
 mod persistent_volume_claim_resize;
@@ -44,6 +45,7 @@ pub(crate) use validating_admission_policy::type_checking::update_policy_status;
 /// All plugins, in the order of Kubernetes (`AllOrderedPlugins` in `pkg/kubeapiserver/options/plugins.go`).
 const PLUGINS: &[plugin::Plugin] = &[
     namespace_lifecycle::PLUGIN,
+    namespace_restore::PLUGIN,
     limit_ranger::PLUGIN,
     service_account::PLUGIN,
     node_restriction::PLUGIN,

@@ -37,6 +37,7 @@ pub mod request;
 mod request_context;
 mod resource_ops;
 pub mod response;
+pub mod restore;
 pub mod served_resource;
 mod service_allocator;
 pub mod service_endpoints;

@@ -30,6 +30,11 @@ fn objects_are_created_read_changed_and_deleted() {
 }
 
 #[test]
+fn only_a_restore_creates_what_its_namespace_waits_for() {
+    check(include_str!("fixtures/restores.txt"));
+}
+
+#[test]
 fn server_side_apply_creates_and_merges() {
     check(include_str!("fixtures/apply.txt"));
 }

@@ -52,6 +52,8 @@ pub(crate) struct Admission<'a> {
     pub warnings: Vec<String>,
     /// Random characters for names that plugins generate in a new object.
     pub name_suffix: String,
+    /// Whether a restore creates the object: see [`crate::restore::RESTORE`].
+    pub is_restore: bool,
     pub(super) reinvocation: Reinvocation,
 }
 
@@ -106,6 +108,7 @@ impl<'a> Admission<'a> {
             txn: Txn::default(),
             warnings: Vec::new(),
             name_suffix: String::new(),
+            is_restore: false,
             reinvocation: Reinvocation::default(),
         }
     }

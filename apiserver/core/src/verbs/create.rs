@@ -9,7 +9,7 @@ use serde_json::Value;
 use store_core::{Compare, Condition, Op, Txn};
 
 use crate::admission::{self, Admission};
-use crate::authz::escalation;
+use crate::authz::{self, AuthzAttributes, escalation};
 use crate::errors::{self, ApiError};
 use crate::id_generator::IdGenerator;
 use crate::object::{self, meta, meta_mut};
@@ -18,6 +18,7 @@ use crate::request::body::{self, ExpectedKind};
 use crate::request_context::RequestContext;
 use crate::resource_ops::{self, ObjectPart};
 use crate::response::{Response, warning};
+use crate::restore::RESTORE;
 use crate::verbs::field_manager;
 use crate::{allocations, served_resource};
 
@@ -49,15 +50,22 @@ pub(crate) fn create_object(
     call.check_namespace(&mut new)?;
     conversion::to_storage_version(call.resource, &mut new);
     resource_ops::default(resource, &mut new)?;
+    let is_restore = take_restore_annotation(call, &mut new)?;
+    let status = new.get("status").filter(|_| is_restore).cloned();
     track_fields(call, &mut new, &mut warnings)?;
     let requested_name = meta(&new, "name").to_owned();
     let mut admission = Admission::create(call, &requested_name);
+    admission.is_restore = is_restore;
     admission.name_suffix = ids.suffix(SUFFIX_LENGTH);
     if admission.mutate(&mut new)? && !call.name().is_empty() {
         call.check_name(&new)?;
     }
     assign_name(call, ids, &mut new)?;
     resource_ops::before_create(resource, &mut new, &ids.uid(), call.now);
+    // Defaulting gives most kinds an empty status, which must not replace the initial one.
+    if let Some(Value::Object(status)) = status.filter(|it| it.as_object().is_some_and(|it| !it.is_empty())) {
+        object::object_field_mut(&mut new, "status").extend(status);
+    }
     if call.is(kinds::CERTIFICATE_SIGNING_REQUEST) {
         set_requestor(call, &mut new);
     }
@@ -97,6 +105,24 @@ pub(crate) fn create_object(
     txn.compares.append(&mut claims.compares);
     txn.ops.append(&mut claims.ops);
     Ok(RequestPlan::Commit(CommitPlan { txn, reply: stored(call, 0, value, StatusCode::CREATED, headers)? }))
+}
+
+/// Removes the annotation [`RESTORE`], and returns whether the object had it. It needs the verb `restore` on namespaces
+/// at the cluster scope, because a restore writes a status that no subresource has checked.
+fn take_restore_annotation(call: &RequestContext<'_>, new: &mut Value) -> Result<bool, ApiError> {
+    if new["metadata"]["annotations"][RESTORE].is_null() {
+        return Ok(false);
+    }
+    let resource = kinds::NAMESPACE.names.plural;
+    let attributes =
+        AuthzAttributes { verb: "restore", is_resource: true, resource, ..AuthzAttributes::default() };
+    authz::check(&call.state, call.user, &attributes)?;
+    let annotations = object::map_field_mut(meta_mut(new), "annotations");
+    annotations.remove(RESTORE);
+    if annotations.is_empty() {
+        meta_mut(new).remove("annotations");
+    }
+    Ok(true)
 }
 
 /// Removes metadata that a new object cannot have, and gives the remaining fields to the writer.

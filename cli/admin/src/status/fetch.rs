@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 use super::fields::{self, text_at};
 use super::observation::{
-    Cause, Members, Objects, Observation, PODS, ReadFailure, Reading, SOURCES, Scope, ServerReadings, Source,
+    Cause, Members, NAMESPACES, Objects, Observation, PODS, ReadFailure, Reading, SOURCES, Scope,
+    ServerReadings, Source,
 };
 
 /// Time that a member gets to apply what another one has, before it counts as lagging.
@@ -147,7 +148,9 @@ impl Reader {
             Scope::Selected => self.namespace.as_deref(),
             Scope::Namespace(namespace) => Some(namespace),
         };
-        let field_selector = source.field.map(|(field, value)| format!("{field}={value}"));
+        let selected =
+            self.namespace.as_deref().filter(|_| source == NAMESPACES).map(|it| ("metadata.name", it));
+        let field_selector = selected.or(source.field).map(|(field, value)| format!("{field}={value}"));
         let resource = RestMapping::new(source.group, "v1", "", source.plural, true);
         (resource, namespace, ListParams { field_selector, ..ListParams::all() })
     }

@@ -48,6 +48,7 @@ macro_rules! sources {
 
 sources! {
     NODES = Source { scope: Scope::Cluster, ..source("", "nodes") };
+    NAMESPACES = Source { scope: Scope::Cluster, ..source("", "namespaces") };
     NODE_LEASES = leases("node-leases", "kube-node-lease");
     LEASES = leases("leases", leader_records::NAMESPACE);
     PODS = source("", "pods");

@@ -2,6 +2,7 @@
 
 use api::component::json;
 use api_typed::storage::{claim_class, pod_claim_keys, volume_name, waits_for_first_consumer};
+use apiserver_core::restore::RestoreLock;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -9,19 +10,30 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::status::fields::{self, condition_text, condition_with, text_at};
-use crate::status::observation::{CLAIMS, Observation, PODS, Reading, STORAGE_CLASSES};
+use crate::status::observation::{CLAIMS, NAMESPACES, Observation, PODS, Reading, STORAGE_CLASSES};
 use crate::status::report::{Finding, Health, Section};
 
 /// Time in which a claim is expected to be bound.
 const BIND_TIME: SignedDuration = SignedDuration::from_secs(30);
 
-/// Checks that each claim is bound, or waits for its first consumer.
+/// Checks that each claim is bound, or waits for its first consumer, and that no restore is unfinished.
 pub fn check(observation: &Observation) -> Reading<Section> {
     let result = |claim: &Value| {
         let finding = check_claim(observation, claim).unwrap_or_else(|failure| Some(failure.into()));
         finding.map(|it| it.about("PersistentVolumeClaim", claim))
     };
-    Ok(Section::counting(observation.objects(CLAIMS)?.values().map(result).collect(), "ok"))
+    let mut section = Section::counting(observation.objects(CLAIMS)?.values().map(result).collect(), "ok");
+    match observation.objects(NAMESPACES) {
+        Ok(namespaces) => section.findings.extend(namespaces.values().filter_map(check_restore)),
+        Err(failure) => section.findings.push(failure.into()),
+    }
+    Ok(section)
+}
+
+fn check_restore(namespace: &Value) -> Option<Finding> {
+    let (lock, name) = (RestoreLock::of(namespace)?, fields::name(namespace));
+    let message = format!("its restore has not finished; {}", lock.advice(name));
+    Some(Health::Problem.finding("RestoreUnfinished", message).named("Namespace", name))
 }
 
 fn check_claim(observation: &Observation, claim: &Value) -> Reading<Option<Finding>> {

@@ -1,0 +1,55 @@
+//! NamespaceRestore: rejects new objects that the unfinished restore of their namespace must create first, and pods whose
+//! claims do not have their data yet. Kubernetes does not have this plugin.
+
+use super::plugin::prelude::*;
+use crate::json_scan;
+use crate::restore::{RESTORING, RestoreLock};
+
+pub const PLUGIN: Plugin = Plugin { handles, validate, ..Plugin::NO_OP };
+
+/// ConfigMap that a controller creates in each namespace, and that is never restored.
+const ROOT_CA: &str = "kube-root-ca.crt";
+/// Label of the Endpoints that the controller creates. They have no owner.
+const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+
+fn handles(admission: &Admission<'_>) -> bool {
+    admission.attributes.operation == AdmissionOperation::Create
+        && admission.attributes.subresource.is_empty()
+        && admission.call.resource.namespaced()
+        && !admission.is_restore
+}
+
+/// NamespaceLifecycle makes the commit depend on the revision of the Namespace, so no request misses a new lock.
+fn validate(admission: &mut Admission<'_>, new: &Value) -> PlanResult<()> {
+    let name = admission.call.namespace();
+    let stored = admission.stored(kinds::NAMESPACE, name);
+    let locked = stored.filter(|it| json_scan::locate(it, &["metadata", "annotations", RESTORING]).is_some());
+    let Some(lock) = locked.and_then(|it| RestoreLock::of(&object::parse(it)?)) else { return Ok(()) };
+    let what = match claims_of(admission, new).into_iter().find(|claim| lock.claims.contains(*claim)) {
+        Some(claim) => format!("claim {claim} does not have its data yet"),
+        None if lock.all_objects && !is_from_controller(admission, new) => {
+            "the backup may have this object".to_owned()
+        }
+        None => return Ok(()),
+    };
+    let why =
+        format!("namespace {name} is being restored, and {what}; try again later, or, {}", lock.advice(name));
+    Err(admission.forbidden(new, why))
+}
+
+/// Returns the name of a claim, or the names of the claims of a pod.
+fn claims_of<'a>(admission: &Admission<'_>, new: &'a Value) -> Vec<&'a str> {
+    if admission.creates(kinds::PERSISTENT_VOLUME_CLAIM) {
+        return vec![meta(new, "name")];
+    }
+    let volumes = items(&new["spec"]["volumes"]).iter().filter(|_| admission.creates(kinds::POD));
+    volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str()).collect()
+}
+
+/// Returns whether a controller derives the object from others. A restore creates owners after their dependents.
+fn is_from_controller(admission: &Admission<'_>, new: &Value) -> bool {
+    items(&new["metadata"]["ownerReferences"]).iter().any(|owner| owner["controller"] == true)
+        || admission.call.resource.behavior.expires
+        || new["metadata"]["labels"][ENDPOINTS_MANAGED_BY].is_string()
+        || meta(new, "name") == ROOT_CA
+}
