@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 
 use api_typed::local_volume::Space;
 use hostfs::loop_volume::balloon::{Balloon, MIN_FREE_BYTES};
-use hostfs::loop_volume::{self, LoopVolume};
+use hostfs::loop_volume::{self, LoopVolume, replaced};
 use nodeagent_core::disk_thresholds::{copy_reserve, volume_reserve};
 use nodeagent_core::eviction::Observation;
 use nodeagent_core::local_volume::{Adjustment, FillDetector, SharedDisk, ThinVolume};
+use nodeagent_core::replaced_volumes::ReplacedVolumes;
 use parking_lot::Mutex;
 
 use crate::machine;
@@ -39,6 +40,8 @@ pub(crate) struct LocalDisk {
     accounts: Arc<Accounts>,
     /// One thread for each thin volume in use, by the path of its file: a frozen volume must not delay the others.
     threads: Mutex<BTreeMap<PathBuf, BalancerThread>>,
+    replaced: Mutex<ReplacedVolumes>,
+    started: Instant,
 }
 
 struct BalancerThread {
@@ -70,12 +73,22 @@ struct Balancer {
     started: Instant,
 }
 
+fn delete_replaced(file: &replaced::ReplacedFile) -> io::Result<()> {
+    tracing::warn!(path = ?file.path, "deleting the replaced file of a local volume");
+    file.delete()
+}
+
 // === impl LocalDisk ===
 
 impl LocalDisk {
     pub(crate) fn new(data_dir: &Path) -> Self {
         let accounts = Accounts { data_dir: data_dir.to_owned(), state: Mutex::default() };
-        Self { accounts: Arc::new(accounts), threads: Mutex::default() }
+        Self {
+            accounts: Arc::new(accounts),
+            threads: Mutex::default(),
+            replaced: Mutex::default(),
+            started: Instant::now(),
+        }
     }
 
     /// Begins to adjust the thin volumes that an earlier agent has mounted.
@@ -133,8 +146,41 @@ impl LocalDisk {
         self.reclaim(bytes, copy_reserve)
     }
 
+    /// Like [`LocalDisk::require_space`], but frees nothing.
+    pub(crate) fn check_space(&self, bytes: u64) -> io::Result<()> {
+        let freed: u64 = replaced::list(&self.accounts.data_dir)?.iter().map(|file| file.bytes).sum();
+        let disk = self.disk_without_holes()?;
+        let shared = self.accounts.state.lock().shared(disk, volume_reserve(disk.capacity));
+        shared.check_fit(bytes.saturating_sub(freed)).map(drop).map_err(io::Error::other)
+    }
+
+    /// Deletes the oldest replaced file of a volume if it has expired, or if the disk is short.
+    pub(crate) fn expire_replaced(&self) -> io::Result<()> {
+        let files = replaced::list(&self.accounts.data_dir)?;
+        let Some(oldest) = files.first() else { return Ok(()) };
+        let (numbers, space) = (Vec::from_iter(files.iter().map(|file| file.number)), self.space()?);
+        let is_expired = self.replaced.lock().is_oldest_expired(&numbers, space, self.started.elapsed());
+        if is_expired { delete_replaced(oldest) } else { Ok(()) }
+    }
+
+    /// Deletes replaced files, the oldest first, for as long as `bytes` fit only without them.
+    fn reclaim_replaced(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
+        let files = replaced::list(&self.accounts.data_dir)?;
+        for (index, file) in files.iter().enumerate() {
+            let disk = self.disk_without_holes()?;
+            let spare = self.accounts.state.lock().shared(disk, reserve_of(disk.capacity)).spare();
+            let freed: u64 = files[index..].iter().map(|file| file.bytes).sum();
+            if bytes <= spare || bytes > spare + freed {
+                break;
+            }
+            delete_replaced(file)?;
+        }
+        Ok(())
+    }
+
     /// Waits until thin volumes have given back enough of their free space.
     fn reclaim(&self, bytes: u64, reserve_of: fn(u64) -> u64) -> io::Result<()> {
+        self.reclaim_replaced(bytes, reserve_of)?;
         let started = Instant::now();
         while started.elapsed() < RECLAIM_TIMEOUT {
             let disk = self.disk_without_holes()?;

@@ -50,6 +50,11 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
         if is_retry && let Err(error) = blocking(&node, fill_holes).await {
             tracing::warn!(%error, "cannot list the local volumes");
         }
+        if is_retry
+            && let Err(error) = blocking(&node, |node| node.volumes.local_disk.expire_replaced()).await
+        {
+            tracing::warn!(%error, "cannot delete the replaced files of local volumes");
+        }
         let stored = node.own_node().map(|cached| NodeRequests::of(&cached)).unwrap_or_default();
         snapshotter.take_requested(&node, &stored).await;
         for (name, request) in stored.requests.iter().filter(|(_, it)| !matches!(it, Request::Snapshot(_))) {

@@ -6,6 +6,7 @@
 pub mod balloon;
 mod extents;
 mod freezer;
+pub mod replaced;
 pub mod snapshot;
 mod thin;
 pub mod transfer;

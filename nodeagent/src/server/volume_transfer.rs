@@ -47,6 +47,7 @@ async fn serve(upgrade: OnUpgrade, node: Arc<KubeletContext>) -> io::Result<()> 
             freezer: &node.freezer,
             require_space: &|bytes| node.volumes.local_disk.require_space(bytes),
             require_copy_space: &|bytes| node.volumes.local_disk.require_copy_space(bytes),
+            check_space: &|bytes| node.volumes.local_disk.check_space(bytes),
             new_identity,
             on_new_volume: &|| node.volumes.became_available.notify_one(),
         };

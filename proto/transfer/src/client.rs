@@ -76,6 +76,25 @@ impl Client {
         self.execute(&Request::Delete(volume.clone()))
     }
 
+    /// Makes a volume that is not in use a replaced file of the volume `name`. Succeeds if it does not exist.
+    pub fn set_aside(&mut self, volume: &VolumeId, name: &str) -> io::Result<()> {
+        self.execute(&Request::SetAside { volume: volume.clone(), name: name.to_owned() })
+    }
+
+    /// Returns the numbers of the replaced files of a volume, the oldest first. A number is about the time of the
+    /// replacement, in seconds since 1970. A node that does not keep replaced files closes the connection.
+    pub fn replaced(&mut self, volume: &VolumeId) -> io::Result<Vec<u64>> {
+        match self.call(&Request::ListReplaced(volume.clone()))?.0 {
+            Response::Replaced(numbers) => Ok(numbers),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Makes a replaced file the file of its volume, which must not be in use. The present file becomes a replaced one.
+    pub fn recover(&mut self, volume: &VolumeId, number: u64) -> io::Result<()> {
+        self.execute(&Request::Recover { volume: volume.clone(), number })
+    }
+
     /// Lists volumes at one point in time. If the previous listing was of the same volumes, the node also keeps a copy of
     /// the files that have changed since the first one.
     pub fn list(&mut self, volumes: &[VolumeId], freeze_timeout: Duration) -> io::Result<Vec<Listing>> {
@@ -125,8 +144,8 @@ impl Client {
         upload.commit()
     }
 
-    /// Begins to create a volume. Unless `replace` is set, it must not exist. Otherwise it must not be in use, and keeps its
-    /// data until the commit.
+    /// Begins to create a volume. Unless `replace` is set, it must not exist. Otherwise it must not be in use, and the
+    /// commit makes its file a replaced one.
     pub fn create(&mut self, volume: &VolumeId, size: Size, replace: bool) -> io::Result<Upload<'_>> {
         self.execute(&Request::Create { volume: volume.clone(), size, replace })?;
         Ok(Upload { client: self, linked: HashMap::new(), unchecked_bytes: 0 })

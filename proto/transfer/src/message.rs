@@ -30,6 +30,15 @@ pub enum Request {
         name: String,
     },
     Delete(VolumeId),
+    SetAside {
+        volume: VolumeId,
+        name: String,
+    },
+    ListReplaced(VolumeId),
+    Recover {
+        volume: VolumeId,
+        number: u64,
+    },
     /// For each volume, the responses are `Volume` and its entries. The last one is `Done`.
     List {
         volumes: Vec<VolumeId>,
@@ -66,6 +75,7 @@ pub enum Request {
 pub enum Response {
     Done,
     Exists(bool),
+    Replaced(Vec<u64>),
     Volume(Size),
     Entry(Entry),
     /// The file is not as it was listed.

@@ -23,6 +23,8 @@ pub struct Node<'a> {
     pub require_space: &'a (dyn Fn(u64) -> io::Result<()> + Sync),
     /// Like `require_space`, for the temporary copies of a backup.
     pub require_copy_space: &'a (dyn Fn(u64) -> io::Result<()> + Sync),
+    /// Like `require_space`, but frees nothing.
+    pub check_space: &'a (dyn Fn(u64) -> io::Result<()> + Sync),
     /// Returns the identity of a new file system.
     pub new_identity: fn() -> Identity,
     /// Called when a volume was created or renamed, for the pods that wait for it.
@@ -81,8 +83,20 @@ impl Session<'_> {
             Request::Exists(volume) => {
                 return Ok(Some((Response::Exists(self.volume(&volume)?.size()?.is_some()), Vec::new())));
             }
-            Request::CheckSpace { bytes } => (self.node.require_space)(bytes)?,
+            Request::CheckSpace { bytes } => (self.node.check_space)(bytes)?,
+            Request::SetAside { volume, name } => {
+                self.reader = None;
+                self.volume(&volume)?.set_aside(&self.volume(&VolumeId { name, ..volume })?)?;
+            }
+            Request::ListReplaced(volume) => {
+                return Ok(Some((Response::Replaced(self.volume(&volume)?.replaced()?), Vec::new())));
+            }
+            Request::Recover { volume, number } => {
+                self.volume(&volume)?.recover(number)?;
+                (self.node.on_new_volume)();
+            }
             Request::Rename { volume, name } => {
+                self.reader = None;
                 self.volume(&volume)?.rename(&self.volume(&VolumeId { name, ..volume })?)?;
                 (self.node.on_new_volume)();
             }

@@ -33,6 +33,7 @@ fn connect(fixture: &Fixture, test: impl FnOnce(Client, Client)) {
         freezer: &freezer,
         require_space: &|_| Ok(()),
         require_copy_space: &|_| Ok(()),
+        check_space: &|_| Ok(()),
         new_identity: || IDENTITY,
         on_new_volume: &|| (),
     };
@@ -156,6 +157,22 @@ fn incomplete_volume_leaves_no_file() {
         }
     });
     assert_eq!(fs::read_dir(fixture.volume.dir()).unwrap().count(), 1);
+}
+
+#[test]
+#[ignore = "needs root, loop devices"]
+fn replaced_volume_can_be_recovered() {
+    let fixture = Fixture::new(Content::Ext4, 16);
+    fixture.mount();
+    fs::write(fixture.mount_point.join("file"), "newer").unwrap();
+    fixture.release();
+    let volume = id("pvc-1", Content::Ext4);
+    connect(&fixture, |mut client, _| {
+        client.create(&volume, SIZE, true).unwrap().commit().unwrap();
+        let numbers = client.replaced(&volume).unwrap();
+        client.recover(&volume, numbers[0]).unwrap();
+        assert_eq!(contents(&mut client, &volume)[1].1, b"newer");
+    });
 }
 
 #[test]

@@ -68,15 +68,18 @@ fn set_metadata(root: &OwnedFd, entry: &Entry) -> io::Result<()> {
     if entry.file_type() != FileType::Symlink {
         fs::set_permissions(&location, Permissions::from_mode(entry.mode & 0o7777))?;
     }
+    Ok(rustix::fs::utimensat(CWD, &location, &times_of(entry), AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+fn times_of(entry: &Entry) -> Timestamps {
     let time = Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1.into() };
-    let times = Timestamps { last_access: time, last_modification: time };
-    Ok(rustix::fs::utimensat(CWD, &location, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    Timestamps { last_access: time, last_modification: time }
 }
 
 // === impl Writer ===
 
 impl Writer {
-    /// Allocates an empty volume. If `replace` is set, an existing one is locked now, and deleted by the commit.
+    /// Allocates an empty volume. If `replace` is set, an existing one is locked now, and set aside by the commit.
     pub fn create(volume: LoopVolume, size: Size, replace: bool, identity: &Identity) -> io::Result<Self> {
         let replaced = match volume.size()? {
             Some(_) if replace => Some(lock(volume.open()?)?),
@@ -190,8 +193,8 @@ impl Writer {
         }
         self.balloon = None;
         self.image.sync_all()?;
-        if self.replaced.is_some() {
-            fs::remove_file(self.volume.path())?;
+        if let Some(locked) = &self.replaced {
+            self.volume.set_aside_locked(locked, &self.volume)?;
         }
         rustix::fs::linkat(CWD, path_of(&self.image), CWD, self.volume.path(), AtFlags::SYMLINK_FOLLOW)?;
         self.volume.sync_dirs()
@@ -202,6 +205,10 @@ impl Writer {
         if written != entry.size {
             return Err(io::Error::other(format!("the data of {:?} is incomplete", entry.path())));
         }
-        self.root.as_ref().map_or(Ok(()), |root| set_metadata(root, &entry))
+        match &self.root {
+            Some(root) => set_metadata(root, &entry),
+            // The time shows whether a block volume has changed since its backup.
+            None => Ok(rustix::fs::futimens(&self.image, &times_of(&entry))?),
+        }
     }
 }

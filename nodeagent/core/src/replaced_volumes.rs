@@ -1,0 +1,52 @@
+//! Decides when the files of volumes that a restore or a move has replaced are deleted.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api_typed::local_volume::Space;
+
+/// Time for which a replaced file is kept.
+const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+/// Replaced files are deleted early if volumes can take less than this percentage of the disk, and less than
+/// [`MAX_HEADROOM_BYTES`].
+const HEADROOM_PERCENT: u64 = 2;
+const MAX_HEADROOM_BYTES: u64 = 1 << 30;
+
+/// Ages of the replaced files. They are measured with the monotonic clock, so a restart of the agent prolongs them, and
+/// no step of the wall clock shortens them.
+#[derive(Debug, Default)]
+pub struct ReplacedVolumes {
+    first_seen: BTreeMap<u64, Duration>,
+}
+
+impl ReplacedVolumes {
+    /// Returns whether the oldest file must be deleted. `numbers` identify all files, the oldest first.
+    pub fn is_oldest_expired(&mut self, numbers: &[u64], space: Space, now: Duration) -> bool {
+        let first_seen = |number: &u64| (*number, self.first_seen.get(number).copied().unwrap_or(now));
+        self.first_seen = numbers.iter().map(first_seen).collect();
+        let headroom = (space.capacity_bytes / 100 * HEADROOM_PERCENT).min(MAX_HEADROOM_BYTES);
+        let oldest = self.first_seen.values().next();
+        oldest
+            .is_some_and(|since| now.saturating_sub(*since) >= RETENTION || space.available_bytes < headroom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_stays_for_a_day_unless_the_disk_is_short() {
+        let mut files = ReplacedVolumes::default();
+        let mut check = |numbers: &[u64], available_mib: u64, hours: u64| {
+            let space = Space { capacity_bytes: 20 << 30, available_bytes: available_mib << 20 };
+            files.is_oldest_expired(numbers, space, Duration::from_secs(hours * 3600))
+        };
+        assert!(!check(&[1], 5000, 100));
+        assert!(!check(&[1, 2], 5000, 123));
+        assert!(check(&[1, 2], 5000, 124));
+        assert!(!check(&[2], 5000, 124));
+        assert!(check(&[2], 100, 124));
+        assert!(!check(&[], 0, 200));
+    }
+}
