@@ -1,7 +1,9 @@
 //! `orlop backup`: creates, inspects and restores encrypted backups of a cluster.
 
 mod contents;
+mod maintenance;
 mod repository;
+mod to_repository;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -11,7 +13,8 @@ use std::time::Duration;
 
 use api_typed::size::human_size;
 use apiserver_core::admin_api::{BACKUP, BackupRequest};
-use backup::{Backup, Location, Repository};
+use backup::{Backup, Location, Mode, Repository};
+use backup_core::catalog::Wanted;
 use clap::{Args, Subcommand};
 use client::Client;
 use hostfile::{Access, AtomicFile, Durability};
@@ -21,6 +24,7 @@ use rand::Rng as _;
 use store_core::membership::Member;
 
 pub use self::contents::BackupContents;
+use self::maintenance::DeleteArgs;
 use self::repository::{RepositoryArgs, RestoreNamespaceArgs, RestoreVolumesArgs};
 use crate::backup_key;
 use crate::{blocking, local_error};
@@ -36,6 +40,10 @@ pub enum BackupCommand {
     Create(BackupCreateArgs),
     /// List the backups in a repository
     List(RepositoryArgs),
+    /// Read all backups in a repository, and name those that are damaged
+    Verify(RepositoryArgs),
+    /// Delete backups from a repository, and free their space
+    Delete(DeleteArgs),
     /// Verify a backup and show its contents
     Inspect(SourceArgs),
     /// Restore the data of local volumes: after `backup restore`, or on another node if theirs is lost
@@ -60,7 +68,8 @@ pub struct BackupCreateArgs {
     /// Encryption key file, created if missing. Store it separately: backups cannot be read without it
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
-    /// Number of backups to keep in the repository; older ones are deleted. Default: all
+    /// Number of backups of this cluster to keep; older ones are deleted unless they have the last data of a volume.
+    /// Default: all
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
     /// Maximum time for which writes to a volume wait
@@ -82,7 +91,7 @@ pub struct SourceArgs {
     /// Repository with backups: DIRECTORY, sftp:USER@HOST:PATH or s3:ENDPOINT/BUCKET
     #[arg(long, value_name = "LOCATION")]
     pub repository: Option<Location>,
-    /// ID of a backup in the repository. Default: the newest one
+    /// ID of a backup in the repository. Default: the newest one, if all are of one cluster
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Encryption key file
@@ -94,7 +103,9 @@ pub struct SourceArgs {
 pub async fn run(command: &BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Create(arguments) => create(arguments).await,
-        BackupCommand::List(arguments) => blocking(arguments, repository::list).await,
+        BackupCommand::List(arguments) => blocking(arguments, maintenance::list).await,
+        BackupCommand::Verify(arguments) => blocking(arguments, maintenance::verify).await,
+        BackupCommand::Delete(arguments) => blocking(arguments, maintenance::delete).await,
         BackupCommand::Inspect(arguments) => blocking(arguments, inspect).await,
         BackupCommand::RestoreVolumes(arguments) => repository::restore_volumes(arguments).await,
         BackupCommand::RestoreNamespace(arguments) => repository::restore_namespace(arguments).await,
@@ -107,7 +118,7 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
         return Err(Error::Message(format!("{} already exists", file.display())));
     }
     if !arguments.key_file.exists() {
-        repository::require_new(arguments).await?;
+        to_repository::require_new(arguments).await?;
         let key: [u8; 32] = rand::rng().random();
         backup_key::write(&arguments.key_file, key).map_err(local_error)?;
         kubectl::report!(
@@ -115,7 +126,7 @@ async fn create(arguments: &BackupCreateArgs) -> Result<()> {
             arguments.key_file.display()
         );
     }
-    let Some(file) = &arguments.file else { return repository::create(&session, arguments).await };
+    let Some(file) = &arguments.file else { return to_repository::create(&session, arguments).await };
     hostfile::remove_leftovers(file);
     let mut partial = AtomicFile::create(file, Access::Umask)?;
     let path = partial.temporary_path().to_owned();
@@ -157,8 +168,8 @@ pub fn open(source: &SourceArgs) -> anyhow::Result<(BackupContents, Option<(Repo
         return Ok((contents::open(&source.file.clone().unwrap_or_default(), &source.key_file)?, None));
     };
     let arguments = RepositoryArgs { repository: location, key_file: source.key_file.clone() };
-    let repository = arguments.open(false)?;
-    let backup = repository.find(source.backup.as_deref())?;
+    let repository = arguments.open(Mode::Read)?;
+    let backup = repository.find(source.backup.as_deref(), Wanted::default())?;
     Ok((arguments.read_state(&repository, &backup)?, Some((repository, backup))))
 }
 
@@ -188,7 +199,9 @@ fn inspect(arguments: SourceArgs) -> anyhow::Result<()> {
     }
     let mut name = arguments.file.unwrap_or_default().display().to_string();
     if let Some((repository, backup)) = stored {
-        repository.verify()?;
+        if let Some(damage) = repository.verify()?.iter().find(|it| it.backup == backup.id) {
+            anyhow::bail!("{damage}; `orlop backup verify` shows all backups");
+        }
         text.push_str(&repository::volume_table(&backup));
         name = format!("backup {}", backup.id);
     }

@@ -1,6 +1,7 @@
 //! Creates a backup: reads the volumes group by group, and then writes the manifest.
 
 use std::io::{self, Read};
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use anyhow::{Result, anyhow, bail};
 use api_typed::local_volume::node_of;
 use api_typed::object::Object as _;
 use api_typed::size::human_size;
-use backup_core::manifest::{Manifest, VolumeBackup};
-use backup_core::selection::{Group, groups};
+use backup_core::manifest::{ClusterId, Manifest, VolumeBackup};
+use backup_core::selection::{Group, ephemeral, groups};
 use bytes::Bytes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 use transfer::Size;
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
-use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository};
+use crate::repository::{Archived, Backup, Files, REPAIR_ADVICE, Repository, Verifier};
 
 /// Maximum number of times that a group is listed. The first attempt succeeds if no pod writes, the second one unless a
 /// pod renames a directory and changes its files at the wrong moment.
@@ -40,21 +41,50 @@ struct FileReader {
     buffer: Bytes,
 }
 
-/// Backs up the local volumes of a cluster, and `state`, which is a backup file of its store from `time`.
+/// Settings of a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct CreateOptions {
+    /// Maximum time for which writes to a volume wait.
+    pub freeze_timeout: Duration,
+    /// Number of backups of the cluster to keep; `None` keeps all.
+    pub keep: Option<NonZeroUsize>,
+}
+
+/// Backs up the local volumes of a cluster, and `state`, which is a backup file of its store from `time`. If the storage
+/// refuses a write, frees the space of expired backups and of the attempt, and tries once more.
 ///
 /// # Errors
 /// When the repository or the API fails. Volumes that cannot be read are listed in the manifest instead.
 pub fn create(
     cluster: &Cluster,
+    identity: &ClusterId,
     repository: &mut Repository,
     (state, time): (Bytes, Timestamp),
-    freeze_timeout: Duration,
+    options: CreateOptions,
 ) -> Result<Backup> {
-    let volumes = cluster.list::<PersistentVolume>(None)?;
-    let (previous, mut manifest) = (repository.newest()?.map(|it| it.manifest), Manifest::default());
-    for group in groups(&volumes, &cluster.list(None)?, &cluster.list(None)?) {
+    let attempt = |repository: &mut Repository| {
+        let manifest = read_volumes(cluster, identity, repository, options.freeze_timeout)?;
+        repository.write_backup(state.clone(), manifest, time)
+    };
+    repository.write_or_free_space(identity, options.keep, attempt)
+}
+
+fn read_volumes(
+    cluster: &Cluster,
+    identity: &ClusterId,
+    repository: &mut Repository,
+    freeze_timeout: Duration,
+) -> Result<Manifest> {
+    let (volumes, claims) = (cluster.list::<PersistentVolume>(None)?, cluster.list(None)?);
+    let catalog = repository.catalog();
+    let earlier = catalog.manifests();
+    let mut manifest =
+        Manifest { cluster: Some(identity.clone()), ephemeral: ephemeral(&claims), ..Manifest::default() };
+    for group in groups(&volumes, &claims, &cluster.list(None)?) {
         let mut attempts = Vec::new();
-        match read_group(cluster, repository, &group, freeze_timeout, &mut attempts) {
+        let read = read_group(cluster, repository, &group, freeze_timeout, &mut attempts);
+        repository.check_writes()?;
+        match read {
             Ok(read) => {
                 for (index, (volume, data)) in group.volumes.iter().zip(read).enumerate() {
                     let own = attempts.iter().skip(index).step_by(group.volumes.len());
@@ -66,7 +96,7 @@ pub fn create(
             Err(error) => {
                 for volume in &group.volumes {
                     (cluster.report)(&format!("cannot back up {}: {error:#}", claim_of(volume)));
-                    manifest.add_failure(volume.name(), &format!("{error:#}"), previous.as_ref());
+                    manifest.add_failure(volume.name(), &format!("{error:#}"), &earlier);
                 }
             }
         }
@@ -79,14 +109,15 @@ pub fn create(
             "warning: the data of {others} volumes of other drivers is not in the backup"
         ));
     }
+    // A backup does not write data again that was in the index at its start.
     repository.reload()?;
-    let packs = repository.packs()?;
+    let mut verifier = Verifier::new(repository)?;
     for (name, data) in manifest.volumes.iter().filter(|(name, _)| !manifest.failed.contains_key(*name)) {
-        repository.check_volume(name, data, &packs).map_err(|error| {
+        verifier.volume(name, data).map_err(|error| {
             anyhow!("the repository lacks data of {}: {error:#}; {REPAIR_ADVICE}", data.claim)
         })?;
     }
-    repository.write_backup(state, manifest, time)
+    Ok(manifest)
 }
 
 /// Reads the volumes of a group until no file changes between its listing and its read. Each attempt reads only what

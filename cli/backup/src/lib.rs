@@ -5,7 +5,9 @@
 //! or the credentials of a repository. All functions block, and need a Tokio runtime that runs on another thread.
 
 mod cluster;
+mod conditions;
 mod create;
+mod identity;
 mod move_volumes;
 mod repository;
 mod restore_namespace;
@@ -14,9 +16,10 @@ mod storage;
 mod tree;
 
 pub use cluster::Cluster;
-pub use create::create;
+pub use conditions::set_conditions;
+pub use create::{CreateOptions, create};
 pub use move_volumes::move_volumes;
-pub use repository::{Backup, Repository};
+pub use repository::{Backup, Catalog, Damage, Mode, Repository};
 pub use restore_namespace::restore_namespace;
 pub use restore_volumes::{Restore, restore_volumes};
 pub use storage::Location;

@@ -4,32 +4,37 @@
 //! `/volumes/NAME` for each volume.
 
 mod archive;
+mod prune;
 #[cfg(test)]
 mod tests;
+mod verify;
 
-use std::collections::BTreeSet;
 use std::io::{Cursor, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use backup_core::catalog::{self, Wanted};
 use backup_core::manifest::{Manifest, VolumeBackup};
-use backup_core::retention::Retention;
 use bytes::Bytes;
 use jiff::Timestamp;
-use rustic_core::repofile::{Node, PackId, SnapshotFile};
+use rustic_core::repofile::{Node, SnapshotFile};
 use rustic_core::{
-    CheckOptions, ConfigOptions, Credentials, IndexedFullStatus, KeyOptions, LsOptions, OpenStatus,
-    PruneOptions, RepositoryBackends, RepositoryOptions, RusticError, TreeId,
+    ConfigOptions, Credentials, IndexedFullStatus, KeyOptions, LsOptions, OpenStatus, RepositoryBackends,
+    RepositoryOptions, RusticError, TreeId,
 };
 use transfer::{Entry, FileType, Upload};
 
-use crate::storage::Location;
+use crate::identity;
+use crate::storage::{Backend, Location};
 use crate::tree::to_entry;
 pub(crate) use archive::{Archived, Files};
+pub use verify::Damage;
+pub(crate) use verify::Verifier;
 
 /// Advice after errors that a damaged file may have caused.
 pub(crate) const REPAIR_ADVICE: &str =
-    "if a file is damaged or missing, see `restic check` and `restic repair`";
+    "if a file is damaged or missing, see `orlop backup verify` and `restic repair`";
 
 const CLUSTER_DIR: &str = "/cluster";
 const STATE_FILE: &str = "cluster.backup";
@@ -38,9 +43,24 @@ const VOLUMES_DIR: &str = "/volumes";
 /// Host name of all snapshots of Orlop. Other snapshots in the repository are never read or deleted.
 const HOST: &str = "orlop";
 
-/// Open repository.
+/// Purpose for which a repository is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Only reads. Any number of processes can do so.
+    Read,
+    /// Creates or deletes backups. Other writers wait.
+    Write,
+    /// Like `Write`, and creates the repository unless it exists.
+    Create,
+}
+
+/// Open repository. It is locked until it is dropped.
 pub struct Repository {
-    backends: RepositoryBackends,
+    backend: Arc<Backend>,
+    /// Text of the key file.
+    password: String,
+    /// Shows a line to the user.
+    report: fn(&str),
     inner: rustic_core::Repository<IndexedFullStatus>,
     /// Snapshots of Orlop whose data is in the index, oldest first.
     snapshots: Vec<SnapshotFile>,
@@ -57,6 +77,15 @@ pub struct Backup {
     snapshot: SnapshotFile,
 }
 
+/// Backups of all clusters in a repository.
+#[derive(Default)]
+pub struct Catalog {
+    /// Backups in the order of their creation, whatever their times are.
+    pub backups: Vec<Backup>,
+    /// Backups whose manifest cannot be read.
+    pub unreadable: Vec<Damage>,
+}
+
 /// Converts an error of rustic_core, whose own text has many lines.
 #[expect(clippy::boxed_local, reason = "rustic_core returns boxed errors")]
 fn failed(error: Box<RusticError>) -> anyhow::Error {
@@ -65,8 +94,28 @@ fn failed(error: Box<RusticError>) -> anyhow::Error {
     anyhow!("{}", text.split(" (kind: ").next().unwrap_or(text))
 }
 
-fn closed(backends: &RepositoryBackends) -> Result<rustic_core::Repository<()>> {
-    rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), backends).map_err(failed)
+fn closed(backend: &Arc<Backend>) -> Result<rustic_core::Repository<()>> {
+    let backends = RepositoryBackends::new(backend.clone(), None);
+    rustic_core::Repository::new(&RepositoryOptions::default().no_cache(true), &backends).map_err(failed)
+}
+
+fn is_initialized(backend: &Arc<Backend>) -> Result<bool> {
+    Ok(closed(backend)?.config_id().map_err(failed)?.is_some())
+}
+
+/// Reads the index, and the snapshots of Orlop from the oldest.
+fn load(
+    opened: rustic_core::Repository<OpenStatus>,
+) -> Result<(rustic_core::Repository<IndexedFullStatus>, Vec<SnapshotFile>)> {
+    // The index is read last, so that it has the data of all these snapshots.
+    let damaged = |error| anyhow!("{}; {REPAIR_ADVICE}", failed(error));
+    let mut snapshots = opened.get_matching_snapshots(|it| it.hostname == HOST).map_err(damaged)?;
+    snapshots.sort_by_key(position);
+    Ok((opened.to_indexed().map_err(damaged)?, snapshots))
+}
+
+fn has_id(snapshot: &SnapshotFile, id: &str) -> bool {
+    snapshot.id.to_string() == id || *snapshot.id.to_hex() == *id
 }
 
 fn volume_path(volume: &str) -> String {
@@ -83,30 +132,54 @@ fn tree_of(snapshot: &SnapshotFile) -> String {
     snapshot.tree.to_hex().to_string()
 }
 
+// === impl Backup ===
+
+impl Backup {
+    /// Returns the short ID of its cluster.
+    pub fn cluster(&self) -> &str {
+        self.manifest.cluster.as_ref().map_or("<unknown>", |cluster| cluster.short())
+    }
+}
+
+// === impl Catalog ===
+
+impl Catalog {
+    pub(crate) fn manifests(&self) -> Vec<&Manifest> {
+        self.backups.iter().map(|backup| &backup.manifest).collect()
+    }
+}
+
+// === impl Repository ===
+
 impl Repository {
-    /// Opens a repository. If `may_create` is set, creates it unless it exists.
+    /// Opens a repository, and waits for its lock. `report` shows progress to the user.
     ///
     /// # Errors
     /// When it cannot be reached or read, does not exist, or has another password.
-    pub fn open(location: &Location, password: &str, may_create: bool) -> Result<Self> {
-        let open = || {
-            let backends = RepositoryBackends::new(location.open()?, None);
-            let closed = closed(&backends)?;
+    pub fn open(location: &Location, password: &str, mode: Mode, report: fn(&str)) -> Result<Self> {
+        let open = || -> Result<Self> {
+            let backend = location.open()?;
+            if mode != Mode::Create && !is_initialized(&backend)? {
+                bail!("it does not exist");
+            }
+            match mode {
+                Mode::Read => backend.lock_for_reading(report)?,
+                Mode::Write | Mode::Create => backend.lock_for_writing(report)?,
+            }
             let credentials = Credentials::password(password);
-            let opened = match closed.config_id().map_err(failed)? {
-                Some(_) => closed.open(&credentials),
-                None if may_create => {
-                    closed.init(&credentials, &KeyOptions::default(), &ConfigOptions::default())
-                }
-                None => bail!("it does not exist"),
+            let opened = if mode == Mode::Create && !is_initialized(&backend)? {
+                closed(&backend)?.init(&credentials, &KeyOptions::default(), &ConfigOptions::default())
+            } else {
+                closed(&backend)?.open(&credentials)
             };
-            Self::load(
-                backends,
-                opened.map_err(|error| match error.is_incorrect_password() {
-                    true => anyhow!("wrong key; check --key-file"),
-                    false => failed(error),
-                })?,
-            )
+            let (inner, snapshots) = load(opened.map_err(|error| {
+                if error.is_incorrect_password() {
+                    anyhow!("wrong key; check --key-file")
+                } else {
+                    failed(error)
+                }
+            })?)?;
+            Ok(Self { backend, password: password.to_owned(), report, inner, snapshots })
         };
         open().with_context(|| format!("cannot open repository {location}"))
     }
@@ -116,46 +189,64 @@ impl Repository {
     /// # Errors
     /// When the location cannot be reached.
     pub fn exists(location: &Location) -> Result<bool> {
-        let config = || closed(&RepositoryBackends::new(location.open()?, None))?.config_id().map_err(failed);
-        Ok(config().with_context(|| format!("cannot open repository {location}"))?.is_some())
+        let exists = location.open().and_then(|backend| is_initialized(&backend));
+        exists.with_context(|| format!("cannot open repository {location}"))
     }
 
     /// Reads snapshots and index again, so that they contain what was written since.
     pub(crate) fn reload(&mut self) -> Result<()> {
-        let opened = closed(&self.backends)?.open(&Credentials::Masterkey(self.inner.key()));
-        *self = Self::load(self.backends.clone(), opened.map_err(failed)?)?;
+        let opened = closed(&self.backend)?.open(&Credentials::Masterkey(self.inner.key()));
+        (self.inner, self.snapshots) = load(opened.map_err(failed)?)?;
         Ok(())
     }
 
-    fn load(backends: RepositoryBackends, opened: rustic_core::Repository<OpenStatus>) -> Result<Self> {
-        // The index is read last, so that it has the data of all these snapshots.
-        let damaged = |error| anyhow!("{}; {REPAIR_ADVICE}", failed(error));
-        let mut snapshots = opened.get_matching_snapshots(|it| it.hostname == HOST).map_err(damaged)?;
-        snapshots.sort_by_key(position);
-        Ok(Self { inner: opened.to_indexed().map_err(damaged)?, backends, snapshots })
+    /// Fails if the storage has refused a write, for example because it is full.
+    pub(crate) fn check_writes(&self) -> Result<()> {
+        self.backend.write_error().map_or(Ok(()), |error| Err(anyhow!(error)))
     }
 
-    /// Returns all backups, oldest first.
+    /// Returns all backups.
+    pub fn catalog(&self) -> Catalog {
+        let mut catalog = Catalog::default();
+        for snapshot in self.snapshots_of(CLUSTER_DIR) {
+            match self.read_backup(snapshot) {
+                Ok(backup) => catalog.backups.push(backup),
+                Err(error) => catalog.unreadable.push(Damage::new(snapshot.id.to_string(), &error)),
+            }
+        }
+        catalog
+    }
+
+    /// Returns the backup with this ID, or else the newest one for a purpose.
     ///
     /// # Errors
-    /// When a manifest cannot be read.
-    pub fn backups(&self) -> Result<Vec<Backup>> {
-        self.snapshots_of(CLUSTER_DIR).map(|snapshot| self.read_backup(snapshot)).collect()
-    }
-
-    /// Returns the backup with this ID, or else the newest one.
-    ///
-    /// # Errors
-    /// When there is no such backup, or its manifest cannot be read.
-    pub fn find(&self, id: Option<&str>) -> Result<Backup> {
-        let Some(id) = id else { return self.newest()?.context("the repository contains no backup") };
-        let found =
-            self.snapshots_of(CLUSTER_DIR).find(|it| it.id.to_string() == id || *it.id.to_hex() == *id);
-        self.read_backup(found.with_context(|| format!("there is no backup {id}; see `orlop backup list`"))?)
-    }
-
-    pub(crate) fn newest(&self) -> Result<Option<Backup>> {
-        self.snapshots_of(CLUSTER_DIR).last().map(|snapshot| self.read_backup(snapshot)).transpose()
+    /// When there is no such backup, its manifest cannot be read, or the user has to choose one.
+    pub fn find(&self, id: Option<&str>, wanted: Wanted) -> Result<Backup> {
+        if let Some(id) = id {
+            return self
+                .read_backup(self.snapshot_with(id)?)
+                .with_context(|| format!("cannot read backup {id}"));
+        }
+        const ADVICE: &str = "choose one with --backup; see `orlop backup list`";
+        let mut all = self.catalog();
+        let index = catalog::newest(&all.manifests(), wanted).map_err(|error| match &error {
+            catalog::NewestError::Empty if all.unreadable.is_empty() => anyhow!("{error}"),
+            catalog::NewestError::Empty => anyhow!("no backup can be read; {REPAIR_ADVICE}"),
+            catalog::NewestError::SeveralClusters(newest) => {
+                let describe =
+                    |it: &Backup| format!("{} of cluster {} ({:.0})", it.id, it.cluster(), it.time);
+                let newest: Vec<_> = newest.iter().map(|index| describe(&all.backups[*index])).collect();
+                anyhow!("{error}, and the newest of each are {}; {ADVICE}", newest.join(", "))
+            }
+        })?;
+        let backup = all.backups.swap_remove(index);
+        let later = self.snapshots_of(CLUSTER_DIR).skip_while(|it| it.id != backup.snapshot.id);
+        let mut damaged =
+            later.filter_map(|it| all.unreadable.iter().find(|damage| has_id(it, &damage.backup)));
+        match damaged.next() {
+            Some(damage) => bail!("{damage}. Backup {} is older; {ADVICE}", backup.id),
+            None => Ok(backup),
+        }
     }
 
     /// Writes the state of the store in a backup, in the format of a backup file.
@@ -164,46 +255,6 @@ impl Repository {
     /// When it cannot be read or written.
     pub fn read_state(&self, backup: &Backup, output: &mut dyn Write) -> Result<()> {
         self.dump(&self.node(backup.snapshot.tree, &format!("{CLUSTER_DIR}/{STATE_FILE}"))?, output)
-    }
-
-    /// Reads and verifies all data of all backups.
-    ///
-    /// # Errors
-    /// When anything is missing or damaged.
-    pub fn verify(&self) -> Result<()> {
-        for backup in self.backups()? {
-            for (name, data) in &backup.manifest.volumes {
-                let is_kept = self.snapshots_of(&volume_path(name)).any(|it| tree_of(it) == data.tree);
-                anyhow::ensure!(is_kept, "the snapshot of volume {name} in backup {} was deleted", backup.id);
-            }
-        }
-        let results = self.inner.check(CheckOptions::default().read_data(true)).map_err(failed)?;
-        results
-            .is_ok()
-            .map_err(failed)
-            .context("the repository is damaged; `restic check --read-data` shows details")
-    }
-
-    /// Deletes all but the newest `count` backups, and returns how many these were. Their space is freed by a call at
-    /// least 23 hours later, because a backup that is running may have found their data in the index.
-    ///
-    /// # Errors
-    /// When the repository cannot be read or written.
-    pub fn keep_newest(&mut self, count: usize) -> Result<usize> {
-        self.reload()?;
-        let (backups, now) = (self.backups()?, Timestamp::now());
-        let manifests: Vec<_> = backups.iter().map(|backup| &backup.manifest).collect();
-        let (deleted, kept) = manifests.split_at(backups.len().saturating_sub(count));
-        let retention = Retention::new(kept, deleted);
-        let expired = self.snapshots.iter().filter(|it| {
-            !it.paths.contains(CLUSTER_DIR) && retention.is_expired(&tree_of(it), it.time.timestamp(), now)
-        });
-        // The manifests are deleted first, so that none of them refers to missing data.
-        self.delete(backups[..deleted.len()].iter().map(|backup| &backup.snapshot))?;
-        self.delete(expired)?;
-        let options = PruneOptions::default();
-        self.inner.prune(&options, self.inner.prune_plan(&options).map_err(failed)?).map_err(failed)?;
-        Ok(deleted.len())
     }
 
     /// Completes a backup that was started at `time`, and returns it.
@@ -221,33 +272,12 @@ impl Repository {
             entries: entries.collect(),
             open: Box::new(move |index| Box::new(Cursor::new(contents[index].clone()))),
         };
+        self.backend.check_lock()?;
         let archived = self.archive(CLUSTER_DIR, None, time, files)?;
         anyhow::ensure!(archived.is_complete, "cannot write the state of the cluster");
+        self.backend.check_lock()?;
         let snapshot = archived.snapshot;
         Ok(Backup { id: snapshot.id.to_string(), time, manifest, snapshot })
-    }
-
-    /// Returns the IDs of the files that hold data.
-    pub(crate) fn packs(&self) -> Result<BTreeSet<PackId>> {
-        Ok(self.inner.list().map_err(failed)?.collect())
-    }
-
-    /// Checks that all data of a volume is in the index, and in one of `packs`. A backup does not write data again that
-    /// was in the index at its start.
-    pub(crate) fn check_volume(
-        &self,
-        volume: &str,
-        data: &VolumeBackup,
-        packs: &BTreeSet<PackId>,
-    ) -> Result<()> {
-        let root = self.node(data.tree.parse().map_err(failed)?, &volume_path(volume))?;
-        for file in self.inner.ls(&root, &LsOptions::default().recursive(true)).map_err(failed)? {
-            for blob in file.map_err(failed)?.1.content.iter().flatten() {
-                let pack = self.inner.get_index_entry(blob).map_err(failed)?.pack;
-                anyhow::ensure!(packs.contains(&pack), "pack {pack} does not exist");
-            }
-        }
-        Ok(())
     }
 
     /// Sends the files of a volume to a node.
@@ -273,14 +303,25 @@ impl Repository {
         self.snapshots.iter().filter(move |snapshot| snapshot.paths.contains(path))
     }
 
+    fn snapshot_with(&self, id: &str) -> Result<&SnapshotFile> {
+        let found = self.snapshots_of(CLUSTER_DIR).find(|it| has_id(it, id));
+        found.with_context(|| format!("there is no backup {id}; see `orlop backup list`"))
+    }
+
     fn read_backup(&self, snapshot: &SnapshotFile) -> Result<Backup> {
-        let (id, mut json) = (snapshot.id.to_string(), Vec::new());
-        let read = self.node(snapshot.tree, &format!("{CLUSTER_DIR}/{MANIFEST_FILE}")).and_then(|node| {
-            self.dump(&node, &mut json)?;
-            Ok(serde_json::from_slice(&json)?)
-        });
-        let manifest = read.with_context(|| format!("cannot read backup {id}"))?;
-        Ok(Backup { id, time: snapshot.time.timestamp(), manifest, snapshot: snapshot.clone() })
+        let read = |name: &str| -> Result<Vec<u8>> {
+            let mut data = Vec::new();
+            self.dump(&self.node(snapshot.tree, &format!("{CLUSTER_DIR}/{name}"))?, &mut data)?;
+            Ok(data)
+        };
+        let mut manifest: Manifest = serde_json::from_slice(&read(MANIFEST_FILE)?)?;
+        if manifest.cluster.is_none() {
+            // If the state is damaged, the backup belongs to no cluster. Its volumes can still be restored.
+            manifest.cluster =
+                read(STATE_FILE).and_then(|state| identity::of_state(&state, &self.password)).ok();
+        }
+        let (id, time) = (snapshot.id.to_string(), snapshot.time.timestamp());
+        Ok(Backup { id, time, manifest, snapshot: snapshot.clone() })
     }
 
     fn node(&self, tree: TreeId, path: &str) -> Result<Node> {

@@ -4,6 +4,7 @@
 //! To add one, implement [`Storage`] and register it in [`Location`].
 
 mod directory;
+mod lock;
 mod s3;
 mod sftp;
 
@@ -14,8 +15,22 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use backup_core::lock::Access;
 use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::RngCore as _;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+
+use self::lock::Lock;
+
+/// Directory with the locks and the reserve. restic ignores it.
+const OWN_DIR: &str = "orlop";
+/// File that is deleted when the storage is full: to free space, a new index must be written first.
+const RESERVE: &str = "reserve";
+/// Size of the reserve, in addition to that of the index.
+const MIN_RESERVE_BYTES: u64 = 256 << 10;
+/// Part of the name of a file that is being written.
+const PARTIAL: &str = ".partial";
 
 /// Location of a repository, in restic's syntax: `DIRECTORY`, `sftp:[USER@]HOST:PATH` or `s3:ENDPOINT/BUCKET[/PREFIX]`.
 #[derive(Clone, Debug)]
@@ -41,14 +56,17 @@ trait Storage: Send + Sync {
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Bytes>;
     /// Writes a file atomically and durably, and creates its directories.
     fn write(&self, path: &str, data: Bytes) -> Result<()>;
-    /// Deletes a file.
+    /// Deletes a file, if it exists.
     fn delete(&self, path: &str) -> Result<()>;
 }
 
-/// Adapter of a [`Storage`] for `rustic_core`.
-struct Backend {
+/// Adapter of a [`Storage`] for `rustic_core`, with the lock of this process.
+pub(crate) struct Backend {
     location: String,
-    storage: Box<dyn Storage>,
+    storage: Arc<dyn Storage>,
+    lock: Mutex<Option<Lock>>,
+    /// First write that has failed. rustic_core reports only that one of its threads has stopped.
+    write_error: Mutex<Option<String>>,
 }
 
 fn path_of(kind: FileType, id: &Id) -> String {
@@ -68,13 +86,18 @@ fn converted<T>(action: &str, path: &str, result: Result<T>) -> RusticResult<T> 
 
 impl Location {
     /// Connects to the storage.
-    pub(crate) fn open(&self) -> Result<Arc<dyn WriteBackend>> {
-        let storage: Box<dyn Storage> = match &self.kind {
-            Kind::Directory(path) => Box::new(directory::Directory(path.clone())),
-            Kind::Sftp(address) => Box::new(sftp::Sftp::connect(address)?),
-            Kind::S3(address) => Box::new(s3::S3::new(address)?),
+    pub(crate) fn open(&self) -> Result<Arc<Backend>> {
+        let storage: Arc<dyn Storage> = match &self.kind {
+            Kind::Directory(path) => Arc::new(directory::Directory(path.clone())),
+            Kind::Sftp(address) => Arc::new(sftp::Sftp::connect(address)?),
+            Kind::S3(address) => Arc::new(s3::S3::new(address)?),
         };
-        Ok(Arc::new(Backend { location: self.text.clone(), storage }))
+        Ok(Arc::new(Backend {
+            location: self.text.clone(),
+            storage,
+            lock: Mutex::default(),
+            write_error: Mutex::default(),
+        }))
     }
 }
 
@@ -101,6 +124,79 @@ impl fmt::Display for Location {
 }
 
 // === impl Backend ===
+
+impl Backend {
+    /// Waits for the lock of a reader, and holds it until the backend is dropped.
+    pub fn lock_for_reading(&self, report: fn(&str)) -> Result<()> {
+        // Storage that is read-only or full can be read without a lock. A prune can then only make a read fail.
+        if let Ok(lock) = Lock::announce(&self.storage, Access::Read) {
+            *self.lock.lock() = lock.acquire(report)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the lock of the only writer, and holds it until the backend is dropped.
+    pub fn lock_for_writing(&self, report: fn(&str)) -> Result<()> {
+        let announce = || Lock::announce(&self.storage, Access::Write);
+        let lock = announce().or_else(|error| self.release_reserve().map_or(Err(error), |()| announce()))?;
+        *self.lock.lock() = lock.acquire(report)?;
+        Ok(())
+    }
+
+    /// Runs `work` while no other process reads the repository. Returns `None` at once if one does.
+    pub fn exclusively<T>(&self, report: fn(&str), work: impl FnOnce() -> Result<T>) -> Result<Option<T>> {
+        if !self.storage.list("locks")?.is_empty() {
+            bail!("restic has locked the repository; if it is not running, use `restic unlock`");
+        }
+        let Some(_lock) = Lock::announce(&self.storage, Access::Prune)?.acquire(report)? else {
+            return Ok(None);
+        };
+        work().map(Some)
+    }
+
+    /// Fails if another process has removed the lock of this one.
+    pub fn check_lock(&self) -> Result<()> {
+        self.lock.lock().as_ref().map_or(Ok(()), Lock::check)
+    }
+
+    /// Returns the first write that has failed since [`Self::clear_write_error`].
+    pub fn write_error(&self) -> Option<String> {
+        self.write_error.lock().clone()
+    }
+
+    /// Forgets the writes that have failed.
+    pub fn clear_write_error(&self) {
+        *self.write_error.lock() = None;
+    }
+
+    /// Creates or enlarges the reserve.
+    pub fn fill_reserve(&self) -> Result<()> {
+        let index: u64 = self.storage.list(FileType::Index.dirname())?.iter().map(|(_, size)| size).sum();
+        let needed = MIN_RESERVE_BYTES + index;
+        if self.storage.list(OWN_DIR)?.iter().any(|(name, size)| name == RESERVE && *size >= needed) {
+            return Ok(());
+        }
+        // Random, so that a file system cannot compress it. Larger than needed, so that it is rarely written.
+        let mut data = vec![0; usize::try_from(needed + needed / 2)?];
+        rand::rng().fill_bytes(&mut data);
+        self.release_reserve()?;
+        self.storage.write(&format!("{OWN_DIR}/{RESERVE}"), data.into())
+    }
+
+    /// Deletes the reserve.
+    pub fn release_reserve(&self) -> Result<()> {
+        self.storage.delete(&format!("{OWN_DIR}/{RESERVE}"))
+    }
+
+    /// Deletes the incomplete packs of processes that were killed. Needs the lock of the writer.
+    pub fn delete_partial_packs(&self) -> Result<()> {
+        for (name, _) in self.storage.list("data")?.iter().filter(|(name, _)| name.contains(PARTIAL)) {
+            let directory = name.trim_start_matches('.').get(..2).unwrap_or_default();
+            self.storage.delete(&format!("data/{directory}/{name}"))?;
+        }
+        Ok(())
+    }
+}
 
 impl ReadBackend for Backend {
     fn location(&self) -> String {
@@ -149,12 +245,18 @@ impl ReadBackend for Backend {
 impl WriteBackend for Backend {
     fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
         let path = path_of(kind, id);
-        converted("write", &path, self.storage.write(&path, content.slice().concat().into()))
+        let written = self.storage.write(&path, content.slice().concat().into());
+        if let Err(error) = &written {
+            self.write_error
+                .lock()
+                .get_or_insert_with(|| format!("cannot write to repository {}: {error:#}", self.location));
+        }
+        converted("write", &path, written)
     }
 
     fn remove(&self, kind: FileType, id: &Id, _: bool) -> RusticResult<()> {
         let path = path_of(kind, id);
-        converted("delete", &path, self.storage.delete(&path))
+        converted("delete", &path, self.check_lock().and_then(|()| self.storage.delete(&path)))
     }
 }
 

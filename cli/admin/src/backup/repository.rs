@@ -1,25 +1,23 @@
 //! The parts of `orlop backup` that work with a repository, and so with volumes.
 
-use std::io::Write as _;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 use api::time::human_duration;
 use api_typed::size::human_size;
-use backup::{Backup, Location, Repository, Restore};
+use backup::{Backup, Location, Mode, Repository, Restore};
+use backup_core::catalog::Wanted;
 use backup_core::namespace::StoredObject;
-use backup_core::selection::EXCLUDE;
 use clap::Args;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
-use kubectl::tabwriter;
 
-use super::{BackupContents, BackupCreateArgs, download, summary};
+use super::BackupContents;
 use crate::backup_key;
-use crate::{blocking, cluster_of, local_error};
+use crate::{blocking, cluster_of};
 
 /// Flags that select a repository.
 #[derive(Args, Clone, Debug)]
@@ -36,7 +34,7 @@ pub struct RepositoryArgs {
 struct CommonRestoreArgs {
     #[command(flatten)]
     source: RepositoryArgs,
-    /// ID of the backup. Default: the newest one
+    /// ID of the backup. Default: the newest one, unless those of several clusters fit
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Node to restore the volumes on. Default: the node that had them
@@ -70,63 +68,6 @@ pub struct RestoreNamespaceArgs {
     common: CommonRestoreArgs,
 }
 
-/// Runs `orlop backup create --repository`.
-pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -> Result<()> {
-    let location = arguments.repository.clone().context("--repository is missing").map_err(local_error)?;
-    let target = RepositoryArgs { repository: location, key_file: arguments.key_file.clone() };
-    let (time, file) = (Timestamp::now(), tempfile::NamedTempFile::new()?);
-    let summary = summary(&download(session, arguments, file.path(), &mut file.as_file()).await?);
-    let state = std::fs::read(file.path())?;
-    drop(file);
-    let may_create = !arguments.require_repository;
-    let (cluster, keep, freeze_timeout) = (cluster_of(session), arguments.keep, arguments.freeze_timeout);
-    blocking(&target, move |target| {
-        let mut repository = target.open(may_create)?;
-        let Backup { id, manifest, .. } =
-            backup::create(&cluster, &mut repository, (state.into(), time), freeze_timeout)?;
-        kubectl::report!("backup {id}: {} volumes, {summary}", manifest.volumes.len());
-        if let Some(keep) = keep {
-            let deleted = repository.keep_newest(keep.get()).context("cannot delete old backups")?;
-            kubectl::report!("deleted {deleted} old backups");
-        }
-        let Some((volume, why)) = manifest.failed.first_key_value() else { return Ok(()) };
-        anyhow::bail!(
-            "could not back up {} volumes, such as {volume}: {why}. Backup {id} has all others. To leave out a volume, annotate its claim with {EXCLUDE}=true",
-            manifest.failed.len()
-        )
-    })
-    .await
-}
-
-/// Fails unless `orlop backup create` would create its repository. One that exists has a key already.
-pub(super) async fn require_new(arguments: &BackupCreateArgs) -> Result<()> {
-    let Some(location) = &arguments.repository else { return Ok(()) };
-    let key_file = arguments.key_file.display().to_string();
-    let may_create = !arguments.require_repository;
-    blocking(location, move |location| {
-        anyhow::ensure!(
-            !Repository::exists(&location)?,
-            "key file {key_file} does not exist; use that of repository {location}"
-        );
-        anyhow::ensure!(
-            may_create,
-            "cannot open repository {location}: it does not exist; omit --require-repository to create it"
-        );
-        Ok(())
-    })
-    .await
-}
-
-/// Runs `orlop backup list`.
-pub(super) fn list(arguments: RepositoryArgs) -> anyhow::Result<()> {
-    let mut text = "ID\tCREATED\tAGE\tVOLUMES\tFAILED\n".to_owned();
-    for Backup { id, time, manifest, .. } in arguments.open(false)?.backups()? {
-        let (volumes, failed) = (manifest.volumes.len(), manifest.failed.len());
-        text.push_str(&format!("{id}\t{time:.0}\t{}\t{volumes}\t{failed}\n", age(time)));
-    }
-    Ok(std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?)
-}
-
 /// Returns the volumes of a backup as a table with tabs, after an empty line.
 pub(super) fn volume_table(backup: &Backup) -> String {
     let mut text = "\nVOLUME\tCLAIM\tCAPACITY\tAGE\n".to_owned();
@@ -142,7 +83,7 @@ pub(super) fn volume_table(backup: &Backup) -> String {
 /// Runs `orlop backup restore-volumes`.
 pub(super) async fn restore_volumes(arguments: &RestoreVolumesArgs) -> Result<()> {
     let from_node = arguments.from_node.clone();
-    arguments.common.run(move |restore| backup::restore_volumes(restore, from_node.as_deref())).await
+    arguments.common.run(None, move |restore| backup::restore_volumes(restore, from_node.as_deref())).await
 }
 
 /// Runs `orlop backup restore-namespace`.
@@ -152,7 +93,7 @@ pub(super) async fn restore_namespace(arguments: &RestoreNamespaceArgs) -> Resul
         let contents = source.read_state(restore.repository, restore.backup)?;
         backup::restore_namespace(restore, &objects_for(&contents, &name)?, &name)
     };
-    arguments.common.run(work).await
+    arguments.common.run(Some(arguments.name.clone()), work).await
 }
 
 /// Returns the objects of a namespace, all Namespaces and all PersistentVolumes.
@@ -176,7 +117,7 @@ fn objects_for(contents: &BackupContents, name: &str) -> anyhow::Result<Vec<Stor
     Ok(objects)
 }
 
-fn age(time: Timestamp) -> String {
+pub(super) fn age(time: Timestamp) -> String {
     human_duration(Timestamp::now().duration_since(time))
 }
 
@@ -184,9 +125,10 @@ fn age(time: Timestamp) -> String {
 
 impl RepositoryArgs {
     /// Opens the repository. Its password is the text of the key file, so that restic can read it with `--password-file`.
-    pub fn open(&self, may_create: bool) -> anyhow::Result<Repository> {
+    pub fn open(&self, mode: Mode) -> anyhow::Result<Repository> {
         backup_key::read(&self.key_file)?;
-        Repository::open(&self.repository, std::fs::read_to_string(&self.key_file)?.trim(), may_create)
+        let password = std::fs::read_to_string(&self.key_file)?;
+        Repository::open(&self.repository, password.trim(), mode, |line| kubectl::report!("{line}"))
     }
 
     /// Reads and verifies the objects of a backup.
@@ -200,11 +142,17 @@ impl RepositoryArgs {
 // === impl CommonRestoreArgs ===
 
 impl CommonRestoreArgs {
-    async fn run(&self, work: impl FnOnce(&Restore) -> anyhow::Result<()> + Send + 'static) -> Result<()> {
+    async fn run(
+        &self,
+        namespace: Option<String>,
+        work: impl FnOnce(&Restore) -> anyhow::Result<()> + Send + 'static,
+    ) -> Result<()> {
         let cluster = cluster_of(&CliSession::open(&self.connection, "orlop").await?);
         blocking(self, move |Self { source, backup, to_node, overwrite, .. }| {
-            let repository = source.open(false)?;
-            let backup = repository.find(backup.as_deref())?;
+            let repository = source.open(Mode::Read)?;
+            let wanted =
+                Wanted { cluster: Some(&cluster.known_identity()?), namespace: namespace.as_deref() };
+            let backup = repository.find(backup.as_deref(), wanted)?;
             kubectl::report!("using backup {} of {:.0}, {} old", backup.id, backup.time, age(backup.time));
             let to_node = to_node.as_deref();
             work(&Restore { cluster: &cluster, repository: &repository, backup: &backup, to_node, overwrite })

@@ -1,6 +1,6 @@
 //! Record of the volumes that belong to a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -8,11 +8,26 @@ use serde::{Deserialize, Serialize};
 /// Volumes of a backup. It is written last, so it refers only to complete data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
+    /// Cluster that has created the backup. Earlier releases do not write it.
+    #[serde(default)]
+    pub cluster: Option<ClusterId>,
     /// Data by the name of the PersistentVolume.
     pub volumes: BTreeMap<String, VolumeBackup>,
     /// Why volumes could not be read, by the name of the PersistentVolume.
     #[serde(default)]
     pub failed: BTreeMap<String, String>,
+    /// Names of the volumes whose claim belongs to a pod, and is deleted with it.
+    #[serde(default)]
+    pub ephemeral: BTreeSet<String>,
+}
+
+/// Identity of a cluster. A cluster that is restored from a backup gets another one, because the original may still run.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClusterId {
+    /// Unique ID. It equals `origin` unless the cluster was restored.
+    pub id: String,
+    /// UID of the namespace `kube-system`, which a restored cluster shares with its original.
+    pub origin: String,
 }
 
 /// Data of one volume.
@@ -33,13 +48,87 @@ pub struct VolumeBackup {
     pub claim: String,
 }
 
+// === impl ClusterId ===
+
+impl ClusterId {
+    /// Returns the start of the ID, which users see.
+    pub fn short(&self) -> &str {
+        self.id.get(..8).unwrap_or(&self.id)
+    }
+}
+
+// === impl Manifest ===
+
 impl Manifest {
-    /// Records that a volume could not be read. It keeps its data of the previous backup, so that the last backup of a
-    /// lost node never expires.
-    pub fn add_failure(&mut self, volume: &str, why: &str, previous: Option<&Manifest>) {
+    /// Returns whether this cluster has created the backup.
+    pub fn is_of(&self, cluster: &ClusterId) -> bool {
+        self.cluster.as_ref() == Some(cluster)
+    }
+
+    /// Returns whether the backup is one of this cluster, or of another one with the same origin.
+    pub fn is_related_to(&self, cluster: &ClusterId) -> bool {
+        self.cluster.as_ref().is_some_and(|it| it.origin == cluster.origin)
+    }
+
+    /// Records that a volume could not be read. It keeps its newest data in the `earlier` backups, which are sorted from
+    /// the oldest. A restored cluster that has none uses that of the cluster that it was restored from.
+    pub fn add_failure(&mut self, volume: &str, why: &str, earlier: &[&Manifest]) {
         self.failed.insert(volume.to_owned(), why.to_owned());
-        if let Some(data) = previous.and_then(|previous| previous.volumes.get(volume)) {
+        let Some(cluster) = &self.cluster else { return };
+        let related =
+            earlier.iter().filter(|it| it.is_related_to(cluster) && it.volumes.contains_key(volume));
+        // `max_by_key` returns the last of equal elements.
+        if let Some(data) = related.max_by_key(|it| it.is_of(cluster)).and_then(|it| it.volumes.get(volume)) {
             self.volumes.insert(volume.to_owned(), data.clone());
         }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// Returns a cluster. `a2` is a restored copy of `a`.
+    pub fn cluster(name: &str) -> ClusterId {
+        ClusterId { id: name.to_owned(), origin: name[..1].to_owned() }
+    }
+
+    /// Parses `CLUSTER VOLUME=TREE ..., ...`. The cluster `?` is unknown, and the volume `scratch` is ephemeral.
+    pub fn manifests(text: &str) -> Vec<Manifest> {
+        let volume = |word: &str| {
+            let (name, tree) = word.split_once('=').unwrap();
+            let (tree, time, claim) = (tree.to_owned(), Timestamp::UNIX_EPOCH, format!("shop/{name}"));
+            (
+                name.to_owned(),
+                VolumeBackup { tree, time, bytes: 1, journal_blocks: 0, inodes_per_group: None, claim },
+            )
+        };
+        let manifest = |text: &str| {
+            let mut words = text.split_whitespace();
+            Manifest {
+                cluster: words.next().filter(|name| *name != "?").map(cluster),
+                volumes: words.map(volume).collect(),
+                ephemeral: ["scratch".to_owned()].into(),
+                ..Manifest::default()
+            }
+        };
+        text.split_terminator(',').map(manifest).collect()
+    }
+
+    #[test]
+    fn failed_volume_keeps_the_newest_data_of_its_own_cluster() {
+        let carried = |earlier: &str| {
+            let mut manifest = manifests("a2").remove(0);
+            manifest.add_failure("db", "the node is down", &Vec::from_iter(&manifests(earlier)));
+            manifest.volumes.remove("db").map(|data| data.tree)
+        };
+        assert_eq!(carried("a2 db=1, a2 db=2, a2, a db=3").as_deref(), Some("2"));
+        assert_eq!(carried("a db=1, b db=2").as_deref(), Some("1"));
+        assert_eq!(carried("b db=1, ? db=2"), None);
+    }
+
+    #[test]
+    fn manifest_of_an_earlier_release_has_no_cluster() {
+        assert_eq!(serde_json::from_str::<Manifest>(r#"{"volumes": {}}"#).unwrap(), Manifest::default());
     }
 }

@@ -1,59 +1,148 @@
-//! Decides which snapshots of volumes can be deleted.
+//! Decides which backups can be deleted. No decision depends on a time.
+//!
+//! All lists of backups are in the order of their creation (see [`crate::catalog::next_position`]), and results refer to
+//! them by their index.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 
-use jiff::{SignedDuration, Timestamp};
+use crate::manifest::{ClusterId, Manifest, VolumeBackup};
 
-use crate::manifest::Manifest;
-
-/// Age up to which a snapshot without a manifest may belong to a backup that is still running.
-const MAX_BACKUP_DURATION: SignedDuration = SignedDuration::from_hours(7 * 24);
-
-/// Trees of the backups that stay, and of those that are deleted.
-pub struct Retention<'a> {
-    kept: BTreeSet<&'a str>,
-    deleted: BTreeSet<&'a str>,
+/// Decision about one backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It stays, because it is not known to belong to the cluster.
+    OtherCluster,
+    /// It stays, because it is among the newest ones.
+    Recent,
+    /// It stays, because no newer backup has intact data of these claims.
+    LastData(Vec<String>),
+    /// It is deleted.
+    Expired,
 }
 
-impl<'a> Retention<'a> {
-    /// Returns the decision for these manifests.
-    pub fn new(kept: &[&'a Manifest], deleted: &[&'a Manifest]) -> Self {
-        let trees = |manifests: &[&'a Manifest]| {
-            manifests.iter().flat_map(|it| it.volumes.values()).map(|it| it.tree.as_str()).collect()
+/// Decides about each backup, if a cluster keeps its newest `keep` ones. `is_intact` returns whether the repository has all
+/// data of a volume.
+pub fn decide(
+    backups: &[&Manifest],
+    cluster: &ClusterId,
+    keep: NonZeroUsize,
+    mut is_intact: impl FnMut(&str, &VolumeBackup) -> bool,
+) -> Vec<Verdict> {
+    let mut verdicts = vec![Verdict::OtherCluster; backups.len()];
+    let mut covered = BTreeSet::new();
+    let own = backups.iter().enumerate().rev().filter(|(_, backup)| backup.is_of(cluster));
+    for (newer, (index, backup)) in own.enumerate() {
+        let mut last = Vec::new();
+        for (name, data) in &backup.volumes {
+            if covered.contains(name) || backup.ephemeral.contains(name) {
+                continue;
+            }
+            // Data that fails the check stays too: the storage may have failed only for a moment.
+            last.push(data.claim.clone());
+            if is_intact(name, data) {
+                covered.insert(name);
+            }
+        }
+        verdicts[index] = if newer < keep.get() {
+            Verdict::Recent
+        } else if last.is_empty() {
+            Verdict::Expired
+        } else {
+            Verdict::LastData(last)
         };
-        Self { kept: trees(kept), deleted: trees(deleted) }
     }
+    verdicts
+}
 
-    /// Returns whether the snapshot of a volume with this tree and time is no longer needed.
-    pub fn is_expired(&self, tree: &str, time: Timestamp, now: Timestamp) -> bool {
-        !self.kept.contains(tree)
-            && (self.deleted.contains(tree) || now.duration_since(time) > MAX_BACKUP_DURATION)
+/// Returns descriptions of what the deletion of the `selected` backups loses: the last backup of a cluster, and the newest
+/// intact data of each volume of a cluster.
+pub fn losses(
+    backups: &[&Manifest],
+    selected: &BTreeSet<usize>,
+    mut is_intact: impl FnMut(&str, &VolumeBackup) -> bool,
+) -> Vec<String> {
+    let clusters: BTreeSet<_> =
+        selected.iter().filter_map(|it| backups.get(*it)).map(|it| &it.cluster).collect();
+    let mut losses = Vec::new();
+    for cluster in clusters {
+        let own = || backups.iter().enumerate().rev().filter(|(_, backup)| backup.cluster == *cluster);
+        let remaining: Vec<_> =
+            own().filter(|(index, _)| !selected.contains(index)).map(|(_, it)| it).collect();
+        if remaining.is_empty() {
+            losses.push(format!(
+                "the last backup of cluster {}",
+                cluster.as_ref().map_or("<unknown>", ClusterId::short)
+            ));
+        }
+        let mut seen = BTreeSet::new();
+        for (_, backup) in own() {
+            for (name, data) in &backup.volumes {
+                if seen.contains(name) || backup.ephemeral.contains(name) || !is_intact(name, data) {
+                    continue;
+                }
+                seen.insert(name);
+                // The newest remaining backup of the volume is the one that a restore uses.
+                let next = remaining.iter().find_map(|it| it.volumes.get(name));
+                if next.is_none_or(|it| it.tree != data.tree) {
+                    losses.push(format!("the newest data of {}", data.claim));
+                }
+            }
+        }
     }
+    losses
+}
+
+/// Returns the trees of the snapshots of volumes that these backups need. They must be all backups of all clusters, and
+/// no backup may be running.
+pub fn needed_trees<'a>(backups: &[&'a Manifest]) -> BTreeSet<&'a str> {
+    backups.iter().flat_map(|backup| backup.volumes.values()).map(|data| data.tree.as_str()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::VolumeBackup;
+    use crate::manifest::tests::{cluster, manifests};
+
+    /// Checks the verdicts for the cluster `a`. Data with the tree `bad` is damaged.
+    fn check(backups: &str, keep: usize, expected: &str) {
+        let (backups, keep) = (manifests(backups), keep.try_into().unwrap());
+        let verdicts = decide(&Vec::from_iter(&backups), &cluster("a"), keep, |_, data| data.tree != "bad");
+        let words = verdicts.iter().map(|verdict| match verdict {
+            Verdict::OtherCluster => "other".to_owned(),
+            Verdict::Recent => "recent".to_owned(),
+            Verdict::LastData(claims) => claims.join("+"),
+            Verdict::Expired => "expired".to_owned(),
+        });
+        assert_eq!(Vec::from_iter(words).join(" "), expected);
+    }
 
     #[test]
-    fn last_data_of_a_failing_volume_and_that_of_running_backups_is_kept() {
-        let (old, now) = (Timestamp::UNIX_EPOCH, Timestamp::MAX);
-        let data = |tree: &str| VolumeBackup {
-            tree: tree.into(),
-            time: old,
-            bytes: 1,
-            journal_blocks: 0,
-            inodes_per_group: None,
-            claim: String::new(),
+    fn only_backups_of_the_cluster_are_counted_and_deleted() {
+        check("a db=1, a db=2, a db=3", 2, "expired recent recent");
+        check("b db=1, a", 1, "other recent");
+        check("a db=1, a2 db=2, ?, a db=3, b", 1, "expired other other recent other");
+    }
+
+    #[test]
+    fn last_intact_data_of_each_volume_stays() {
+        check("a db=1 web=1, a db=2 web=2, a web=3", 1, "expired shop/db recent");
+        check("a db=1, a db=2, a db=bad, a db=bad", 1, "expired shop/db shop/db recent");
+        check("a scratch=1, a", 1, "expired recent");
+    }
+
+    #[test]
+    fn deletions_name_what_they_lose() {
+        let check = |backups: &str, selected: &[usize], expected: &str| {
+            let (backups, selected) = (manifests(backups), selected.iter().copied().collect());
+            let losses = losses(&Vec::from_iter(&backups), &selected, |_, data| data.tree != "bad");
+            assert_eq!(losses.join("; "), expected);
         };
-        let volumes = [("lost".into(), data("last")), ("deleted".into(), data("unused"))].into();
-        let (first, mut second) = (Manifest { volumes, ..Manifest::default() }, Manifest::default());
-        second.add_failure("lost", "the node is down", Some(&first));
-        let retention = Retention::new(&[&second], &[&first]);
-        assert!(!retention.is_expired("last", old, now));
-        assert!(retention.is_expired("unused", now, now));
-        assert!(!retention.is_expired("running", now, now));
-        assert!(retention.is_expired("interrupted", old, now));
+        check("a db=1, a db=2", &[0], "");
+        check("a db=1, a db=1", &[1], "");
+        check("a db=1, a db=bad", &[1], "");
+        check("a db=1, a db=2", &[1], "the newest data of shop/db");
+        check("a db=1, a db=bad", &[0], "the newest data of shop/db");
+        check("a db=1, b db=1", &[0], "the last backup of cluster a; the newest data of shop/db");
     }
 }

@@ -6,6 +6,7 @@ use api_typed::local_volume::node_of;
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::node_name;
 use api_typed::storage;
+use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
 /// Annotation of a claim. With the value `true`, backups do not contain its data.
@@ -25,6 +26,17 @@ pub fn is_being_deleted(volume: &PersistentVolume) -> bool {
     storage::reclaim_policy(volume) == "Delete" && storage::is_released(volume)
 }
 
+/// Returns whether backups leave out the data of a claim.
+pub fn is_excluded(claim: &PersistentVolumeClaim) -> bool {
+    claim.annotation(EXCLUDE) == Some("true")
+}
+
+/// Returns the names of the volumes whose claim is deleted with its pod.
+pub fn ephemeral(claims: &[PersistentVolumeClaim]) -> BTreeSet<String> {
+    let owned = claims.iter().filter(|claim| claim.controller().is_some_and(|owner| owner.kind == Pod::KIND));
+    owned.filter_map(storage::volume_name).map(str::to_owned).collect()
+}
+
 /// Returns the local volumes to back up. File systems that a pod uses together are in one group, so that for example a
 /// database and its log match.
 pub fn groups<'a>(
@@ -32,11 +44,8 @@ pub fn groups<'a>(
     claims: &[PersistentVolumeClaim],
     pods: &[Pod],
 ) -> Vec<Group<'a>> {
-    let excluded: BTreeSet<_> = claims
-        .iter()
-        .filter(|it| it.annotation(EXCLUDE) == Some("true"))
-        .filter_map(storage::volume_name)
-        .collect();
+    let excluded: BTreeSet<_> =
+        claims.iter().filter(|it| is_excluded(it)).filter_map(storage::volume_name).collect();
     let selected = volumes.iter().filter(|it| !excluded.contains(it.name()) && !is_being_deleted(it));
     let mut groups: Vec<_> =
         selected.filter_map(|volume| Some(Group { node: node_of(volume)?, volumes: vec![volume] })).collect();

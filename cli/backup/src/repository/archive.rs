@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Result;
+use backup_core::catalog::next_position;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use rustic_core::repofile::SnapshotFile;
@@ -70,8 +71,9 @@ impl Repository {
         let mut snapshot = SnapshotFile { time: time.to_zoned(TimeZone::UTC), ..SnapshotFile::default() };
         snapshot.hostname = HOST.to_owned();
         tag.into_iter().for_each(|tag| snapshot.tags.add(tag.to_owned()));
-        if let Some(previous) = self.snapshots_of(path).last().map(super::position).filter(|it| *it > time) {
-            snapshot.label = previous.saturating_add(jiff::SignedDuration::from_secs(1))?.to_string();
+        let position = next_position(self.snapshots_of(path).last().map(super::position), time);
+        if position != time {
+            snapshot.label = position.to_string();
         }
         let parent = self.snapshots_of(path).last().map(|parent| parent.id.to_hex().to_string());
         // In rustic_core 0.13, `ignore_inode` has the opposite effect: it compares inode numbers. Without that, files
@@ -85,7 +87,8 @@ impl Repository {
         let expected =
             others.fold((0, 0), |(count, bytes), entry| (count + 1, entry.size.saturating_add(bytes)));
         let source = Source { root: path.into(), files: Arc::new(files) };
-        let snapshot = self.inner.archive(&options, &source, snapshot, &[path.into()]).map_err(failed)?;
+        let snapshot = self.inner.archive(&options, &source, snapshot, &[path.into()]).map_err(failed);
+        let snapshot = self.check_writes().and(snapshot)?;
         let written =
             snapshot.summary.as_ref().map(|it| (it.total_files_processed, it.total_bytes_processed));
         Ok(Archived { is_complete: written == Some(expected), snapshot })

@@ -2,7 +2,13 @@
 
 use std::io::{self, Read};
 
+use std::num::NonZeroUsize;
+
+use backup_core::manifest::ClusterId;
+
 use super::*;
+
+const KEY: &str = "0707070707070707070707070707070707070707070707070707070707070707";
 
 /// Returns a directory with one file of one byte. Reading it fails if `data` is `None`.
 fn files(inode: u64, data: Option<&'static [u8]>) -> Files {
@@ -35,7 +41,11 @@ fn back_up(repository: &mut Repository, files: Files) -> Option<Vec<u8>> {
         inodes_per_group: None,
         claim: String::new(),
     };
-    let manifest = Manifest { volumes: [("pvc-1".into(), volume)].into(), ..Manifest::default() };
+    let manifest = Manifest {
+        cluster: Some(cluster("a")),
+        volumes: [("pvc-1".into(), volume)].into(),
+        ..Manifest::default()
+    };
     repository.write_backup("state".into(), manifest, time).unwrap();
     repository.reload().unwrap();
     let mut data = Vec::new();
@@ -45,13 +55,43 @@ fn back_up(repository: &mut Repository, files: Files) -> Option<Vec<u8>> {
     Some(data)
 }
 
-#[test]
-fn backups_are_incremental_and_expire() {
+fn cluster(id: &str) -> ClusterId {
+    ClusterId { id: id.to_owned(), origin: id.to_owned() }
+}
+
+fn create() -> (tempfile::TempDir, Repository) {
     let directory = tempfile::tempdir().unwrap();
     let location = directory.path().to_str().unwrap().parse().unwrap();
-    assert!(Repository::open(&location, "key", false).is_err());
-    let mut repository = Repository::open(&location, "key", true).unwrap();
+    assert!(Repository::open(&location, KEY, Mode::Write, |_| {}).is_err());
+    let repository = Repository::open(&location, KEY, Mode::Create, |_| {}).unwrap();
+    (directory, repository)
+}
 
+/// Applies `--keep` for the cluster `a`, and returns the IDs of the backups that stay.
+fn keep(repository: &mut Repository, count: usize) -> Vec<String> {
+    repository.apply_retention(&cluster("a"), NonZeroUsize::new(count).unwrap()).unwrap();
+    repository.catalog().backups.into_iter().map(|backup| backup.id).collect()
+}
+
+fn write(repository: &mut Repository, state: Vec<u8>, manifest: Manifest) -> String {
+    let id = repository.write_backup(state.into(), manifest, Timestamp::UNIX_EPOCH).unwrap().id;
+    repository.reload().unwrap();
+    id
+}
+
+/// Returns a backup file of a store whose namespace `kube-system` has this UID.
+fn state(uid: &str) -> Vec<u8> {
+    use store_core::backup::{BackupEncoder, FORMAT};
+    let namespace = serde_json::json!({"metadata": {"uid": uid}}).to_string();
+    let snapshot = store_core::snapshot::Snapshot::for_tests([("/core/namespaces/kube-system", namespace)]);
+    let checkpoint = store_core::checkpoint::CheckpointData { snapshot, ..Default::default() };
+    let mut encoder = BackupEncoder::new(checkpoint, FORMAT, b"{}", [7; 32], [0; 32]).unwrap();
+    std::iter::from_fn(|| encoder.next_chunk().unwrap()).flatten().collect()
+}
+
+#[test]
+fn backups_are_incremental_and_expire() {
+    let (_directory, mut repository) = create();
     assert_eq!(back_up(&mut repository, files(1, None)), None, "an unreadable file is noticed");
     assert_eq!(back_up(&mut repository, files(1, Some(b"a"))).unwrap(), b"a");
     assert_eq!(back_up(&mut repository, files(1, None)).unwrap(), b"a", "an unchanged file is not read");
@@ -63,32 +103,56 @@ fn backups_are_incremental_and_expire() {
 
     // The second backup shares the snapshot of its volume with the first one.
     for (count, snapshots) in [(2, 4), (1, 2)] {
-        assert_eq!(repository.keep_newest(count).unwrap(), 1);
-        repository.reload().unwrap();
+        assert_eq!(keep(&mut repository, count).len(), count);
         assert_eq!(repository.snapshots.len(), snapshots);
-        repository.verify().unwrap();
+        assert!(repository.verify().unwrap().is_empty());
     }
 
     // A backup after the clock was set back is the newest one.
-    let manifest = repository.find(None).unwrap().manifest;
-    let latest = repository.write_backup("later".into(), manifest, Timestamp::UNIX_EPOCH).unwrap();
-    assert_eq!(repository.keep_newest(1).unwrap(), 1);
+    let manifest = repository.find(None, Wanted::default()).unwrap().manifest;
+    let latest = [write(&mut repository, b"later".into(), manifest)];
+    assert_eq!(keep(&mut repository, 1), latest);
+
+    // Backups of earlier releases belong to the cluster in their state.
+    let [_, foreign] = ["a", "b"].map(|uid| write(&mut repository, state(uid), Manifest::default()));
+    let empty = Manifest { cluster: Some(cluster("a")), ..Manifest::default() };
+    let newest = write(&mut repository, b"empty".into(), empty);
+    assert_eq!(keep(&mut repository, 1), [&*latest[0], &*foreign, &*newest]);
+    let ambiguous = repository.find(None, Wanted::default()).err().unwrap().to_string();
+    assert!(ambiguous.contains(&format!("{foreign} of cluster b")), "{ambiguous}");
+
+    let refusal = repository.delete_backups(&latest, false).unwrap_err().to_string();
+    assert!(refusal.contains("the newest data of"), "{refusal}");
+    repository.delete_backups(&latest, true).unwrap();
+    assert_eq!(repository.snapshots.len(), 2);
+}
+
+#[test]
+fn damaged_data_is_named_and_does_not_replace_intact_data() {
+    let (directory, mut repository) = create();
+    back_up(&mut repository, files(1, Some(b"a"))).unwrap();
+    back_up(&mut repository, files(2, Some(b"b"))).unwrap();
+    let newest = repository.find(None, Wanted::default()).unwrap();
+    let file = repository.node(newest.manifest.volumes["pvc-1"].tree.parse().unwrap(), "/volumes/pvc-1/file");
+    let pack = repository.inner.get_index_entry(&file.unwrap().content.unwrap()[0]).unwrap().pack.to_hex();
+    let path = directory.path().join("data").join(&pack[..2]).join(pack.as_str());
+    let damaged = |repository: &Repository| -> Vec<String> {
+        repository.verify().unwrap().into_iter().map(|damage| damage.backup).collect()
+    };
+
+    std::fs::write(&path, vec![0; path.metadata().unwrap().len() as usize]).unwrap();
+    assert_eq!(damaged(&repository), [&*newest.id]);
+
+    std::fs::remove_file(&path).unwrap();
+    assert!(repository.apply_retention(&cluster("a"), NonZeroUsize::MIN).is_err());
     repository.reload().unwrap();
-    assert_eq!(repository.find(None).unwrap().id, latest.id);
+    assert_eq!(repository.catalog().backups.len(), 2);
+    repository.delete_backups(&[newest.id], false).unwrap();
+    assert!(damaged(&repository).is_empty());
 
-    let (volume, packs) =
-        (repository.find(None).unwrap().manifest.volumes["pvc-1"].clone(), repository.packs().unwrap());
-    repository.check_volume("pvc-1", &volume, &packs).unwrap();
-    assert!(
-        repository.check_volume("pvc-1", &volume, &BTreeSet::new()).is_err(),
-        "a missing pack is noticed"
-    );
-
-    for subdirectory in std::fs::read_dir(directory.path().join("data")).unwrap() {
-        for pack in std::fs::read_dir(subdirectory.unwrap().path()).unwrap() {
-            let path = pack.unwrap().path();
-            std::fs::write(&path, vec![0; path.metadata().unwrap().len() as usize]).unwrap();
-        }
-    }
-    assert!(repository.verify().is_err());
+    // A process whose lock was removed as stale neither deletes nor completes anything.
+    std::fs::rename(directory.path().join("orlop"), directory.path().join("removed")).unwrap();
+    let remaining = repository.find(None, Wanted::default()).unwrap();
+    assert!(repository.delete_backups(&[remaining.id], true).is_err());
+    assert!(repository.write_backup("state".into(), remaining.manifest, Timestamp::UNIX_EPOCH).is_err());
 }

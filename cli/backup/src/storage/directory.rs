@@ -63,6 +63,9 @@ impl Storage for Directory {
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        Ok(fs::remove_file(self.0.join(path))?)
+        match fs::remove_file(self.0.join(path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => Ok(result?),
+        }
     }
 }

@@ -140,7 +140,7 @@ impl Storage for S3 {
     }
 
     fn size(&self, path: &str) -> Result<Option<u64>> {
-        // Only asked for the small configuration. Unlike HEAD, GET explains its errors.
+        // Only asked for small files. Unlike HEAD, GET explains its errors.
         match self.get(path, None)? {
             (StatusCode::NOT_FOUND, _) => Ok(None),
             response => Ok(Some(body_of(response)?.len() as u64)),
@@ -153,12 +153,17 @@ impl Storage for S3 {
 
     fn write(&self, path: &str, data: Bytes) -> Result<()> {
         let url = self.bucket.put_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
-        body_of(self.send(self.client.request(Method::PUT, url).body(data))?).map(drop)
+        // The HTTP client omits the length of an empty body, but S3 requires it.
+        let request = self.client.request(Method::PUT, url).header(header::CONTENT_LENGTH, data.len());
+        body_of(self.send(request.body(data))?).map(drop)
     }
 
     fn delete(&self, path: &str) -> Result<()> {
         let url =
             self.bucket.delete_object(Some(&self.credentials), &self.key(path)).sign(SIGNATURE_LIFETIME);
-        body_of(self.send(self.client.request(Method::DELETE, url))?).map(drop)
+        match self.send(self.client.request(Method::DELETE, url))? {
+            (StatusCode::NOT_FOUND, _) => Ok(()),
+            response => body_of(response).map(drop),
+        }
     }
 }

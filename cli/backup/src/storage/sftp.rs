@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 
-use super::Storage;
+use super::{PARTIAL, Storage};
 
 const REQUEST_TIMEOUT_SECONDS: u64 = 120;
 
@@ -117,8 +117,8 @@ impl Storage for Sftp {
 
     fn write(&self, path: &str, data: Bytes) -> Result<()> {
         let path = self.path(path);
-        let partial = format!("{path}.partial");
-        self.runtime.block_on(async {
+        let partial = format!("{path}{PARTIAL}");
+        let written: Result<()> = self.runtime.block_on(async {
             let mut file = match if_found(self.session.create(&partial).await)? {
                 Some(file) => file,
                 None => {
@@ -134,10 +134,16 @@ impl Storage for Sftp {
             file.sync_all().await?;
             file.close().await?;
             Ok(self.session.rename(&partial, &path).await?)
-        })
+        });
+        if written.is_err() {
+            // On a full disk, it would take the remaining space. The error of the write is the relevant one.
+            let _ = self.runtime.block_on(self.session.remove_file(&partial));
+        }
+        // SFTP has no status for a full disk.
+        written.context("the server has not stored the file; check its free space and permissions")
     }
 
     fn delete(&self, path: &str) -> Result<()> {
-        Ok(self.runtime.block_on(self.session.remove_file(self.path(path)))?)
+        if_found(self.runtime.block_on(self.session.remove_file(self.path(path)))).map(drop)
     }
 }

@@ -1,0 +1,42 @@
+//! Records the result of a backup in the condition `BackedUp` of each claim.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result};
+use api_typed::local_volume::node_of;
+use api_typed::object::Object as _;
+use backup_core::condition::{Outcome, after_backup};
+use client::core::writes::PatchType;
+use client::params::Patch;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use serde_json::json;
+
+use crate::cluster::Cluster;
+
+/// Updates the conditions of all claims.
+///
+/// # Errors
+/// When the API fails.
+pub fn set_conditions(cluster: &Cluster, outcome: Outcome) -> Result<()> {
+    let volumes = cluster.list::<PersistentVolume>(None)?;
+    let local: BTreeSet<_> = volumes.iter().filter(|it| node_of(it).is_some()).map(|it| it.name()).collect();
+    for claim in cluster.list::<PersistentVolumeClaim>(None)? {
+        let Some(condition) = after_backup(&claim, |name| local.contains(name), outcome, Timestamp::now())
+        else {
+            continue;
+        };
+        let mut merged = serde_json::to_value(&condition)?;
+        // Null removes the previous time.
+        merged["lastProbeTime"] = json!(condition.last_probe_time);
+        let body = json!({"metadata": {"uid": claim.uid()}, "status": {"conditions": [merged]}});
+        let patch = Patch::new(PatchType::Strategic, body).with_subresource("status");
+        let request =
+            cluster.client.patch::<PersistentVolumeClaim>(Some(claim.namespace()), claim.name(), &patch);
+        match cluster.block_on(request) {
+            Err(error) if error.is_not_found() || error.is_conflict() => {}
+            result => result.map(drop).with_context(|| format!("cannot update claim {}", claim.key()))?,
+        }
+    }
+    Ok(())
+}

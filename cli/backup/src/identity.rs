@@ -1,0 +1,80 @@
+//! Determines the identity of a running cluster, and that of the cluster in a backup of an earlier release.
+//!
+//! Each restore of the store adds [`REVISION_BUMP`] to its revision, so the revision tells whether a cluster was restored.
+
+use std::io::Cursor;
+
+use anyhow::{Context as _, Result};
+use api_typed::object::Object as _;
+use backup_core::manifest::ClusterId;
+use client::params::ListParams;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
+use store_core::force_new_cluster::REVISION_BUMP;
+
+use crate::cluster::Cluster;
+
+const NAMESPACE: &str = "kube-system";
+
+/// Returns the identity of a cluster at a revision, as far as it can be known without its ConfigMap. That of a restored
+/// cluster is not unique, so no backup is ever written with it.
+fn derive(namespace: &Namespace, revision: u64) -> ClusterId {
+    let origin = namespace.uid().to_owned();
+    let id = match revision / REVISION_BUMP {
+        0 => origin.clone(),
+        restores => format!("{restores}-{origin}"),
+    };
+    ClusterId { id, origin }
+}
+
+/// Returns the cluster whose store is in the backup file `state`. `key` is the text of the key file.
+pub(crate) fn of_state(state: &[u8], key: &str) -> Result<ClusterId> {
+    let key = hex::decode(key)?.try_into().ok().context("invalid key")?;
+    let snapshot = store_core::backup::read(Cursor::new(state), key)?.1.snapshot;
+    let stored = snapshot.get(format!("/core/namespaces/{NAMESPACE}").as_bytes()).context("no namespace")?;
+    Ok(derive(&serde_json::from_slice(&stored.value)?, snapshot.revision()))
+}
+
+impl Cluster {
+    /// Returns the identity of the cluster, for a backup. That of a restored cluster is the UID of a ConfigMap, which is
+    /// created unless it exists.
+    ///
+    /// # Errors
+    /// When the API fails.
+    pub fn identity(&self) -> Result<ClusterId> {
+        let (mut identity, missing) = self.read_identity()?;
+        if let Some(name) = missing {
+            let mut map = ConfigMap::default();
+            (map.metadata.namespace, map.metadata.name) = (Some(NAMESPACE.to_owned()), Some(name));
+            let created = self.block_on(self.client.create(&map));
+            identity.id =
+                created.context("cannot record the identity of the restored cluster")?.uid().to_owned();
+        }
+        Ok(identity)
+    }
+
+    /// Returns the identity of the cluster, for a restore. Writes nothing.
+    ///
+    /// # Errors
+    /// When the API fails.
+    pub fn known_identity(&self) -> Result<ClusterId> {
+        Ok(self.read_identity()?.0)
+    }
+
+    /// Returns the identity, and the name of the ConfigMap if a restored cluster lacks it.
+    fn read_identity(&self) -> Result<(ClusterId, Option<String>)> {
+        let list = self.block_on(self.client.list::<Namespace>(None, &ListParams::all()))?;
+        let namespace = list.items.iter().find(|it| it.name() == NAMESPACE);
+        let namespace = namespace.with_context(|| format!("the namespace {NAMESPACE} does not exist"))?;
+        let revision: u64 = list.resource_version.parse().context("invalid resourceVersion")?;
+        let identity = derive(namespace, revision);
+        if identity.id == identity.origin {
+            return Ok((identity, None));
+        }
+        // A backup has no ConfigMap with the number that its restore results in.
+        let name = format!("orlop-cluster-id-{}", revision / REVISION_BUMP);
+        Ok(match self.get::<ConfigMap>(Some(NAMESPACE), &name)? {
+            Some(map) => (ClusterId { id: map.uid().to_owned(), ..identity }, None),
+            None => (identity, Some(name)),
+        })
+    }
+}

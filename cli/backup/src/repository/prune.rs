@@ -1,0 +1,154 @@
+//! Deletes backups and frees their space, also when the storage is full. All of it needs the lock of the writer.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use backup_core::manifest::ClusterId;
+use backup_core::retention::{self, Verdict};
+use rustic_core::{LimitOption, PruneOptions};
+
+use super::{CLUSTER_DIR, REPAIR_ADVICE, Repository, Verifier, failed, tree_of};
+
+impl Repository {
+    /// Deletes all but the newest `keep` backups of a cluster, except those with the last data of a volume, and frees their
+    /// space. Reports what it has deleted, and what stays for another reason than `keep`.
+    ///
+    /// # Errors
+    /// When the repository cannot be read or written.
+    pub fn apply_retention(&mut self, cluster: &ClusterId, keep: NonZeroUsize) -> Result<()> {
+        self.delete_expired(cluster, keep)?;
+        self.free_space()
+    }
+
+    /// Deletes the backups with these IDs, and frees their space.
+    ///
+    /// # Errors
+    /// When one does not exist, or the repository cannot be written. Without `force`, also when one of them is the last
+    /// backup of its cluster, has the newest data of a volume, or cannot be read.
+    pub fn delete_backups(&mut self, ids: &[String], force: bool) -> Result<()> {
+        let snapshots = ids.iter().map(|id| self.snapshot_with(id)).collect::<Result<Vec<_>>>()?;
+        let selected: BTreeSet<_> = snapshots.iter().map(|it| it.id).collect();
+        if !force {
+            let (catalog, mut verifier) = (self.catalog(), Verifier::new(self)?);
+            let readable =
+                catalog.backups.iter().enumerate().filter(|(_, it)| selected.contains(&it.snapshot.id));
+            let indexes: BTreeSet<_> = readable.map(|(index, _)| index).collect();
+            let mut losses = retention::losses(&catalog.manifests(), &indexes, |name, data| {
+                verifier.volume(name, data).is_ok()
+            });
+            if indexes.len() < selected.len() {
+                losses.push("a backup that cannot be read".to_owned());
+            }
+            ensure!(losses.is_empty(), "this would delete {}; confirm that with --force", losses.join(", "));
+        }
+        self.delete(self.snapshots.iter().filter(|it| selected.contains(&it.id)))?;
+        selected.iter().for_each(|id| (self.report)(&format!("deleted backup {id}")));
+        self.free_space()
+    }
+
+    /// Runs `write`. If the storage refuses a write, frees what it can and runs `write` once more.
+    pub(crate) fn write_or_free_space<T>(
+        &mut self,
+        cluster: &ClusterId,
+        keep: Option<NonZeroUsize>,
+        mut write: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        // If there is no space for the reserve, there may still be enough for a backup.
+        let _ = self.backend.fill_reserve();
+        let refused = match write(self) {
+            Err(error) if self.check_writes().is_err() => error,
+            result => return result,
+        };
+        (self.report)(&format!("{refused:#}; freeing space"));
+        let freed =
+            keep.map_or(Ok(()), |keep| self.delete_expired(cluster, keep)).and_then(|()| self.free_space());
+        freed.map_err(|error| anyhow!("{refused:#}; {error:#}"))?;
+        let refused = match write(self) {
+            Err(error) if self.check_writes().is_err() => error,
+            result => return result,
+        };
+        // Other programs may need the space that the attempt has taken. If this fails, the next backup frees it.
+        let _ = self.free_space();
+        Err(anyhow!("{refused:#}; if it is full, use a smaller --keep or `orlop backup delete`"))
+    }
+
+    fn delete_expired(&mut self, cluster: &ClusterId, keep: NonZeroUsize) -> Result<()> {
+        self.reload()?;
+        let (catalog, mut verifier) = (self.catalog(), Verifier::new(self)?);
+        let is_intact = |name: &str, data: &_| verifier.volume(name, data).is_ok();
+        let verdicts = retention::decide(&catalog.manifests(), cluster, keep, is_intact);
+        let (mut expired, mut others) = (Vec::new(), 0);
+        for (backup, verdict) in catalog.backups.iter().zip(verdicts) {
+            match verdict {
+                Verdict::Expired => expired.push(&backup.snapshot),
+                Verdict::OtherCluster => others += 1,
+                Verdict::Recent => {}
+                Verdict::LastData(claims) => {
+                    (self.report)(&format!(
+                        "kept backup {}: it has the last data of {}",
+                        backup.id,
+                        claims.join(", ")
+                    ));
+                }
+            }
+        }
+        if others > 0 {
+            (self.report)(&format!("kept {others} backups of other clusters"));
+        }
+        self.delete(expired.iter().copied())?;
+        (self.report)(&format!("deleted {} old backups", expired.len()));
+        Ok(())
+    }
+
+    /// Deletes all data that no backup needs, unless another process is reading the repository.
+    fn free_space(&mut self) -> Result<()> {
+        let (backend, report) = (self.backend.clone(), self.report);
+        let mut free = || {
+            self.reload()?;
+            let catalog = self.catalog();
+            // Its volumes are unknown, so any snapshot may be one of them.
+            if let Some(damage) = catalog.unreadable.first() {
+                return Err(anyhow!(
+                    "{damage}; delete it with `orlop backup delete {} --force`",
+                    damage.backup
+                ));
+            }
+            let pruned = backend.exclusively(report, || {
+                let needed = retention::needed_trees(&catalog.manifests());
+                let volumes = self.snapshots.iter().filter(|it| !it.paths.contains(CLUSTER_DIR));
+                self.delete(volumes.filter(|it| !needed.contains(tree_of(it).as_str())))?;
+                backend.delete_partial_packs()?;
+                self.prune()
+            });
+            // If there is no space for the reserve, the next backup creates it.
+            let _ = backend.fill_reserve();
+            if pruned?.is_none() {
+                report("another command is reading the repository; a later backup frees the space");
+            }
+            backend.clear_write_error();
+            self.reload()
+        };
+        free().context("cannot free space")
+    }
+
+    fn prune(&self) -> Result<()> {
+        let run = |max_repack: LimitOption| {
+            let options = PruneOptions::default().instant_delete(true).max_repack(max_repack);
+            let plan = self
+                .inner
+                .prune_plan(&options)
+                .map_err(|error| anyhow!("{}; {REPAIR_ADVICE}", failed(error)))?;
+            self.inner.prune(&options, plan).map_err(failed)
+        };
+        // Packs that are partly used must be copied. If there is no space for that, the unused ones are deleted first.
+        let (nothing, some) = (LimitOption::Percentage(0), PruneOptions::default().max_repack);
+        if run(some).is_ok() {
+            return Ok(());
+        }
+        self.backend.release_reserve()?;
+        run(nothing)?;
+        // A copy that fails again leaves packs behind, which the last run deletes.
+        run(some).or_else(|_| run(nothing))
+    }
+}

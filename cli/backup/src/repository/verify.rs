@@ -1,0 +1,131 @@
+//! Checks that the data of backups exists, and that it can be read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use backup_core::manifest::VolumeBackup;
+use rustic_core::repofile::{BlobType, PackId};
+use rustic_core::{CheckOptions, DataId, TreeId};
+
+use super::{Backup, Repository, failed, tree_of, volume_path};
+
+/// Maximum number of restic's findings in an error.
+const MAX_FINDINGS: usize = 5;
+
+/// Part of a backup that cannot be restored.
+#[derive(Clone, Debug)]
+pub struct Damage {
+    /// ID of the backup.
+    pub backup: String,
+    /// Affected part, and the cause.
+    pub problem: String,
+}
+
+/// Checks trees, each only once.
+pub(crate) struct Verifier<'a> {
+    repository: &'a Repository,
+    packs: BTreeSet<PackId>,
+    intact_trees: BTreeSet<TreeId>,
+    /// Results for the blobs that were read; `None` if only their existence is checked.
+    blobs: Option<BTreeMap<DataId, Result<(), String>>>,
+}
+
+fn first_line(finding: &impl ToString) -> String {
+    finding.to_string().lines().next().unwrap_or_default().to_owned()
+}
+
+// === impl Damage ===
+
+impl Damage {
+    pub(super) fn new(backup: String, error: &anyhow::Error) -> Self {
+        Self { backup, problem: format!("{error:#}") }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "backup {} is damaged: {}", self.backup, self.problem)
+    }
+}
+
+// === impl Verifier ===
+
+impl<'a> Verifier<'a> {
+    /// Returns a verifier that checks that data is in the index and that its packs exist, without reading it.
+    pub fn new(repository: &'a Repository) -> Result<Self> {
+        let packs = repository.inner.list().map_err(failed)?.collect();
+        Ok(Self { repository, packs, intact_trees: BTreeSet::new(), blobs: None })
+    }
+
+    /// Checks the data of a volume.
+    pub fn volume(&mut self, volume: &str, data: &VolumeBackup) -> Result<()> {
+        let is_kept = self.repository.snapshots_of(&volume_path(volume)).any(|it| tree_of(it) == data.tree);
+        ensure!(is_kept, "its snapshot was deleted");
+        self.tree(data.tree.parse().map_err(failed)?)
+    }
+
+    fn backup(&mut self, backup: &Backup) -> Vec<Damage> {
+        let mut results = vec![self.tree(backup.snapshot.tree).context("objects")];
+        for (name, data) in &backup.manifest.volumes {
+            results.push(self.volume(name, data).with_context(|| format!("volume of {}", data.claim)));
+        }
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .map(|error| Damage::new(backup.id.clone(), &error))
+            .collect()
+    }
+
+    fn tree(&mut self, root: TreeId) -> Result<()> {
+        let (mut pending, mut visited) = (vec![root], BTreeSet::new());
+        while let Some(id) = pending.pop() {
+            if self.intact_trees.contains(&id) || !visited.insert(id) {
+                continue;
+            }
+            for node in self.repository.inner.get_tree(&id).map_err(failed)?.nodes {
+                pending.extend(node.subtree);
+                node.content.iter().flatten().try_for_each(|blob| self.blob(*blob))?;
+            }
+        }
+        self.intact_trees.extend(visited);
+        Ok(())
+    }
+
+    fn blob(&mut self, id: DataId) -> Result<()> {
+        let inner = &self.repository.inner;
+        let pack = inner.get_index_entry(&id).map_err(failed)?.pack;
+        ensure!(self.packs.contains(&pack), "pack {} does not exist", pack.to_hex().as_str());
+        let Some(blobs) = &mut self.blobs else { return Ok(()) };
+        let read = blobs.entry(id).or_insert_with(|| {
+            inner.cat_blob(BlobType::Data, &id.to_hex()).map(drop).map_err(|error| failed(error).to_string())
+        });
+        read.clone().map_err(|error| anyhow!("cannot read pack {}: {error}", pack.to_hex().as_str()))
+    }
+}
+
+// === impl Repository ===
+
+impl Repository {
+    /// Reads all data of all backups, and returns the parts of them that cannot be restored.
+    ///
+    /// # Errors
+    /// When the repository cannot be read, or is damaged in a way that affects no backup yet.
+    pub fn verify(&self) -> Result<Vec<Damage>> {
+        let results = self.inner.check(CheckOptions::default().read_data(true)).map_err(failed)?;
+        let is_intact = results.is_ok().is_ok();
+        let mut verifier = Verifier::new(self)?;
+        // That check reads whole packs, which is faster, but does not tell which backups need them.
+        verifier.blobs = (!is_intact).then(BTreeMap::new);
+        let catalog = self.catalog();
+        let mut damages = catalog.unreadable;
+        damages.extend(catalog.backups.iter().flat_map(|backup| verifier.backup(backup)));
+        let findings: Vec<_> = results.0.iter().take(MAX_FINDINGS).map(|(_, it)| first_line(it)).collect();
+        ensure!(
+            is_intact || !damages.is_empty(),
+            "the repository is damaged: {}; `restic check --read-data` shows details",
+            findings.join("; ")
+        );
+        Ok(damages)
+    }
+}
