@@ -1,21 +1,80 @@
-//! Section about scheduled backups.
+//! Section about scheduled backups, and the last good backup of each claim.
 
 use api::cron::Schedule;
 use api::time::{self, human_duration};
+use backup_core::condition::{self, BACKED_UP, NOT_LOCAL};
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use serde::Deserialize as _;
+use serde_json::Value;
 
 use crate::leader_records::{self, BackupRecord};
-use crate::status::observation::{BACKUPS, Observation, Reading};
+use crate::status::fields::{self, condition_with, text_at};
+use crate::status::observation::{BACKUPS, CLAIMS, Observation, Reading};
 use crate::status::report::{Finding, Health, Section};
 
 /// Time in which a backup is expected to start.
 const START_TIME: SignedDuration = SignedDuration::from_secs(60);
 /// Time for which a backup may run before it makes the next one overdue.
 const LONG_RUN_TIME: SignedDuration = SignedDuration::from_hours(1);
+/// Maximum number of claims to list. Those with the oldest backups come first.
+const MAX_ROWS: usize = 20;
+
+/// Checks the schedule, and shows the age of the last good backup of each claim.
+pub fn check(observation: &Observation) -> Reading<Section> {
+    let mut section = schedule_section(observation)?;
+    let is_scheduled = section.counts.get("schedules") == Some(&1);
+    let claims = match observation.objects(CLAIMS) {
+        Ok(claims) => claims,
+        Err(failure) => {
+            section.findings.extend(is_scheduled.then(|| failure.into()));
+            return Ok(section);
+        }
+    };
+    let mut ages = Vec::new();
+    for claim in claims.values().filter(|claim| text_at(claim, "/status/phase") == "Bound") {
+        let typed = PersistentVolumeClaim::deserialize(claim).unwrap_or_default();
+        let state = condition::state_of(&typed);
+        if state.is_some() || (is_scheduled && !backup_core::selection::is_excluded(&typed)) {
+            ages.push((state.and_then(|it| it.last_good), claim));
+        }
+        section.findings.extend(state.and_then(|_| check_claim(claim, is_scheduled)));
+    }
+    ages.sort_by_key(|(time, _)| *time);
+    for (time, claim) in ages.iter().take(MAX_ROWS) {
+        let age =
+            time.map(|time| format!("last good backup {} ago", human_duration(observation.age(Some(time)))));
+        let name = format!("{}/{}", fields::namespace(claim), fields::name(claim));
+        section.table.push(vec![name, age.unwrap_or_else(|| "no backup".to_owned())]);
+    }
+    if ages.len() > MAX_ROWS {
+        section.table.push(vec![format!("and {} more", ages.len() - MAX_ROWS)]);
+    }
+    Ok(section)
+}
+
+/// Returns a finding if the last backup has not read the volume of a claim. Without a schedule, it was run by hand, and
+/// the user has seen its error.
+fn check_claim(claim: &Value, is_scheduled: bool) -> Option<Finding> {
+    let condition = condition_with(claim, BACKED_UP, "False")?;
+    let (reason, why) = (text_at(condition, "/reason"), text_at(condition, "/message"));
+    let health = match reason {
+        condition::EXCLUDED => return None,
+        NOT_LOCAL => Health::Warning,
+        _ if is_scheduled => Health::Problem,
+        _ => Health::Warning,
+    };
+    Some(
+        health
+            .finding(reason, format!("not in the last backup: {why}"))
+            .about(PersistentVolumeClaim::KIND, claim),
+    )
+}
 
 /// Checks that the last scheduled backup has succeeded, and that the next one is not overdue.
-pub fn check(observation: &Observation) -> Reading<Section> {
+fn schedule_section(observation: &Observation) -> Reading<Section> {
     let Some(record) = observation.record::<BackupRecord>(BACKUPS)? else {
         let counts = [("schedules", 0)].into();
         return Ok(Section { counts, ..Section::new("none configured", Vec::new()) });
