@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
+use crate::backup_metrics;
 use crate::leader_election::ElectedRunner;
 use crate::record_writer;
 use crate::scheduled_backups::ScheduledBackups;
@@ -125,6 +126,7 @@ impl LeaderComponents {
     fn start(&self, term: &LeaderTerm, shutdown: &CancellationToken) -> Result<JoinSet<()>> {
         let mut running = JoinSet::new();
         let informers = shared_informers(self.client(User::authenticated(MANAGER, &[])));
+        running.spawn(backup_metrics::follow_claims(informers.clone(), shutdown.clone()));
         if !self.disabled.disable_scheduler {
             let client = self.client(User::authenticated(SCHEDULER, &[])).with_fencing(term);
             spawn_scheduler(&mut running, self.scheduling, &client, informers.clone(), shutdown);

@@ -4,6 +4,7 @@
 //! controllers as separate processes ([`standalone`]).
 
 pub mod audit;
+mod backup_metrics;
 pub mod control_plane;
 pub mod kubeconfig;
 pub mod leader_components;

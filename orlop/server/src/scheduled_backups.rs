@@ -26,7 +26,7 @@ use serde_with::{As, DisplayFromStr};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-use crate::record_writer;
+use crate::{backup_metrics, record_writer};
 use admin::backup_key;
 use admin::leader_records::{self, BackupRecord};
 
@@ -135,6 +135,7 @@ impl ScheduledBackups {
             }
         };
         shutdown.run_until_cancelled(backups).await;
+        backup_metrics::clear_schedule();
     }
 
     /// Writes the record with this server's schedule, no backup in progress, and then `change`.
@@ -142,6 +143,7 @@ impl ScheduledBackups {
         let next = |previous: Option<BackupRecord>| {
             let mut record = BackupRecord::resumed(previous, server, &self.schedule_text, Timestamp::now());
             change(&mut record);
+            backup_metrics::set_schedule(&record);
             Some(record)
         };
         record_writer::update(client, leader_records::BACKUPS, next).await;
