@@ -9,7 +9,7 @@ use std::sync::Arc;
 use api::component::disruption::SURGE_UNTIL;
 use api::component::taints::NO_SCHEDULE;
 use api_typed::object::Object as _;
-use api_typed::pod::{is_available, is_ready, node_name};
+use api_typed::pod::{is_available, is_ready, is_stateless, node_name};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
@@ -155,8 +155,9 @@ fn replaces_one_of(pod: &Pod, others: &[Arc<Pod>]) -> bool {
 }
 
 /// Returns the end time of each additional pod that a drain has requested. As in a rolling update, `maxSurge` limits
-/// their number.
+/// their number. A pod with state gets none, because both pods would write to its volume.
 fn drain_surges(set: &ReplicaSet, active: &[Arc<Pod>], now: Timestamp) -> Vec<Timestamp> {
-    let ends = active.iter().filter_map(|pod| api::time::parse(pod.annotation(SURGE_UNTIL)?).ok());
+    let stateless = active.iter().filter(|pod| is_stateless(pod));
+    let ends = stateless.filter_map(|pod| api::time::parse(pod.annotation(SURGE_UNTIL)?).ok());
     ends.filter(|end| *end > now).take(max_surge(&set.metadata).unwrap_or(0)).collect()
 }

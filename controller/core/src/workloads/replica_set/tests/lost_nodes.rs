@@ -244,3 +244,16 @@ fn rollout_completes_while_a_node_is_lost() {
     assert_eq!(nodes(&cluster), "bbb");
     assert!(active(&cluster).all(|pod| pod["spec"]["containers"] == containers));
 }
+
+#[test]
+fn drain_adds_no_pod_beside_one_with_a_claim() {
+    for (source, expected) in [("emptyDir", 2), ("persistentVolumeClaim", 1)] {
+        let volumes = json!([{"name": "v", source: {"claimName": "data"}}]);
+        let mut cluster = cluster("deployments", 1, json!({"template": {"spec": {"volumes": volumes}}}));
+        let name = cluster.names("pods");
+        let annotations = json!({api::component::disruption::SURGE_UNTIL: "2100-01-01T00:00:00Z"});
+        cluster.patch("pods", &name, json!({"metadata": {"annotations": annotations}}));
+        cluster.settle();
+        assert_eq!(active(&cluster).count(), expected, "{source}");
+    }
+}
