@@ -64,7 +64,7 @@ pub(crate) struct VolumeManager {
     table_file: Mutex<()>,
     /// Serializes the updates of the Node and the CSINode.
     node_update: tokio::sync::Mutex<()>,
-    /// Notified when a driver has registered, or a volume was attached or restored.
+    /// Notified when a driver has registered, or a volume was attached, restored or released.
     pub(crate) became_available: Notify,
     /// Notified when `volumesInUse` of the node may be outdated.
     released: Notify,

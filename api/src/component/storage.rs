@@ -41,6 +41,12 @@ pub const BETA_TOPOLOGY_LABELS: [(&str, &str); 2] = [
     ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
 ];
 
+/// Returns whether access modes allow writing on one node, and do not declare that the volume is shared.
+pub fn is_read_write_once<T: PartialEq<str>>(access_modes: &[T]) -> bool {
+    let has = |mode: &str| access_modes.iter().any(|it| *it == *mode);
+    has("ReadWriteOnce") && !has("ReadWriteMany")
+}
+
 /// Returns the name of the claim of a generic ephemeral volume.
 pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
     format!("{pod}-{volume}")

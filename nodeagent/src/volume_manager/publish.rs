@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use api::component::storage::is_read_write_once;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -105,6 +106,9 @@ impl VolumeManager {
         };
         let _lock = self.lock_volume(record.unique_name()).await?;
         self.check_access_mode(&request.volume, &record)?;
+        if claim.as_ref().is_some_and(|it| !policy::only_reads(at.pod, &it.key.name)) {
+            self.check_stopping_writers(&request.volume, &record)?;
+        }
         self.stage(at, &*driver, &request, &record).await?;
         request.volume.read_only |= claim.as_ref().is_some_and(|it| policy::only_reads(at.pod, &it.key.name));
         self.publish(at, &*driver, &request, &record, &policy).await?;
@@ -123,6 +127,23 @@ impl VolumeManager {
             return Err(MountError::Refused(message.to_owned()));
         }
         Ok(())
+    }
+
+    /// Refuses a volume that is not meant to be shared while a deleted pod still has it. After an eviction, a preemption
+    /// or the return of a lost node, the replacement arrives during the grace period of that pod.
+    fn check_stopping_writers(&self, volume: &VolumeSpec, record: &Record) -> Result<(), MountError> {
+        if !is_read_write_once(&volume.access_modes)
+            || !self.state().table.is_published_for_another_pod(record)
+        {
+            return Ok(());
+        }
+        let scope = client::ListScope::fields(format!("spec.nodeName={}", self.config.node_name));
+        let store = self.informers.get::<Pod>(scope).store();
+        let pods: Vec<&Pod> = store.iter().map(AsRef::as_ref).collect();
+        let state = self.state();
+        let Some(uid) = state.table.stopping_writer(record, &pods) else { return Ok(()) };
+        let name = pods.iter().find(|pod| pod.uid() == uid).map_or(uid, |pod| pod.name());
+        Err(MountError::Refused(format!("waiting until the deleted pod {name} has stopped using the volume")))
     }
 
     async fn stage(

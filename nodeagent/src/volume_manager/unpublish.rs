@@ -34,6 +34,9 @@ impl VolumeManager {
         if targets.iter().any(|record| record.attach) {
             self.released.notify_one();
         }
+        if targets.iter().any(|record| self.state().table.is_awaited_by_another_pod(record)) {
+            self.became_available.notify_one();
+        }
         outcome
     }
 

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use api::component::storage::unique_volume_name;
+use api_typed::object::Object as _;
+use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
 use super::spec::VolumePaths;
@@ -97,9 +99,29 @@ impl MountTable {
 
     /// Returns whether the volume of a record may be published for another pod.
     pub fn is_published_for_another_pod(&self, record: &Record) -> bool {
-        let mut others =
-            self.records().filter(|it| it.pod_uid != record.pod_uid && it.phase >= Phase::Published);
-        others.any(|other| other.driver == record.driver && other.handle == record.handle)
+        self.other_uses(record).any(|other| other.phase >= Phase::Published)
+    }
+
+    /// Returns whether another pod has asked for the volume of a record, and has not got it yet.
+    pub fn is_awaited_by_another_pod(&self, record: &Record) -> bool {
+        self.other_uses(record).any(|other| other.phase < Phase::Published)
+    }
+
+    /// Returns the uid of a deleted pod that may still write to the volume of a record. A controller replaces such a pod
+    /// at once, so the replacement must wait. `pods` are those of the node in the API.
+    pub fn stopping_writer<'a>(&'a self, record: &'a Record, pods: &[&Pod]) -> Option<&'a str> {
+        if self.get(&record.paths.target).is_some_and(|own| own.phase >= Phase::Published) {
+            return None;
+        }
+        let is_deleted = |uid: &&str| !pods.iter().any(|pod| pod.uid() == *uid && !pod.is_terminating());
+        let published = self.other_uses(record).filter(|other| other.phase >= Phase::Published);
+        published.map(|other| other.pod_uid.as_str()).find(is_deleted)
+    }
+
+    fn other_uses<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a Record> {
+        self.records().filter(move |other| {
+            other.pod_uid != record.pod_uid && other.driver == record.driver && other.handle == record.handle
+        })
     }
 
     /// Returns `status.volumesInUse` of the node: the volumes that must not be detached.
@@ -148,5 +170,27 @@ mod tests {
         again.paths.staging = None;
         table.add(again);
         assert_eq!(table.get(Path::new("a")), Some(&record("a", Phase::Published)));
+    }
+
+    #[test]
+    fn replacement_waits_until_a_deleted_pod_has_released_the_volume() {
+        let pod = |deleted: Option<&str>| -> Pod {
+            let metadata = serde_json::json!({"uid": "a", "deletionTimestamp": deleted});
+            serde_json::from_value(serde_json::json!({"metadata": metadata})).unwrap()
+        };
+        let (running, terminating) = (pod(None), pod(Some("2026-01-01T00:00:00Z")));
+        let (mut table, old, new) =
+            (MountTable::default(), record("a", Phase::Ready), record("b", Phase::InUse));
+        table.add(old.clone());
+        table.add(new.clone());
+        assert_eq!(table.stopping_writer(&new, &[&running]), None);
+        assert_eq!(table.stopping_writer(&new, &[&terminating]), Some("a"));
+        assert_eq!(table.stopping_writer(&new, &[]), Some("a"), "deleted by force");
+        assert!(table.is_awaited_by_another_pod(&old));
+        table.set_phase(Path::new("b"), Phase::Ready);
+        assert_eq!(table.stopping_writer(&new, &[]), None, "it had the volume before the agent restarted");
+        table.set_phase(Path::new("b"), Phase::InUse);
+        table.remove(Path::new("a"));
+        assert_eq!(table.stopping_writer(&new, &[]), None);
     }
 }
