@@ -15,5 +15,6 @@ pub mod pod_status;
 pub mod qos;
 pub mod resources;
 pub mod revision;
+pub mod shared_claims;
 pub mod storage;
 pub mod taints;

@@ -246,6 +246,10 @@ pub const POD_CERTIFICATE_REQUEST: &Kind = &certificates::pod_certificate_reques
 pub const CLUSTER_TRUST_BUNDLE: &Kind = &certificates::cluster_trust_bundle::KIND;
 /// CSINode.
 pub const CSI_NODE: &Kind = &storage::csi_node::KIND;
+/// DaemonSet.
+pub const DAEMON_SET: &Kind = &apps::daemon_set::KIND;
+/// Deployment.
+pub const DEPLOYMENT: &Kind = &apps::deployment::KIND;
 /// Ingress.
 pub const INGRESS: &Kind = &networking::ingress::KIND;
 /// IngressClass.

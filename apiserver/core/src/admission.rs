@@ -30,6 +30,7 @@ mod priority;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
+mod shared_claims;
 mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
 mod validating_admission_policy;
@@ -67,6 +68,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     pod_topology_labels::PLUGIN,
     node_declared_feature_validator::PLUGIN,
     pod_resize_validator::PLUGIN,
+    shared_claims::PLUGIN,
     mutating_admission_policy::PLUGIN,
     mutating_admission_webhook::PLUGIN,
     validating_admission_policy::PLUGIN,

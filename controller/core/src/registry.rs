@@ -46,6 +46,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(network::node_ipam::NodeIpamController::new);
     registry.add(|_| storage::local_storage_class::LocalStorageClassController);
     registry.add(|_| storage::local_volume::LocalVolumeController);
+    registry.add(|_| storage::shared_claims::SharedClaimController);
     registry.add(|_| storage::volume_snapshot::VolumeSnapshotController);
     registry.add(|_| cluster::resource_quota::ResourceQuotaController);
 }

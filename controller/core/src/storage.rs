@@ -7,6 +7,7 @@ pub mod local_volume;
 pub mod persistent_volume;
 pub mod pv_protection;
 pub mod pvc_protection;
+pub mod shared_claims;
 pub mod vac_protection;
 pub mod volume_snapshot;
 

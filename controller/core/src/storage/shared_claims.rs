@@ -1,0 +1,107 @@
+//! Records an event at each Deployment and DaemonSet that runs several pods on one ReadWriteOnce claim. Unlike the
+//! warning of the API server, it also reaches those whose objects a tool applies or scales.
+
+use api::component::shared_claims::warning;
+use api::component::storage::is_read_write_once;
+use api::rbac::{READ, Rule};
+use api_typed::object::{Object as _, TypedObject};
+use api_typed::storage::claim_access_modes;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodTemplateSpec};
+use serde::Serialize;
+
+use crate::framework::cache::{Cache, Key};
+use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::to_json;
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan};
+use crate::framework::watches::Watches;
+
+/// Controller that warns of several writers. A key stands for the Deployment and the DaemonSet with this name.
+pub struct SharedClaimController;
+
+impl Controller for SharedClaimController {
+    const NAME: &'static str = "shared-claim-controller";
+    const RULES: &'static [Rule] = &[
+        Rule { group: "apps", resources: &["daemonsets", "deployments"], verbs: READ },
+        Rule { group: "", resources: &["persistentvolumeclaims"], verbs: READ },
+    ];
+
+    fn watches(w: &mut impl Watches<Self>) {
+        w.maps::<Deployment>(|_, change| vec![change.key()])
+            .when(|change| {
+                change.differs(|it| it.metadata.generation)
+                    && claims(&change.object.spec.template).next().is_some()
+            })
+            .maps::<DaemonSet>(|_, change| vec![change.key()])
+            .when(|change| {
+                change.differs(|it| it.metadata.generation)
+                    && claims(&change.object.spec.template).next().is_some()
+            })
+            .maps::<PersistentVolumeClaim>(|_, change| {
+                let (cache, namespace) = (&change.cache, change.object.namespace());
+                let deployments =
+                    cache.in_namespace::<Deployment>(namespace).map(|it| (&it.metadata, &it.spec.template));
+                let sets =
+                    cache.in_namespace::<DaemonSet>(namespace).map(|it| (&it.metadata, &it.spec.template));
+                let users = deployments
+                    .chain(sets)
+                    .filter(|(_, pod)| claims(pod).any(|it| it == change.object.name()));
+                users.map(|(meta, _)| Key::of_meta(meta)).collect()
+            })
+            .when(|change| change.is_created());
+    }
+
+    fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
+        let events = event::<Deployment>(cache, key).into_iter().chain(event::<DaemonSet>(cache, key));
+        Plan { events: events.collect(), ..Plan::default() }
+    }
+}
+
+fn claims(template: &PodTemplateSpec) -> impl Iterator<Item = &str> {
+    let volumes = template.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.as_str()))
+}
+
+fn event<K: TypedObject + Serialize>(cache: &Cache, key: &Key) -> Option<EventInfo> {
+    let workload: &K = cache.get::<K>(key)?;
+    let message = warning(&to_json(workload), |claim| {
+        let claim = cache.named::<PersistentVolumeClaim>(&key.namespace, claim);
+        claim.is_some_and(|claim| is_read_write_once(claim_access_modes(claim)))
+    })?;
+    Some(EventInfo::warning(&InvolvedObject::of(workload), "MultipleWriters", message))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fake_cluster::FakeCluster;
+
+    #[test]
+    fn warns_when_the_claim_appears_and_at_each_change_of_the_spec() {
+        let mut cluster = FakeCluster::new(1, &[SharedClaimController::NAME]);
+        let mut events_after = |change: &dyn Fn(&mut FakeCluster)| {
+            change(&mut cluster);
+            cluster.settle();
+            std::mem::take(&mut cluster.events).concat()
+        };
+        let pod = json!({
+            "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
+            "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "db"}}],
+        });
+        let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}});
+        let deployment =
+            json!({"metadata": {"name": "db"}, "spec": {"strategy": strategy, "template": {"spec": pod}}});
+        assert_eq!(events_after(&|it| it.put("deployments", deployment.clone())), "");
+        let claim = json!({"metadata": {"name": "db"}, "spec": {"accessModes": ["ReadWriteOnce"]}});
+        assert!(
+            events_after(&|it| it.put("persistentvolumeclaims", claim.clone()))
+                .contains("strategy: Recreate")
+        );
+        let recreate = json!({"spec": {"strategy": {"type": "Recreate"}}});
+        assert_eq!(events_after(&|it| it.patch("deployments", "db", recreate.clone())), "");
+        let scaled = events_after(&|it| it.patch("deployments", "db", json!({"spec": {"replicas": 2}})));
+        assert!(scaled.starts_with("MultipleWriters: its replicas"), "{scaled}");
+    }
+}
