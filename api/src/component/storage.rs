@@ -24,6 +24,8 @@ pub const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-cap
 /// Annotations of a StorageClass. With the value `true`, each makes it a default class.
 pub const IS_DEFAULT_CLASS: &[&str] =
     &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+/// Default StorageClasses of k3s, and of kind, minikube and GKE. Unless they exist, they stand for the default class.
+pub const DEFAULT_CLASS_ALIASES: [&str; 2] = ["local-path", "standard"];
 
 /// Provisioner of a StorageClass whose volumes an administrator creates.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";

@@ -2,12 +2,13 @@
 //! <https://kubernetes.io/docs/concepts/storage/persistent-volumes/#binding>
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use api::component::node_affinity::RequiredNodeAffinity;
 use api::component::storage::{
-    BETA_STORAGE_CLASS, BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE, ephemeral_claim_name,
-    unique_volume_name,
+    BETA_STORAGE_CLASS, BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS_ALIASES, IS_DEFAULT_CLASS,
+    LOCAL_DRIVER, SELECTED_NODE, ephemeral_claim_name, unique_volume_name,
 };
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
@@ -85,6 +86,32 @@ pub fn foreign_claim_message(pod: &ObjectKey, claim: &str) -> String {
 /// Returns whether claims of a class are only bound when a pod that uses them is scheduled.
 pub fn waits_for_first_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+}
+
+/// Returns the newest default class.
+pub fn default_class<'a>(classes: impl Iterator<Item = &'a StorageClass>) -> Option<&'a StorageClass> {
+    let defaults =
+        classes.filter(|class| IS_DEFAULT_CLASS.iter().any(|key| class.annotation(key) == Some("true")));
+    defaults.min_by_key(|class| Reverse(class.creation_timestamp()))
+}
+
+/// Returns the class that provisions for claims with this class name.
+///
+/// One of [`DEFAULT_CLASS_ALIASES`] that does not exist stands for a default class of the built-in provisioner. Other
+/// provisioners look up the name themselves, so a controller creates a copy of their class.
+pub fn find_class<'a>(
+    name: &str,
+    classes: impl Iterator<Item = &'a StorageClass>,
+) -> Option<&'a StorageClass> {
+    let mut others = Vec::new();
+    for class in classes {
+        if class.name() == name {
+            return Some(class);
+        }
+        others.push(class);
+    }
+    let default = default_class(others.into_iter());
+    default.filter(|class| DEFAULT_CLASS_ALIASES.contains(&name) && class.provisioner == LOCAL_DRIVER)
 }
 
 /// Returns a quantity in bytes, rounded up; 0 if it is invalid.

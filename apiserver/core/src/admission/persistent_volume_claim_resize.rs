@@ -1,7 +1,9 @@
 //! PersistentVolumeClaimResize: a claim may grow only if it is bound and its StorageClass allows expansion.
 
 use api::component::json::amounts;
+use api::component::storage::{DEFAULT_CLASS_ALIASES, IS_DEFAULT_CLASS};
 
+use super::plugin::default_class::default_class;
 use super::plugin::prelude::*;
 
 pub const PLUGIN: Plugin = Plugin {
@@ -20,7 +22,11 @@ fn validate(admission: &mut Admission<'_>, claim: &Value) -> PlanResult<()> {
         return Err(admission.forbidden(claim, "Only bound persistent volume claims can be expanded"));
     }
     let name = kinds::storage_class_name(claim).filter(|name| kinds::storage_class_name(old) == Some(name));
-    let class = name.and_then(|name| object::parse(admission.stored(kinds::STORAGE_CLASS, name)?));
+    let stored = |name: &str| object::parse(admission.stored(kinds::STORAGE_CLASS, name)?);
+    let class = name.and_then(stored).or_else(|| {
+        name.filter(|name| DEFAULT_CLASS_ALIASES.contains(name))?;
+        stored(&default_class(admission.call, kinds::STORAGE_CLASS, IS_DEFAULT_CLASS)?)
+    });
     if class.is_some_and(|class| class["allowVolumeExpansion"] == true) {
         return Ok(());
     }

@@ -1,23 +1,27 @@
 //! Creates the StorageClass `local`, once per cluster, and the CSIDriver of its volumes.
 //!
 //! The CSIDriver is created last, and so records that the class was created: users may change or delete the class.
+//!
+//! If the default class has another provisioner, a claim for a missing `local-path` or `standard` gets a copy of it.
 
-use api::component::storage::IS_DEFAULT_CLASS;
+use api::component::storage::{DEFAULT_CLASS_ALIASES, IS_DEFAULT_CLASS};
 use api::rbac::{READ, Rule};
 use api_typed::local_volume::DRIVER;
 use api_typed::object::Object as _;
-use k8s_openapi::api::core::v1::Namespace;
+use api_typed::storage::{claim_class, default_class, volume_name};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
+use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{Plan, create};
 use crate::framework::watches::Watches;
 
 const CLASS: &str = "local";
 
-/// Controller that creates the default StorageClass. Its only key is the name of the driver.
+/// Controller that creates the default StorageClass. A key is the name of the driver, or an alias of the default class.
 pub struct LocalStorageClassController;
 
 impl Controller for LocalStorageClassController {
@@ -28,7 +32,7 @@ impl Controller for LocalStorageClassController {
             resources: &["csidrivers", "storageclasses"],
             verbs: &["create", "get", "list", "watch"],
         },
-        Rule { group: "", resources: &["namespaces"], verbs: READ },
+        Rule { group: "", resources: &["namespaces", "persistentvolumeclaims"], verbs: READ },
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
@@ -36,18 +40,26 @@ impl Controller for LocalStorageClassController {
         w.maps::<Namespace>(|_, _| vec![Key::cluster(DRIVER)])
             .when(|change| change.is_created() && change.object.name() == "kube-system")
             .maps::<CSIDriver>(|_, _| vec![Key::cluster(DRIVER)])
-            .reads::<StorageClass>();
+            .maps::<StorageClass>(|_, _| DEFAULT_CLASS_ALIASES.map(Key::cluster).into())
+            // A user who deletes a copy is about to define that class.
+            .when(|change| !change.is_deleted())
+            .maps::<PersistentVolumeClaim>(|_, change| {
+                let alias = claim_class(change.object).filter(|name| DEFAULT_CLASS_ALIASES.contains(name));
+                alias.map(Key::cluster).into_iter().collect()
+            })
+            .when(|change| change.is_created());
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
+        if &*key.name != DRIVER {
+            return copy_default_class(cache, &key.name);
+        }
         let mut plan = Plan::default();
         if cache.get::<CSIDriver>(key).is_some() {
             return plan;
         }
         if cache.get::<StorageClass>(&Key::cluster(CLASS)).is_none() {
-            let has_default = cache
-                .all::<StorageClass>()
-                .any(|class| IS_DEFAULT_CLASS.iter().any(|key| class.annotation(key) == Some("true")));
+            let has_default = default_class(cache.all::<StorageClass>().map(AsRef::as_ref)).is_some();
             let class = json!({
                 "metadata": {"name": CLASS, "annotations": {IS_DEFAULT_CLASS[0]: (!has_default).to_string()}},
                 "provisioner": DRIVER,
@@ -61,6 +73,23 @@ impl Controller for LocalStorageClassController {
         plan.push_sequential(create::<CSIDriver>(None, driver).ignore_missing_or_existing());
         plan
     }
+}
+
+/// Creates the class `alias` if a claim waits for it, and the provisioner of the default class needs such an object.
+fn copy_default_class(cache: &Cache, alias: &str) -> Plan {
+    let mut plan = Plan::default();
+    let default = default_class(cache.all::<StorageClass>().map(AsRef::as_ref));
+    let mut claims = cache.all::<PersistentVolumeClaim>();
+    if let Some(default) =
+        default.filter(|it| it.provisioner != DRIVER && !it.provisioner.starts_with("kubernetes.io/"))
+        && cache.named::<StorageClass>("", alias).is_none()
+        && claims.any(|claim| claim_class(claim) == Some(alias) && volume_name(claim).is_none())
+    {
+        let mut class = to_json(default);
+        class["metadata"] = json!({"name": alias});
+        plan.push_sequential(create::<StorageClass>(None, class).ignore_missing_or_existing());
+    }
+    plan
 }
 
 #[cfg(test)]
@@ -95,5 +124,10 @@ mod tests {
         cluster.put(CLASSES, json!({"metadata": metadata, "provisioner": "nfs.csi.k8s.io"}));
         cluster.settle();
         assert_eq!(cluster.get(CLASSES, CLASS)["metadata"]["annotations"][IS_DEFAULT_CLASS[0]], "false");
+        let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "standard"}});
+        cluster.put("persistentvolumeclaims", claim);
+        cluster.settle();
+        assert_eq!(cluster.names(CLASSES), "local nfs standard");
+        assert_eq!(cluster.get(CLASSES, "standard")["provisioner"], "nfs.csi.k8s.io");
     }
 }

@@ -8,7 +8,7 @@ use api::selector::LabelSelector;
 use api_typed::component::label_selector;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::storage::{
-    bound_volume_name, bytes, claim_class, claim_key, is_reserved_for, volume_node_affinity,
+    bound_volume_name, bytes, claim_class, claim_key, find_class, is_reserved_for, volume_node_affinity,
 };
 use client_core::reflector::CacheChange;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -169,7 +169,7 @@ impl StorageCache {
     }
 
     pub(crate) fn class_of(&self, claim: &PersistentVolumeClaim) -> Option<&StorageClass> {
-        self.classes.get(claim_class(claim)?).map(|class| &**class)
+        find_class(claim_class(claim)?, self.classes.values().map(AsRef::as_ref))
     }
 
     /// Returns the volume of a bound claim.

@@ -1,7 +1,7 @@
 //! Section about PersistentVolumeClaims.
 
 use api::component::json;
-use api_typed::storage::{claim_class, pod_claim_keys, volume_name, waits_for_first_consumer};
+use api_typed::storage::{claim_class, find_class, pod_claim_keys, volume_name, waits_for_first_consumer};
 use apiserver_core::restore::RestoreLock;
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -56,13 +56,15 @@ fn check_pending(observation: &Observation, claim: &Value) -> Reading<Option<Fin
     let mut since = fields::created(claim);
     let mut why = "no volume matches it".to_owned();
     if let Some(name) = claim_class(&typed).filter(|name| !name.is_empty() && volume_name(&typed).is_none()) {
-        let class = observation.get(STORAGE_CLASSES, "", name)?;
-        let class = class.map(|class| StorageClass::deserialize(class).unwrap_or_default());
-        why = match &class {
+        let classes = observation.objects(STORAGE_CLASSES)?.values();
+        let classes: Vec<_> =
+            classes.map(|class| StorageClass::deserialize(class).unwrap_or_default()).collect();
+        let class = find_class(name, classes.iter());
+        why = match class {
             Some(_) => format!("no volume of the StorageClass {name} was provisioned"),
             None => format!("the StorageClass {name} does not exist"),
         };
-        if class.as_ref().is_some_and(waits_for_first_consumer) {
+        if class.is_some_and(waits_for_first_consumer) {
             let pods = observation.in_namespace(PODS, fields::namespace(claim))?;
             let consumers = pods.into_iter().filter(|pod| !json::is_terminal(pod) && uses(pod, claim));
             let Some(first) = consumers.map(fields::created).min() else { return Ok(None) };

@@ -52,8 +52,6 @@ pub(super) enum ProvisionError {
          {ALLOCATION}={ALLOCATION_THIN} and {ALLOCATION}={ALLOCATION_FULL}"
     )]
     Parameter { class: String, parameter: String },
-    #[error("a local volume is on one node, so it cannot be {0}; use ReadWriteOnce or another StorageClass")]
-    AccessMode(String),
     #[error("a claim with a selector gets only an existing volume; remove the selector")]
     Selector,
     #[error("local volumes have no attributes; remove volumeAttributesClassName")]
@@ -111,7 +109,10 @@ pub(super) fn provision(cache: &Cache, claim: &PersistentVolumeClaim, work: &mut
             reschedule(claim, work, None, format!("cannot create the volume on node {}: {why}", work.name))
         }
         Some(Ok(())) => {
-            let message = format!("Successfully provisioned volume {name}");
+            let mut message = format!("Successfully provisioned volume {name}");
+            if storage::claim_access_modes(claim).iter().any(|mode| mode.ends_with("Many")) {
+                message = format!("{message}; it is local, so all its pods run on node {}", work.name);
+            }
             let write = create::<PersistentVolume>(None, volume_document(&name, claim, class, node))
                 .on_success(EventInfo::normal(&InvolvedObject::of(claim), "ProvisioningSucceeded", message))
                 .on_failure(failure(claim, "cannot create the PersistentVolume".to_owned()));
@@ -137,7 +138,8 @@ pub(super) fn check<'a>(
     claim: &PersistentVolumeClaim,
 ) -> Result<Inputs<'a>, ProvisionError> {
     let name = storage::claim_class(claim).unwrap_or_default();
-    let class = cache.get::<StorageClass>(&Key::cluster(name)).filter(|class| class.provisioner == DRIVER);
+    let class = storage::find_class(name, cache.all::<StorageClass>().map(AsRef::as_ref))
+        .filter(|class| class.provisioner == DRIVER);
     let class = class.ok_or_else(|| ProvisionError::NoClass(name.to_owned()))?;
     if !storage::waits_for_first_consumer(class) {
         return Err(ProvisionError::ImmediateBinding(name.to_owned()));
@@ -149,9 +151,6 @@ pub(super) fn check<'a>(
             class: name.to_owned(),
             parameter: format!("{key}={value}"),
         });
-    }
-    if let Some(mode) = storage::claim_access_modes(claim).iter().find(|mode| mode.ends_with("Many")) {
-        return Err(ProvisionError::AccessMode(mode.clone()));
     }
     let spec = claim.spec.as_ref();
     if spec.is_some_and(|spec| spec.selector.is_some()) {
@@ -256,7 +255,7 @@ fn volume_document(name: &str, claim: &PersistentVolumeClaim, class: &StorageCla
             "csi": source,
             "mountOptions": class.mount_options.as_ref().filter(|_| !storage::requests_block(claim)),
             "persistentVolumeReclaimPolicy": class.reclaim_policy.as_deref().unwrap_or("Delete"),
-            "storageClassName": class.name(),
+            "storageClassName": storage::claim_class(claim),
             "volumeMode": if storage::requests_block(claim) { "Block" } else { "Filesystem" },
         },
     });

@@ -199,11 +199,23 @@ fn number_of_requests_on_a_node_is_limited() {
 }
 
 #[test]
+fn claim_of_another_cluster_gets_a_matching_volume() {
+    let mut fixture = Fixture::new(1);
+    let annotations = json!({api::component::storage::IS_DEFAULT_CLASS[0]: "true"});
+    fixture.cluster.patch("storageclasses", "local", json!({"metadata": {"annotations": annotations}}));
+    fixture.claim("data", "a", "1Gi");
+    let spec = json!({"storageClassName": "local-path", "accessModes": ["ReadWriteMany"]});
+    fixture.cluster.patch(CLAIMS, "data", json!({"spec": spec}));
+    fixture.run();
+    let volume = &fixture.cluster.get(VOLUMES, "pvc-data")["spec"];
+    assert!(["storageClassName", "accessModes"].iter().all(|field| volume[field] == spec[field]), "{volume}");
+}
+
+#[test]
 fn unsupported_claims_are_explained() {
     let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
     let source = |name: &str| json!({"kind": "PersistentVolumeClaim", "name": name});
     for (spec, expected) in [
-        (json!({"accessModes": ["ReadWriteMany"]}), "cannot be ReadWriteMany"),
         (json!({"selector": {}}), "remove the selector"),
         (json!({"storageClassName": "other"}), "there is no StorageClass"),
         (json!({"dataSourceRef": snapshot}), "cannot copy VolumeSnapshot"),

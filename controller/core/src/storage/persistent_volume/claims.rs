@@ -1,19 +1,17 @@
 //! Finds the volume of a claim, binds it, and reports why a claim is Pending or Lost.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use api::component::storage::{
-    BETA_STORAGE_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, IS_DEFAULT_CLASS, PRE_RESIZE_CAPACITY,
-    STORAGE_PROVISIONER,
+    BETA_STORAGE_PROVISIONER, BIND_COMPLETED, BOUND_BY_CONTROLLER, PRE_RESIZE_CAPACITY, STORAGE_PROVISIONER,
 };
 use api_typed::object::Object as _;
 use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{
-    capacity_bytes, check_match, claim_class, claim_phase, claim_ref, claim_uid, is_available,
-    is_reserved_for, match_rank, requested_bytes, reservation_patch, selected_node, volume_access_modes,
-    volume_class, volume_name, volume_phase, waits_for_first_consumer,
+    capacity_bytes, check_match, claim_class, claim_phase, claim_ref, claim_uid, default_class, find_class,
+    is_available, is_reserved_for, match_rank, requested_bytes, reservation_patch, selected_node,
+    volume_access_modes, volume_class, volume_name, volume_phase, waits_for_first_consumer,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
@@ -60,8 +58,11 @@ impl ClaimSync<'_> {
     /// Handles a claim that names no volume.
     fn find_volume(&mut self) {
         let (cache, claim) = (self.cache, self.claim);
-        let class = claim_class(claim).and_then(|class| cache.named::<StorageClass>("", class));
-        let is_delayed = class.is_some_and(|class| waits_for_first_consumer(class));
+        let classes = || cache.all::<StorageClass>().map(AsRef::as_ref);
+        let class = claim_class(claim).and_then(|name| find_class(name, classes()));
+        // Volumes that an administrator has given the name of an alias are bound at once, as in Kubernetes.
+        let is_alias = class.is_some_and(|class| claim_class(claim) != Some(class.name()));
+        let is_delayed = class.is_some_and(waits_for_first_consumer);
         for volume in cache.referring_to::<PersistentVolume>(&Key::of_meta(&claim.metadata)) {
             match check_match(volume, claim) {
                 _ if !is_reserved_for(volume, claim) => {}
@@ -74,11 +75,13 @@ impl ClaimSync<'_> {
                 }
             }
         }
-        if !is_delayed && let Some(volume) = best_available(cache, claim) {
+        if (!is_delayed || is_alias && selected_node(claim).is_none())
+            && let Some(volume) = best_available(cache, claim)
+        {
             return self.bind(volume);
         }
         match (claim_class(claim), class) {
-            (None, _) if let Some(default) = default_class(cache) => {
+            (None, _) if let Some(default) = default_class(classes()).map(|class| class.name()) => {
                 self.plan.push_sequential(self.patch(None, json!({"spec": {"storageClassName": default}})));
             }
             (None | Some(""), _) => {
@@ -265,12 +268,4 @@ fn best_available<'a>(cache: &Cache<'a>, claim: &PersistentVolumeClaim) -> Optio
         (claim.uid(), volume.name()).hash(&mut hasher);
         (match_rank(volume), hasher.finish())
     })
-}
-
-/// Returns the name of the newest default StorageClass.
-fn default_class<'a>(cache: &Cache<'a>) -> Option<&'a str> {
-    let is_default =
-        |class: &&StorageClass| IS_DEFAULT_CLASS.iter().any(|key| class.annotation(key) == Some("true"));
-    let defaults = cache.all::<StorageClass>().map(|class| &**class).filter(is_default);
-    defaults.min_by_key(|class| Reverse(class.creation_timestamp())).map(|it| it.name())
 }

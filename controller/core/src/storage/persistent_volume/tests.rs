@@ -215,3 +215,27 @@ fn binding_continues_after_a_restart_at_any_write() {
         check(&mut cluster, "a:Bound:v v:Bound:a w:Available:");
     }
 }
+
+#[test]
+fn classes_of_other_clusters_mean_the_default_unless_they_are_defined() {
+    let mut cluster = cluster();
+    let metadata = json!({"name": "local", "annotations": {IS_DEFAULT_CLASS[0]: "true"}});
+    let driver = api_typed::local_volume::DRIVER;
+    let class =
+        json!({"metadata": metadata, "provisioner": driver, "volumeBindingMode": "WaitForFirstConsumer"});
+    cluster.put("storageclasses", class);
+    cluster.put("storageclasses", json!({"metadata": {"name": "standard"}, "provisioner": "other"}));
+    for (class, expected) in [("local-path", driver), ("standard", "other"), ("gp2", "")] {
+        claim(&mut cluster, class, json!({"storageClassName": class}));
+        cluster.patch(CLAIMS, class, json!({"metadata": {"annotations": {SELECTED_NODE: "a"}}}));
+        cluster.settle();
+        assert_eq!(
+            text(&cluster.get(CLAIMS, class)["metadata"]["annotations"][STORAGE_PROVISIONER]),
+            expected
+        );
+    }
+    volume(&mut cluster, "static", "2Gi", json!({"spec": {"storageClassName": "local-path"}}));
+    claim(&mut cluster, "manual", json!({"storageClassName": "local-path"}));
+    cluster.settle();
+    assert_eq!(cluster.get(CLAIMS, "manual")["spec"]["volumeName"], "static");
+}
