@@ -151,10 +151,11 @@ pub fn limited_expanded_copied_and_deleted() -> Result<()> {
     create_pod_with_claim(&kubectl, "copy", "80Mi", source)?;
     ensure!(exec(&kubectl, "copy", &["cat", "/data/row"])? == "kept");
 
-    eventually("the claim that is too large was tried on both nodes", || {
+    eventually("the claim that is too large is refused", || {
         let events = kubectl.ok(&["get", "events", "--field-selector=involvedObject.name=huge"])?;
-        let has = |node: &str| events.contains(&format!("cannot create the volume on node {node}: it needs"));
-        ensure!(has("node-1") && has("node-2"), "{events}");
+        // The second message is that of a node which had not reported its space yet.
+        let messages = ["node(s) did not have enough free storage", "cannot create the volume on node"];
+        ensure!(messages.iter().any(|message| events.contains(message)), "{events}");
         Ok(())
     })?;
     ensure!(kubectl.path("pvc/huge", "{.status.phase}")? == "Pending");

@@ -267,6 +267,7 @@ fn changes(old: &NodeInfo, new: &NodeInfo) -> ClusterEvents {
         (old.taints != new.taints, ClusterEvents::NODE_TAINTS),
         (old.labels != new.labels, ClusterEvents::NODE_LABELS),
         (old.allocatable != new.allocatable || old.max_pods != new.max_pods, ClusterEvents::NODE_CAPACITY),
+        (old.local_space != new.local_space, ClusterEvents::NODE_CAPACITY),
     ];
     let happened = changes.into_iter().filter(|(happened, _)| *happened);
     happened.fold(ClusterEvents::none(), |all, (_, change)| all.with(change))

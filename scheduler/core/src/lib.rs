@@ -8,6 +8,7 @@
 pub mod binding;
 pub mod cache;
 pub mod diagnosis;
+mod local_space;
 pub mod node;
 pub mod pod;
 pub mod preemption;

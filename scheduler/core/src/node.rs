@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api::component::taints::Taint;
 use api_typed::component;
+use api_typed::local_volume::Space;
 use api_typed::object::Object;
 use k8s_openapi::api::core::v1::Node;
 
@@ -32,6 +33,8 @@ pub struct NodeInfo {
     pub max_pods: i64,
     /// Sizes of the images on the node, by name.
     pub images: BTreeMap<String, i64>,
+    /// Disk space for local volumes; `None` if the node has not reported it.
+    pub local_space: Option<Space>,
 }
 
 // === impl NodeInfo ===
@@ -60,6 +63,7 @@ impl NodeInfo {
             unschedulable: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
             max_pods: allocatable.get("pods").map_or(0, |quantity| quantity.value()),
             allocatable: Resources::read(&allocatable),
+            local_space: Space::of(node),
             cpu_capacity: capacity.cpu,
             memory_capacity: capacity.memory,
             images: images

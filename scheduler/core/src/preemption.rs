@@ -12,6 +12,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::cache::{Nomination, SchedulerCache};
 use crate::diagnosis::{ClusterEvents, Diagnosis};
+use crate::plugins::volume_binding::PodVolumes;
 use crate::pod::PodInfo;
 
 /// Number of nodes that are compared at least, like kube-scheduler's `minCandidateNodesAbsolute`.
@@ -104,6 +105,9 @@ impl SchedulerCache {
     /// Removes all pods of lower priority from a node, and then keeps as many as possible, the most important first.
     fn select_victims(&mut self, pod: &PodInfo, index: usize, budgets: &[Budget]) -> Option<Preemption> {
         if self.check_node(pod, index).iter().any(|reason| !reason.rule.resolved_by_preemption) {
+            return None;
+        }
+        if !PodVolumes::of(&self.cluster.storage, pod).certainly_fit(&self.cluster.slots[index].info) {
             return None;
         }
         let mut others = self.cluster.slots[index].pods.clone();

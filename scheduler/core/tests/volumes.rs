@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::component::storage::{BIND_COMPLETED, NO_PROVISIONER, SELECTED_NODE};
 use api_typed::json::FromJson;
-use api_typed::local_volume::{DRIVER, PLACEMENT, Placement, encode};
+use api_typed::local_volume::{DRIVER, PLACEMENT, Placement, SPACE, Space, encode};
 use api_typed::object::ObjectKey;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -279,4 +279,63 @@ fn node_has_a_limited_number_of_volumes() {
         &["c2"],
         "1 d CSI driver is not installed on the node, 1 node(s) exceed max volume count.",
     );
+}
+
+/// Returns a cluster whose nodes have room for one pod, and this number of GiB for local volumes.
+fn local_cluster(allocation: &str, free: [u64; 2]) -> Cluster {
+    let mut cluster = Cluster::new(DRIVER);
+    let class = json!({"provisioner": DRIVER, "volumeBindingMode": "WaitForFirstConsumer", "parameters": {"allocation": allocation}});
+    cluster.set(StorageObject::Class, "late", class);
+    for (name, gib) in ["a", "b"].into_iter().zip(free) {
+        let space = encode(&Space { capacity_bytes: 20 << 30, available_bytes: gib << 30 });
+        let node = json!({"metadata": {"name": name, "annotations": {SPACE: space}}, "status": {"allocatable": {"pods": "1"}}});
+        cluster.cache.set_node(&serde_json::from_value(node).expect("a node"));
+    }
+    cluster
+}
+
+#[test]
+fn local_volumes_go_to_the_node_with_space() {
+    let no_space = "2 node(s) did not have enough free storage.";
+    for (allocation, free, sizes, expected) in [
+        ("thin", [2, 9], &["50Gi"][..], "b waits d/c"),
+        ("thin", [9, 2], &["50Gi"], "a waits d/c"),
+        ("thin", [0, 0], &["8Gi"], no_space),
+        ("full", [2, 9], &["50Gi"], no_space),
+        ("full", [2, 9], &["6Gi", "6Gi"], no_space),
+        ("full", [2, 9], &["10Gi"], "b waits d/c"),
+    ] {
+        let (mut cluster, claims) = (local_cluster(allocation, free), &["c", "e"][..sizes.len()]);
+        claims.iter().zip(sizes).for_each(|(name, size)| cluster.claim(name, size));
+        cluster.check("p", claims, expected);
+    }
+}
+
+#[test]
+fn no_pod_is_preempted_for_a_local_volume_that_may_not_fit() {
+    for (allocation, size, expected) in [
+        ("thin", "900Ti", None),
+        ("thin", "50Gi", Some("b")),
+        ("full", "9Gi", None),
+        ("full", "5Gi", Some("b")),
+    ] {
+        let mut cluster = local_cluster(allocation, [0, 9]);
+        for node in ["a", "b"] {
+            cluster.cache.assume(&pod(node, &[], 0), &Arc::from(node));
+        }
+        cluster.claim("c", size);
+        let preemption = cluster.cache.preempt(&pod("urgent", &["c"], 1), []).ok();
+        assert_eq!(preemption.as_ref().map(|it| &*it.node), expected, "{allocation} {size}");
+    }
+}
+
+#[test]
+fn no_pod_is_preempted_on_a_node_that_has_not_reported_its_space() {
+    let mut cluster = local_cluster("thin", [0, 0]);
+    let node = json!({"metadata": {"name": "b"}, "status": {"allocatable": {"pods": "1"}}});
+    cluster.cache.set_node(&serde_json::from_value(node).expect("a node"));
+    cluster.cache.assume(&pod("web", &[], 0), &Arc::from("b"));
+    cluster.claim("c", "1Gi");
+    assert!(cluster.cache.preempt(&pod("urgent", &["c"], 1), []).is_err());
+    assert!(cluster.cache.preempt(&pod("urgent", &[], 1), []).is_ok());
 }

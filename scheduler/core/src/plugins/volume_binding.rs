@@ -2,7 +2,7 @@
 //! `WaitForFirstConsumer`, the node needs a matching volume, or a provisioner with enough capacity.
 //! <https://kubernetes.io/docs/concepts/storage/storage-classes/#volume-binding-mode>
 
-use api_typed::local_volume::Placement;
+use api_typed::local_volume::{DRIVER, Placement};
 use api_typed::object::{Object, ObjectKey};
 use api_typed::storage::{
     bound_volume_name, capacity_bytes, check_match, claim_phase, foreign_claim_message, is_available,
@@ -14,6 +14,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use super::{Candidate, Plugin, SchedulingCycle};
 use crate::cluster::{Capacity, ClusterState, StorageCache, VolumeInfo};
 use crate::diagnosis::{ClusterEvents, Reason, Rule};
+use crate::local_space::{self, Fit};
 use crate::node::NodeInfo;
 use crate::pod::{ClaimUse, PodInfo};
 use crate::score::percent;
@@ -28,7 +29,10 @@ static MISSING_VOLUME: Rule =
     rule("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
 static NODE_AFFINITY: Rule = rule("node(s) didn't match PersistentVolume's node affinity");
 static NO_VOLUME: Rule = rule("node(s) didn't find available persistent volumes to bind");
-static NO_CAPACITY: Rule = rule("node(s) did not have enough free storage");
+static NO_CAPACITY: Rule = Rule {
+    resolved_by: ClusterEvents::STORAGE.with(ClusterEvents::NODE_LABELS).with(ClusterEvents::NODE_CAPACITY),
+    ..rule("node(s) did not have enough free storage")
+};
 static PROVISIONING_FAILED: Rule = rule("node(s) could not provision a volume (see the events of its claim)");
 
 /// The plugin.
@@ -195,7 +199,22 @@ impl<'a> PodVolumes<'a> {
             };
             assignments.push(Assignment { claim: unbound.claim, volume, capacity });
         }
-        Ok(assignments)
+        if self.local_fit(&assignments, node) == Fit::No { Err(&NO_CAPACITY) } else { Ok(assignments) }
+    }
+
+    /// Returns whether the claims can get their volumes on a node, with space to spare for the new local ones.
+    pub(crate) fn certainly_fit(&self, node: &NodeInfo) -> bool {
+        self.assign(node).is_ok_and(|assignments| self.local_fit(&assignments, node) == Fit::Yes)
+    }
+
+    fn local_fit(&self, assignments: &[Assignment<'a>], node: &NodeInfo) -> Fit {
+        let provisioned = self.unbound.iter().zip(assignments).filter(|(_, it)| it.volume.is_none());
+        let mut local = provisioned.filter_map(|(it, _)| Some((it.claim, it.local_class()?))).peekable();
+        if local.peek().is_none() {
+            return Fit::Yes;
+        }
+        // A new node has not reported its space yet.
+        node.local_space.map_or(Fit::Uncertain, |space| local_space::fit(local, space))
     }
 }
 
@@ -233,6 +252,11 @@ impl<'a> UnboundClaim<'a> {
         Self { claim, volumes, class, placement: Placement::of(claim), capacities }
     }
 
+    /// Returns its class if that has the built-in provisioner, and no node has been asked for the volume yet.
+    fn local_class(&self) -> Option<&'a StorageClass> {
+        self.class.filter(|class| class.provisioner == DRIVER && selected_node(self.claim).is_none())
+    }
+
     /// Checks that a volume can be provisioned for a node. Returns the free bytes there, if the driver reports them.
     fn provision_on(&self, node: &NodeInfo) -> Result<Option<i64>, &'static Rule> {
         let topologies = self.class.ok_or(&NO_VOLUME)?.allowed_topologies.as_deref().unwrap_or_default();
@@ -243,6 +267,10 @@ impl<'a> UnboundClaim<'a> {
         }
         if self.placement.as_ref().is_some_and(|placement| !placement.allows(&node.name)) {
             return Err(&PROVISIONING_FAILED);
+        }
+        if let Some(space) = node.local_space.filter(|_| self.local_class().is_some()) {
+            // The request is added, so that the score also orders nodes whose disks are smaller than a thin volume.
+            return Ok(Some(requested_bytes(self.claim).saturating_add_unsigned(space.available_bytes)));
         }
         let Some(capacities) = &self.capacities else { return Ok(None) };
         let capacity = capacities.iter().find(|capacity| capacity.nodes.matches(&node.labels));
