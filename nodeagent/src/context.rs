@@ -15,7 +15,6 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use nodeagent_core::eviction::NodePressure;
 use nodeagent_core::fieldpath::FieldContext;
 use nodeagent_core::heartbeat::Acks;
-use nodeagent_core::image_gc::ImportedImageGuard;
 use nodeagent_core::lifecycle::{NodeSettings, NodeStopReason};
 use nodeagent_core::node_status::NodeHealth;
 use nodeagent_core::stats::StatsCollector;
@@ -44,7 +43,6 @@ pub(crate) struct KubeletContext {
     pub(crate) recorder: EventRecorder,
     pub(crate) objects: ReferencedObjects,
     pub(crate) tokens: TokenManager,
-    pub(crate) imported_images: Mutex<ImportedImageGuard>,
     pub(crate) certificates: CertificateManager,
     pub(crate) trust_bundles: LazyInformer<ClusterTrustBundle>,
     pub(crate) devices: Arc<DeviceManager>,
@@ -97,7 +95,6 @@ impl KubeletContext {
             machine: machine::machine_info(&config, &runtime.version()),
             tokens: TokenManager::new(client.clone(), objects.saved.clone()),
             objects,
-            imported_images: Mutex::default(),
             certificates: CertificateManager::new(&informers, recorder.clone(), &config.node_name),
             trust_bundles: LazyInformer::new(&informers, ListScope::all()),
             devices: DeviceManager::new(&config.data_dir),

@@ -309,6 +309,7 @@ impl HollowExecutor {
             size_bytes: 0,
             user: String::new(),
             imported: false,
+            pinned: false,
             last_used_at: None,
         }
     }

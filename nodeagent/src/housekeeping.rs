@@ -27,7 +27,6 @@ const IMAGE_GC_ROUNDS: u32 = 30;
 pub(crate) async fn run(pods: Arc<PodManager>) {
     let mut round: u32 = 0;
     loop {
-        pods.node.imported_images.lock().observe(client::clock::now());
         tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
         round = round.wrapping_add(1);
         rotate_logs(&pods).await;
@@ -124,12 +123,10 @@ pub(crate) async fn collect_images(pods: &PodManager) {
             }
         }
     }
-    let keeps_imported = pods.node.imported_images.lock().observe(client::clock::now());
     let in_use = images
         .iter()
         .filter(|image| {
             used.contains(&image.id)
-                || image.imported && keeps_imported
                 || image.digests.iter().chain(&image.tags).any(|name| used.contains(name))
         })
         .map(|image| image.id.clone())

@@ -472,6 +472,7 @@ fn image(target: &Pod, container: &str) -> Image {
         size_bytes: 0,
         user: String::new(),
         imported: false,
+        pinned: false,
         last_used_at: None,
     }
 }

@@ -3,35 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client_core::clock::{ClockReading, MonotonicTime, StepDetector};
 use cri::Image;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use crate::disk_thresholds::{IMAGE_GC_HIGH_PERCENT, IMAGE_GC_LOW_PERCENT};
 use crate::eviction::Observation;
 use crate::saturating_time;
-
-/// Smallest step forward of the clock after which the age of imported images is unknown.
-const MIN_STEP: SignedDuration = SignedDuration::from_hours(1);
-/// Time after such a step for which imported images are kept. It is the time that they are kept after their last use.
-const KEEP_AFTER_STEP: Duration = Duration::from_secs(24 * 3600);
-
-/// Protects imported images, which no registry may have, from a step forward of the clock.
-#[derive(Debug, Default)]
-pub struct ImportedImageGuard {
-    detector: StepDetector,
-    stepped_at: Option<MonotonicTime>,
-}
-
-impl ImportedImageGuard {
-    /// Reads the clocks. Returns whether imported images must be kept, whatever their age seems to be.
-    pub fn observe(&mut self, now: ClockReading) -> bool {
-        if self.detector.observe(now).is_some_and(|step| step.size >= MIN_STEP) {
-            self.stepped_at = Some(now.moment);
-        }
-        self.stepped_at.is_some_and(|at| now.moment.saturating_sub(at) < KEEP_AFTER_STEP)
-    }
-}
 
 /// Thresholds of image garbage collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,11 +50,11 @@ pub fn plan(
     let mut bytes_to_free = used.saturating_sub(target);
     let mut unused: Vec<_> = images
         .iter()
-        .filter(|image| !in_use.contains(&image.id))
+        .filter(|image| !image.pinned && !in_use.contains(&image.id))
         .filter(|image| {
-            // A pulled image has a time in the future only if the clock was set back.
+            // An image has a time in the future only if the clock was set back.
             let is_old = |at| saturating_time::saturating_since(at, now) >= policy.min_age;
-            image.last_used_at.is_none_or(|at| is_old(at) || at > now && !image.imported)
+            image.last_used_at.is_none_or(|at| is_old(at) || at > now)
         })
         .collect();
     unused.sort_by_key(|image| image.last_used_at);
@@ -104,21 +81,20 @@ mod tests {
             size_bytes: 10,
             user: String::new(),
             imported: false,
+            pinned: false,
             last_used_at: Timestamp::from_second(used).ok(),
         }
     }
 
     #[test]
-    fn steps_of_the_clock_neither_block_the_collection_nor_expose_imported_images() {
+    fn pinned_images_are_kept_whatever_the_clock_says() {
         let (full, now) = (Observation { capacity: 200, available: 0 }, Timestamp::UNIX_EPOCH);
-        let images = [image("pulled", 9999), Image { imported: true, ..image("imported", 9999) }];
+        let images = [
+            image("pulled", 9999),
+            Image { pinned: true, ..image("future", 9999) },
+            Image { pinned: true, ..image("old", -999_999) },
+        ];
         assert_eq!(plan(ImageGcPolicy::default(), full, &images, &BTreeSet::new(), now), ["pulled"]);
-        let mut guard = ImportedImageGuard::default();
-        let kept = [(0, 0), (1, 1), (2, 900), (25, 923), (26, 924)].map(|(moment, wall): (u64, i64)| {
-            let wall = now + SignedDuration::from_hours(wall);
-            guard.observe(ClockReading { moment: Duration::from_secs(moment * 3600), wall })
-        });
-        assert_eq!(kept, [false, false, true, true, false]);
     }
 
     #[test]

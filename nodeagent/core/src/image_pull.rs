@@ -94,7 +94,7 @@ mod tests {
 
     fn image(imported: bool) -> Option<Image> {
         let (id, user, tags, digests) = Default::default();
-        Some(Image { id, user, tags, digests, size_bytes: 0, imported, last_used_at: None })
+        Some(Image { id, user, tags, digests, size_bytes: 0, imported, pinned: imported, last_used_at: None })
     }
 
     #[test]

@@ -407,6 +407,8 @@ pub struct Image {
     pub user: String,
     /// Whether it was loaded from an archive or built on the node, so that it may not exist in any registry.
     pub imported: bool,
+    /// Whether garbage collection must keep it, because it could not be pulled again.
+    pub pinned: bool,
     /// Time of the pull or the last use by a container. `None`: unknown, treated as the longest ago.
     pub last_used_at: Option<Timestamp>,
 }

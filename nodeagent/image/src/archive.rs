@@ -251,6 +251,7 @@ pub fn image_record(
         run: configuration.config.unwrap_or_default(),
         packed_from: None,
         local: false,
+        unpinned: false,
         last_used: None,
     })
 }

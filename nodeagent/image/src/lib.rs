@@ -19,7 +19,6 @@ mod zstd;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use cri::{AuthConfig, Image, RuntimeError};
 use jiff::Timestamp;
@@ -30,10 +29,6 @@ use tokio::sync::{OnceCell, Semaphore};
 pub use content_store::ContentStore;
 pub use manifest::ImageConfig;
 pub use self_image::SelfImage;
-
-/// Images loaded from archives may not exist in any registry: treat them as used this much more recently, so that GC
-/// removes pulled images first.
-const LOCAL_IMAGE_GC_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 /// Configuration of an image store.
 #[derive(Clone, Debug)]
@@ -138,6 +133,9 @@ pub struct ImageRecord {
     /// Whether the image was loaded from an archive or built here, so that it may not exist in any registry.
     #[serde(default)]
     pub local: bool,
+    /// Whether garbage collection may remove a local image: it was unpinned, or other images have taken all its tags.
+    #[serde(default)]
+    pub unpinned: bool,
     /// Time when the image was added or last used by a container, as Unix time in seconds.
     #[serde(default)]
     pub last_used: Option<i64>,
@@ -319,6 +317,19 @@ impl ImageStore {
         self.content.collect_garbage()
     }
 
+    /// Allows garbage collection to remove a local image. Blocks.
+    ///
+    /// # Errors
+    /// If the node has no such image, or its record cannot be written.
+    pub fn unpin(&self, reference_text: &str) -> Result<(), ImageError> {
+        let record =
+            self.find(reference_text)?.ok_or_else(|| ImageError::NotFound(reference_text.to_owned()))?;
+        let record = Arc::new(ImageRecord { unpinned: true, ..ImageRecord::clone(&record) });
+        self.content.write_record(&self.config.namespace, &record)?;
+        self.lock().records.insert(record.id.clone(), record);
+        Ok(())
+    }
+
     /// Updates the image's last-used time, at most once a minute.
     pub fn mark_used(&self, id: &str, now: Timestamp) {
         let updated = {
@@ -354,6 +365,7 @@ impl ImageStore {
             if record.layers != old.layers {
                 keep(&mut record.replaced_layers, &old.layers);
             }
+            record.unpinned = old.unpinned && !record.local;
             record.local |= old.local;
         }
         let retagged: Vec<ImageRecord> = records
@@ -361,6 +373,7 @@ impl ImageStore {
             .filter(|old| old.id != record.id && old.tags.iter().any(|tag| record.tags.contains(tag)))
             .map(|old| ImageRecord {
                 tags: old.tags.iter().filter(|tag| !record.tags.contains(tag)).cloned().collect(),
+                unpinned: old.unpinned || old.tags.iter().all(|tag| record.tags.contains(tag)),
                 ..ImageRecord::clone(old)
             })
             .collect();
@@ -413,9 +426,6 @@ impl ImageRecord {
 
 impl From<&ImageRecord> for Image {
     fn from(record: &ImageRecord) -> Image {
-        // An image without tags was replaced by a newer one and can be removed like any other.
-        let needs_grace = record.local && !record.tags.is_empty();
-        let grace = if needs_grace { LOCAL_IMAGE_GC_GRACE.as_secs().cast_signed() } else { 0 };
         Image {
             id: record.id.clone(),
             tags: record.tags.clone(),
@@ -423,9 +433,8 @@ impl From<&ImageRecord> for Image {
             size_bytes: record.size,
             user: record.run.user.clone(),
             imported: record.local,
-            last_used_at: record
-                .last_used
-                .and_then(|second| Timestamp::from_second(second.saturating_add(grace)).ok()),
+            pinned: record.local && !record.unpinned,
+            last_used_at: record.last_used.and_then(|second| Timestamp::from_second(second).ok()),
         }
     }
 }

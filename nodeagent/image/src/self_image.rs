@@ -71,6 +71,7 @@ pub fn pack_self(store: &ImageStore, image: &SelfImage) -> Result<Arc<ImageRecor
     store.register(ImageRecord {
         packed_from: Some(format!("{fingerprint} {diff_id}")),
         local: true,
+        unpinned: false,
         ..record
     })
 }

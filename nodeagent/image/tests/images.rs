@@ -39,7 +39,7 @@ const TESTS: &[(&str, fn())] = &[
     ("self_image_is_reproducible", self_image_is_reproducible),
     ("self_image_is_packed_when_it_is_needed", self_image_is_packed_when_it_is_needed),
     ("images_added_by_other_processes_are_found", images_added_by_other_processes_are_found),
-    ("gc_removes_local_images_last", gc_removes_local_images_last),
+    ("loaded_images_are_pinned_until_replaced", loaded_images_are_pinned_until_replaced),
     ("layer_inherits_from_lower_layers", layer_inherits_from_lower_layers),
     ("replaced_layers_are_removed_with_their_image", replaced_layers_are_removed_with_their_image),
     ("missing_parents_are_limited", missing_parents_are_limited),
@@ -325,16 +325,19 @@ fn images_added_by_other_processes_are_found() {
     assert!(agent.find("hello:1").unwrap().is_some());
 }
 
-/// GC never removes images without a last-used time.
-fn gc_removes_local_images_last() {
+fn loaded_images_are_pinned_until_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let images = store(&dir.path().join("content"), "node-1");
     let first = images.load_archive(&docker_archive(dir.path(), "hello:1", "one")).unwrap();
-    let has_grace = |record: &ImageRecord| Image::from(record).last_used_at > Some(Timestamp::now());
-    assert!(has_grace(&first[0]));
-    images.load_archive(&docker_archive(dir.path(), "hello:1", "two")).unwrap();
-    let replaced = images.find(&first[0].id).unwrap().unwrap();
-    assert!(!has_grace(&replaced), "an image without tags is removed first");
+    let is_pinned = |name: &str| Image::from(&*images.find(name).unwrap().unwrap()).pinned;
+    assert!(is_pinned("hello:1"));
+    let archive = docker_archive(dir.path(), "hello:1", "two");
+    images.load_archive(&archive).unwrap();
+    assert!(is_pinned("hello:1") && !is_pinned(&first[0].id));
+    images.unpin("hello:1").unwrap();
+    assert!(!is_pinned("hello:1"));
+    images.load_archive(&archive).unwrap();
+    assert!(is_pinned("hello:1"));
 }
 
 fn self_image_is_reproducible() {

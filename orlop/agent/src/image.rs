@@ -1,4 +1,4 @@
-//! `orlop image load`: imports container images into the nodes of a local cluster.
+//! `orlop image`: imports container images into the nodes of this host, and unpins them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +15,19 @@ use config::data_dir::{self, DataDir};
 pub enum ImageCommand {
     /// Import image archives (`docker save` or OCI) into all local nodes
     Load(ImageLoadArgs),
+    /// Allow garbage collection to remove imported images when they are unused and the disk is short
+    Unpin(ImageUnpinArgs),
+}
+
+/// Arguments of `orlop image unpin`.
+#[derive(Args)]
+pub struct ImageUnpinArgs {
+    /// Data directory of the cluster
+    #[arg(long, value_name = "DIR", env = data_dir::DATA_DIR_VARIABLE, default_value = data_dir::DATA_DIR)]
+    data_dir: PathBuf,
+    /// Names or IDs of the images
+    #[arg(required = true, value_name = "IMAGE")]
+    images: Vec<String>,
 }
 
 /// Arguments of `orlop image load`.
@@ -30,7 +43,31 @@ pub struct ImageLoadArgs {
 
 /// Runs `orlop image …`.
 pub fn run(command: &ImageCommand) -> Result<()> {
-    let ImageCommand::Load(load) = command;
+    match command {
+        ImageCommand::Load(arguments) => load(arguments),
+        ImageCommand::Unpin(arguments) => {
+            let stores = stores(&arguments.data_dir)?;
+            arguments.images.iter().try_for_each(|name| unpin(&stores, name))
+        }
+    }
+}
+
+fn unpin(stores: &[Arc<ImageStore>], name: &str) -> Result<()> {
+    let mut is_found = false;
+    for store in stores {
+        if store.find(name)?.is_some() {
+            store.unpin(name)?;
+            is_found = true;
+        }
+    }
+    if !is_found {
+        bail!("no node of this host has the image {name}; `orlop get nodes -o yaml` lists their images");
+    }
+    println!("unpinned {name}");
+    Ok(())
+}
+
+fn load(load: &ImageLoadArgs) -> Result<()> {
     let stores = stores(&load.data_dir)?;
     let nodes = if stores.len() == 1 { "1 node".to_owned() } else { format!("{} nodes", stores.len()) };
     for file in &load.files {

@@ -191,6 +191,7 @@ fn image() -> Image {
         size_bytes: 1,
         user: String::new(),
         imported: false,
+        pinned: false,
         last_used_at: None,
     }
 }
