@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [conformance, gateway-api, vm, simulator, load, operations, fuzz, benchmarks]
+        stage: [conformance, gateway-api, vm, simulator, load, operations, backups, fuzz, benchmarks]
         include:
           # The virtual machine is made of the packages of its host, which must be Debian.
           - {stage: vm, container: "rust:bookworm"}

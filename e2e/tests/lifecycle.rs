@@ -7,6 +7,8 @@
     reason = "a test without the usual harness"
 )]
 
+#[path = "lifecycle/backup_targets.rs"]
+mod backup_targets;
 #[path = "lifecycle/backups.rs"]
 mod backups;
 #[path = "lifecycle/local_volumes.rs"]
@@ -21,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use e2e::cluster::{Cluster, ClusterDir, FailedStart};
-use e2e::harness;
+use e2e::harness::{self, Case, Threads};
 use e2e::kubectl::Kubectl;
 use e2e::leak_check::HostResources;
 use e2e::manifests;
@@ -29,43 +31,55 @@ use e2e::wait::eventually;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
-use preconditions::{KUBECTL, LOOP_DEVICES, UNSHARE};
+use preconditions::{KUBECTL, LOOP_DEVICES, MINIO, RESTIC, SSHD, UNSHARE};
 use serde_json::{Value, json};
 
 /// Number of times that a cluster is killed during writes.
 const KILLS: usize = 6;
 const WRITERS: usize = 4;
 
+const TESTS: &[Case] = &[
+    ("stopped_cluster_resumes", &[KUBECTL], stopped),
+    ("killed_cluster_resumes", &[KUBECTL], killed),
+    ("containers_keep_running_if_agent_is_killed", &[KUBECTL], agent_killed),
+    ("containers_stop_with_their_grace_period", &[KUBECTL], stopped_gracefully),
+    ("local_volume_survives_kills", &[KUBECTL, LOOP_DEVICES], local_volumes::data_survives_kills),
+    (
+        "local_volume_is_limited_expanded_copied_and_deleted",
+        &[KUBECTL, LOOP_DEVICES],
+        local_volumes::limited_expanded_copied_and_deleted,
+    ),
+    (
+        "local_volume_is_restored_from_a_snapshot",
+        &[KUBECTL, LOOP_DEVICES],
+        local_volumes::restored_from_a_snapshot,
+    ),
+    (
+        "volume_is_moved_backed_up_and_restored",
+        &[KUBECTL, LOOP_DEVICES],
+        backups::moved_backed_up_and_restored,
+    ),
+    ("backups_outlast_a_full_target_and_a_reinstallation", &[], backup_targets::full_shared_and_missing),
+    ("first_process_of_a_container_reaps_orphans", &[UNSHARE], first_process),
+    ("several_servers_on_one_host", &[KUBECTL], several_servers),
+    ("no_acknowledged_write_is_lost", &[], killed_under_writes),
+    ("second_instance_is_rejected", &[], second_instance),
+    ("port_in_use_is_rejected", &[], port_in_use),
+    ("non_root_user_is_rejected", &[], not_root),
+    ("invalid_data_directory_is_rejected", &[], invalid_directory),
+];
+
+const LONG_TESTS: &[Case] = &[
+    ("backups_work_with_s3", &[KUBECTL, LOOP_DEVICES, MINIO, RESTIC], backup_targets::s3),
+    ("backups_work_with_sftp", &[KUBECTL, LOOP_DEVICES, RESTIC, SSHD], backup_targets::sftp),
+];
+
 fn main() -> ExitCode {
-    harness::run_sequentially(&[
-        ("stopped_cluster_resumes", &[KUBECTL], stopped),
-        ("killed_cluster_resumes", &[KUBECTL], killed),
-        ("containers_keep_running_if_agent_is_killed", &[KUBECTL], agent_killed),
-        ("containers_stop_with_their_grace_period", &[KUBECTL], stopped_gracefully),
-        ("local_volume_survives_kills", &[KUBECTL, LOOP_DEVICES], local_volumes::data_survives_kills),
-        (
-            "local_volume_is_limited_expanded_copied_and_deleted",
-            &[KUBECTL, LOOP_DEVICES],
-            local_volumes::limited_expanded_copied_and_deleted,
-        ),
-        (
-            "local_volume_is_restored_from_a_snapshot",
-            &[KUBECTL, LOOP_DEVICES],
-            local_volumes::restored_from_a_snapshot,
-        ),
-        (
-            "volume_is_moved_backed_up_and_restored",
-            &[KUBECTL, LOOP_DEVICES],
-            backups::moved_backed_up_and_restored,
-        ),
-        ("first_process_of_a_container_reaps_orphans", &[UNSHARE], first_process),
-        ("several_servers_on_one_host", &[KUBECTL], several_servers),
-        ("no_acknowledged_write_is_lost", &[], killed_under_writes),
-        ("second_instance_is_rejected", &[], second_instance),
-        ("port_in_use_is_rejected", &[], port_in_use),
-        ("non_root_user_is_rejected", &[], not_root),
-        ("invalid_data_directory_is_rejected", &[], invalid_directory),
-    ])
+    let test = |(name, needs, run): &Case| harness::test(name, needs, *run);
+    let long =
+        LONG_TESTS.iter().map(|case| test(case).ignored("long tier: cargo xtask nightly --only backups"));
+    // The tests use the same ports, and check the network namespace for leaks.
+    harness::run(Threads::One, TESTS.iter().map(test).chain(long))
 }
 
 /// Manifest with a Deployment of three replicas, a Service and a ConfigMap.

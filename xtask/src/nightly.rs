@@ -37,6 +37,7 @@ const STAGES: &[Stage] = &[
         needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK, MARIADB, PGBENCH, REDIS]],
         run: operations,
     },
+    Stage { name: "backups", needs: &[CONTAINERS, &[GIT, KUBECTL, LOOP_DEVICES]], run: backups },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
 ];
@@ -183,6 +184,14 @@ fn operations() -> Result<()> {
     execute(
         tests.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).env("ORLOP_TEST_BINARY", orlop),
     )
+}
+
+fn backups() -> Result<()> {
+    execute(&mut script("e2e/clients/prepare-backups"))?;
+    check_needs(&[MINIO, RESTIC, SSHD])?;
+    let orlop = cargo::build_orlop("release")?;
+    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "lifecycle"]);
+    execute(tests.args(["--", "--ignored", "backups_"]).env("ORLOP_TEST_BINARY", orlop))
 }
 
 fn fuzz() -> Result<()> {

@@ -44,6 +44,7 @@ macro_rules! needs {
 }
 
 const PREPARE: &str = "run e2e/clients/prepare";
+const PREPARE_BACKUPS: &str = "run e2e/clients/prepare-backups";
 
 needs! {
     /// The host's root user, with the capabilities to create namespaces, mounts and devices.
@@ -124,6 +125,12 @@ needs! {
     PYTHON = "python3", programs::is_installed, "apt-get install python3";
     /// Emulator of the virtual machine.
     QEMU = "qemu-system-x86_64", programs::is_installed, "apt-get install qemu-system-x86";
+    /// Reader of the repositories of backups.
+    RESTIC = "restic", programs::is_installed, PREPARE_BACKUPS;
+    /// OpenSSH's server, and its client.
+    SSHD = "sshd", programs::is_installed, PREPARE_BACKUPS;
+    /// S3 server.
+    MINIO = "MinIO", |_| programs::has_clients(&["minio/bin/minio"]), PREPARE_BACKUPS;
     /// Relay between sockets.
     SOCAT = "socat", programs::is_installed, "apt-get install socat";
     /// Generator of CPU and memory load.
