@@ -14,12 +14,18 @@ pub struct CgroupProbe {
 }
 
 impl CgroupManager {
+    /// Returns the path of a temporary cgroup: `prefix` and a random number. A process ID would not be unique, because
+    /// several PID namespaces can share one hierarchy.
+    pub fn temporary_path(prefix: &str) -> String {
+        format!("{prefix}-{:016x}", rand::random::<u64>())
+    }
+
     /// Creates a temporary cgroup, and sets each limit and the device filter once.
     ///
     /// # Errors
     /// If no container can run: the cgroup or the device filter cannot be created.
     pub fn probe(&self) -> Result<CgroupProbe, CgroupError> {
-        let path = format!("/orlop-probe-{}", std::process::id());
+        let path = Self::temporary_path("/orlop-probe");
         let outcome = self.create_dirs(&path).and_then(|()| {
             let none = CgroupResources::default;
             let limits = [

@@ -33,7 +33,7 @@ fn run_limited_process(host: HostKind) -> Result<(String, ProbeReport), Problem>
     let cgroups =
         CgroupManager::detect().map_err(|error| failed(host, "detect the cgroup version", &error))?;
     let limits = cgroups.probe().map_err(|error| failed(host, "create a container's cgroup", &error))?;
-    let path = format!("/orlop/doctor-{}", std::process::id());
+    let path = CgroupManager::temporary_path("/orlop/doctor");
     let created = cgroups.create(&path, &CgroupResources::default());
     let result = created.map_err(|error| failed(host, "create a cgroup", &error)).and_then(|()| {
         in_new_namespaces(CloneFlags::CLONE_NEWPID, host, || {
