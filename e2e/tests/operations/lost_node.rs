@@ -4,13 +4,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use e2e::machine::Machine;
-use e2e::wait::eventually;
+use e2e::wait::{eventually, eventually_within};
 use serde_json::Value;
 
 use crate::installation::{self, NODE_PORT, on_machines, web_pods};
 use crate::requests::Load;
 
 const REPLICAS: usize = 3;
+/// Shorter than the 300 s after which the pods would be evicted anyway.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Cost of one power cut.
 #[derive(Debug)]
@@ -21,16 +23,25 @@ struct Cost {
     replacement: Duration,
 }
 
-/// The limits leave room for a busy host. Without probes between the nodes, the outage takes 10 s or more.
+/// Asserts no duration, which would depend on the load of the host; [`twenty_power_cuts`] measures them.
 pub fn one_power_cut() -> Result<()> {
     on_machines(|[server, node], image| {
-        installation::start_server(server, "")?;
-        installation::prepare_node(server, server, "server", image)?;
+        installation::start_server(server, "--disable-agent")?;
+        installation::install_agent(server, server, image)?;
         installation::install_agent(server, node, image)?;
         installation::deploy_web(server, REPLICAS, server)?;
-        let cost = cut_power(server, node, "agent")?;
-        ensure!(cost.outage < Duration::from_secs(9), "{cost:?}");
-        Ok(())
+        let survivors = web_pods(server)?.iter().filter(|pod| !is_on(pod, node)).count();
+        ensure!((1..REPLICAS).contains(&survivors), "the pods are not spread over both nodes");
+
+        // While the server is stopped, only the probes between the nodes can take the endpoints out of use.
+        server.signal("server", "STOP")?;
+        node.cut_power()?;
+        let served = installation::wait_until_served(server, survivors);
+        server.signal("server", "CONT")?;
+        served?;
+
+        wait_for_replacement(server, node)?;
+        boot_again(server, node, "agent")
     })
 }
 
@@ -99,22 +110,35 @@ fn install_three(machines: &[Machine; 3], image: &std::path::Path) -> Result<()>
 
 /// Cuts the power of `victim` while `entry` gets requests, and boots it again when its pods have been replaced.
 fn cut_power(entry: &Machine, victim: &mut Machine, unit: &str) -> Result<Cost> {
-    let name = victim.name.clone();
-    let is_on_victim = |pod: &&Value| pod["spec"]["nodeName"] == name.as_str();
-    ensure!(web_pods(entry)?.iter().any(|pod| is_on_victim(&pod)), "{name} has no pod");
+    ensure!(web_pods(entry)?.iter().any(|pod| is_on(pod, victim)), "{} has no pod", victim.name);
     let load = Load::start((entry.address, NODE_PORT).into())?;
     std::thread::sleep(Duration::from_secs(3));
     let cut_at = Instant::now();
     victim.cut_power()?;
-    eventually("the pods are replaced", || {
+    wait_for_replacement(entry, victim)?;
+    let replacement = cut_at.elapsed();
+    boot_again(entry, victim, unit)?;
+    Ok(Cost { outage: load.finish()?.0, replacement })
+}
+
+fn is_on(pod: &Value, machine: &Machine) -> bool {
+    pod["spec"]["nodeName"] == machine.name.as_str()
+}
+
+/// Waits until all replicas are ready on other nodes than `victim`.
+fn wait_for_replacement(entry: &Machine, victim: &Machine) -> Result<()> {
+    eventually_within(REPLACEMENT_TIMEOUT, "the pods are replaced", || {
         std::thread::sleep(Duration::from_millis(500));
         let pods = web_pods(entry)?;
-        let others = pods.iter().filter(|pod| !is_on_victim(pod));
+        let others = pods.iter().filter(|pod| !is_on(pod, victim));
         let ready = others.filter(|pod| pod["status"]["containerStatuses"][0]["ready"] == true).count();
         ensure!(ready == REPLICAS, "{ready} pods are ready on other nodes");
         Ok(())
-    })?;
-    let replacement = cut_at.elapsed();
+    })
+}
+
+/// Boots `victim`, and waits until it has removed the pods that were replaced.
+fn boot_again(entry: &Machine, victim: &mut Machine, unit: &str) -> Result<()> {
     victim.boot()?;
     victim.start(unit, "")?;
     installation::wait_until_ready(entry, victim)?;
@@ -122,6 +146,5 @@ fn cut_power(entry: &Machine, victim: &mut Machine, unit: &str) -> Result<Cost> 
         let pods = entry.orlop_ok("get pods -o name")?;
         ensure!(pods.lines().count() == REPLICAS, "{pods}");
         Ok(())
-    })?;
-    Ok(Cost { outage: load.finish()?.0, replacement })
+    })
 }
