@@ -10,6 +10,8 @@ use super::results::{Outcome, ProgramResult, TestResult};
 
 /// Number of programs, and of tests, in the lists of the slowest.
 const SLOWEST: usize = 12;
+/// Length of the output of each test in the list of failed tests.
+const FAILURE_CHARACTERS: usize = 600;
 
 /// Number of tests with each outcome. The error of a program counts as one failure.
 #[derive(Debug, Default)]
@@ -58,6 +60,7 @@ pub fn summary(results: &[ProgramResult], stages: &[(&str, Duration)]) -> String
         slowest("Slowest tests", tests(results).map(|(name, test)| (name, test.time))),
         times("Stages", stages.iter().map(|(name, time)| ((*name).to_owned(), *time))),
         failures(results),
+        failed_tests(results),
     ];
     format!("{}\n{}\n", sections.concat(), count(results))
 }
@@ -110,6 +113,17 @@ fn failures(results: &[ProgramResult]) -> String {
     text
 }
 
+/// Lists the failed tests with the start of their output, for CI systems that show only the end of a log.
+fn failed_tests(results: &[ProgramResult]) -> String {
+    let failed = tests(results).filter_map(|(name, test)| {
+        let Outcome::Failed(output) = &test.outcome else { return None };
+        let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
+        Some(format!("  {name}: {}\n", words.chars().take(FAILURE_CHARACTERS).collect::<String>()))
+    });
+    let rows: String = failed.collect();
+    if rows.is_empty() { rows } else { format!("\nFailed tests\n{rows}") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::results::tests::result;
@@ -139,6 +153,9 @@ why
 
 FAIL two
 crashed
+
+Failed tests
+  one c: why
 
 1 passed, 2 failed, 1 skipped
 ";
