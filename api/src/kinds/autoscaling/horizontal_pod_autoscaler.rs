@@ -17,6 +17,8 @@ pub const KIND: Kind = Kind {
     other_versions: &[V1],
     set_defaults,
     validate,
+    validate_create: |object, errors| check_api_versions(object, &Value::Null, errors),
+    validate_update: check_api_versions,
     columns: COLUMNS,
     access: Access::EDIT,
     ..Kind::NAMESPACED
@@ -174,6 +176,40 @@ fn validate(object: &Value, errors: &mut ErrorList) {
     }
 }
 
+/// Checks the `apiVersion` of new and changed references. Without its group, the controller can never find the target.
+fn check_api_versions(new: &Value, old: &Value, errors: &mut ErrorList) {
+    let root = FieldPath::root("spec");
+    let (target, previous) = (&new["spec"]["scaleTargetRef"], &old["spec"]["scaleTargetRef"]);
+    if ["apiVersion", "kind"].iter().any(|field| target[*field] != previous[*field]) {
+        // The only kind of the core group that can be scaled.
+        let needs_group = target["kind"] != "ReplicationController";
+        check_api_version(target, needs_group, &root.field("scaleTargetRef"), errors);
+    }
+    let metrics = root.field("metrics");
+    for (at, metric) in list(&new["spec"]["metrics"]).iter().enumerate() {
+        let described = &metric["object"]["describedObject"];
+        if list(&old["spec"]["metrics"]).iter().all(|old| old["object"]["describedObject"] != *described) {
+            check_api_version(
+                described,
+                false,
+                &metrics.index(at).field("object").field("describedObject"),
+                errors,
+            );
+        }
+    }
+}
+
+fn check_api_version(reference: &Value, needs_group: bool, path: &FieldPath<'_>, errors: &mut ErrorList) {
+    let api_version = text(&reference["apiVersion"]);
+    let (group, version) = api_version.split_once('/').unwrap_or_default();
+    if version.contains('/') {
+        let detail = format!("unexpected GroupVersion string: {api_version}");
+        errors.invalid(&path.field("apiVersion"), api_version, &detail);
+    } else if needs_group && group.is_empty() {
+        errors.invalid(&path.field("apiVersion"), api_version, "apiVersion must specify API group");
+    }
+}
+
 fn check_metric(metric: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
     const SOURCES: [(&str, &str); 5] = [
         ("ContainerResource", "containerResource"),
@@ -239,5 +275,26 @@ fn check_scaling(rules: &Value, path: &FieldPath<'_>, errors: &mut ErrorList) {
             let detail = "must be less than or equal to 1800";
             errors.invalid(&field_path.field("periodSeconds"), policy["periodSeconds"].clone(), detail);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::testing::*;
+
+    fn autoscaler(api_version: &str, kind: &str) -> Value {
+        json!({"spec": {"maxReplicas": 3, "scaleTargetRef": {"apiVersion": api_version, "kind": kind, "name": "web"}}})
+    }
+
+    #[test]
+    fn new_target_needs_its_api_group() {
+        let error =
+            r#"spec.scaleTargetRef.apiVersion: Invalid value: "v1": apiVersion must specify API group"#;
+        let (valid, invalid) = (autoscaler("apps/v1", "Deployment"), autoscaler("v1", "Deployment"));
+        check_errors(&KIND, invalid.clone(), &[error]);
+        check_errors(&KIND, autoscaler("v1", "ReplicationController"), &[]);
+        check_update_errors(&KIND, valid, invalid.clone(), &[error]);
+        check_update_errors(&KIND, invalid.clone(), invalid, &[]);
     }
 }
