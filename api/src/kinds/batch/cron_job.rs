@@ -1,6 +1,7 @@
 //! CronJob: creates Jobs on a schedule.
 
 use super::job;
+use crate::component::cron_job::SCHEDULE_CHANGED_AT;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -14,6 +15,7 @@ pub const KIND: Kind = Kind {
     },
     subresources: &[STATUS],
     set_defaults,
+    set_timestamps,
     validate,
     columns: COLUMNS,
     pod_template: &["spec", "jobTemplate", "spec", "template"],
@@ -49,6 +51,18 @@ fn set_defaults(map: &mut JsonObject) {
     set_default(spec, "failedJobsHistoryLimit", 1);
     if let Some(job) = child(spec, "jobTemplate").and_then(|template| child(template, "spec")) {
         pod_defaults::template(job);
+    }
+}
+
+/// Records when the schedule has changed. The annotation also outlasts an update that omits it.
+fn set_timestamps(cron_job: &mut JsonObject, old: &Value, time: &str) {
+    let spec = cron_job.get("spec").unwrap_or(&Value::Null);
+    let has_changed =
+        !old.is_null() && ["schedule", "timeZone"].iter().any(|field| spec[*field] != old["spec"][*field]);
+    let previous = old["metadata"]["annotations"][SCHEDULE_CHANGED_AT].as_str();
+    if let Some(time) = if has_changed { Some(time) } else { previous } {
+        object_in(object_in(cron_job, "metadata"), "annotations")
+            .insert(SCHEDULE_CHANGED_AT.into(), time.into());
     }
 }
 
@@ -130,4 +144,24 @@ fn time_zone_error(zone: &str) -> Option<String> {
         );
     }
     crate::cron::time_zone(zone).is_none().then(|| format!("unknown time zone {zone}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::testing::*;
+
+    #[test]
+    fn change_of_the_schedule_is_recorded() {
+        let cron_job = |spec: Value| json!({"metadata": {"name": "c"}, "spec": spec});
+        let is_recorded = |object: &Value| object["metadata"]["annotations"][SCHEDULE_CHANGED_AT].is_string();
+        let first = created(&KIND, cron_job(json!({"schedule": "@daily"})));
+        let suspended = updated(&KIND, &first, cron_job(json!({"schedule": "@daily", "suspend": true})));
+        assert!(!is_recorded(&first) && !is_recorded(&suspended));
+        for spec in [json!({"schedule": "@hourly"}), json!({"schedule": "@daily", "timeZone": "Asia/Tokyo"})]
+        {
+            let changed = updated(&KIND, &first, cron_job(spec.clone()));
+            assert!(is_recorded(&changed) && is_recorded(&updated(&KIND, &changed, cron_job(spec))));
+        }
+    }
 }

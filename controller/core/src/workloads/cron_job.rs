@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use api::component::cron_job::SCHEDULE_CHANGED_AT;
 use api::cron::{Schedule, time_zone};
 use api::rbac::{READ, Rule};
 use api_typed::object::{Object as _, controller_reference};
@@ -185,6 +186,9 @@ fn due_run(
     let last =
         status.last_schedule_time.as_ref().map_or_else(|| cron_job.creation_timestamp(), |time| time.0);
     let last = if is_from_wrong_clock(last, now) { restart(&schedule, now, &zone) } else { last };
+    // Earlier times were not missed: the CronJob had another schedule then.
+    let changed_at = cron_job.annotation(SCHEDULE_CHANGED_AT).and_then(|time| time.parse().ok());
+    let last = changed_at.filter(|time| !is_from_wrong_clock(*time, now)).map_or(last, |time| last.max(time));
     let due = schedule.latest(last, now, &zone);
     let never =
         || Blocker::warning("InvalidSchedule", format!("invalid schedule: {text} : no date matches it"));

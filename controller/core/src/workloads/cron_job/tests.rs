@@ -82,6 +82,18 @@ fn only_the_latest_missed_time_runs() {
 }
 
 #[test]
+fn changed_schedule_starts_no_job_for_the_past() {
+    let mut cluster = start(json!({"schedule": "0 1 * * *"}));
+    assert_eq!(hours_after(&mut cluster, 7 * HOUR), "01");
+    let annotations = json!({SCHEDULE_CHANGED_AT: cluster.now.to_string()});
+    let change = json!({"metadata": {"annotations": annotations}, "spec": {"schedule": "0 3 * * *"}});
+    cluster.patch("cronjobs", "c", change);
+    cluster.restart();
+    assert_eq!(hours_after(&mut cluster, 1), "01");
+    assert_eq!(hours_after(&mut cluster, 20 * HOUR), "01 03");
+}
+
+#[test]
 fn late_run_is_skipped() {
     let mut cluster = start(json!({"startingDeadlineSeconds": 60}));
     assert_eq!(hours_after(&mut cluster, HOUR + 61), "");
