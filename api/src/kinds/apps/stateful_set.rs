@@ -34,9 +34,13 @@ fn set_defaults(map: &mut JsonObject) {
     set_default(spec, "replicas", 1);
     set_default(spec, "revisionHistoryLimit", 10);
     if let Some(strategy) = child(spec, "updateStrategy") {
-        set_default(strategy, "type", "RollingUpdate");
+        // With an explicit type, Kubernetes adds no `rollingUpdate`.
+        if text_in(strategy, "type").is_empty() {
+            strategy.insert("type".into(), "RollingUpdate".into());
+            set_default(strategy, "rollingUpdate", json!({}));
+        }
         if text_in(strategy, "type") == "RollingUpdate"
-            && let Some(rolling) = child(strategy, "rollingUpdate")
+            && let Some(rolling) = existing_child(strategy, "rollingUpdate")
         {
             set_default(rolling, "partition", 0);
             set_default(rolling, "maxUnavailable", 1);
