@@ -4,6 +4,7 @@
 //! node that is cut off does not lead to two running pods with one name.
 
 mod claims;
+mod health;
 mod pods;
 mod rollout;
 mod status;
@@ -29,6 +30,7 @@ use crate::framework::watches::{Change, Watches};
 use crate::workloads::blocker::{Blocker, ReportedBlockers};
 use crate::workloads::controller_ref::{ClaimOptions, claim, claim_with};
 use crate::workloads::controller_revision::{History, truncate};
+use crate::workloads::int_or_percent::{Round, scaled_value};
 
 /// StatefulSet controller.
 #[derive(Default)]
@@ -147,6 +149,7 @@ impl Controller for StatefulSetController {
             set.spec.revision_history_limit,
             &mut plan,
         );
+        health::record_working_revisions(&state, &mut plan);
         status::write(&state, failure.as_ref().or(blocker.as_ref()), &mut plan);
         self.blockers.report(&InvolvedObject::of(set), blocker, &mut plan);
         if let Some(at) = next_available(state.pods.values().copied(), state.min_ready_seconds(), cx.now) {
@@ -175,6 +178,24 @@ impl SetState<'_> {
         let strategy = self.set.spec.update_strategy.as_ref();
         let partition = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.partition);
         ordinal < self.ordinals().start + i64::from(partition.unwrap_or(0))
+    }
+
+    /// Returns whether pods are created and deleted without waiting for each other.
+    fn is_parallel(&self) -> bool {
+        self.set.spec.pod_management_policy.as_deref() == Some("Parallel")
+    }
+
+    /// Returns whether the controller replaces the pods of other revisions.
+    fn is_rolling(&self) -> bool {
+        self.set.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref())
+            != Some("OnDelete")
+    }
+
+    /// Returns the number of pods that an update may make unavailable (KEP-961).
+    fn max_unavailable(&self) -> i32 {
+        let strategy = self.set.spec.update_strategy.as_ref();
+        let max = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.max_unavailable.as_ref());
+        max.map_or(1, |max| scaled_value(max, self.replicas(), Round::Down)).max(1)
     }
 
     fn min_ready_seconds(&self) -> i32 {

@@ -17,10 +17,10 @@ use crate::workloads::replica_set::pod_from_template;
 const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// Returns the write that creates the pod of an ordinal, with the revision that the partition selects.
-pub(super) fn create_pod(state: &SetState, ordinal: i64) -> Result<PlannedWrite, Blocker> {
+/// Returns the write that creates the pod of an ordinal, with the current revision or else the update revision.
+pub(super) fn create_pod(state: &SetState, ordinal: i64, is_current: bool) -> Result<PlannedWrite, Blocker> {
     let (set, pod_name) = (state.set, state.pod_name(ordinal));
-    let (revision, mut template) = if state.is_below_partition(ordinal) {
+    let (revision, mut template) = if is_current {
         let revision = state.current_revision;
         let stored = state.cache.named::<ControllerRevision>(set.namespace(), revision);
         let invalid = || {

@@ -1,16 +1,14 @@
 //! Order in which the pods of a StatefulSet are created, deleted and updated.
 
-use api_typed::condition::{Condition as _, HasConditions as _};
 use api_typed::object::Object as _;
-use api_typed::pod::{container_statuses, is_active, is_ready, is_terminal, phase};
+use api_typed::pod::{is_active, is_terminal, phase};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{SetState, claims, pods, revision_of};
+use super::{SetState, claims, health, pods, revision_of};
 use crate::framework::plan::{Plan, PlannedWrite};
 use crate::framework::pod::count;
 use crate::framework::time::after;
 use crate::workloads::blocker::Blocker;
-use crate::workloads::int_or_percent::{Round, scaled_value};
 
 /// Maximum number of pods to create in one plan.
 const MAX_CREATES: usize = 500;
@@ -22,6 +20,8 @@ struct Rollout<'a> {
     create: Vec<PlannedWrite>,
     delete: Vec<&'a Pod>,
     blocker: Option<Blocker>,
+    /// Whether no further pod gets the update revision.
+    is_update_stuck: bool,
 }
 
 /// Adds the next writes of pods and claims. Returns what blocks further progress.
@@ -38,10 +38,12 @@ pub(super) fn plan(state: &SetState, plan: &mut Plan) -> Option<Blocker> {
         create: Vec::new(),
         delete: Vec::new(),
         blocker: None,
+        is_update_stuck: health::is_update_stuck(state),
     };
-    match state.set.spec.pod_management_policy.as_deref() {
-        Some("Parallel") => rollout.parallel(),
-        _ => rollout.ordered(),
+    if state.is_parallel() {
+        rollout.parallel()
+    } else {
+        rollout.ordered()
     }
     let Rollout { plan, create_claims, create, delete, blocker, .. } = rollout;
     // A deleted pod can be gone at once, and an existing claim gets its owner when its pod exists.
@@ -61,7 +63,7 @@ impl<'a> Rollout<'a> {
             match state.pods.get(&ordinal) {
                 None => return self.create_replica(ordinal),
                 Some(pod) if state.is_available(pod) => {}
-                Some(pod) if self.needs_update(ordinal, pod) && is_broken(state, pod) => {
+                Some(pod) if self.needs_update(ordinal, pod) && health::is_broken(state, pod) => {
                     return self.delete.push(pod);
                 }
                 Some(pod) => return self.repair(ordinal, pod),
@@ -98,9 +100,7 @@ impl<'a> Rollout<'a> {
     /// Deletes available pods of other revisions, as far as `maxUnavailable` allows (KEP-961).
     fn update(&mut self) {
         let state = self.state;
-        let strategy = state.set.spec.update_strategy.as_ref();
-        let max = strategy.and_then(|strategy| strategy.rolling_update.as_ref()?.max_unavailable.as_ref());
-        let max = max.map_or(1, |max| scaled_value(max, state.replicas(), Round::Down)).max(1);
+        let max = state.max_unavailable();
         let available = state.pods.range(state.ordinals()).filter(|(_, pod)| state.is_available(pod));
         let budget = usize::try_from(max - (state.replicas() - count(available.clone()))).unwrap_or(0);
         let outdated = available.rev().filter(|(ordinal, pod)| self.needs_update(**ordinal, pod));
@@ -110,11 +110,11 @@ impl<'a> Rollout<'a> {
 
     fn needs_update(&self, ordinal: i64, pod: &Pod) -> bool {
         let state = self.state;
-        state.set.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref())
-            != Some("OnDelete")
+        state.is_rolling()
             && is_active(pod)
             && !state.is_below_partition(ordinal)
             && revision_of(pod) != state.update_revision
+            && !(self.is_update_stuck && revision_of(pod) == state.current_revision)
     }
 
     /// Returns the pods outside of the desired ordinals, in ascending order.
@@ -137,9 +137,10 @@ impl<'a> Rollout<'a> {
                 format!("Pod {pod_name} exists, but does not belong to this StatefulSet"),
             )
         });
+        let is_current = self.is_update_stuck || state.is_below_partition(ordinal);
         match conflict
             .or_else(|| claims::blocker(state, ordinal))
-            .map_or_else(|| pods::create_pod(state, ordinal), Err)
+            .map_or_else(|| pods::create_pod(state, ordinal, is_current), Err)
         {
             Ok(write) => {
                 self.create_claims.extend(claims::create_missing(state, ordinal));
@@ -169,21 +170,4 @@ impl<'a> Rollout<'a> {
             self.blocker = Blocker::of_unready_pod(pod, self.state.now, self.plan);
         }
     }
-}
-
-/// Returns whether an outdated pod is replaced without waiting until it is ready: it is from an update that was never
-/// completed, it has never been ready, or it keeps crashing. Kubernetes waits for ever (kubernetes #67250).
-///
-/// Any other pod has worked with its revision and may recover, so the update waits for it, as in Kubernetes.
-fn is_broken(state: &SetState, pod: &Pod) -> bool {
-    let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let unready_since = pod.condition("Ready").and_then(|ready| ready.transition_time());
-    // The kubelet sets both times in its first status; they are rounded to seconds.
-    let has_been_ready = start.zip(unready_since).is_some_and(|(start, since)| since > after(start.0, 1));
-    let mut waiting = container_statuses(pod)
-        .filter_map(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
-    !is_ready(pod)
-        && (revision_of(pod) != state.current_revision
-            || !has_been_ready
-            || waiting.any(|reason| reason == "CrashLoopBackOff"))
 }

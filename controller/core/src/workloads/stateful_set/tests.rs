@@ -127,6 +127,44 @@ fn undo_or_fix_gets_past_a_pod_that_never_became_ready() {
 }
 
 #[test]
+fn revision_that_has_never_worked_does_not_spread() {
+    for policy in ["OrderedReady", "Parallel"] {
+        let mut cluster = start(json!({"podManagementPolicy": policy}));
+        assert_eq!(change(&mut cluster, image("bad")), "-2 +2");
+        cluster.delete("pods", "s-0");
+        assert_eq!(run(&mut cluster), "+0");
+        assert_eq!(images(&cluster), "aabad", "a deleted pod returns with the current revision");
+
+        set_ready(&mut cluster, "s-0", "False");
+        let crashing = json!([{"name": "c", "state": {"waiting": {"reason": "CrashLoopBackOff"}}}]);
+        cluster.patch("pods", "s-0", json!({"status": {"containerStatuses": crashing}}));
+        assert_eq!(run(&mut cluster), "", "a crashing pod is left alone");
+
+        change(&mut cluster, image("b"));
+        assert_eq!(images(&cluster), "bbb");
+    }
+}
+
+#[test]
+fn pod_never_returns_to_a_revision_that_has_never_worked() {
+    let mut cluster = start(json!({"replicas": 0, "template": image("bad")["template"]}));
+    change(&mut cluster, json!({"replicas": 2}));
+    cluster.patch("statefulsets", "s", json!({"spec": image("b")}));
+    // The second pod of the update is created, but never starts.
+    for _ in 0..16 {
+        cluster.settle();
+        cluster.run_pods(100, |pod| {
+            pod["spec"]["containers"][0]["image"] == "b" && pod["metadata"]["name"] == "s-0"
+        });
+    }
+    assert_eq!(images(&cluster), "bb");
+    cluster.delete("pods", "s-0");
+    cluster.run_pods(100, |_| false);
+    cluster.settle();
+    assert_eq!(images(&cluster), "bb");
+}
+
+#[test]
 fn update_and_scaling_wait_for_a_pod_that_has_been_ready() {
     let mut cluster = start(json!({}));
     set_ready(&mut cluster, "s-1", "False");
