@@ -19,3 +19,4 @@ pub mod revision;
 pub mod shared_claims;
 pub mod storage;
 pub mod taints;
+pub mod token_secret;

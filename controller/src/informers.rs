@@ -10,6 +10,7 @@ use client_core::object::RestMapping;
 use client_core::reflector::{CacheChange, CacheObject};
 use controller_core::framework::api_resources::ApiResources;
 use controller_core::framework::manager::{CacheUpdate, InformerStarter};
+use controller_core::framework::watches::FieldSelector;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -54,8 +55,10 @@ struct CustomKind {
 }
 
 impl InformerStarter for TypedInformers<'_> {
-    fn start<K: TypedObject>(&mut self, name: Option<&'static str>) {
-        let scope = name.map_or(ListScope::all(), |name| ListScope::fields(format!("metadata.name={name}")));
+    fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>) {
+        let scope = selector.map_or(ListScope::all(), |FieldSelector { path, value }| {
+            ListScope::fields(format!("{path}={value}"))
+        });
         let informer = self.informers.get::<K>(scope);
         spawn_informer(
             self.workers,

@@ -30,6 +30,7 @@ mod priority;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
+mod service_account_token;
 mod shared_claims;
 mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
@@ -49,6 +50,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     namespace_restore::PLUGIN,
     limit_ranger::PLUGIN,
     service_account::PLUGIN,
+    service_account_token::PLUGIN,
     node_restriction::PLUGIN,
     taint_nodes_by_condition::PLUGIN,
     pod_security::PLUGIN,

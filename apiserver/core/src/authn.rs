@@ -14,6 +14,7 @@ use crate::{json_scan, jwt, storage_keys};
 pub mod bootstrap;
 pub mod impersonation;
 pub mod oidc;
+pub(crate) mod token_secret;
 
 /// Key in the user's `extra`: name of the pod that the token is bound to.
 pub const EXTRA_POD_NAME: &str = "authentication.kubernetes.io/pod-name";
@@ -89,6 +90,14 @@ pub fn verify(
     now: Timestamp,
 ) -> Result<(User, Vec<String>), TokenError> {
     let claims = jwt::verify(&config.signing_keys, token)?;
+    if claims["iss"] == token_secret::ISSUER && claims["exp"].is_null() {
+        // Such a token names no audience, and is for the API server.
+        let shared = shared_audiences(&config.audiences.as_slice().into(), audiences);
+        if shared.is_empty() {
+            return Err(TokenError::Audience);
+        }
+        return Ok((token_secret::user(snapshot, token, &claims, now)?, shared));
+    }
     if claims["iss"].as_str() != Some(&config.issuer) {
         return Err(TokenError::Issuer);
     }

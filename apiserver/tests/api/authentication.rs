@@ -101,6 +101,38 @@ async fn service_account_token_authenticates_until_the_account_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_of_a_secret_authenticates_until_the_secret_is_deleted() {
+    use api::component::token_secret::{ACCOUNT_NAME, ACCOUNT_UID, CONTROLLER, TYPE};
+    use base64::Engine as _;
+    const SECRET: &str = "/api/v1/namespaces/default/secrets/ci";
+
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin_client().await;
+    let (_, account) = admin
+        .post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "robot"}}))
+        .await;
+    let annotations = json!({ACCOUNT_NAME: "robot", ACCOUNT_UID: account["metadata"]["uid"]});
+    let secret = json!({"metadata": {"name": "ci", "annotations": annotations}, "type": TYPE});
+    admin.post("/api/v1/namespaces/default/secrets", &secret).await;
+    let (status, body) = admin.text(Method::PUT, SECRET, secret.to_string()).await;
+    assert!(status.is_success() && !body.contains("\"token\""), "only the controller gets a token: {body}");
+
+    let name = format!("system:serviceaccount:kube-system:{CONTROLLER}");
+    let identity =
+        cluster.ca.issue_client(&name, Some("system:masters"), COMPONENT_LIFETIME).expect("issued");
+    cluster.client(Some(&identity)).await.text(Method::PUT, SECRET, secret.to_string()).await;
+    let (_, filled) = admin.get(SECRET).await;
+    let token = base64::prelude::BASE64_STANDARD.decode(filled["data"]["token"].as_str().expect("a token"));
+    let mut robot = cluster.client(None).await.with_token(&String::from_utf8(token.unwrap()).unwrap());
+    assert_eq!(robot.get("/api").await.0, StatusCode::OK);
+
+    admin.text(Method::DELETE, SECRET, "").await;
+    admin.post("/api/v1/namespaces/default/secrets", &secret).await;
+    assert_eq!(robot.get("/api").await.0, StatusCode::UNAUTHORIZED, "another Secret has the name");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_process_clients_are_authenticated_by_request_extension() {
     let cluster = Cluster::start().await;
     let call = async |user: Option<User>| {

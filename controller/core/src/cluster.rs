@@ -10,4 +10,5 @@ pub mod pod_gc;
 pub mod resource_quota;
 pub mod root_ca;
 pub mod service_account;
+pub mod service_account_token;
 pub mod taint_eviction;

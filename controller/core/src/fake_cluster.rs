@@ -8,7 +8,7 @@ use std::time::Duration;
 use client_core::clock::ClockReading;
 use client_core::reflector::CacheChange;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -180,17 +180,12 @@ impl FakeCluster {
 
     /// Updates the cache like the informers: a metadata informer reports objects that have no typed one.
     fn notify(&mut self, plural: &str, object: &Value, is_created: bool, is_deleted: bool) {
-        // Of Secrets, controllers watch only the metadata.
-        let secrets = || (plural == "secrets").then(|| (RestMapping::of::<Secret>(), Some("")));
-        let Some((resource, only_name)) = self.manager.watched_kind(plural).or_else(secrets) else {
+        let Some((resource, is_complete)) = self.manager.watched_kind(plural) else {
             panic!("no controller watches {plural}")
         };
-        let name = object["metadata"]["name"].as_str();
         let _ = self.manager.update(self.now, |cache| {
-            if only_name.is_none() || only_name == name {
-                cache.apply_document(&resource, &object.to_string(), is_deleted);
-            }
-            if only_name.is_some() {
+            cache.apply_document(&resource, &object.to_string(), is_deleted);
+            if !is_complete {
                 let new = Arc::new(serde_json::from_value(object.clone()).unwrap());
                 let old = (!is_created).then(|| Arc::clone(&new));
                 let applied = CacheChange::Applied { new: Arc::clone(&new), old };

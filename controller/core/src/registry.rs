@@ -42,6 +42,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(cluster::certificate_signing_request::CertificateController::new);
     registry.add(|_| cluster::pod_certificate_cleaner::PodCertificateCleaner);
     registry.add(|_| cluster::service_account::ServiceAccountController);
+    registry.add(cluster::service_account_token::TokenController::new);
     registry.add(cluster::root_ca::RootCaPublisher::new);
     registry.add(network::node_ipam::NodeIpamController::new);
     registry.add(|_| storage::local_storage_class::LocalStorageClassController);

@@ -18,6 +18,7 @@ use controller_core::framework::cache::Key;
 use controller_core::framework::heartbeats::{HeartbeatPoll, POLL_INTERVAL};
 use controller_core::framework::manager::{CacheUpdate, ControllerIndex, ControllerManager, InformerStarter};
 use controller_core::framework::settings::{CidrSet, ControllerSettings};
+use controller_core::framework::watches::FieldSelector;
 use futures::StreamExt as _;
 use futures::future::select;
 use futures::stream::FuturesUnordered;
@@ -134,13 +135,13 @@ struct TypedInformers<'a> {
 }
 
 impl InformerStarter for TypedInformers<'_> {
-    fn start<K: TypedObject>(&mut self, name: Option<&'static str>) {
+    fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>) {
         start_informer::<K>(
             self.manager,
             self.caches,
             self.process_id,
             RestMapping::of::<K>(),
-            name.map_or(Selection::All, Selection::Named),
+            selector.map_or(Selection::All, |selector| Selection::Field(selector.path, selector.value)),
             false,
             |cache, _, change| cache.apply(change),
         );

@@ -3,6 +3,7 @@
 use super::data::{MAX_DATA_BYTES, check_immutable_flag, check_key, decoded_length, key_count};
 use base64::Engine as _;
 
+use crate::component::token_secret;
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -74,11 +75,11 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         errors.required(&data.entry("username"), "");
         errors.required(&data.entry("password"), "");
     }
-    if text(&object["type"]) == "kubernetes.io/service-account-token"
-        && !is_set(&object["metadata"]["annotations"]["kubernetes.io/service-account.name"])
+    if text(&object["type"]) == token_secret::TYPE
+        && !is_set(&object["metadata"]["annotations"][token_secret::ACCOUNT_NAME])
     {
         let annotations = FieldPath::root("metadata.annotations");
-        errors.required(&annotations.entry("kubernetes.io/service-account.name"), "");
+        errors.required(&annotations.entry(token_secret::ACCOUNT_NAME), "");
     }
 }
 

@@ -182,10 +182,10 @@ impl ControllerManager {
         plan_execution::requeue(&mut controller.queue.lock(), key, result, requeue_at, now);
     }
 
-    /// Returns the resource with this plural name, and the only name that is watched.
+    /// Returns the resource with this plural name, and whether all its objects are watched.
     #[cfg(test)]
-    pub(crate) fn watched_kind(&self, plural: &str) -> Option<(RestMapping, Option<&'static str>)> {
-        self.watches.named(plural).map(|kind| (kind.resource(), kind.only_name()))
+    pub(crate) fn watched_kind(&self, plural: &str) -> Option<(RestMapping, bool)> {
+        self.watches.named(plural).map(|kind| (kind.resource(), kind.selector().is_none()))
     }
 
     /// Returns the kinds that a controller may read.

@@ -114,8 +114,17 @@ pub type ChangeHandler<C, K> = Box<dyn Fn(&C, &Change<K>) -> Vec<Key> + Send + S
 pub enum Restriction<K> {
     /// Changes that satisfy the condition.
     When(fn(&Change<K>) -> bool),
-    /// Objects with this name.
-    Named(&'static str),
+    /// Objects that the selector selects. The function returns the value of its field.
+    Field(FieldSelector, fn(&K) -> &str),
+}
+
+/// Selects the objects in which a field has a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FieldSelector {
+    /// Path of the field, such as `metadata.name`.
+    pub path: &'static str,
+    /// Value of the field.
+    pub value: &'static str,
 }
 
 /// Watch of kind `K` that was just declared, by a controller that reconciles objects of kind `O`. Further watches can
@@ -145,7 +154,12 @@ impl<'w, W: Watches<C>, C, O, K: TypedObject> Watch<'w, W, C, O, K> {
 
     /// Watches only the objects of `K` with this name, in all namespaces.
     pub fn named(self, name: &'static str) -> Self {
-        self.watches.restrict_last_watch::<K>(Restriction::Named(name));
+        self.selected(FieldSelector { path: "metadata.name", value: name }, |object| object.name())
+    }
+
+    /// Watches only the objects of `K` that the selector selects. `field` returns the value of its field.
+    pub fn selected(self, selector: FieldSelector, field: fn(&K) -> &str) -> Self {
+        self.watches.restrict_last_watch::<K>(Restriction::Field(selector, field));
         self
     }
 

@@ -17,8 +17,8 @@ const ID: &str = "watch-exact";
 pub enum Selection {
     /// All objects.
     All,
-    /// Objects with this name in all namespaces.
-    Named(&'static str),
+    /// Objects in which the field at a path has a value.
+    Field(&'static str, &'static str),
     /// Pods on this node.
     OnNode(String),
 }
@@ -43,7 +43,7 @@ impl Selection {
     pub fn query(&self) -> String {
         match self {
             Self::All => String::new(),
-            Self::Named(name) => format!("&fieldSelector=metadata.name%3D{name}"),
+            Self::Field(path, value) => format!("&fieldSelector={path}%3D{value}"),
             Self::OnNode(node) => format!("&fieldSelector=spec.nodeName%3D{node}"),
         }
     }
@@ -51,7 +51,13 @@ impl Selection {
     fn matches(&self, key: &[u8], value: &[u8]) -> bool {
         match self {
             Self::All => true,
-            Self::Named(name) => key.rsplit(|byte| *byte == b'/').next() == Some(name.as_bytes()),
+            Self::Field("metadata.name", name) => {
+                key.rsplit(|byte| *byte == b'/').next() == Some(name.as_bytes())
+            }
+            Self::Field(path, expected) => {
+                let path: Vec<&str> = path.split('.').collect();
+                apiserver_core::json_scan::text(value, &path).is_some_and(|found| found == *expected)
+            }
             Self::OnNode(node) => {
                 let pod: serde_json::Value = serde_json::from_slice(value).unwrap_or_default();
                 pod["spec"]["nodeName"].as_str() == Some(node)

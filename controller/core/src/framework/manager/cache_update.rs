@@ -86,8 +86,7 @@ impl<'m> CacheUpdate<'m> {
         // The response to a deletion can be a Status, which has no uid.
         let Ok(object) = K::from_json(document) else { return };
         let Some(uid) = object.metadata().uid.clone() else { return };
-        let only_name = self.manager.watches.of::<K>().and_then(super::watched_kinds::WatchedKind::only_name);
-        if only_name.is_some_and(|only| object.name() != only) {
+        if self.manager.watches.of::<K>().is_some_and(|watches| !watches.is_watched(&object)) {
             return;
         }
         self.update_table(|table| {
@@ -140,7 +139,7 @@ impl<'m> CacheUpdate<'m> {
         let Some(object) = new.or(old) else { return };
         let Some(watches) = self.manager.watches.of::<K>() else { return };
         // For a kind of which not all objects are watched, a metadata informer reports the changes.
-        if super::watched_kinds::WatchedKind::only_name(watches).is_none() {
+        if super::watched_kinds::WatchedKind::selector(watches).is_none() {
             let resource = RestMapping::of::<K>();
             let is_same = old.zip(new).is_some_and(|(old, new)| old.uid() == new.uid());
             if let Some(new) = new {

@@ -17,14 +17,14 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Controller, ControllerList, Registry};
 use crate::framework::heartbeats::HeartbeatPoll;
 use crate::framework::settings::ControllerSettings;
-use crate::framework::watches::{Change, ChangeHandler, MetadataChange, Restriction, Watches};
+use crate::framework::watches::{Change, ChangeHandler, FieldSelector, MetadataChange, Restriction, Watches};
 use crate::framework::write::{RestMapping, WriteTarget};
 
 /// Starts informers. The crate that has an API client implements it.
 pub trait InformerStarter {
-    /// Watches a kind: all its objects, or those with one name in all namespaces. Each change must be passed to
+    /// Watches a kind: all its objects, or those that the selector selects. Each change must be passed to
     /// [`CacheUpdate::apply`].
-    fn start<K: TypedObject>(&mut self, name: Option<&'static str>);
+    fn start<K: TypedObject>(&mut self, selector: Option<FieldSelector>);
 
     /// Watches all objects of a custom resource whenever it is served. Before an informer starts and after it has
     /// stopped, [`CacheUpdate::reset`] must be called.
@@ -41,6 +41,7 @@ pub(super) struct WatchedKinds {
 }
 
 type KeysOfChange<K> = Box<dyn Fn(&Change<K>) -> Vec<Key> + Send + Sync>;
+type SelectedField<K> = (FieldSelector, fn(&K) -> &str);
 type MetadataHandler = Box<dyn Fn(&MetadataChange) -> Vec<Key> + Send + Sync>;
 type HeartbeatHandler = Box<dyn Fn(&HeartbeatPoll, MonotonicTime) -> Vec<Key> + Send + Sync>;
 type ResourcesHandler = Box<dyn Fn(&Cache, &ApiResources) -> Vec<Key> + Send + Sync>;
@@ -49,8 +50,8 @@ type ResourcesHandler = Box<dyn Fn(&Cache, &ApiResources) -> Vec<Key> + Send + S
 pub(super) trait WatchedKind: Any + Send + Sync {
     /// Returns the resource of the kind.
     fn resource(&self) -> RestMapping;
-    /// Returns the only name that is watched, or `None` if all objects are.
-    fn only_name(&self) -> Option<&'static str>;
+    /// Returns the selector of the watched objects, or `None` if all objects are watched.
+    fn selector(&self) -> Option<FieldSelector>;
     /// Applies the response to a write, an object in JSON.
     fn apply_response(&self, update: &mut CacheUpdate, write: &WriteTarget, document: &str);
     /// Applies a watch event, with an object in JSON.
@@ -67,7 +68,7 @@ pub(super) struct KindWatch<K> {
     /// `None` if the controller only reads the kind.
     keys: Option<KeysOfChange<K>>,
     when: Option<fn(&Change<K>) -> bool>,
-    name: Option<&'static str>,
+    field: Option<SelectedField<K>>,
 }
 
 /// Adds the watches of one controller.
@@ -125,21 +126,28 @@ impl WatchedKinds {
     ) -> Vec<RestMapping> {
         let mut started = StartedInformers { kinds: self, starter, types: BTreeSet::new() };
         L::register(&mut started);
-        let complete = self.kinds.values().filter(|kind| kind.only_name().is_none());
+        let complete = self.kinds.values().filter(|kind| kind.selector().is_none());
         complete.map(|kind| kind.resource()).collect()
     }
 }
 
 // === impl KindWatches ===
 
+impl<K: TypedObject> KindWatches<K> {
+    /// Returns whether the informer of the kind receives the object.
+    pub(super) fn is_watched(&self, object: &K) -> bool {
+        self.selector().is_none() || self.0.iter().all(|watch| watch.selects(object))
+    }
+}
+
 impl<K: TypedObject> WatchedKind for KindWatches<K> {
     fn resource(&self) -> RestMapping {
         RestMapping::of::<K>()
     }
 
-    fn only_name(&self) -> Option<&'static str> {
-        let first = self.0.first()?.name;
-        first.filter(|_| self.0.iter().all(|watch| watch.name == first))
+    fn selector(&self) -> Option<FieldSelector> {
+        let (first, _) = self.0.first()?.field?;
+        self.0.iter().all(|watch| watch.field.is_some_and(|(selector, _)| selector == first)).then_some(first)
     }
 
     fn apply_response(&self, update: &mut CacheUpdate, write: &WriteTarget, document: &str) {
@@ -149,6 +157,9 @@ impl<K: TypedObject> WatchedKind for KindWatches<K> {
     #[cfg(test)]
     fn apply_document(&self, update: &mut CacheUpdate, document: &str, is_deleted: bool) {
         let mut object = K::from_json(document).unwrap();
+        if !self.is_watched(&object) {
+            return;
+        }
         // As in production, cached pods do not have all fields.
         if let Some(pod) = (&mut object as &mut dyn Any).downcast_mut() {
             (client_core::transform::POD.object)(pod);
@@ -165,10 +176,13 @@ impl<K: TypedObject> WatchedKind for KindWatches<K> {
 // === impl KindWatch ===
 
 impl<K: TypedObject> KindWatch<K> {
+    fn selects(&self, object: &K) -> bool {
+        self.field.is_none_or(|(selector, field)| field(object) == selector.value)
+    }
+
     /// Returns the keys to reconcile after a change.
     pub(super) fn keys(&self, change: &Change<K>) -> Vec<Key> {
-        let concerns = self.name.is_none_or(|only| change.object.name() == only)
-            && self.when.is_none_or(|when| when(change));
+        let concerns = self.selects(change.object) && self.when.is_none_or(|when| when(change));
         self.keys.as_ref().filter(|_| concerns).map(|keys| keys(change)).unwrap_or_default()
     }
 }
@@ -199,7 +213,7 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
         self.types.insert(TypeId::of::<K>());
         let controller = Arc::clone(self.controller);
         let keys = keys.map(|keys| -> KeysOfChange<K> { Box::new(move |change| keys(&controller, change)) });
-        let watch = KindWatch { controller: self.index, keys, when: None, name: None };
+        let watch = KindWatch { controller: self.index, keys, when: None, field: None };
         if let Some(KindWatches(watches)) = self.watches_of::<K>() {
             watches.push(watch);
         }
@@ -209,7 +223,7 @@ impl<C: Controller> Watches<C> for ControllerWatches<'_, C> {
         let Some(last) = self.watches_of::<K>().and_then(|watches| watches.0.last_mut()) else { return };
         match restriction {
             Restriction::When(condition) => last.when = Some(condition),
-            Restriction::Named(name) => last.name = Some(name),
+            Restriction::Field(selector, field) => last.field = Some((selector, field)),
         }
     }
 }
@@ -261,7 +275,7 @@ impl<S: InformerStarter, C> Watches<C> for InformersOf<'_, '_, S, C> {
             return;
         }
         match ResourceRegistry::builtin().by_type(&K::api_version(&()), &K::kind(&())) {
-            Some(_) => starter.start::<K>(kinds.of::<K>().and_then(KindWatches::only_name)),
+            Some(_) => starter.start::<K>(kinds.of::<K>().and_then(KindWatches::selector)),
             None => starter.start_when_served::<K>(),
         }
     }
