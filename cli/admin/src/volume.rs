@@ -1,12 +1,18 @@
-//! `orlop volume`: moves local volumes between nodes.
+//! `orlop volume`: moves local volumes between nodes, and recovers their replaced files.
 
+use std::io::Write as _;
+
+use backup::Cluster;
+use backup_core::volume_file::Choice;
 use clap::{Args, Subcommand};
+use jiff::Timestamp;
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
+use kubectl::tabwriter;
 
 use crate::{blocking, cluster_of};
 
-/// Move local volumes between nodes
+/// Move local volumes between nodes, and recover replaced data
 #[derive(Args, Debug)]
 pub struct VolumeArgs {
     #[command(subcommand)]
@@ -19,6 +25,8 @@ pub struct VolumeArgs {
 enum VolumeCommand {
     /// Move the volumes of claims to another node. Their pods are deleted, and start again when the data is copied
     Move(VolumeMoveArgs),
+    /// List the files of a volume that a restore or a move has replaced, or use one of them again
+    Recover(VolumeRecoverArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -29,18 +37,53 @@ struct VolumeMoveArgs {
     /// Node to move the volumes to. To cancel an interrupted move, name the node that they come from
     #[arg(long, value_name = "NODE")]
     to_node: String,
-    /// Replace an earlier copy of a volume on that node
+    /// Replace the file that this node has of a volume. It stays for a day if space allows
     #[arg(long)]
     overwrite: bool,
+    /// Use the file that this node has of a volume, instead of copying the present one
+    #[arg(long, conflicts_with = "overwrite")]
+    adopt: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+struct VolumeRecoverArgs {
+    /// Name of the PersistentVolumeClaim
+    claim: String,
+    /// Replaced file to use. The present one becomes a replaced file. Default: only list the files
+    #[arg(long, value_name = "NUMBER")]
+    file: Option<u64>,
 }
 
 /// Runs `orlop volume`.
 pub async fn run(arguments: &VolumeArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
-    let VolumeCommand::Move(arguments) = &arguments.command;
     let (cluster, namespace) = (cluster_of(&session), session.namespace.clone());
-    blocking(arguments, move |it| {
-        backup::move_volumes(&cluster, &namespace, &it.claims, &it.to_node, it.overwrite)
-    })
-    .await
+    match &arguments.command {
+        VolumeCommand::Move(arguments) => {
+            blocking(arguments, move |VolumeMoveArgs { claims, to_node, overwrite, adopt }| {
+                backup::move_volumes(&cluster, &namespace, &claims, &to_node, Choice { adopt, overwrite })
+            })
+            .await
+        }
+        VolumeCommand::Recover(arguments) => {
+            blocking(arguments, move |VolumeRecoverArgs { claim, file }| match file {
+                Some(number) => backup::recover_volume(&cluster, &namespace, &claim, number),
+                None => list_replaced(&cluster, &namespace, &claim),
+            })
+            .await
+        }
+    }
+}
+
+fn list_replaced(cluster: &Cluster, namespace: &str, claim: &str) -> anyhow::Result<()> {
+    let files = backup::replaced_files(cluster, namespace, claim)?;
+    anyhow::ensure!(!files.is_empty(), "no node has a replaced file of claim {namespace}/{claim}");
+    let mut text = "FILE\tNODE\tREPLACED\n".to_owned();
+    for file in files {
+        let time = i64::try_from(file.number).ok().and_then(|it| Timestamp::from_second(it).ok());
+        text.push_str(&format!("{}\t{}\t{}\n", file.number, file.node, time.unwrap_or_default()));
+    }
+    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    kubectl::report!("nothing was changed; use one of these files with --file");
+    Ok(())
 }

@@ -1,12 +1,14 @@
 //! Blocking access to the objects of a cluster, and to the volumes on its nodes.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use api_typed::local_volume::set_node;
+use api_typed::node::is_node_ready;
 use api_typed::object::{Object as _, TypedObject};
-use api_typed::pod::node_name;
+use api_typed::pod::{is_terminal, node_name};
 use api_typed::storage::{self, is_block};
 use client::core::writes::{PatchType, Precondition};
 use client::params::{DeleteOptions, ListParams, Patch};
@@ -14,7 +16,7 @@ use client::{Client, ClientError};
 use http::{HeaderValue, Method, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 use transfer::{Content, PATH, PROTOCOL, VolumeId};
@@ -99,6 +101,39 @@ impl Cluster {
         self.get(None, name)?.with_context(|| format!("node {name} does not exist"))
     }
 
+    /// Returns whether a node does not exist or is not ready.
+    pub(crate) fn is_lost(&self, name: &str) -> Result<bool> {
+        Ok(!self.get::<Node>(None, name)?.is_some_and(|node| is_node_ready(&node)))
+    }
+
+    /// Returns whether any pod is assigned to a node.
+    pub(crate) fn has_pods_on(&self, node: &str) -> Result<bool> {
+        let params = ListParams::all().fields(format!("spec.nodeName={node}"));
+        Ok(!self.block_on(self.client.list::<Pod>(None, &params))?.items.is_empty())
+    }
+
+    /// Sends a merge patch.
+    pub(crate) fn patch<K: TypedObject>(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+        body: Value,
+    ) -> Result<()> {
+        self.block_on(self.client.patch::<K>(namespace, name, &Patch::new(PatchType::Merge, body)))?;
+        Ok(())
+    }
+
+    /// Sets or removes an annotation.
+    pub(crate) fn annotate<K: TypedObject>(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+        key: &str,
+        value: Option<Value>,
+    ) -> Result<()> {
+        self.patch::<K>(namespace, name, json!({"metadata": {"annotations": {key: value}}}))
+    }
+
     /// Connects to the volumes of a node.
     pub(crate) fn connect(&self, node: &str) -> Result<transfer::Client> {
         ensure!(
@@ -142,14 +177,37 @@ impl Cluster {
         Ok(pods)
     }
 
-    /// Deletes the pods that use a volume on a node.
+    /// Fails if a pod that uses a volume would not be created again after its deletion.
+    pub(crate) fn require_controllers(&self, volume: &PersistentVolume) -> Result<()> {
+        for pod in self.pods_using(volume)?.iter().filter(|pod| !is_terminal(pod)) {
+            ensure!(
+                pod.controller().is_some(),
+                "pod {} has no controller that would recreate it; delete it first",
+                pod.name()
+            );
+        }
+        Ok(())
+    }
+
+    /// Deletes the pods that use a volume on other nodes than its own, where they cannot run.
+    pub(crate) fn delete_pods_elsewhere(&self, volume: &PersistentVolume, own: &str) -> Result<()> {
+        let pods = self.pods_using(volume)?;
+        let nodes: BTreeSet<_> = pods.iter().filter(|pod| !is_terminal(pod)).filter_map(node_name).collect();
+        for other in nodes.into_iter().filter(|node| *node != own) {
+            // A lost node cannot confirm that they have stopped.
+            self.delete_pods(volume, |node| node == Some(other), self.is_lost(other)?.then_some(0))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the pods that use a volume, if `is_selected` accepts their node.
     pub(crate) fn delete_pods(
         &self,
         volume: &PersistentVolume,
-        node: &str,
+        is_selected: impl Fn(Option<&str>) -> bool,
         grace_period_seconds: Option<i64>,
     ) -> Result<()> {
-        let is_on_node = |pod: &&Pod| node_name(pod) == Some(node);
+        let is_on_node = |pod: &&Pod| is_selected(node_name(pod));
         for pod in self.pods_using(volume)?.iter().filter(is_on_node) {
             let options = DeleteOptions {
                 precondition: Precondition::same_uid(pod),

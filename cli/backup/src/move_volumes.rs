@@ -1,43 +1,49 @@
 //! Moves local volumes to another node.
 //!
-//! 1. The PersistentVolume is assigned to the new node, and records the old one. New pods wait there for the file.
-//! 2. The pods on the old node are deleted. When they have stopped, the file is renamed, so that no pod can use it.
-//! 3. The files are copied. The new volume gets its name when it is complete, and the pods start.
-//! 4. The old file and the record are deleted.
-//!
-//! A move that was interrupted continues from the state of the PersistentVolume and the two nodes.
+//! 1. All checks are made, including a listing of the files.
+//! 2. The PersistentVolume is assigned to the new node, and records the previous one. New pods wait there for the file.
+//! 3. The steps of [`backup_core::move_steps`] follow. If the first copy fails, the move is cancelled.
 
 use std::io::ErrorKind;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api_typed::local_volume::node_of;
+use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::pod::is_terminal;
 use api_typed::storage;
+use backup_core::move_steps::{self, MoveState, SourceFile, Start, Step};
+use backup_core::volume_file::{Choice, FoundFile};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
-use transfer::{Client, VolumeId};
+use transfer::Client;
 
 use crate::cluster::{Cluster, MOVING_FROM, claim_of, id_of};
+use crate::node_files::{existing_name, renamed, require_replaced_files, summarize};
+use crate::volume_data::STOP_TIMEOUT;
 
-/// Time limit for the pods of a volume to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(600);
+/// Move of some volumes to one node.
+struct Move<'a> {
+    cluster: &'a Cluster,
+    node: Node,
+    destination: Client,
+}
 
 /// Moves the volumes of claims to a node. Their pods are deleted, and their replacements wait until the data is there.
-/// `overwrite` allows deleting a copy that the node has kept, for example from before it was lost.
+/// `choice` decides about a file that the node has, for example from before it was lost.
 ///
 /// # Errors
-/// Before any pod is stopped, when a claim cannot be moved or does not fit. After a later error, the data is still on the old
-/// node: another call continues the move, or cancels it if it names the old node.
+/// Before any pod is stopped, when a claim cannot be moved or does not fit. After a later error, the data is still on the
+/// previous node. Unless the message says that the move was cancelled, another call continues it, or cancels it if it
+/// names that node.
 pub fn move_volumes(
     cluster: &Cluster,
     namespace: &str,
     claims: &[String],
     to: &str,
-    overwrite: bool,
+    choice: Choice,
 ) -> Result<()> {
-    let (node, mut destination) = (cluster.node(to)?, cluster.connect(to)?);
-    let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+    let mut this = Move { cluster, node: cluster.node(to)?, destination: cluster.connect(to)? };
     let mut local = cluster.list::<PersistentVolume>(None)?;
     local.retain(|it| node_of(it).is_some() && storage::volume_phase(it) == "Bound");
     let (mut volumes, others): (Vec<_>, Vec<_>) = local.into_iter().partition(|volume| {
@@ -50,116 +56,211 @@ pub fn move_volumes(
             "claim {claim} does not exist, or is not bound to a local volume"
         );
     }
-    let is_new =
-        |volume: &PersistentVolume| volume.annotation(MOVING_FROM).is_none() && node_of(volume) != Some(to);
-    for volume in volumes.iter().filter(|it| is_new(it)) {
-        ensure!(!is_cordoned, "node {to} is cordoned, so no pod could use the volume there");
-        check(cluster, volume, &others, to).with_context(|| format!("cannot move {}", claim_of(volume)))?;
-        let is_free = overwrite || !destination.exists(&id_of(volume))?;
-        ensure!(
-            is_free,
-            "node {to} has an earlier copy of {}; replace it with --overwrite",
-            claim_of(volume)
-        );
-    }
-    volumes.iter().filter(|it| is_new(it)).try_for_each(|volume| destination.delete(&id_of(volume)))?;
-    let bytes =
-        volumes.iter().filter(|it| is_new(it)).map(|it| storage::capacity_bytes(it).unsigned_abs()).sum();
-    destination.check_space(bytes).with_context(|| format!("cannot move to node {to}"))?;
-    // All are assigned first: a pod that uses several of them can be scheduled only if they are on one node.
-    for volume in volumes.iter_mut().filter(|it| is_new(it)) {
-        *volume = cluster.assign(volume, &node, node_of(volume))?;
-    }
-    for volume in &volumes {
+    let (mut starts, mut bytes) = (Vec::new(), 0);
+    for (index, volume) in volumes.iter().enumerate() {
         let (claim, assigned) = (claim_of(volume), node_of(volume).unwrap_or_default());
         match volume.annotation(MOVING_FROM) {
-            None => (cluster.report)(&format!("{claim} is already on node {to}")),
-            Some(from) if from == to => cancel(cluster, volume, &node, &mut destination)?,
-            Some(from) if assigned == to => finish(cluster, volume, from, &node, &mut destination).map_err(|error| {
-                anyhow::anyhow!("cannot move {claim}: {error:#}. Run the command again, or cancel it with --to-node {from}")
-            })?,
-            Some(from) => bail!("{claim} is being moved; finish that with --to-node {assigned}, or cancel it with --to-node {from}"),
+            None if assigned != to => {
+                let (start, needed) =
+                    this.check(volume, &others, choice).with_context(|| format!("cannot move {claim}"))?;
+                starts.push((index, start));
+                bytes += needed;
+            }
+            Some(from) if from != to && assigned != to => {
+                bail!(
+                    "{claim} is being moved; finish that with --to-node {assigned}, or cancel it with --to-node {from}"
+                )
+            }
+            _ => {}
+        }
+    }
+    this.destination.check_space(bytes).with_context(|| format!("cannot move to node {to}"))?;
+    // All are assigned first: a pod that uses several of them can be scheduled only if they are on one node.
+    for (index, start) in starts {
+        volumes[index] = this.begin(&volumes[index], start)?;
+    }
+    for volume in &volumes {
+        match volume.annotation(MOVING_FROM) {
+            None => {
+                let claim = claim_of(volume);
+                ensure!(
+                    this.destination.exists(&id_of(volume))?,
+                    "{claim} is assigned to node {to}, which does not have its file; name a node that has it, or use `orlop backup restore-volumes`"
+                );
+                cluster.delete_pods_elsewhere(volume, to)?;
+                (cluster.report)(&format!("{claim} is already on node {to}"));
+            }
+            Some(from) if from == to => cancel(cluster, volume, to)?,
+            Some(from) => {
+                if let Err(error) = this.finish(volume, from) {
+                    let advice = match this.roll_back(&volumes) {
+                        Ok(()) => "The move was cancelled".to_owned(),
+                        Err(_) => format!("Run the command again, or cancel it with --to-node {from}"),
+                    };
+                    bail!("cannot move {}: {error:#}. {advice}", claim_of(volume));
+                }
+            }
         }
     }
     Ok(())
 }
 
-/// Checks that the pods of a volume will run again on the new node. `others` are the local volumes that stay.
-fn check(cluster: &Cluster, volume: &PersistentVolume, others: &[PersistentVolume], to: &str) -> Result<()> {
-    let from = node_of(volume).unwrap_or_default();
-    let mut source = cluster.connect(from).map_err(|error| {
-        anyhow::anyhow!(
-            "{error:#}; if the node is lost, use `orlop backup restore-volumes --from-node {from}`"
-        )
-    })?;
-    ensure!(source.exists(&id_of(volume))?, "node {from} does not have its data");
-    for pod in cluster.pods_using(volume)?.iter().filter(|pod| !is_terminal(pod)) {
-        ensure!(
-            pod.controller().is_some(),
-            "pod {} has no controller that would recreate it; delete it first",
-            pod.name()
-        );
-        for other in others.iter().filter(|other| node_of(other) != Some(to)) {
-            let is_used = storage::pod_claim_keys(pod).any(|key| Some(key) == storage::claim_key(other));
-            ensure!(!is_used, "pod {} also uses {}; move both in one command", pod.name(), claim_of(other));
-        }
-    }
-    Ok(())
-}
-
-/// Returns the name that a volume has on the old node while it is copied.
-pub(crate) fn renamed(id: &VolumeId) -> VolumeId {
-    VolumeId { name: format!("{}-moving", id.name), ..*id }
-}
-
-fn finish(
-    cluster: &Cluster,
-    volume: &PersistentVolume,
-    from: &str,
-    node: &Node,
-    destination: &mut Client,
-) -> Result<()> {
-    let (id, mut source) = (id_of(volume), cluster.connect(from)?);
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    while source.exists(&id)? {
-        // Repeated, because a scheduler with a stale cache may have sent another pod to the old node.
-        cluster.delete_pods(volume, from, None)?;
-        match source.rename(&id, &renamed(&id).name) {
-            Err(error) if error.kind() == ErrorKind::ResourceBusy && Instant::now() < deadline => {}
-            result => result?,
-        }
-    }
-    cluster.delete_pods(volume, from, None)?;
-    if !destination.exists(&id)? {
-        source.copy(&renamed(&id), destination, &id)?;
-    }
-    source.delete(&renamed(&id))?;
-    cluster.assign(&reread(cluster, volume)?, node, None)?;
-    (cluster.report)(&format!("moved {} from node {from} to node {}", claim_of(volume), node.name()));
-    Ok(())
-}
-
-/// Assigns a volume to its old node again, unless the copy is complete: pods may have written to that.
-fn cancel(cluster: &Cluster, volume: &PersistentVolume, node: &Node, source: &mut Client) -> Result<()> {
+/// Assigns a volume to its previous node again, unless the copy is complete: pods may have written to that.
+fn cancel(cluster: &Cluster, volume: &PersistentVolume, from: &str) -> Result<()> {
     let (id, claim, to) = (id_of(volume), claim_of(volume), node_of(volume).unwrap_or_default());
     if cluster.get::<Node>(None, to)?.is_some() {
         let mut destination = cluster
             .connect(to)
-            .map_err(|error| anyhow::anyhow!("{error:#}; if the node is lost, delete it first"))?;
+            .map_err(|error| anyhow!("{error:#}; if the node is lost, delete it first"))?;
         ensure!(
             !destination.exists(&id)?,
             "{claim} is already on node {to}; finish the move with --to-node {to}"
         );
     }
+    let mut source = cluster.connect(from)?;
     if !source.exists(&id)? {
         source.rename(&renamed(&id), &id.name)?;
     }
-    cluster.assign(volume, node, None)?;
-    cluster.delete_pods(volume, to, None)?;
-    (cluster.report)(&format!("{claim} stays on node {}", node.name()));
+    cluster.assign(&reread(cluster, volume)?, &cluster.node(from)?, None)?;
+    cluster.delete_pods_elsewhere(volume, from)?;
+    (cluster.report)(&format!("{claim} stays on node {from}"));
     Ok(())
 }
 
 fn reread(cluster: &Cluster, volume: &PersistentVolume) -> Result<PersistentVolume> {
     cluster.get(None, volume.name())?.context("the PersistentVolume was deleted")
+}
+
+// === impl Move ===
+
+impl Move<'_> {
+    /// Checks that a volume can be copied, and that its pods will run again. `others` are the local volumes that stay.
+    /// Returns how the move begins, and the space that it needs.
+    fn check(
+        &mut self,
+        volume: &PersistentVolume,
+        others: &[PersistentVolume],
+        choice: Choice,
+    ) -> Result<(Start, u64)> {
+        let (cluster, id, from, to) =
+            (self.cluster, id_of(volume), node_of(volume).unwrap_or_default(), self.node.name());
+        let is_cordoned = self.node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+        ensure!(!is_cordoned, "node {to} is cordoned, so no pod could use the volume there");
+        ensure!(is_node_ready(&self.node), "node {to} is not ready");
+        cluster.require_controllers(volume)?;
+        for pod in cluster.pods_using(volume)?.iter().filter(|pod| !is_terminal(pod)) {
+            let mut selector = pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten());
+            let is_selected = selector.all(|(key, value)| self.node.label(key) == Some(value.as_str()));
+            ensure!(is_selected, "the nodeSelector of pod {} does not select node {to}", pod.name());
+            for other in others.iter().filter(|other| node_of(other) != Some(to)) {
+                let is_used = storage::pod_claim_keys(pod).any(|key| Some(key) == storage::claim_key(other));
+                ensure!(
+                    !is_used,
+                    "pod {} also uses {}; move both in one command",
+                    pod.name(),
+                    claim_of(other)
+                );
+            }
+        }
+        let (mut source, mut destination, mut obstacle) = (None, None, None);
+        if !cluster.is_lost(from)? && cluster.connect(from)?.exists(&id)? {
+            // A block volume cannot be listed while it is in use, and has no limits.
+            let listed = summarize(cluster, from, &id)?;
+            source = Some(FoundFile { node: from.to_owned(), summary: listed.as_ref().ok().copied() });
+            obstacle = listed.err().filter(|_| !storage::is_block(volume));
+        }
+        if let Some(name) = existing_name(&mut self.destination, &id)? {
+            destination =
+                Some(FoundFile { node: to.to_owned(), summary: summarize(cluster, to, &name)?.ok() });
+        }
+        let start = move_steps::start(source.as_ref(), destination.as_ref(), choice)?;
+        match (start, &source) {
+            (Start::Adopt, None) => return Ok((start, 0)),
+            (Start::Adopt, Some(_)) => {
+                return require_replaced_files(cluster, from, &id).map(|()| (start, 0));
+            }
+            (Start::Replace, _) => require_replaced_files(cluster, to, &id)?,
+            (Start::Copy, _) => {}
+        }
+        if let Some(error) = obstacle {
+            bail!("its files cannot be copied: {error}");
+        }
+        let capacity = storage::capacity_bytes(volume).unsigned_abs();
+        Ok((start, source.and_then(|it| it.summary).map_or(capacity, |it| it.bytes.min(capacity))))
+    }
+
+    /// Prepares the files of both nodes, and assigns a volume to the new one.
+    fn begin(&mut self, volume: &PersistentVolume, start: Start) -> Result<PersistentVolume> {
+        let (cluster, id, from) = (self.cluster, id_of(volume), node_of(volume).unwrap_or_default());
+        match start {
+            Start::Copy => {}
+            Start::Replace => {
+                self.destination.set_aside(&renamed(&id), &id.name)?;
+                self.destination.set_aside(&id, &id.name)?;
+            }
+            Start::Adopt if self.destination.exists(&id)? => {}
+            Start::Adopt => self.destination.rename(&renamed(&id), &id.name)?,
+        }
+        if !cluster.is_lost(from)? {
+            let mut source = cluster.connect(from)?;
+            // The file of an earlier move, whose record is gone, would keep the present one from being renamed.
+            if source.exists(&renamed(&id))? {
+                source.set_aside(&renamed(&id), &id.name)?;
+            }
+        }
+        cluster.assign(volume, &self.node, Some(from))
+    }
+
+    fn finish(&mut self, volume: &PersistentVolume, from: &str) -> Result<()> {
+        let (cluster, id, deadline) = (self.cluster, id_of(volume), Instant::now() + STOP_TIMEOUT);
+        // A lost node keeps its file.
+        let is_abandoned = cluster.is_lost(from)? && self.destination.exists(&id)?;
+        if !is_abandoned {
+            let (mut source, mut is_copied) = (cluster.connect(from)?, false);
+            loop {
+                let file = match existing_name(&mut source, &id)? {
+                    Some(name) if name == id => SourceFile::Usable,
+                    Some(_) => SourceFile::Renamed,
+                    None => SourceFile::Missing,
+                };
+                // Repeated, because a scheduler with a stale cache may have sent another pod to the previous node.
+                cluster.delete_pods(volume, |node| node == Some(from), None)?;
+                let is_at_destination = self.destination.exists(&id)?;
+                match move_steps::next_step(MoveState { source: file, is_at_destination, is_copied })? {
+                    Step::Stop => match source.rename(&id, &renamed(&id).name) {
+                        Err(error)
+                            if error.kind() == ErrorKind::ResourceBusy && Instant::now() < deadline => {}
+                        result => result?,
+                    },
+                    Step::Copy => {
+                        source.copy(&renamed(&id), &mut self.destination, &id)?;
+                        is_copied = true;
+                    }
+                    Step::DeleteSource => source.delete(&renamed(&id))?,
+                    Step::SetSourceAside => source.set_aside(&renamed(&id), &id.name)?,
+                    Step::Finish => break,
+                }
+            }
+        }
+        cluster.delete_pods_elsewhere(volume, self.node.name())?;
+        cluster.assign(&reread(cluster, volume)?, &self.node, None)?;
+        (cluster.report)(&format!(
+            "moved {} from node {from} to node {}",
+            claim_of(volume),
+            self.node.name()
+        ));
+        Ok(())
+    }
+
+    /// Cancels the move of all volumes, unless the new node has one of them: a pod may need them on one node.
+    fn roll_back(&mut self, volumes: &[PersistentVolume]) -> Result<()> {
+        for volume in volumes {
+            // On the connection of the copy, the response proves that no commit is in flight.
+            ensure!(!self.destination.exists(&id_of(volume))?, "the new node has a volume");
+        }
+        for volume in volumes {
+            cancel(self.cluster, volume, volume.annotation(MOVING_FROM).context("it is not being moved")?)?;
+        }
+        Ok(())
+    }
 }

@@ -4,6 +4,7 @@
 //! `/volumes/NAME` for each volume.
 
 mod archive;
+mod files;
 mod prune;
 #[cfg(test)]
 mod tests;

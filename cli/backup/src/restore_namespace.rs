@@ -1,193 +1,133 @@
-//! Restores one namespace into a running cluster. Objects that exist stay unchanged.
+//! Restores one namespace into a running cluster: `docs/adr/037-restores.md`.
+//!
+//! 1. All checks are made. If a claim cannot get its data, nothing is changed.
+//! 2. The namespace is locked, so that no other client creates these claims, or pods that use them.
+//! 3. The claims get their data, and are unlocked when they are bound to it.
+//! 4. The other objects are created, and the lock is removed.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
+mod claims;
+mod lock;
+mod objects;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use api_typed::local_volume::{node_of, set_node};
-use api_typed::object::Object as _;
-use api_typed::storage;
-use backup_core::namespace::{OWNERS_PENDING, StoredObject, creation_order};
-use backup_core::selection::{EXCLUDE, is_being_deleted};
-use client::core::writes::PatchType;
-use client::params::{Patch, WriteParams};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use serde_json::{Value, json};
+use anyhow::{Context as _, Result, bail, ensure};
+use apiserver_core::restore::RestoreLock;
+use backup_core::namespace::{StoredObject, creation_order};
+use backup_core::report::{Outcome, Report};
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::Namespace;
 
-use crate::cluster::MOVING_FROM;
-use crate::restore_volumes::Restore;
-
-struct NamespaceRestore<'a> {
-    restore: &'a Restore<'a>,
-    objects: &'a [StoredObject],
-    /// Present UIDs by those in the backup.
-    uids: BTreeMap<String, String>,
-    /// Number of created objects.
-    created: usize,
-    without_owners: Vec<&'a StoredObject>,
-}
+use self::claims::ClaimPlan;
+use self::objects::Objects;
+use crate::node_files::NodeFiles;
+use crate::volume_data::{Restore, data_name};
 
 /// Restores a namespace and the data of its local volumes. `objects` are those of the backup: at least the objects of the
-/// namespace, the Namespace and the PersistentVolumes.
+/// namespace, the Namespace and the PersistentVolumes. It can be repeated after any failure.
 ///
 /// # Errors
-/// When a claim fails, before any workload is created, because that could start with an empty volume. When other
-/// objects fail, after all the rest. It can be repeated.
-pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str) -> Result<()> {
-    let report = restore.cluster.report;
-    let mut this =
-        NamespaceRestore { restore, objects, uids: BTreeMap::new(), created: 0, without_owners: Vec::new() };
-    let namespace = this.find("Namespace", name);
-    let namespace = namespace.with_context(|| {
-        format!("backup {} has no namespace {name}; choose an earlier one with --backup", restore.backup.id)
+/// When the backup does not have the namespace, another restore of it is unfinished, or it cannot be locked. Objects and
+/// volumes that fail are in the report.
+pub fn restore_namespace(restore: &Restore, objects: &[StoredObject], name: &str) -> Result<Report> {
+    let (cluster, id) = (restore.cluster, &restore.backup.id);
+    let stored = objects.iter().find(|it| it.is_core(Namespace::KIND) && it.name() == name);
+    let stored = stored.with_context(|| {
+        format!("backup {id} has no namespace {name}; choose an earlier one with --backup")
     })?;
-    let present = this.create(namespace, &namespace.for_creation())?;
-    ensure!(
-        present["metadata"]["deletionTimestamp"].is_null(),
-        "namespace {name} is being deleted; wait until it is gone"
-    );
-    for claim in objects.iter().filter(|it| it.is_claim() && it.namespace() == name && it.is_restored()) {
-        this.claim(claim).with_context(|| format!("cannot restore claim {name}/{}", claim.name()))?;
+    if let Some(lock) = RestoreLock::of(&stored.object) {
+        bail!("backup {id} was made while namespace {name} was being restored; use --backup {}", lock.backup);
     }
-    let failures = Cell::new(0);
-    let check = |object: &StoredObject, result: Result<()>| {
-        if let Err(error) = result {
-            report(&format!("cannot restore {}/{}: {error:#}", object.resource, object.name()));
-            failures.set(failures.get() + 1);
+    let mut created = Objects::new(cluster);
+    let present = created.get(stored)?;
+    let earlier = present.as_ref().and_then(RestoreLock::of);
+    if let Some(lock) = earlier.as_ref().filter(|lock| lock.backup != *id) {
+        bail!("namespace {name} is being restored from another backup; {}", lock.advice(name));
+    }
+    let is_terminating = present.as_ref().is_some_and(|it| !it["metadata"]["deletionTimestamp"].is_null());
+    ensure!(!is_terminating, "namespace {name} is being deleted; wait until it is gone");
+    if stored.is_terminating() {
+        (cluster.report)(&format!(
+            "warning: backup {id} was made while namespace {name} was being deleted, and may lack objects"
+        ));
+    }
+    lock::require_support(cluster)?;
+    let (mut report, plans) = plan(restore, objects, stored, &created)?;
+    if restore.dry_run {
+        return Ok(report);
+    }
+    if report.failures().next().is_some() {
+        report.cancel("nothing was changed, because a claim cannot get its data");
+        return Ok(report);
+    }
+    (cluster.report)(&format!("plan: {}", report.totals(true)));
+    for data in plans.iter().filter_map(|plan| plan.data.as_ref()) {
+        (cluster.report)(&format!("plan for {}: {}", crate::cluster::claim_of(&data.volume), data.reason));
+    }
+
+    let all_objects = present.is_none() || earlier.as_ref().is_some_and(|lock| lock.all_objects);
+    let claims = plans.iter().filter(|plan| plan.needs_lock).map(|plan| plan.stored.name().to_owned());
+    let mut lock = RestoreLock { backup: id.clone(), claims: claims.collect(), all_objects };
+    lock::acquire(&mut created, stored, present.as_ref(), &lock)?;
+    if !claims::execute_all(restore, &mut created, &plans, &mut report) {
+        for object in creation_order(objects, name) {
+            report.set(object.display_name(), Outcome::LeftOut, "a claim does not have its data");
         }
-    };
-    for object in creation_order(objects, name) {
-        check(object, this.create(object, &object.for_creation()).map(drop));
+        (cluster.report)(&format!("namespace {name} stays locked; {}", lock.advice(name)));
+        return Ok(report);
     }
-    // After a failure, an owner may be missing that the next run creates.
-    let is_final = failures.get() == 0;
-    this.without_owners.iter().for_each(|object| check(object, this.set_owners(object, is_final)));
-    let (created, kept, failures) = (this.created, this.uids.len() - this.created, failures.get());
-    report(&format!("namespace {name}: created {created} objects, kept {kept} that exist"));
-    ensure!(
-        failures == 0,
-        "{failures} objects were not restored; remove the cause, and run the command again"
-    );
-    Ok(())
+    let had_claims = !std::mem::take(&mut lock.claims).is_empty();
+    lock::set(cluster, name, Some(&lock))?;
+    if present.is_some() && (had_claims || earlier.is_some()) {
+        lock::wake_controllers(cluster, name)?;
+    }
+    created.create_all(&creation_order(objects, name), &mut report);
+    lock::set(cluster, name, None)?;
+    Ok(report)
 }
 
-impl<'a> NamespaceRestore<'a> {
-    /// Returns an object of the core group that has no namespace.
-    fn find(&self, kind: &str, name: &str) -> Option<&'a StoredObject> {
-        self.objects
-            .iter()
-            .find(|it| it.text("/apiVersion") == "v1" && it.text("/kind") == kind && it.name() == name)
+/// Returns the plan for all objects and volumes, and the steps for the claims.
+fn plan<'a>(
+    restore: &Restore,
+    objects: &'a [StoredObject],
+    namespace: &'a StoredObject,
+    created: &Objects,
+) -> Result<(Report, Vec<ClaimPlan<'a>>)> {
+    let (name, volumes) = (namespace.name(), restore.cluster.list(None)?);
+    let (mut report, mut plans, mut files) = (Report::default(), Vec::new(), NodeFiles::new(restore.cluster));
+    let own: Vec<_> = objects.iter().filter(|it| it.namespace() == name).collect();
+    for skipped in restore.skip_data {
+        let claim = skipped.strip_prefix(&format!("{name}/")).unwrap_or(skipped);
+        let is_known = own.iter().any(|it| it.is_claim() && it.name() == claim);
+        ensure!(is_known, "--skip-data: the backup has no claim {claim} in namespace {name}");
     }
-
-    /// Creates an object unless it exists, and returns the present one.
-    fn create(&mut self, stored: &'a StoredObject, object: &Value) -> Result<Value> {
-        let (cluster, target, params) = (self.restore.cluster, stored.reference(), WriteParams::default());
-        let present = match cluster.block_on(cluster.client.get_object(&target)) {
-            Err(error) if error.is_not_found() => {
-                let create = cluster.client.create_object(
-                    &target.resource,
-                    target.key.namespace_opt(),
-                    object,
-                    &params,
-                );
-                match cluster.block_on(create) {
-                    // A controller was faster.
-                    Err(error) if error.is_already_exists() => {
-                        cluster.block_on(cluster.client.get_object(&target))?
-                    }
-                    created => created.inspect(|_| self.created += 1)?,
+    for object in own.into_iter().chain([namespace]) {
+        if let Some(reason) = object.why_left_out() {
+            report.set(object.display_name(), Outcome::LeftOut, reason);
+            continue;
+        }
+        let (outcome, reason) = object.compare(created.get(object)?.as_ref());
+        report.set(object.display_name(), outcome, reason);
+        if object.is_claim() {
+            match claims::plan(restore, &mut files, object, (objects, &volumes)) {
+                Ok(plan) => {
+                    report.set(claims::data_name_of(object), plan.outcome, &plan.reason);
+                    plans.push(plan);
                 }
-            }
-            present => present?,
-        };
-        if !present["metadata"]["annotations"][OWNERS_PENDING].is_null() {
-            self.without_owners.push(stored);
-        }
-        let uid = present["metadata"]["uid"].as_str().unwrap_or_default();
-        self.uids.insert(stored.uid().to_owned(), uid.to_owned());
-        Ok(present)
-    }
-
-    fn set_owners(&self, stored: &StoredObject, is_final: bool) -> Result<()> {
-        let (cluster, owners) = (self.restore.cluster, stored.owner_references(&self.uids));
-        let mut metadata = json!({"annotations": {OWNERS_PENDING: (!is_final).then_some("true")}});
-        if !owners.is_empty() {
-            metadata["ownerReferences"] = json!(owners);
-        }
-        let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata}));
-        match cluster.block_on(cluster.client.patch_object(&stored.reference(), &patch)) {
-            Err(error) if !error.is_not_found() => Err(error.into()),
-            _ => Ok(()),
-        }
-    }
-
-    fn claim(&mut self, stored: &'a StoredObject) -> Result<()> {
-        let cluster = self.restore.cluster;
-        let (mut claim, volume) = (stored.for_creation(), stored.text("/spec/volumeName"));
-        if cluster.get::<PersistentVolumeClaim>(Some(stored.namespace()), stored.name())?.is_some() {
-            (cluster.report)(&format!(
-                "kept {}/{} and its data: the claim exists",
-                stored.namespace(),
-                stored.name()
-            ));
-        } else if !volume.is_empty() {
-            match cluster.get::<PersistentVolume>(None, volume)? {
-                Some(present) => self.reserve(&present, stored)?,
-                None if claim["metadata"]["annotations"][EXCLUDE] == "true" => {
-                    claim["spec"]["volumeName"] = Value::Null
-                }
-                None => self.volume(volume)?,
+                Err(error) => report.set(claims::data_name_of(object), Outcome::Failed, format!("{error:#}")),
             }
         }
-        self.create(stored, &claim).map(drop)
     }
-
-    /// Creates a PersistentVolume after its data.
-    fn volume(&mut self, name: &str) -> Result<()> {
-        let stored =
-            self.find("PersistentVolume", name).context("its PersistentVolume is not in the backup")?;
-        let (mut object, volume) = (stored.for_creation(), serde_json::from_value(stored.object.clone())?);
-        if node_of(&volume).is_none() {
-            bail!(
-                "its volume {name} is gone, and backups contain only local volumes; create the claim yourself"
+    let prefix = format!("{name}/");
+    for (volume, data) in
+        restore.backup.manifest.volumes.iter().filter(|(_, it)| it.claim.starts_with(&prefix))
+    {
+        let entry = data_name(volume, &data.claim);
+        if !report.contains(&entry) {
+            report.set(
+                entry,
+                Outcome::LeftOut,
+                "no restored claim was bound to it; restic can restore its files",
             );
         }
-        set_node(&mut object["spec"], &self.restore.data(&volume)?);
-        if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {
-            annotations.remove(MOVING_FROM);
-        }
-        self.create(stored, &object).map(drop)
     }
-
-    /// Lets a claim bind to the volume that it had, which has outlived it.
-    fn reserve(&self, volume: &PersistentVolume, claim: &StoredObject) -> Result<()> {
-        let (cluster, name) = (self.restore.cluster, volume.name());
-        ensure!(
-            !is_being_deleted(volume) && !volume.is_terminating(),
-            "its volume {name} is being deleted; wait until it is gone"
-        );
-        let owner = storage::claim_key(volume);
-        ensure!(
-            owner.is_none_or(|key| key == claim.reference().key),
-            "its volume {name} belongs to another claim"
-        );
-        ensure!(storage::volume_phase(volume) != "Bound", "its volume {name} is not released yet; try again");
-        if let Some(node) = node_of(volume) {
-            cluster
-                .connect(node)
-                .map_err(|error| anyhow!("{error:#}; if it is lost, delete PersistentVolume {name} first"))?;
-            // The data of an excluded claim is in no backup, so it is never replaced.
-            let overwrite =
-                self.restore.overwrite && claim.object["metadata"]["annotations"][EXCLUDE] != "true";
-            Restore { to_node: Some(node), overwrite, ..*self.restore }.data(volume)?;
-        }
-        let reference = json!({"namespace": claim.namespace(), "name": claim.name(), "uid": null, "resourceVersion": null});
-        let body = json!({"metadata": {"resourceVersion": volume.resource_version()}, "spec": {"claimRef": reference}});
-        cluster.block_on(cluster.client.patch::<PersistentVolume>(
-            None,
-            name,
-            &Patch::new(PatchType::Merge, body),
-        ))?;
-        Ok(())
-    }
+    Ok((report, plans))
 }

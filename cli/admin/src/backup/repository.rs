@@ -1,5 +1,6 @@
 //! The parts of `orlop backup` that work with a repository, and so with volumes.
 
+use std::io::Write as _;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
@@ -8,12 +9,16 @@ use api_typed::size::human_size;
 use backup::{Backup, Location, Mode, Repository, Restore};
 use backup_core::catalog::Wanted;
 use backup_core::namespace::StoredObject;
+use backup_core::report::Report;
+use backup_core::volume_file::Choice;
 use clap::Args;
 use jiff::Timestamp;
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::Result;
+use kubectl::tabwriter;
+use kubectl::terminal_text::escape_cell;
 
 use super::BackupContents;
 use crate::backup_key;
@@ -40,16 +45,27 @@ struct CommonRestoreArgs {
     /// Node to restore the volumes on. Default: the node that had them
     #[arg(long, value_name = "NODE")]
     to_node: Option<String>,
-    /// Replace the data that a node still has for a restored volume
+    /// Use the backup where a node has other data for a restored volume. A replaced file stays for a day if space allows
     #[arg(long)]
     overwrite: bool,
+    /// Use the newest file that a node has of a restored volume, instead of the backup. With --overwrite, unless it is
+    /// older than the backup
+    #[arg(long)]
+    adopt: bool,
+    /// Do not restore the data of this claim. It keeps its present volume, or gets an empty one if it is created. Can be
+    /// repeated
+    #[arg(long, value_name = "[NAMESPACE/]CLAIM")]
+    skip_data: Vec<String>,
+    /// Only show what would be restored, kept and left out
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     connection: GlobalArgs,
 }
 
 /// Arguments of `orlop backup restore-volumes`.
 #[derive(Args, Clone, Debug)]
-#[command(mut_arg("to_node", |it| it.requires("from_node")), mut_arg("overwrite", |it| it.requires("from_node")))]
+#[command(mut_arg("to_node", |it| it.requires("from_node")))]
 pub struct RestoreVolumesArgs {
     /// Lost node. Its volumes are restored on --to-node, and their pods are deleted. Default: restore the volumes that are
     /// missing on their own nodes
@@ -117,6 +133,20 @@ fn objects_for(contents: &BackupContents, name: &str) -> anyhow::Result<Vec<Stor
     Ok(objects)
 }
 
+/// Prints the plan or the result of a restore, and fails if it has a failure.
+fn print_report(report: &Report, is_plan: bool) -> anyhow::Result<()> {
+    let mut text = format!("NAME\t{}\tREASON\n", if is_plan { "PLAN" } else { "RESULT" });
+    for row in report.rows(is_plan) {
+        text.push_str(&format!("{}\n", row.map(escape_cell).join("\t")));
+    }
+    std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
+    kubectl::report!("{}{}", if is_plan { "plan: " } else { "" }, report.totals(is_plan));
+    match report.failures().next() {
+        Some((name, reason)) => anyhow::bail!("cannot restore {name}: {reason}"),
+        None => Ok(()),
+    }
+}
+
 pub(super) fn age(time: Timestamp) -> String {
     human_duration(Timestamp::now().duration_since(time))
 }
@@ -145,18 +175,34 @@ impl CommonRestoreArgs {
     async fn run(
         &self,
         namespace: Option<String>,
-        work: impl FnOnce(&Restore) -> anyhow::Result<()> + Send + 'static,
+        work: impl FnOnce(&Restore) -> anyhow::Result<Report> + Send + 'static,
     ) -> Result<()> {
         let cluster = cluster_of(&CliSession::open(&self.connection, "orlop").await?);
-        blocking(self, move |Self { source, backup, to_node, overwrite, .. }| {
-            let repository = source.open(Mode::Read)?;
-            let wanted =
-                Wanted { cluster: Some(&cluster.known_identity()?), namespace: namespace.as_deref() };
-            let backup = repository.find(backup.as_deref(), wanted)?;
-            kubectl::report!("using backup {} of {:.0}, {} old", backup.id, backup.time, age(backup.time));
-            let to_node = to_node.as_deref();
-            work(&Restore { cluster: &cluster, repository: &repository, backup: &backup, to_node, overwrite })
-        })
+        blocking(
+            self,
+            move |Self { source, backup, to_node, overwrite, adopt, skip_data, dry_run, .. }| {
+                let repository = source.open(Mode::Read)?;
+                let wanted =
+                    Wanted { cluster: Some(&cluster.known_identity()?), namespace: namespace.as_deref() };
+                let backup = repository.find(backup.as_deref(), wanted)?;
+                kubectl::report!(
+                    "using backup {} of {:.0}, {} old",
+                    backup.id,
+                    backup.time,
+                    age(backup.time)
+                );
+                let report = work(&Restore {
+                    cluster: &cluster,
+                    repository: &repository,
+                    backup: &backup,
+                    to_node: to_node.as_deref(),
+                    choice: Choice { adopt, overwrite },
+                    skip_data: &skip_data,
+                    dry_run,
+                })?;
+                print_report(&report, dry_run)
+            },
+        )
         .await
     }
 }

@@ -2,9 +2,13 @@
 //! See `docs/adr/026-volume-backups.md`.
 
 pub mod catalog;
+pub mod claim;
 pub mod condition;
 pub mod lock;
 pub mod manifest;
+pub mod move_steps;
 pub mod namespace;
+pub mod report;
 pub mod retention;
 pub mod selection;
+pub mod volume_file;

@@ -1,5 +1,7 @@
 //! Turns the stored objects of a namespace into objects that can be created in a running cluster.
 
+mod status;
+
 use std::collections::BTreeMap;
 
 use api_typed::object::ObjectKey;
@@ -7,9 +9,12 @@ use client_core::object::{ObjectRef, RestMapping};
 use k8s_openapi::Resource as _;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Event, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota, Secret, Service,
+    ConfigMap, Endpoints, Event, Namespace, PersistentVolume, PersistentVolumeClaim, Pod, ResourceQuota,
+    Secret, Service, ServiceAccount,
 };
 use serde_json::{Value, json};
+
+use crate::report::Outcome;
 
 /// Annotation of a restored object whose owner references are not set yet, because its owners are created later.
 pub const OWNERS_PENDING: &str = "backup.orlop.dev/owners-pending";
@@ -59,7 +64,8 @@ pub fn creation_order<'a>(objects: &'a [StoredObject], namespace: &str) -> Vec<&
         // Owners can form a cycle.
         std::iter::successors(owner(&object), owner).take(16).count()
     };
-    let mut restored: Vec<_> = all.iter().copied().filter(|it| it.is_restored() && !it.is_claim()).collect();
+    let mut restored: Vec<_> =
+        all.iter().copied().filter(|it| it.why_left_out().is_none() && !it.is_claim()).collect();
     restored.sort_by_cached_key(|it| {
         // A quota refuses new objects until its usage is calculated.
         let is_last = it.resource == ResourceQuota::URL_PATH_SEGMENT;
@@ -114,37 +120,108 @@ impl StoredObject {
         self.kind() == (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND)
     }
 
-    /// Returns whether it is restored: not if controllers create it again, or if that would repeat finished work.
-    pub fn is_restored(&self) -> bool {
-        let is_controlled = self.owners().iter().any(|owner| owner["controller"] == true);
-        let mut conditions = self.object["status"]["conditions"].as_array().into_iter().flatten();
-        let is_skipped = match self.kind() {
-            (_, Event::KIND) | ("coordination.k8s.io/v1", _) => true,
-            (Pod::API_VERSION, Pod::KIND) => {
-                is_controlled || matches!(self.text("/status/phase"), "Succeeded" | "Failed")
-            }
-            // The claim of a generic ephemeral volume.
-            (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND) => {
-                self.owners().iter().any(|owner| owner["kind"] == Pod::KIND)
-            }
-            (Endpoints::API_VERSION, Endpoints::KIND) => {
-                !self.text("/metadata/labels/endpoints.kubernetes.io~1managed-by").is_empty()
-            }
-            (ConfigMap::API_VERSION, ConfigMap::KIND) => self.name() == "kube-root-ca.crt",
-            ("discovery.k8s.io/v1", _) => is_controlled,
-            // A new VolumeSnapshot would have the present data under the old name.
-            ("snapshot.storage.k8s.io/v1", _) => true,
-            (Job::API_VERSION, Job::KIND) => conditions
-                .any(|it| it["status"] == "True" && (it["type"] == "Complete" || it["type"] == "Failed")),
-            _ => false,
-        };
-        !is_skipped && self.text("/metadata/deletionTimestamp").is_empty()
+    /// Returns whether it has this kind of the core group.
+    pub fn is_core(&self, kind: &str) -> bool {
+        self.kind() == (Pod::API_VERSION, kind)
     }
 
-    /// Returns the object without what the cluster has assigned to it.
+    /// Returns whether it was being deleted.
+    pub fn is_terminating(&self) -> bool {
+        !self.text("/metadata/deletionTimestamp").is_empty()
+    }
+
+    /// Returns its name for users, such as `deployments.apps/web`.
+    pub fn display_name(&self) -> String {
+        match self.text("/apiVersion").split_once('/') {
+            Some((group, _)) => format!("{}.{group}/{}", self.resource, self.name()),
+            None => format!("{}/{}", self.resource, self.name()),
+        }
+    }
+
+    /// Returns why it is not restored; `None` if it is.
+    pub fn why_left_out(&self) -> Option<&'static str> {
+        const DERIVED: Option<&str> = Some("a controller creates it again");
+        let is_controlled = self.owners().iter().any(|owner| owner["controller"] == true);
+        match self.kind() {
+            (Event::API_VERSION | "events.k8s.io/v1", Event::KIND) => {
+                Some("events describe previous objects")
+            }
+            ("coordination.k8s.io/v1", _) => Some("its holder creates it again"),
+            (Pod::API_VERSION, Pod::KIND) if matches!(self.text("/status/phase"), "Succeeded" | "Failed") => {
+                Some("it had finished, and must not run again")
+            }
+            (Pod::API_VERSION, Pod::KIND) | ("discovery.k8s.io/v1", _) if is_controlled => DERIVED,
+            (PersistentVolumeClaim::API_VERSION, PersistentVolumeClaim::KIND) if self.is_ephemeral() => {
+                Some("it is an ephemeral volume of a pod")
+            }
+            // A claim that was deleted by mistake stays for as long as its pod runs, and has the data of that pod.
+            (Pod::API_VERSION, PersistentVolumeClaim::KIND | Namespace::KIND) => None,
+            (Endpoints::API_VERSION, Endpoints::KIND)
+                if !self.text("/metadata/labels/endpoints.kubernetes.io~1managed-by").is_empty() =>
+            {
+                DERIVED
+            }
+            (ConfigMap::API_VERSION, ConfigMap::KIND) if self.name() == "kube-root-ca.crt" => DERIVED,
+            ("snapshot.storage.k8s.io/v1", _) => Some("backups do not contain the data of snapshots"),
+            _ => self.is_terminating().then_some("it was being deleted"),
+        }
+    }
+
+    /// Returns the outcome for this object and its reason, given the object with its name in the cluster.
+    pub fn compare(&self, present: Option<&Value>) -> (Outcome, &'static str) {
+        let content = |object: &StoredObject| {
+            let mut content = object.for_creation();
+            content["metadata"] = content["metadata"]["labels"].take();
+            remove(&mut content, "", &["apiVersion", "kind", "status"]);
+            content
+        };
+        match present {
+            None if self.is_terminating() => (Outcome::Restored, "it was being deleted, but still existed"),
+            None => (Outcome::Restored, "it was missing"),
+            Some(present) if self.completion_of(present).is_some() => {
+                (Outcome::Restored, "a controller had created it without its settings")
+            }
+            Some(present)
+                if content(&Self { resource: String::new(), object: present.clone() }) == content(self) =>
+            {
+                (Outcome::Kept, "it exists, with the same content")
+            }
+            Some(_) => (Outcome::Kept, "it exists, and differs from the backup; delete it to restore it"),
+        }
+    }
+
+    /// Returns the merge patch that gives the ServiceAccount `default` its settings, if it is as a controller creates
+    /// it in each namespace.
+    pub fn completion_of(&self, present: &Value) -> Option<Value> {
+        const SETTINGS: [&str; 5] = [
+            "/imagePullSecrets",
+            "/secrets",
+            "/automountServiceAccountToken",
+            "/metadata/labels",
+            "/metadata/annotations",
+        ];
+        let has_settings =
+            |account: &Value| SETTINGS.iter().any(|pointer| account.pointer(pointer).is_some());
+        let is_default = self.is_core(ServiceAccount::KIND) && self.name() == "default";
+        (is_default && has_settings(&self.object) && !has_settings(present)).then(|| {
+            let (mut patch, metadata) = (self.object.clone(), &self.object["metadata"]);
+            patch["metadata"] = json!({
+                "resourceVersion": present["metadata"]["resourceVersion"],
+                "labels": metadata["labels"],
+                "annotations": metadata["annotations"],
+            });
+            patch
+        })
+    }
+
+    /// Returns the object without what the cluster has assigned to it, and with the state in its status.
     pub fn for_creation(&self) -> Value {
         let mut object = self.object.clone();
         remove(&mut object, "/metadata", &GENERATED_METADATA);
+        remove(&mut object, "", &["status"]);
+        if let Some(status) = status::restored(&self.object) {
+            object["status"] = status;
+        }
         if !self.owners().is_empty() {
             object["metadata"]["annotations"][OWNERS_PENDING] = json!("true");
         }
@@ -193,6 +270,15 @@ impl StoredObject {
         self.owners().iter().filter_map(update).collect()
     }
 
+    /// Returns whether it is the claim of a generic ephemeral volume.
+    fn is_ephemeral(&self) -> bool {
+        // A StatefulSet that is scaled down makes a pod the owner of its claim, but a claim is named after its pod only
+        // if it is ephemeral.
+        let is_named_after =
+            |owner: &Value| owner["name"].as_str().is_some_and(|pod| self.name().starts_with(pod));
+        self.owners().iter().any(|owner| owner["kind"] == Pod::KIND && is_named_after(owner))
+    }
+
     fn kind(&self) -> (&str, &str) {
         (self.text("/apiVersion"), self.text("/kind"))
     }
@@ -227,8 +313,31 @@ mod tests {
             finished,
         ];
         let names: Vec<_> = creation_order(&objects, "shop").into_iter().map(StoredObject::name).collect();
-        assert_eq!(names, ["password", "pooler-1", "pooler", "database", "quota"]);
+        assert_eq!(names, ["password", "pooler-1", "pooler", "database", "migration", "quota"]);
         assert!(creation_order(&objects, "other").is_empty());
+    }
+
+    #[test]
+    fn claim_that_was_being_deleted_is_restored() {
+        let [claim, secret] = ["PersistentVolumeClaim", "Secret"].map(|kind| {
+            let mut stored = stored("v1", kind, "data", None);
+            stored.object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+            stored
+        });
+        assert_eq!((claim.why_left_out(), secret.why_left_out()), (None, Some("it was being deleted")));
+        assert!(claim.for_creation()["metadata"]["deletionTimestamp"].is_null());
+    }
+
+    #[test]
+    fn default_account_gets_its_settings_unless_it_has_others() {
+        let mut account = stored("v1", "ServiceAccount", "default", None);
+        let (created, mut changed) = (account.object.clone(), account.object.clone());
+        account.object["imagePullSecrets"] = json!([{"name": "registry"}]);
+        changed["automountServiceAccountToken"] = json!(false);
+        assert_eq!(account.completion_of(&created).unwrap()["imagePullSecrets"][0]["name"], "registry");
+        assert_eq!(account.completion_of(&changed), None);
+        assert!(account.compare(Some(&changed)).1.contains("differs"));
+        assert!(account.compare(Some(&account.object)).1.contains("same"));
     }
 
     #[test]

@@ -1,0 +1,155 @@
+//! Decides how a claim of a backup gets its data, given the claim and the volumes that the cluster has.
+
+use api_typed::local_volume::node_of;
+use api_typed::object::Object as _;
+use api_typed::storage;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+
+use crate::selection::{self, is_being_deleted};
+
+/// Annotation of a PersistentVolume: the volume of a backup whose data was written to it.
+pub const RESTORED_FROM: &str = "backup.orlop.dev/restored-from";
+
+/// Facts about one claim that is restored.
+#[derive(Clone, Copy, Debug)]
+pub struct ClaimState<'a> {
+    /// Claim in the backup.
+    pub stored: &'a PersistentVolumeClaim,
+    /// Claim with the same name in the cluster.
+    pub present: Option<&'a PersistentVolumeClaim>,
+    /// All PersistentVolumes of the cluster.
+    pub volumes: &'a [PersistentVolume],
+    /// Whether the user has given up its data.
+    pub skips_data: bool,
+    /// Whether the data of another volume may be replaced.
+    pub overwrite: bool,
+}
+
+/// Way in which a claim gets its data.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum ClaimAction<'a> {
+    /// It gets no data, for this reason. It is created without a volume unless it exists.
+    WithoutData(&'static str),
+    /// It is bound to this volume. `None` if its PersistentVolume must be created from the backup.
+    Bind(Option<&'a PersistentVolume>),
+    /// It keeps this other volume, whose data is replaced.
+    Replace(&'a PersistentVolume),
+}
+
+/// Reason why a claim cannot get its data.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClaimRefusal {
+    /// The claim in the cluster is being deleted.
+    #[error("the claim is being deleted, and with it its data; delete its pods, and wait until it is gone")]
+    Terminating,
+    /// The claim in the cluster has this other volume.
+    #[error(
+        "the claim is not the one in the backup: it has another volume, {0}. Replace the data of that volume with \
+         --overwrite, which deletes its pods, or keep it with --skip-data"
+    )]
+    OtherVolume(String),
+    /// The claim in the cluster cannot take the data.
+    #[error(
+        "the claim is not the one in the backup, and has another volumeMode or no local volume; delete it and its \
+         workload, or keep it with --skip-data"
+    )]
+    Incompatible,
+    /// This volume is being deleted.
+    #[error("its volume {0} is being deleted; wait until it is gone")]
+    VolumeDeleted(String),
+    /// This volume is reserved for another claim.
+    #[error("its volume {0} belongs to another claim")]
+    VolumeTaken(String),
+}
+
+/// Decides how a claim gets its data. A claim with the same name is the same claim only if it has the same volume.
+///
+/// # Errors
+/// When the claim would not be bound to its data.
+pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusal> {
+    let ClaimState { stored, present, volumes, .. } = *state;
+    let find = |name: &str| volumes.iter().find(|volume| volume.name() == name);
+    let Some(name) = storage::volume_name(stored) else {
+        return Ok(ClaimAction::WithoutData("it had no volume"));
+    };
+    if state.skips_data {
+        return Ok(ClaimAction::WithoutData("--skip-data names it"));
+    }
+    if present.is_some_and(|claim| claim.is_terminating()) {
+        return Err(ClaimRefusal::Terminating);
+    }
+    let named = present.and_then(storage::volume_name);
+    let other = named.filter(|named| *named != name);
+    let is_gone = find(name).is_none() && named.is_none();
+    if selection::is_excluded(stored) && (other.is_some() || is_gone) {
+        return Ok(ClaimAction::WithoutData("it is excluded from backups"));
+    }
+    if present.is_some_and(|claim| storage::requests_block(claim) != storage::requests_block(stored)) {
+        return Err(ClaimRefusal::Incompatible);
+    }
+    let volume = find(other.unwrap_or(name));
+    if let Some(volume) = volume {
+        if is_being_deleted(volume) || volume.is_terminating() {
+            return Err(ClaimRefusal::VolumeDeleted(volume.name().to_owned()));
+        }
+        if storage::claim_key(volume).is_some_and(|key| key != stored.key()) {
+            return Err(ClaimRefusal::VolumeTaken(volume.name().to_owned()));
+        }
+    }
+    match (other, volume.filter(|volume| node_of(volume).is_some())) {
+        (None, _) => Ok(ClaimAction::Bind(volume)),
+        (Some(_), None) => Err(ClaimRefusal::Incompatible),
+        (Some(_), Some(local)) if local.annotation(RESTORED_FROM) == Some(name) => {
+            Ok(ClaimAction::Bind(volume))
+        }
+        (Some(_), Some(local)) if state.overwrite => Ok(ClaimAction::Replace(local)),
+        (Some(other), Some(_)) => Err(ClaimRefusal::OtherVolume(other.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_typed::local_volume::DRIVER;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    fn claim(volume: &str) -> PersistentVolumeClaim {
+        from_value(json!({"metadata": {"namespace": "shop", "name": "data"}, "spec": {"volumeName": volume}}))
+            .unwrap()
+    }
+
+    fn volume(name: &str, claim: &str, restored_from: &str) -> PersistentVolume {
+        let annotations = json!({"pv.kubernetes.io/provisioned-by": DRIVER, RESTORED_FROM: restored_from});
+        from_value(json!({
+            "metadata": {"name": name, "annotations": annotations},
+            "spec": {
+                "csi": {"driver": DRIVER, "volumeHandle": name, "volumeAttributes": {"node": "n"}},
+                "claimRef": {"namespace": "shop", "name": claim},
+            },
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn claim_with_the_same_name_is_not_taken_for_the_one_in_the_backup() {
+        let (stored, replaced, pending) = (claim("original"), claim("empty"), claim(""));
+        let (empty, filled) = ([volume("empty", "data", "")], [volume("empty", "data", "original")]);
+        let state = ClaimState {
+            stored: &stored,
+            present: Some(&replaced),
+            volumes: &empty,
+            skips_data: false,
+            overwrite: false,
+        };
+        assert_eq!(decide(&state), Err(ClaimRefusal::OtherVolume("empty".into())));
+        assert_eq!(decide(&ClaimState { overwrite: true, ..state }), Ok(ClaimAction::Replace(&empty[0])));
+        assert!(matches!(decide(&ClaimState { skips_data: true, ..state }), Ok(ClaimAction::WithoutData(_))));
+        let repeated = ClaimState { volumes: &filled, overwrite: true, ..state };
+        assert_eq!(decide(&repeated), Ok(ClaimAction::Bind(Some(&filled[0]))));
+        assert_eq!(decide(&ClaimState { present: Some(&pending), ..state }), Ok(ClaimAction::Bind(None)));
+        let taken = [volume("original", "other", "")];
+        let refusal = ClaimRefusal::VolumeTaken("original".into());
+        assert_eq!(decide(&ClaimState { present: None, volumes: &taken, ..state }), Err(refusal));
+    }
+}

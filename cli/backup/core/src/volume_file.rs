@@ -1,0 +1,280 @@
+//! Compares the files that nodes have of a volume with its backup, and decides which data a restore uses.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use jiff::Timestamp;
+
+/// Metadata of all files in a volume. Restores and moves preserve it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Hash of their paths, sizes and modification times.
+    pub digest: u64,
+    /// Latest modification time. It is from the clock of the pods, not of the host that has made the backup.
+    pub modified: Timestamp,
+    /// Sum of their sizes.
+    pub bytes: u64,
+}
+
+/// Age of some data, compared with other data of the same volume. Wrong clocks can reverse `Newer` and `Older`, so
+/// neither is a reason to delete anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Age {
+    /// All files have the same sizes and modification times.
+    Same,
+    /// It was modified later.
+    Newer,
+    /// It was modified earlier.
+    Older,
+    /// One of them cannot be listed, or they differ although their latest modification is the same.
+    Unknown,
+}
+
+/// File of a volume on a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FoundFile {
+    /// Name of the node.
+    pub node: String,
+    /// Its contents; `None` if they were not listed.
+    pub summary: Option<Summary>,
+}
+
+/// Flags by which the user decides about files that differ from the backup. With both, the newer data is used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Choice {
+    /// Whether to use the file.
+    pub adopt: bool,
+    /// Whether to use the backup.
+    pub overwrite: bool,
+}
+
+/// Relation of a volume to the node on which it is restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Assignment {
+    /// The volume is assigned to another node.
+    Elsewhere,
+    /// It is assigned to this node, but not bound to its claim.
+    Unbound,
+    /// It is assigned to this node and bound, so pods may be using its file.
+    Bound,
+}
+
+/// Data of a volume in a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackedUp {
+    /// The backup has these files.
+    Data(Summary),
+    /// The claim is excluded from backups.
+    Excluded,
+    /// The volume could not be read, or is newer than the backup.
+    Missing,
+}
+
+/// Facts about one volume that is restored.
+#[derive(Clone, Copy, Debug)]
+pub struct VolumeState<'a> {
+    /// Node on which it is restored.
+    pub target: &'a str,
+    /// Its relation to that node.
+    pub assignment: Assignment,
+    /// Its files on all nodes that can be reached.
+    pub files: &'a [FoundFile],
+    /// Its data in the backup.
+    pub backup: BackedUp,
+}
+
+/// Source of the data of a restored volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FileAction {
+    /// The volume is assigned to the node of this file.
+    Use(FoundFile),
+    /// The data of the backup is written to the target.
+    Upload {
+        /// Whether the target has a file, which becomes a replaced file.
+        replace: bool,
+    },
+    /// An empty volume is created on the target.
+    CreateEmpty,
+}
+
+/// Reason why a volume is not restored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FileRefusal {
+    /// A node has other data than the backup. The field describes its file.
+    #[error(
+        "{0}. Use that file with --adopt, or the backup with --overwrite, which keeps a replaced file for a day if \
+         space allows"
+    )]
+    Differs(String),
+    /// Only another node than the expected one has data.
+    #[error("its data is not in the backup, but node {0} has a file of the volume; use it with --adopt")]
+    OnlyOnNode(String),
+    /// Nothing has data.
+    #[error(
+        "its data is not in the backup; choose another one with --backup, or go on without it with --skip-data"
+    )]
+    NoData,
+}
+
+/// Returns the age of `data`, compared with `other`.
+pub fn compare(data: Option<Summary>, other: Option<Summary>) -> Age {
+    match data.zip(other) {
+        Some((data, other)) if data == other => Age::Same,
+        Some((data, other)) if data.modified > other.modified => Age::Newer,
+        Some((data, other)) if data.modified < other.modified => Age::Older,
+        _ => Age::Unknown,
+    }
+}
+
+/// Decides where a volume gets its data from.
+///
+/// # Errors
+/// When there is no data, or when the user must choose between a file and the backup.
+pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRefusal> {
+    let own = state.files.iter().find(|file| file.node == state.target);
+    // The last of several equal files wins, which is that of the target.
+    let newest = state.files.iter().chain(own).max_by_key(|file| file.summary.map(|it| it.modified));
+    let backup = match (state.backup, own) {
+        (_, Some(own)) if state.assignment == Assignment::Bound => return Ok(FileAction::Use(own.clone())),
+        (BackedUp::Data(summary), _) => Some(summary),
+        (BackedUp::Excluded, Some(own)) => return Ok(FileAction::Use(own.clone())),
+        (BackedUp::Missing, Some(own)) if state.assignment == Assignment::Unbound => {
+            return Ok(FileAction::Use(own.clone()));
+        }
+        _ => return decide_without_backup(state.backup, newest, choice),
+    };
+    let age = |file: &FoundFile| compare(file.summary, backup);
+    if let Some(file) = newest.filter(|file| choice.adopt && !(choice.overwrite && age(file) == Age::Older)) {
+        return Ok(FileAction::Use(file.clone()));
+    }
+    let is_usable = |file: &&FoundFile| match age(file) {
+        Age::Same => true,
+        Age::Newer => state.assignment == Assignment::Unbound && !choice.overwrite,
+        Age::Older | Age::Unknown => false,
+    };
+    let usable = own.filter(is_usable);
+    let used = usable.map_or(backup, |file| file.summary);
+    let is_in_doubt = |file: &&FoundFile| {
+        if file.node == state.target {
+            usable.is_none()
+        } else {
+            matches!(compare(file.summary, used), Age::Newer | Age::Unknown)
+        }
+    };
+    match (newest.into_iter().chain(state.files).find(is_in_doubt), usable) {
+        (Some(file), _) if !choice.overwrite => {
+            Err(FileRefusal::Differs(file.describe(backup, "the backup")))
+        }
+        (_, Some(file)) => Ok(FileAction::Use(file.clone())),
+        (_, None) => Ok(FileAction::Upload { replace: own.is_some() }),
+    }
+}
+
+fn decide_without_backup(
+    backup: BackedUp,
+    newest: Option<&FoundFile>,
+    choice: Choice,
+) -> Result<FileAction, FileRefusal> {
+    match newest {
+        Some(file) if choice.adopt => Ok(FileAction::Use(file.clone())),
+        _ if backup == BackedUp::Excluded => Ok(FileAction::CreateEmpty),
+        Some(file) => Err(FileRefusal::OnlyOnNode(file.node.clone())),
+        None => Err(FileRefusal::NoData),
+    }
+}
+
+// === impl Summary ===
+
+impl Summary {
+    /// Adds a file or directory. The order of the calls does not matter.
+    pub fn add(&mut self, path: &[u8], size: u64, modified: Timestamp) {
+        let mut hasher = DefaultHasher::new();
+        (path, size, modified).hash(&mut hasher);
+        self.digest = self.digest.wrapping_add(hasher.finish());
+        self.modified = self.modified.max(modified);
+        self.bytes = self.bytes.saturating_add(size);
+    }
+}
+
+// === impl FoundFile ===
+
+impl FoundFile {
+    /// Returns a sentence that says whether this file or `other`, which has this name, is newer.
+    pub fn describe(&self, other: Option<Summary>, name: &str) -> String {
+        let relation = match compare(self.summary, other) {
+            Age::Same => format!("has the same files as {name}"),
+            Age::Newer => format!("is newer than {name}"),
+            Age::Older => format!("is older than {name}"),
+            Age::Unknown => format!("may be newer or older than {name}"),
+        };
+        let times = match (self.summary, other) {
+            (Some(own), Some(other)) if own != other => {
+                format!(" (last modified {:.0}, and {name} {:.0})", own.modified, other.modified)
+            }
+            _ => String::new(),
+        };
+        format!("node {} has a file of the volume that {relation}{times}", self.node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Assignment::{Bound, Elsewhere, Unbound};
+    use super::*;
+
+    fn summary(second: i64) -> Summary {
+        let mut summary = Summary::default();
+        summary.add(b"rows", 1, Timestamp::from_second(second).unwrap());
+        summary
+    }
+
+    /// Decides for the target `a`. The backup is from second 5, and a file from second 0 cannot be listed.
+    fn decision(backup: BackedUp, assignment: Assignment, files: &[(&str, i64)], flags: &str) -> String {
+        let found = |(node, second): &(&str, i64)| FoundFile {
+            node: (*node).to_owned(),
+            summary: (*second > 0).then(|| summary(*second)),
+        };
+        let files: Vec<_> = files.iter().map(found).collect();
+        let choice = Choice { adopt: flags.contains("adopt"), overwrite: flags.contains("overwrite") };
+        match decide(&VolumeState { target: "a", assignment, files: &files, backup }, choice) {
+            Ok(FileAction::Use(file)) => format!("use {}", file.node),
+            Ok(action) => format!("{action:?}"),
+            Err(refusal) => refusal.to_string(),
+        }
+    }
+
+    #[test]
+    fn file_that_differs_from_the_backup_is_never_given_up_without_a_flag() {
+        let check = |assignment, files: &[(&str, i64)], flags, expected: &str| {
+            let actual = decision(BackedUp::Data(summary(5)), assignment, files, flags);
+            assert!(actual.contains(expected), "{files:?} {flags}: {actual}");
+        };
+        check(Elsewhere, &[], "", "replace: false");
+        check(Elsewhere, &[], "adopt", "replace: false");
+        check(Elsewhere, &[("a", 9)], "", "node a has a file of the volume that is newer than the backup");
+        check(Elsewhere, &[("a", 9)], "adopt", "use a");
+        check(Elsewhere, &[("a", 9)], "overwrite", "replace: true");
+        check(Elsewhere, &[("a", 9)], "adopt overwrite", "use a");
+        check(Elsewhere, &[("a", 1)], "adopt overwrite", "replace: true");
+        check(Elsewhere, &[("a", 0)], "", "may be newer or older");
+        // An interrupted restore has written this file.
+        check(Elsewhere, &[("a", 5)], "", "use a");
+        check(Elsewhere, &[("a", 5)], "overwrite", "use a");
+        check(Unbound, &[("a", 9)], "", "use a");
+        check(Unbound, &[("a", 1)], "", "is older than the backup");
+        check(Unbound, &[("a", 7), ("b", 9)], "", "node b has");
+        check(Bound, &[("a", 0)], "overwrite", "use a");
+        // The volume was moved after the backup, and the store was restored.
+        check(Bound, &[("b", 9)], "", "node b has a file of the volume that is newer");
+        check(Bound, &[("b", 9)], "adopt", "use b");
+        check(Bound, &[("b", 1)], "", "replace: false");
+    }
+
+    #[test]
+    fn only_an_excluded_volume_is_created_empty() {
+        assert_eq!(decision(BackedUp::Excluded, Bound, &[], ""), "CreateEmpty");
+        assert_eq!(decision(BackedUp::Excluded, Unbound, &[("a", 1)], "overwrite"), "use a");
+        assert!(decision(BackedUp::Missing, Bound, &[], "overwrite").contains("--skip-data"));
+        assert!(decision(BackedUp::Missing, Elsewhere, &[("a", 1)], "overwrite").contains("--adopt"));
+        assert_eq!(decision(BackedUp::Missing, Elsewhere, &[("a", 1)], "adopt"), "use a");
+    }
+}

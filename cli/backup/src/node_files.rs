@@ -1,0 +1,105 @@
+//! Finds the files that nodes have of a volume, and summarizes their contents.
+
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
+use backup_core::volume_file::{FoundFile, Summary};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use transfer::{Client, Entry, VolumeId};
+
+use crate::cluster::Cluster;
+
+/// Maximum time for which a volume is frozen while it is listed.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Connections to all nodes that can be reached.
+pub(crate) struct NodeFiles<'a> {
+    cluster: &'a Cluster,
+    /// `None` before the first use.
+    clients: Option<Vec<(String, Client)>>,
+}
+
+/// Returns the name that a volume has on its previous node while it is moved.
+pub(crate) fn renamed(id: &VolumeId) -> VolumeId {
+    VolumeId { name: format!("{}-moving", id.name), ..*id }
+}
+
+/// Adds a file to the summary of its volume.
+pub(crate) fn add_entry(summary: &mut Summary, entry: &Entry) {
+    // A backup stores a time that is out of range in the same way.
+    summary.add(&entry.path, entry.size, Timestamp::new(entry.mtime.0, entry.mtime.1).unwrap_or_default());
+}
+
+/// Lists a volume on a node. The volume is attached only during the call.
+pub(crate) fn summarize(cluster: &Cluster, node: &str, id: &VolumeId) -> Result<io::Result<Summary>> {
+    let listed = cluster.connect(node)?.list(std::slice::from_ref(id), FREEZE_TIMEOUT);
+    Ok(listed.map(|listings| {
+        let mut summary = Summary::default();
+        listings.iter().flat_map(|it| &it.entries).for_each(|entry| add_entry(&mut summary, entry));
+        summary
+    }))
+}
+
+/// Returns the name under which a node has a volume: its own, or that of an interrupted move.
+pub(crate) fn existing_name(client: &mut Client, id: &VolumeId) -> io::Result<Option<VolumeId>> {
+    for name in [id.clone(), renamed(id)] {
+        if client.exists(&name)? {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
+}
+
+/// Fails if a node would delete a file that is replaced.
+pub(crate) fn require_replaced_files(cluster: &Cluster, node: &str, id: &VolumeId) -> Result<()> {
+    let listed = cluster.connect(node)?.replaced(id);
+    listed.map(drop).with_context(|| format!("node {node} cannot keep a replaced file; upgrade it first"))
+}
+
+// === impl NodeFiles ===
+
+impl<'a> NodeFiles<'a> {
+    pub fn new(cluster: &'a Cluster) -> Self {
+        Self { cluster, clients: None }
+    }
+
+    /// Returns the connections by the name of the node. Warns once of each node that cannot be reached.
+    pub fn clients(&mut self) -> Result<&mut Vec<(String, Client)>> {
+        if self.clients.is_none() {
+            let (cluster, mut clients) = (self.cluster, Vec::new());
+            for node in cluster.list::<Node>(None)? {
+                match is_node_ready(&node).then(|| cluster.connect(node.name())) {
+                    Some(Ok(client)) => clients.push((node.name().to_owned(), client)),
+                    _ => (cluster.report)(&format!(
+                        "warning: node {} is not ready or cannot be reached, so its files are not considered",
+                        node.name()
+                    )),
+                }
+            }
+            self.clients = Some(clients);
+        }
+        Ok(self.clients.get_or_insert_default())
+    }
+
+    /// Returns whether a node can be reached.
+    pub fn can_reach(&mut self, node: &str) -> Result<bool> {
+        Ok(self.clients()?.iter().any(|(name, _)| name == node))
+    }
+
+    /// Returns the files of a volume. That on the node `in_use` is not listed, because this would freeze it.
+    pub fn find(&mut self, id: &VolumeId, in_use: Option<&str>) -> Result<Vec<FoundFile>> {
+        let (cluster, mut files) = (self.cluster, Vec::new());
+        for (node, client) in self.clients()? {
+            let name = existing_name(client, id).with_context(|| format!("cannot ask node {node}"))?;
+            let Some(name) = name else { continue };
+            let is_in_use = in_use == Some(node.as_str());
+            let summary = if is_in_use { None } else { summarize(cluster, node, &name)?.ok() };
+            files.push(FoundFile { node: node.clone(), summary });
+        }
+        Ok(files)
+    }
+}

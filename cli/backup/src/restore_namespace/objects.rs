@@ -1,0 +1,114 @@
+//! Creates the objects of a backup that the cluster does not have, and sets their owners.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use apiserver_core::restore::RESTORE;
+use backup_core::namespace::{OWNERS_PENDING, StoredObject};
+use backup_core::report::{Outcome, Report};
+use client::core::writes::PatchType;
+use client::params::{Patch, WriteParams};
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+
+/// Objects that a restore has created or found.
+pub(super) struct Objects<'a> {
+    pub cluster: &'a Cluster,
+    /// Present UIDs by those in the backup.
+    uids: BTreeMap<String, String>,
+    without_owners: Vec<&'a StoredObject>,
+}
+
+impl<'a> Objects<'a> {
+    pub fn new(cluster: &'a Cluster) -> Self {
+        Self { cluster, uids: BTreeMap::new(), without_owners: Vec::new() }
+    }
+
+    /// Returns the object of the cluster that has the name of a stored one.
+    pub fn get(&self, stored: &StoredObject) -> Result<Option<Value>> {
+        match self.cluster.block_on(self.cluster.client.get_object(&stored.reference())) {
+            Err(error) if error.is_not_found() => Ok(None),
+            present => Ok(Some(present?)),
+        }
+    }
+
+    /// Creates an object. Returns the present one if it exists.
+    pub fn create(&mut self, stored: &'a StoredObject, mut object: Value) -> Result<Option<Value>> {
+        let (cluster, target, params) = (self.cluster, stored.reference(), WriteParams::default());
+        object["metadata"]["annotations"][RESTORE] = json!("true");
+        let (present, is_new) = match self.get(stored)? {
+            Some(present) => (present, false),
+            None => {
+                let namespace = target.key.namespace_opt();
+                match cluster.block_on(cluster.client.create_object(
+                    &target.resource,
+                    namespace,
+                    &object,
+                    &params,
+                )) {
+                    Err(error) if error.is_already_exists() => {
+                        (cluster.block_on(cluster.client.get_object(&target))?, false)
+                    }
+                    Err(error) if error.is_not_found() => {
+                        anyhow::bail!("{error}; if it is a custom resource, install its definition first")
+                    }
+                    created => (created?, true),
+                }
+            }
+        };
+        ensure!(
+            present["metadata"]["deletionTimestamp"].is_null(),
+            "it is being deleted; wait until it is gone"
+        );
+        if !present["metadata"]["annotations"][OWNERS_PENDING].is_null() {
+            self.without_owners.push(stored);
+        }
+        let uid = present["metadata"]["uid"].as_str().unwrap_or_default();
+        self.uids.insert(stored.uid().to_owned(), uid.to_owned());
+        Ok(Some(present).filter(|_| !is_new))
+    }
+
+    /// Creates objects in this order, and then sets the owners of all that were created.
+    pub fn create_all(&mut self, objects: &[&'a StoredObject], report: &mut Report) {
+        for &object in objects {
+            match self.restore(object) {
+                Ok((outcome, reason)) => report.set(object.display_name(), outcome, reason),
+                Err(error) => report.set(object.display_name(), Outcome::Failed, format!("{error:#}")),
+            }
+        }
+        // After a failure, an owner may be missing that the next run creates.
+        let is_final = report.failures().next().is_none();
+        for object in &self.without_owners {
+            if let Err(error) = self.set_owners(object, is_final) {
+                report.set(
+                    object.display_name(),
+                    Outcome::Failed,
+                    format!("cannot set its owners: {error:#}"),
+                );
+            }
+        }
+    }
+
+    fn restore(&mut self, stored: &'a StoredObject) -> Result<(Outcome, &'static str)> {
+        let present = self.create(stored, stored.for_creation())?;
+        if let Some(patch) = present.as_ref().and_then(|present| stored.completion_of(present)) {
+            let patch = Patch::new(PatchType::Merge, patch);
+            self.cluster.block_on(self.cluster.client.patch_object(&stored.reference(), &patch))?;
+        }
+        Ok(stored.compare(present.as_ref()))
+    }
+
+    fn set_owners(&self, stored: &StoredObject, is_final: bool) -> Result<()> {
+        let (cluster, owners) = (self.cluster, stored.owner_references(&self.uids));
+        let mut metadata = json!({"annotations": {OWNERS_PENDING: (!is_final).then_some("true")}});
+        if !owners.is_empty() {
+            metadata["ownerReferences"] = json!(owners);
+        }
+        let patch = Patch::new(PatchType::Merge, json!({"metadata": metadata}));
+        match cluster.block_on(cluster.client.patch_object(&stored.reference(), &patch)) {
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
