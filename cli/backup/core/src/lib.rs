@@ -6,6 +6,8 @@ pub mod claim;
 pub mod condition;
 pub mod lock;
 pub mod manifest;
+#[cfg(test)]
+mod model;
 pub mod move_steps;
 pub mod namespace;
 pub mod report;
