@@ -191,7 +191,8 @@ fn backups() -> Result<()> {
     check_needs(&[MINIO, RESTIC, SSHD])?;
     let orlop = cargo::build_orlop("release")?;
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "lifecycle"]);
-    execute(tests.args(["--", "--ignored", "backups_"]).env("ORLOP_TEST_BINARY", orlop))
+    let servers = execute(tests.args(["--", "--ignored", "backups_"]).env("ORLOP_TEST_BINARY", orlop));
+    all([servers, execute(&mut script("cli/backup/core/bugs/run"))])
 }
 
 fn fuzz() -> Result<()> {
