@@ -101,6 +101,11 @@ impl DataDir {
         self.servers().join(name)
     }
 
+    /// Returns the file that exists while `orlop backup restore` writes the keys and the store.
+    pub fn restore_marker(&self) -> PathBuf {
+        self.root().join("restore-incomplete")
+    }
+
     /// Parent directory of all [`server_dir`](DataDir::server_dir)s.
     pub fn servers(&self) -> PathBuf {
         self.root.join("servers")

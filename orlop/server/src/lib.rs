@@ -341,6 +341,12 @@ async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<Server
         }
         return Ok(file);
     }
+    if layout.restore_marker().exists() {
+        bail!(
+            "the restore into {} was interrupted; run `orlop backup restore` again",
+            layout.root().display()
+        );
+    }
     if layout.holds_store()? {
         bail!(
             "{} contains data of a server, but server.json is missing; restore that file, or choose another directory with --data-dir",

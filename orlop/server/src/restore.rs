@@ -45,17 +45,7 @@ pub fn restore(
     name: String,
     address: SocketAddr,
 ) -> Result<ServerConfig> {
-    let layout = DataDir::new(data_dir);
     let BackupContents { metadata, state } = contents;
-    for path in [layout.server(), layout.store(), layout.servers(), layout.pki()] {
-        if path.exists() {
-            bail!(
-                "{} already contains a cluster ({} exists); restore the backup into an empty directory",
-                data_dir.display(),
-                path.display()
-            );
-        }
-    }
     let networks = serde_json::from_value(metadata.cluster).context("unsupported backup format")?;
     let token_key = base64::engine::general_purpose::STANDARD
         .decode(&metadata.token_seed)
@@ -66,6 +56,13 @@ pub fn restore(
         store_key: 0,
     };
     let layout = DataDir::prepare(data_dir)?;
+    let Some(_lock) = lock_file::take(&layout.lock())? else {
+        bail!(
+            "{} already contains a cluster, whose server is running; restore the backup into an empty directory",
+            data_dir.display()
+        );
+    };
+    begin_restore(&layout)?;
     CertificateAuthority::install(&layout.pki(), &keyring)?;
     let ca = CertificateAuthority::load_or_create(&layout.pki())?;
     let member = state.members.next_member_id();
@@ -75,7 +72,29 @@ pub fn restore(
     own_node::enable_by_default(&layout)?;
     // Written last: once this file exists, `orlop server` can start.
     file.write(&layout)?;
+    std::fs::remove_file(layout.restore_marker())?;
+    std::fs::File::open(data_dir)?.sync_all()?;
     Ok(file)
+}
+
+/// Checks that a data directory has no cluster, and marks it so that no server starts with a part of the backup. Removes
+/// what an interrupted restore has written.
+fn begin_restore(layout: &DataDir) -> Result<()> {
+    let is_interrupted = layout.restore_marker().exists() && !layout.server().exists();
+    for path in [layout.store(), layout.pki()].iter().filter(|path| is_interrupted && path.exists()) {
+        std::fs::remove_dir_all(path).with_context(|| format!("cannot remove {}", path.display()))?;
+    }
+    if let Some(path) =
+        [layout.server(), layout.store(), layout.servers(), layout.pki()].iter().find(|it| it.exists())
+    {
+        bail!(
+            "{} already contains a cluster ({} exists); restore the backup into an empty directory. Do not delete this one: its local volumes may be newer than the backup",
+            layout.root().display(),
+            path.display()
+        );
+    }
+    std::fs::File::create(layout.restore_marker())?;
+    Ok(std::fs::File::open(layout.root())?.sync_all()?)
 }
 
 /// Makes the server in `data_dir` the only member of its cluster. The previous data is kept in another directory.
@@ -183,6 +202,18 @@ mod tests {
         let revision = |dir: &Path| store::offline::read_data_dir(dir, &keys).unwrap().snapshot.revision();
         // The revisions of the new cluster start far above those of the old one.
         assert!(revision(&layout.store()) > revision(&recovered.previous_data));
+    }
+
+    #[test]
+    fn only_what_an_interrupted_restore_has_written_is_removed() {
+        let folder = tempfile::tempdir().unwrap();
+        let layout = DataDir::new(folder.path());
+        begin_restore(&layout).unwrap();
+        std::fs::create_dir(layout.store()).unwrap();
+        begin_restore(&layout).unwrap();
+        std::fs::create_dir(layout.store()).unwrap();
+        std::fs::write(layout.server(), "{}").unwrap();
+        assert!(begin_restore(&layout).is_err() && layout.store().exists());
     }
 
     #[test]
