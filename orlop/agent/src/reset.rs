@@ -26,14 +26,21 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
     let nodes = std::fs::read_dir(layout.nodes()).with_context(|| {
         format!("no node in {}; set --data-dir to its data directory", layout.root().display())
     })?;
+    // All checks come first, so that a refusal leaves every node as it is.
+    let mut stopped = Vec::new();
     for node in nodes {
         let dir = node.with_context(|| format!("reading {}", layout.nodes().display()))?.path();
-        let Some(_lock) = lock_file::take(&dir.join(data_dir::AGENT_LOCK))? else {
+        let Some(lock) = lock_file::take(&dir.join(data_dir::AGENT_LOCK))? else {
             bail!(
                 "the agent in {} is still running; stop it first, or the server that runs it",
                 dir.display()
             );
         };
+        let path = dir.join(data_dir::AGENT_FILE);
+        let file = path.exists().then(|| AgentConfig::read(&path)).transpose()?;
+        stopped.push((dir, path, file, lock));
+    }
+    for (dir, path, file, _lock) in stopped {
         nodeagent::remove_pod_logs(&dir).context("removing the logs of pods")?;
         // Before the rules are removed that limit what the host forwards.
         let added = network::forwarding::restore(&dir)?;
@@ -46,11 +53,7 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
         runtime::purge(&dir)?;
         nodeagent::unmount_volumes(&dir).context("unmounting the volumes of pods")?;
         crate::disk_cache::delete(&dir)?;
-        let path = dir.join(data_dir::AGENT_FILE);
-        if !path.exists() {
-            continue;
-        }
-        let file = AgentConfig::read(&path)?;
+        let Some(file) = file else { continue };
         // A node with its own network namespace has no rules in the host's namespace.
         if let NodeKind::Embedded { netns: None, name, .. } = &file.role {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
