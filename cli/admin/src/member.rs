@@ -50,7 +50,8 @@ pub async fn run(command: &MemberCommand) -> Result<()> {
     match command {
         MemberCommand::List(arguments) => list(arguments).await,
         MemberCommand::Remove(member) => {
-            change(member, Method::DELETE, "", "removed; its data directory can be deleted").await
+            let done = "removed; before you delete its data directory, move the local volumes of its node";
+            change(member, Method::DELETE, "", done).await
         }
         MemberCommand::Promote(member) => change(member, Method::POST, "/promote", "is now a voter").await,
         MemberCommand::TransferLeader(member) => {

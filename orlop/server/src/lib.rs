@@ -329,7 +329,7 @@ async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<Server
     if let Some(file) = ServerConfig::read(layout)? {
         if arguments.join.is_some() && !file.joined {
             tracing::warn!(
-                "--join ignored: this server already has its own cluster. To join another one, stop the server and delete {} first",
+                "--join ignored: this server already has its own cluster. To join another one, stop the server and rename {} first, which may have local volumes",
                 layout.root().display()
             );
         } else if let Some(token) = &arguments.token

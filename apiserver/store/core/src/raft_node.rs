@@ -46,8 +46,7 @@ pub const EXPIRE_BYTES: usize = 256 << 10;
 const INCARNATIONS_PER_START_TIME: u64 = 1 << 20;
 
 /// Fatal error of a member that was removed.
-const REMOVED_MESSAGE: &str =
-    "this member was removed from the cluster; delete its data directory and join again";
+const REMOVED_MESSAGE: &str = "this member was removed from the cluster; rename its data directory, which may have local volumes, and join again";
 
 /// Raft member. See the module documentation.
 pub struct RaftNode {
@@ -335,7 +334,7 @@ impl RaftNode {
                     let (last, commit) = (self.raft.raft.raft_log.last_index(), message.commit);
                     self.fail(format!(
                         "this member lost acknowledged log entries: the log ends at {last}, but {commit} is \
-                         committed. Remove it from the cluster, delete its data directory and join again"
+                         committed. Remove it from the cluster, rename its data directory, which may have local volumes, and join again"
                     ));
                 }
                 return;

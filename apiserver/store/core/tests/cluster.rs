@@ -109,7 +109,7 @@ fn removed_member_stops_also_after_restart() {
     assert_eq!(group.wait_for(request_id), RequestResult::Changed(Ok(removed)));
     group.wait_until(10_000, |group| group.machines[&removed].replica.is_none());
     let reason = group.machines[&removed].stopped.clone().unwrap();
-    assert!(reason.contains("removed from the cluster; delete its data directory"), "{reason}");
+    assert!(reason.contains("removed from the cluster; rename its data directory"), "{reason}");
     group.boot(removed);
     group.wait_until(10_000, |group| group.machines[&removed].replica.is_none());
     let rest = group.other_than(removed);

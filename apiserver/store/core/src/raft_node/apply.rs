@@ -34,7 +34,7 @@ pub(super) enum ApplyError {
     JointConsensus,
     #[error(
         "data corruption: this member's state at log index {index} differs from the majority. Remove it from the \
-         cluster, delete its data directory and join again"
+         cluster, rename its data directory, which may have local volumes, and join again"
     )]
     Corrupt { index: u64 },
     #[error(
