@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use crate::child_of;
 use crate::local_volumes::{DATABASE, exec, files, start};
 
-/// Runs `orlop` with the words of a line in the folder of the test, and returns its messages.
+/// Runs `orlop` with the words of a line in the folder of the test, and returns its messages and its output.
 fn orlop(dir: &ClusterDir, line: &str) -> Result<String> {
     let mut command = Command::new(e2e::binary::path()?);
     command
@@ -20,7 +20,7 @@ fn orlop(dir: &ClusterDir, line: &str) -> Result<String> {
         .current_dir(dir.folder())
         .env("KUBECONFIG", dir.data_dir().join("kubeconfig"));
     let output = command.output()?;
-    let messages = String::from_utf8(output.stderr)?;
+    let messages = String::from_utf8([output.stderr, output.stdout].concat())?;
     ensure!(output.status.success(), "orlop {line}: {messages}");
     Ok(messages)
 }
@@ -42,6 +42,34 @@ fn expect(kubectl: &Kubectl, node: &str, row: &str) -> Result<()> {
     let found = exec(kubectl, "db-0", &["cat", "/data/row"])?;
     ensure!(found == row, "the volume has {found:?} instead of {row:?}");
     exec(kubectl, "db-0", &["write", "/data/row", "changed"]).map(drop)
+}
+
+/// Lets the StatefulSet replace its claim by an empty one. The restore must not take that for the claim in the backup,
+/// and what it replaces can be recovered.
+fn replaced_claim_is_noticed(dir: &ClusterDir, shop: &Kubectl, restore: &str, node: &str) -> Result<()> {
+    let other = if node == "node-1" { "node-2" } else { "node-1" };
+    shop.ok(&["cordon", other])?;
+    shop.ok(&["delete", "pvc/data-db-0", "pod/db-0", "--wait=false"])?;
+    eventually("the claim is replaced", || {
+        ensure!(shop.path("pvc/data-db-0", "{.metadata.deletionTimestamp}")?.is_empty());
+        Ok(())
+    })?;
+    exec(shop, "db-0", &["write", "/data/row", "replaced"])?;
+    backup_fails(dir, restore, "the claim is not the one in the backup")?;
+    backup(dir, &format!("{restore} --skip-data data-db-0"))?;
+    backup(dir, &format!("{restore} --overwrite"))?;
+    expect(shop, node, "older").context("after the restore of a replaced claim")?;
+
+    let listed = orlop(dir, "-n shop volume recover data-db-0")?;
+    let number =
+        listed.lines().last().and_then(|line| line.split(' ').next()).context("no file is listed")?;
+    shop.ok(&["scale", "statefulset/db", "--replicas=0"])?;
+    eventually("the file is recovered", || {
+        orlop(dir, &format!("-n shop volume recover data-db-0 --file {number}"))
+    })?;
+    shop.ok(&["scale", "statefulset/db", "--replicas=1"])?;
+    expect(shop, node, "replaced").context("after the recovery of the replaced file")?;
+    shop.ok(&["uncordon", other]).map(drop)
 }
 
 pub fn moved_backed_up_and_restored() -> Result<()> {
@@ -66,12 +94,18 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
         ensure!(kubectl.path("pv", "{.items}")? == "[]");
         Ok(())
     })?;
-    backup(&dir, &format!("restore-namespace shop --backup {older}"))?;
+    let restore = format!("restore-namespace shop --backup {older}");
+    ensure!(backup(&dir, &format!("{restore} --dry-run"))?.contains("statefulsets.apps/db"));
+    kubectl.fails(&["get", "namespace", "shop"])?;
+    backup(&dir, &restore)?;
     expect(&shop, &first, "older").context("after the restore of the namespace")?;
+    replaced_claim_is_noticed(&dir, &shop, &restore, &first)?;
 
     orlop(&dir, &format!("-n shop volume move data-db-0 --to-node {second}"))?;
     expect(&shop, second, "changed").context("after the move")?;
-    ensure!(files(&dir)?.len() == 1);
+    ensure!(files(&dir)?.iter().filter(|path| path.is_file()).count() == 1);
+    backup(&dir, "create")?;
+    exec(&shop, "db-0", &["write", "/data/row", "newer"])?;
 
     let lost_node = format!("restore-volumes --from-node {second} --to-node {first}");
     ensure!(backup(&dir, &lost_node).is_err(), "a ready node has lost its volume");
@@ -85,14 +119,14 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     });
     kill(agent, Signal::SIGCONT)?;
     ensure!(restored?.contains(" ago"));
-    expect(&shop, &first, "saved").context("after the loss of a node")?;
+    expect(&shop, &first, "changed").context("after the loss of a node")?;
 
     backup(&dir, "create")?;
     cluster.stop(Signal::SIGTERM)?;
     std::fs::remove_dir_all(dir.data_dir())?;
     backup(&dir, &format!("restore --data-dir {}", dir.data_dir().display()))?;
     let (cluster, kubectl) = start(&dir)?;
-    backup(&dir, "restore-volumes")?;
+    backup(&dir, "restore-volumes --adopt")?;
     expect(&kubectl.namespaced("shop"), &first, "changed").context("after the restore of the cluster")?;
     cluster.stop(Signal::SIGTERM)
 }
