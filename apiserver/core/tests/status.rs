@@ -87,6 +87,8 @@ fn metadata(uid: &Value, rng: &mut StdRng) -> Option<Value> {
 
 struct Cluster {
     machine: StateMachine,
+    /// Indexes of the initial state. The samples change nothing that their own requests look up there.
+    derived: StateIndexes,
     config: ApiServerConfig,
     now: Timestamp,
 }
@@ -106,7 +108,7 @@ impl Cluster {
         }
         let account = json!({"metadata": {"name": "default", "namespace": "default"}}).to_string();
         machine.commit(&Txn::put("/core/serviceaccounts/default/default", account));
-        Cluster { machine, config, now }
+        Cluster { derived: StateIndexes::build(machine.snapshot()), machine, config, now }
     }
 
     fn plan(
@@ -122,9 +124,8 @@ impl Cluster {
         headers.insert("content-type", media.parse().expect("header"));
         let info = RequestInfo::parse(&method.parse().expect("method"), path, query).expect("info");
         let request = ParsedRequest { info, headers, body: body.to_string().into() };
-        let derived = StateIndexes::build(self.machine.snapshot());
         let state =
-            ClusterState { snapshot: self.machine.snapshot(), derived: &derived, config: &self.config };
+            ClusterState { snapshot: self.machine.snapshot(), derived: &self.derived, config: &self.config };
         plan_request(&state, &request, user, self.now, &mut IdGenerator::new(&mut StdRng::seed_from_u64(2)))
     }
 }
