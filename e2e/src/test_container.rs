@@ -62,6 +62,9 @@ fn run(words: &[&str]) -> Result<u8> {
                 println!("{error}");
             }
         }
+        ["truncate", path, mebibytes] => {
+            std::fs::File::create(path)?.set_len(mebibytes.parse::<u64>()? << 20)?
+        }
         ["exhaust", path] => println!("{}", exhaust(path)? >> 20),
         ["has", path] => return Ok(u8::from(!std::path::Path::new(path).exists())),
         ["await", path] => eventually(path, || {

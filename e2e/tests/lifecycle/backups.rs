@@ -101,7 +101,13 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     expect(&shop, &first, "older").context("after the restore of the namespace")?;
     replaced_claim_is_noticed(&dir, &shop, &restore, &first)?;
 
-    orlop(&dir, &format!("-n shop volume move data-db-0 --to-node {second}"))?;
+    let moving = format!("-n shop volume move data-db-0 --to-node {second}");
+    let pod = shop.path("pod/db-0", "{.metadata.uid}")?;
+    exec(&shop, "db-0", &["truncate", "/data/sparse", "8192"])?;
+    ensure!(orlop(&dir, &moving).is_err_and(|error| error.to_string().contains("sparse files")));
+    ensure!(shop.path("pod/db-0", "{.metadata.uid}")? == pod, "a move that had to fail has deleted the pod");
+    exec(&shop, "db-0", &["remove", "/data/sparse"])?;
+    orlop(&dir, &moving)?;
     expect(&shop, second, "changed").context("after the move")?;
     ensure!(files(&dir)?.iter().filter(|path| path.is_file()).count() == 1);
     backup(&dir, "create")?;
