@@ -19,10 +19,15 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
     let mode = if arguments.require_repository { Mode::Write } else { Mode::Create };
     // The objects are read after the wait for the lock, so that a later backup never has older ones.
     let repository = tokio::task::spawn_blocking(move || target.open(mode)).await.map_err(local_error)?;
-    let (time, file) = (Timestamp::now(), tempfile::NamedTempFile::new()?);
-    let summary = summary(&download(session, arguments, file.path(), &mut file.as_file()).await?);
-    let state = std::fs::read(file.path())?;
-    drop(file);
+    let time = Timestamp::now();
+    let (summary, state) = match read_objects(session, arguments).await {
+        Ok(objects) => objects,
+        Err(error) => {
+            // The drop waits until the lock is removed, and this thread drives the connection that does so.
+            let _ = tokio::task::spawn_blocking(move || drop(repository)).await;
+            return Err(error);
+        }
+    };
     let cluster = cluster_of(session);
     let options = CreateOptions { freeze_timeout: arguments.freeze_timeout, keep: arguments.keep };
     blocking(&options, move |options| {
@@ -48,6 +53,14 @@ pub(super) async fn create(session: &CliSession, arguments: &BackupCreateArgs) -
         }
     })
     .await
+}
+
+/// Returns a summary of the objects of the cluster, and a backup file with them.
+async fn read_objects(session: &CliSession, arguments: &BackupCreateArgs) -> Result<(String, Vec<u8>)> {
+    let file = tempfile::NamedTempFile::new()?;
+    let summary = summary(&download(session, arguments, file.path(), &mut file.as_file()).await?);
+    let state = std::fs::read(file.path())?;
+    Ok((summary, state))
 }
 
 fn require_complete(Backup { id, manifest, .. }: &Backup) -> anyhow::Result<()> {
