@@ -226,6 +226,12 @@ impl LocalCluster {
                 layout.root().display()
             );
         };
+        if layout.restore_marker().exists() && !layout.server().exists() {
+            bail!(
+                "the restore into {} was interrupted; run `orlop backup restore` again",
+                layout.root().display()
+            );
+        }
         let networks = ClusterNetwork::for_nodes(names.len());
         check_server_count(&layout, servers.len())?;
         let mut members = servers.clone();

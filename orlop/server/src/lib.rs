@@ -327,6 +327,10 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
 /// Returns the configuration of this server: the stored one, or a new one after joining or creating a cluster.
 async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<ServerConfig> {
     if let Some(file) = ServerConfig::read(layout)? {
+        // A restore was interrupted after its last write. The marker would let a later one delete this store.
+        if layout.restore_marker().exists() {
+            fs::remove_file(layout.restore_marker()).context("cannot remove the marker of a restore")?;
+        }
         if arguments.join.is_some() && !file.joined {
             tracing::warn!(
                 "--join ignored: this server already has its own cluster. To join another one, stop the server and rename {} first, which may have local volumes",
