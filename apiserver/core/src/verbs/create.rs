@@ -51,7 +51,9 @@ pub(crate) fn create_object(
     conversion::to_storage_version(call.resource, &mut new);
     resource_ops::default(resource, &mut new)?;
     let is_restore = take_restore_annotation(call, &mut new)?;
-    let status = new.get("status").filter(|_| is_restore).cloned();
+    // The status of a CertificateSigningRequest has its approval, which needs a permission for the signer.
+    let keeps_status = is_restore && !call.is(kinds::CERTIFICATE_SIGNING_REQUEST);
+    let status = new.get("status").filter(|_| keeps_status).cloned();
     track_fields(call, &mut new, &mut warnings)?;
     let requested_name = meta(&new, "name").to_owned();
     let mut admission = Admission::create(call, &requested_name);
