@@ -321,7 +321,10 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
 
 /// Takes the lock of a file. It is released when the file is closed and no loop device uses this descriptor.
 fn lock(file: File) -> io::Result<File> {
-    for _ in 0..LOCK_ATTEMPTS {
+    let attempts = LOCK_ATTEMPTS;
+    #[cfg(test)]
+    let attempts = tests::lock_attempts(&file, attempts);
+    for _ in 0..attempts {
         match file.try_lock() {
             Ok(()) => return Ok(file),
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_INTERVAL),

@@ -256,10 +256,7 @@ mod tests {
         let fixture = Fixture::new(Content::Block, 16);
         fs::write(fixture.volume.attach_block().unwrap(), "sector").unwrap();
         let snapshots = [snapshot_of(&fixture)];
-        assert_eq!(
-            take(&snapshots, &Freezer::default(), TIMEOUT).unwrap_err().kind(),
-            ErrorKind::ResourceBusy
-        );
+        fixture.assert_busy(|| take(&snapshots, &Freezer::default(), TIMEOUT));
         fixture.release();
         take(&snapshots, &Freezer::default(), Duration::ZERO).unwrap();
         assert!(fs::read(&snapshots[0].target.path).unwrap().starts_with(b"sector"));

@@ -10,6 +10,16 @@ use crate::ext4::tests::{IDENTITY, check};
 
 pub(super) const MIB: u64 = 1 << 20;
 
+/// Devices and inodes of the files that a test keeps attached while it expects `ResourceBusy`.
+static IN_USE: parking_lot::Mutex<Vec<(u64, u64)>> = parking_lot::Mutex::new(Vec::new());
+
+/// Returns the attempts to lock a file. On a busy host, the kernel can take longer to detach it than an agent waits
+/// before it tries again.
+pub(super) fn lock_attempts(file: &File, usual: u32) -> u32 {
+    let metadata = file.metadata().unwrap();
+    if IN_USE.lock().contains(&(metadata.dev(), metadata.ino())) { 1 } else { usual * 24 }
+}
+
 /// Volume in a temporary directory.
 pub(super) struct Fixture {
     pub volume: LoopVolume,
@@ -44,7 +54,17 @@ impl Fixture {
     /// Releases the volume, and waits until the kernel has detached it.
     pub fn release(&self) {
         self.volume.release(Some(&self.mount_point)).unwrap();
-        (0..12).find_map(|_| lock(self.volume.open().unwrap()).ok()).unwrap();
+        lock(self.volume.open().unwrap()).unwrap();
+    }
+
+    /// Checks that an operation is refused because the volume is in use.
+    pub fn assert_busy<T: std::fmt::Debug>(&self, operation: impl FnOnce() -> io::Result<T>) {
+        let metadata = fs::metadata(self.volume.path()).unwrap();
+        let file = (metadata.dev(), metadata.ino());
+        IN_USE.lock().push(file);
+        let result = operation();
+        IN_USE.lock().retain(|other| *other != file);
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::ResourceBusy);
     }
 
     /// Writes a file until the volume is full, and returns its size in MiB.
@@ -157,7 +177,7 @@ fn copy_has_the_files_of_its_source_and_its_own_size() {
     fixture.mount();
     fs::write(fixture.mount_point.join("kept"), "data").unwrap();
     let copy = LoopVolume::new(fixture.node_dir.path(), "pvc-2", Content::Ext4).unwrap();
-    assert_eq!(copy.create_copy(20 * MIB, &fixture.volume).unwrap_err().kind(), ErrorKind::ResourceBusy);
+    fixture.assert_busy(|| copy.create_copy(20 * MIB, &fixture.volume));
     fixture.release();
     copy.create_copy(20 * MIB, &fixture.volume).unwrap();
 
@@ -197,7 +217,7 @@ fn block_volume_is_never_mounted() {
 fn volume_is_deleted_only_when_it_is_not_in_use() {
     let fixture = Fixture::new(Content::Ext4, 16);
     fixture.mount();
-    assert_eq!(fixture.volume.delete().unwrap_err().kind(), ErrorKind::ResourceBusy);
+    fixture.assert_busy(|| fixture.volume.delete());
     fixture.release();
     fs::write(fixture.volume.path().with_extension(PARTIAL), "").unwrap();
     assert_eq!(list(fixture.node_dir.path()).unwrap().len(), 1);

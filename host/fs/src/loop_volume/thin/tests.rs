@@ -66,7 +66,7 @@ impl SmallDisk {
     /// Unmounts the volume and checks it. Returns its size in MiB.
     fn check(&self) -> u32 {
         self.volume.release(Some(&self.mount_point)).unwrap();
-        (0..12).find_map(|_| lock(self.volume.open().unwrap()).ok()).unwrap();
+        lock(self.volume.open().unwrap()).unwrap();
         check(self.volume.path(), &[])
     }
 }

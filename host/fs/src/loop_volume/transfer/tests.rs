@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, PermissionsExt, lchown, symlink};
@@ -182,7 +182,7 @@ fn block_volume_is_copied_only_while_it_is_not_in_use() {
     fs::write(fixture.volume.attach_block().unwrap(), "sector").unwrap();
     let (source, target) = (id("pvc-1", Content::Block), id("copy", Content::Block));
     connect(&fixture, |mut first, mut second| {
-        assert_eq!(first.copy(&source, &mut second, &target).unwrap_err().kind(), ErrorKind::ResourceBusy);
+        fixture.assert_busy(|| first.copy(&source, &mut second, &target));
         fixture.release();
         first.copy(&source, &mut second, &target).unwrap();
         assert!(contents(&mut second, &target)[1].1.starts_with(b"sector"));
