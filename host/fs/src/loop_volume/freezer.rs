@@ -125,7 +125,9 @@ impl Freezer {
             let result = roots.into_iter().try_for_each(freeze).and_then(|()| {
                 // Another thread works, so that a slow read or write does not delay the thaw.
                 std::thread::Builder::new().spawn_scoped(scope, || sender.send(work(&is_cancelled)))?;
-                receiver.recv_timeout(timeout.saturating_sub(began.elapsed())).map_err(|_| timed_out())?
+                let received = receiver.recv_timeout(timeout.saturating_sub(began.elapsed()));
+                // A thread that is scheduled late receives a result although the timeout has passed.
+                received.ok().filter(|_| began.elapsed() <= timeout).ok_or_else(timed_out)?
             });
             is_cancelled.store(true, Ordering::Relaxed);
             self.thaw().and(result)
