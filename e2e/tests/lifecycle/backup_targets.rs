@@ -5,10 +5,11 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::cluster::{Cluster, ClusterDir};
-use e2e::wait::eventually;
+use e2e::wait::{eventually, eventually_within};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use preconditions::programs;
@@ -18,6 +19,8 @@ use crate::local_volumes::{DATABASE, exec, start};
 /// Access key and secret key of the S3 server.
 const S3_KEY: &str = "orlop-test";
 const S3_PORT: u16 = 9000;
+/// Time limit for one scheduled backup on a busy host.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Repository at a location, for the cluster in a folder.
 struct Target<'a>(&'a ClusterDir, &'a str);
@@ -173,21 +176,31 @@ fn check_server(target: &Target) -> Result<()> {
     cluster.stop(Signal::SIGTERM)?;
 
     let cluster = target.start_with_schedule(&[])?;
+    wait_for_scheduled_backups(&cluster, 4)?;
     expect_metric(&cluster, "orlop_backup_volume_failed{namespace=\"shop\"", " 0")?;
+    cluster.stop(Signal::SIGTERM)?;
+    let backups = target.list()?;
+    ensure!(backups.first() == original.first(), "the restored cluster has deleted the original's backup");
+    // The stop may have come between a backup and its retention.
+    ensure!((2..=3).contains(&(backups.len() - 1)), "the schedule has not kept two backups: {backups:?}");
+    Ok(())
+}
+
+/// Waits until the schedule has succeeded this many times. Polling the repository instead would hold a lock that the
+/// backups wait for.
+fn wait_for_scheduled_backups(cluster: &Cluster, count: usize) -> Result<()> {
     let mut seen = std::collections::BTreeSet::new();
-    for count in 2..=4 {
-        eventually("the schedule creates another backup, and keeps two", || {
-            let backups = target.list()?;
-            seen.extend(backups.clone());
-            ensure!(seen.len() >= count && backups.len() <= 3, "{backups:?}");
+    while seen.len() < count {
+        eventually_within(BACKUP_TIMEOUT, "the schedule creates another backup", || {
+            let text = cluster.api()?.get("/metrics")?.text();
+            let is_success =
+                |line: &&str| line.starts_with("orlop_backup_last_success") && !line.ends_with(" 0");
+            let line = text.lines().find(is_success).context("no backup has succeeded")?;
+            ensure!(seen.insert(line.to_owned()), "{line}");
             Ok(())
         })?;
     }
-    ensure!(
-        target.list()?.first() == original.first(),
-        "the restored cluster has deleted the original's backup"
-    );
-    cluster.stop(Signal::SIGTERM)
+    Ok(())
 }
 
 pub fn sftp() -> Result<()> {
