@@ -40,6 +40,9 @@ pub(crate) struct LocalDisk {
     accounts: Arc<Accounts>,
     /// One thread for each thin volume in use, by the path of its file: a frozen volume must not delay the others.
     threads: Mutex<BTreeMap<PathBuf, BalancerThread>>,
+    /// Volumes that were attached when the agent started. Whoever stages, unstages or resumes one takes it out: a
+    /// thread that began after the unstaging would keep the volume attached for ever.
+    inherited: BTreeMap<PathBuf, Mutex<Option<LoopVolume>>>,
     replaced: Mutex<ReplacedVolumes>,
     started: Instant,
 }
@@ -73,6 +76,16 @@ struct Balancer {
     started: Instant,
 }
 
+fn attached_volumes(data_dir: &Path) -> Vec<LoopVolume> {
+    let mut volumes = loop_volume::list(data_dir).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot list the local volumes");
+        Vec::new()
+    });
+    // An error occurs again in `resume`, which logs it.
+    volumes.retain(|volume| volume.is_attached().unwrap_or(true));
+    volumes
+}
+
 fn delete_replaced(file: &replaced::ReplacedFile) -> io::Result<()> {
     tracing::warn!(path = ?file.path, "deleting the replaced file of a local volume");
     file.delete()
@@ -86,25 +99,42 @@ impl LocalDisk {
         Self {
             accounts: Arc::new(accounts),
             threads: Mutex::default(),
+            inherited: (attached_volumes(data_dir).into_iter())
+                .map(|volume| (volume.path().to_owned(), Mutex::new(Some(volume))))
+                .collect(),
             replaced: Mutex::default(),
             started: Instant::now(),
         }
     }
 
     /// Begins to adjust the thin volumes that an earlier agent has mounted.
-    pub(crate) fn resume(&self) -> io::Result<()> {
-        for volume in loop_volume::list(&self.accounts.data_dir)? {
+    pub(crate) fn resume(&self) {
+        for slot in self.inherited.values() {
+            // Stays locked until the thread is registered.
+            let mut slot = slot.lock();
+            let Some(volume) = slot.take() else { continue };
             if let Err(error) =
-                volume.balloon().and_then(|it| it.map_or(Ok(()), |it| self.manage(&volume, it)))
+                volume.balloon().and_then(|it| it.map_or(Ok(()), |it| self.start_thread(&volume, it)))
             {
                 tracing::warn!(path = ?volume.path(), %error, "cannot manage the space of a local volume");
             }
         }
-        Ok(())
+    }
+
+    /// Keeps [`LocalDisk::resume`] from using a volume, or waits until it has done so.
+    fn take_inherited(&self, volume: &LoopVolume) {
+        if let Some(slot) = self.inherited.get(volume.path()) {
+            slot.lock().take();
+        }
     }
 
     /// Gives a mounted volume its share of the disk, and keeps adjusting it until [`LocalDisk::release`].
     pub(crate) fn manage(&self, volume: &LoopVolume, balloon: Balloon) -> io::Result<()> {
+        self.take_inherited(volume);
+        self.start_thread(volume, balloon)
+    }
+
+    fn start_thread(&self, volume: &LoopVolume, balloon: Balloon) -> io::Result<()> {
         let path = volume.path().to_owned();
         if self.threads.lock().contains_key(&path) || !balloon.is_adjustable()? {
             return Ok(());
@@ -123,6 +153,7 @@ impl LocalDisk {
 
     /// Takes the free space of a volume back, and stops adjusting it.
     pub(crate) fn release(&self, volume: &LoopVolume) {
+        self.take_inherited(volume);
         let Some(thread) = self.threads.lock().remove(volume.path()) else { return };
         // Both fail only if the thread has ended already.
         let _ = thread.release.send(());
@@ -288,5 +319,38 @@ impl Balancer {
 impl Drop for Balancer {
     fn drop(&mut self) {
         self.accounts.state.lock().volumes.remove(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hostfs::loop_volume::Content;
+    use nix::mount::{MsFlags, mount};
+
+    use super::*;
+    use crate::local_provisioner::new_identity;
+
+    #[test]
+    #[ignore = "needs root, loop devices"]
+    fn volume_that_was_released_is_not_resumed() {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+        let (dir, staging) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let volume = LoopVolume::new(dir.path(), "pvc-1", Content::Ext4).unwrap();
+        volume.create_thin(80 << 20, &new_identity()).unwrap();
+        // The kernel may still be detaching the device with which the volume was created.
+        (0..24).find_map(|_| volume.mount(staging.path(), MsFlags::empty(), "").ok()).unwrap();
+        let threads = [false, true].map(|is_released| {
+            let disk = LocalDisk::new(dir.path());
+            if is_released {
+                disk.release(&volume);
+            }
+            disk.resume();
+            let count = disk.threads.lock().len();
+            disk.release(&volume);
+            count
+        });
+        volume.release(Some(staging.path())).unwrap();
+        assert_eq!(threads, [1, 0]);
     }
 }

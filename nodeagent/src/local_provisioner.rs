@@ -42,8 +42,9 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
     let mut changes = node.informers.get::<Node>(ListScope::all()).subscribe();
     let mut retry_at = Instant::now() + RETRY_INTERVAL;
     let mut snapshotter = Snapshotter { freezer: node.freezer.clone(), responses: BTreeMap::new() };
-    if let Err(error) = blocking(&node, |node| node.volumes.local_disk.resume()).await {
-        tracing::warn!(%error, "cannot list the local volumes");
+    let disk = node.volumes.local_disk.clone();
+    if let Err(error) = tokio::task::spawn_blocking(move || disk.resume()).await {
+        tracing::warn!(%error, "cannot manage the space of the local volumes");
     }
     loop {
         let is_retry = Instant::now() >= retry_at;

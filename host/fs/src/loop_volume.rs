@@ -89,6 +89,11 @@ impl LoopVolume {
         }
     }
 
+    /// Returns whether a loop device has the file, which must exist.
+    pub fn is_attached(&self) -> io::Result<bool> {
+        Ok(LoopDevice::find(&self.path)?.is_some())
+    }
+
     /// Creates an empty volume that is fully allocated, unless it exists.
     pub fn create(&self, bytes: u64, identity: &Identity) -> io::Result<()> {
         self.create_with(|file| {
