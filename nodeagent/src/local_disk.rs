@@ -17,7 +17,7 @@ use hostfs::loop_volume::{self, LoopVolume, replaced};
 use nodeagent_core::disk_thresholds::{copy_reserve, volume_reserve};
 use nodeagent_core::eviction::Observation;
 use nodeagent_core::local_volume::{Adjustment, FillDetector, SharedDisk, ThinVolume};
-use nodeagent_core::replaced_volumes::ReplacedVolumes;
+use nodeagent_core::replaced_volumes::{Expiry, ReplacedVolumes};
 use parking_lot::Mutex;
 
 use crate::machine;
@@ -44,6 +44,8 @@ pub(crate) struct LocalDisk {
     /// thread that began after the unstaging would keep the volume attached for ever.
     inherited: BTreeMap<PathBuf, Mutex<Option<LoopVolume>>>,
     replaced: Mutex<ReplacedVolumes>,
+    /// Replaced files that were deleted for lack of space, and have no event yet.
+    deleted_early: Mutex<Vec<PathBuf>>,
     started: Instant,
 }
 
@@ -86,11 +88,6 @@ fn attached_volumes(data_dir: &Path) -> Vec<LoopVolume> {
     volumes
 }
 
-fn delete_replaced(file: &replaced::ReplacedFile) -> io::Result<()> {
-    tracing::warn!(path = ?file.path, "deleting the replaced file of a local volume");
-    file.delete()
-}
-
 // === impl LocalDisk ===
 
 impl LocalDisk {
@@ -103,6 +100,7 @@ impl LocalDisk {
                 .map(|volume| (volume.path().to_owned(), Mutex::new(Some(volume))))
                 .collect(),
             replaced: Mutex::default(),
+            deleted_early: Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -190,8 +188,22 @@ impl LocalDisk {
         let files = replaced::list(&self.accounts.data_dir)?;
         let Some(oldest) = files.first() else { return Ok(()) };
         let (numbers, space) = (Vec::from_iter(files.iter().map(|file| file.number)), self.space()?);
-        let is_expired = self.replaced.lock().is_oldest_expired(&numbers, space, self.started.elapsed());
-        if is_expired { delete_replaced(oldest) } else { Ok(()) }
+        let expiry = self.replaced.lock().expiry_of_oldest(&numbers, space, self.started.elapsed());
+        expiry.map_or(Ok(()), |expiry| self.delete_replaced(oldest, expiry))
+    }
+
+    /// Returns the replaced files that were deleted for lack of space since the last call.
+    pub(crate) fn take_deleted_early(&self) -> Vec<PathBuf> {
+        std::mem::take(&mut *self.deleted_early.lock())
+    }
+
+    fn delete_replaced(&self, file: &replaced::ReplacedFile, expiry: Expiry) -> io::Result<()> {
+        tracing::warn!(path = ?file.path, ?expiry, "deleting the replaced file of a local volume");
+        file.delete()?;
+        if expiry == Expiry::Space {
+            self.deleted_early.lock().push(file.path.clone());
+        }
+        Ok(())
     }
 
     /// Deletes replaced files, the oldest first, for as long as `bytes` fit only without them.
@@ -204,7 +216,7 @@ impl LocalDisk {
             if bytes <= spare || bytes > spare + freed {
                 break;
             }
-            delete_replaced(file)?;
+            self.delete_replaced(file, Expiry::Space)?;
         }
         Ok(())
     }
@@ -330,11 +342,15 @@ mod tests {
     use super::*;
     use crate::local_provisioner::new_identity;
 
+    fn make_mounts_private() {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+    }
+
     #[test]
     #[ignore = "needs root, loop devices"]
     fn volume_that_was_released_is_not_resumed() {
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
-        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+        make_mounts_private();
         let (dir, staging) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let volume = LoopVolume::new(dir.path(), "pvc-1", Content::Ext4).unwrap();
         volume.create_thin(80 << 20, &new_identity()).unwrap();
@@ -352,5 +368,20 @@ mod tests {
         });
         volume.release(Some(staging.path())).unwrap();
         assert_eq!(threads, [1, 0]);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn replaced_file_that_is_deleted_for_space_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        make_mounts_private();
+        mount(Some("disk"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some("size=8m")).unwrap();
+        let file = dir.path().join("local-volumes/replaced/1-pvc-1.ext4");
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(&file, vec![1; 4 << 20]).unwrap();
+        let disk = LocalDisk::new(dir.path());
+        let deleted = [1, 5, 5].map(|mib| disk.require_space(mib << 20).map(|()| disk.take_deleted_early()));
+        nix::mount::umount(dir.path()).unwrap();
+        assert_eq!(deleted.map(Result::unwrap), [vec![], vec![file], vec![]]);
     }
 }

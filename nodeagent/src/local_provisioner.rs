@@ -12,6 +12,7 @@ use api_typed::local_volume::{
 };
 use api_typed::object::Object;
 use client::ListScope;
+use client::core::event_correlator::EventType;
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::params::Patch;
@@ -70,6 +71,7 @@ pub(crate) async fn run(node: Arc<KubeletContext>) {
                 .await;
             }
         }
+        report_deleted_files(&node);
         if is_retry {
             report_space(&node).await;
             retry_at = Instant::now() + RETRY_INTERVAL;
@@ -113,6 +115,18 @@ async fn respond(node: &KubeletContext, responses: Vec<(String, Response)>) {
     let body =
         json!({"metadata": {"resourceVersion": cached.resource_version(), "annotations": annotations}});
     patch_node(node, body).await;
+}
+
+/// Records an event for each replaced file that was deleted before its day had passed.
+fn report_deleted_files(node: &KubeletContext) {
+    let Some(own_node) = node.own_node() else { return };
+    for path in node.volumes.local_disk.take_deleted_early() {
+        let message = format!(
+            "Deleted {} because the disk is short of space; `orlop volume recover` no longer has this file",
+            path.display()
+        );
+        node.recorder.event(&*own_node, EventType::Warning, "ReplacedVolumeDeleted", message);
+    }
 }
 
 /// Writes the free space to the Node if it has changed much.

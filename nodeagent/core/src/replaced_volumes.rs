@@ -19,15 +19,25 @@ pub struct ReplacedVolumes {
     first_seen: BTreeMap<u64, Duration>,
 }
 
+/// Reason why a replaced file is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// It was kept for a day.
+    Age,
+    /// The disk is short. Users may still count on the file, and must be told.
+    Space,
+}
+
 impl ReplacedVolumes {
-    /// Returns whether the oldest file must be deleted. `numbers` identify all files, the oldest first.
-    pub fn is_oldest_expired(&mut self, numbers: &[u64], space: Space, now: Duration) -> bool {
+    /// Returns why the oldest file must be deleted, if it must. `numbers` identify all files, the oldest first.
+    pub fn expiry_of_oldest(&mut self, numbers: &[u64], space: Space, now: Duration) -> Option<Expiry> {
         let first_seen = |number: &u64| (*number, self.first_seen.get(number).copied().unwrap_or(now));
         self.first_seen = numbers.iter().map(first_seen).collect();
         let headroom = (space.capacity_bytes / 100 * HEADROOM_PERCENT).min(MAX_HEADROOM_BYTES);
-        let oldest = self.first_seen.values().next();
-        oldest
-            .is_some_and(|since| now.saturating_sub(*since) >= RETENTION || space.available_bytes < headroom)
+        if now.saturating_sub(*self.first_seen.values().next()?) >= RETENTION {
+            return Some(Expiry::Age);
+        }
+        (space.available_bytes < headroom).then_some(Expiry::Space)
     }
 }
 
@@ -40,13 +50,13 @@ mod tests {
         let mut files = ReplacedVolumes::default();
         let mut check = |numbers: &[u64], available_mib: u64, hours: u64| {
             let space = Space { capacity_bytes: 20 << 30, available_bytes: available_mib << 20 };
-            files.is_oldest_expired(numbers, space, Duration::from_secs(hours * 3600))
+            files.expiry_of_oldest(numbers, space, Duration::from_secs(hours * 3600))
         };
-        assert!(!check(&[1], 5000, 100));
-        assert!(!check(&[1, 2], 5000, 123));
-        assert!(check(&[1, 2], 5000, 124));
-        assert!(!check(&[2], 5000, 124));
-        assert!(check(&[2], 100, 124));
-        assert!(!check(&[], 0, 200));
+        assert_eq!(check(&[1], 5000, 100), None);
+        assert_eq!(check(&[1, 2], 5000, 123), None);
+        assert_eq!(check(&[1, 2], 100, 124), Some(Expiry::Age));
+        assert_eq!(check(&[2], 5000, 124), None);
+        assert_eq!(check(&[2], 100, 124), Some(Expiry::Space));
+        assert_eq!(check(&[], 0, 200), None);
     }
 }
