@@ -90,14 +90,17 @@ impl<'a> NodeFiles<'a> {
         Ok(self.clients()?.iter().any(|(name, _)| name == node))
     }
 
-    /// Returns the files of a volume. That on the node `in_use` is not listed, because this would freeze it.
+    /// Returns the files of a volume. That on the node `in_use` is listed only if there is another one to compare it
+    /// with, because this freezes it.
     pub fn find(&mut self, id: &VolumeId, in_use: Option<&str>) -> Result<Vec<FoundFile>> {
-        let (cluster, mut files) = (self.cluster, Vec::new());
+        let (cluster, mut names, mut files) = (self.cluster, Vec::new(), Vec::new());
         for (node, client) in self.clients()? {
             let name = existing_name(client, id).with_context(|| format!("cannot ask node {node}"))?;
-            let Some(name) = name else { continue };
-            let is_in_use = in_use == Some(node.as_str());
-            let summary = if is_in_use { None } else { summarize(cluster, node, &name)?.ok() };
+            names.extend(name.map(|name| (node.clone(), name)));
+        }
+        for (node, name) in &names {
+            let is_skipped = in_use == Some(node.as_str()) && names.len() == 1;
+            let summary = if is_skipped { None } else { summarize(cluster, node, name)?.ok() };
             files.push(FoundFile { node: node.clone(), summary });
         }
         Ok(files)

@@ -105,6 +105,20 @@ pub enum FileRefusal {
          space allows"
     )]
     Differs(String),
+    /// Another node has data that the file in use may lack.
+    #[error(
+        "{description}. A restore does not replace a file that is in use; switch to the other file with `orlop volume \
+         move CLAIM --to-node {node} --adopt`, or leave the claim as it is with --skip-data"
+    )]
+    InUse {
+        /// Node of the other file.
+        node: String,
+        /// Age of that file.
+        description: String,
+    },
+    /// The backup has no data, and another node has a different file than the expected one. The field describes it.
+    #[error("{0}. Use the newest file with --adopt, or the present one with --overwrite")]
+    DiffersWithoutBackup(String),
     /// Only another node than the expected one has data.
     #[error("its data is not in the backup, but node {0} has a file of the volume; use it with --adopt")]
     OnlyOnNode(String),
@@ -134,11 +148,11 @@ pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRef
     // The last of several equal files wins, which is that of the target.
     let newest = state.files.iter().chain(own).max_by_key(|file| file.summary.map(|it| it.modified));
     let backup = match (state.backup, own) {
-        (_, Some(own)) if state.assignment == Assignment::Bound => return Ok(FileAction::Use(own.clone())),
+        (_, Some(own)) if state.assignment == Assignment::Bound => return decide_in_use(state, own, choice),
         (BackedUp::Data(summary), _) => Some(summary),
-        (BackedUp::Excluded, Some(own)) => return Ok(FileAction::Use(own.clone())),
+        (BackedUp::Excluded, Some(own)) => return decide_among_files(own, newest, choice),
         (BackedUp::Missing, Some(own)) if state.assignment == Assignment::Unbound => {
-            return Ok(FileAction::Use(own.clone()));
+            return decide_among_files(own, newest, choice);
         }
         _ => return decide_without_backup(state.backup, newest, choice),
     };
@@ -166,6 +180,39 @@ pub fn decide(state: &VolumeState, choice: Choice) -> Result<FileAction, FileRef
         }
         (_, Some(file)) => Ok(FileAction::Use(file.clone())),
         (_, None) => Ok(FileAction::Upload { replace: own.is_some() }),
+    }
+}
+
+/// Keeps the file of a bound volume, unless another node may have writes that it lacks.
+fn decide_in_use(state: &VolumeState, own: &FoundFile, choice: Choice) -> Result<FileAction, FileRefusal> {
+    let backup = if let BackedUp::Data(summary) = state.backup { Some(summary) } else { None };
+    let are_others_given_up = choice.overwrite && !choice.adopt;
+    for file in state.files.iter().filter(|file| file.node != own.node && !are_others_given_up) {
+        let description = match (compare(file.summary, own.summary), compare(file.summary, backup)) {
+            (Age::Newer, _) | (Age::Unknown, Age::Newer | Age::Unknown) => {
+                file.describe(own.summary, "the one in use")
+            }
+            // A pod that starts on an outdated file makes it the newest one.
+            (Age::Older, Age::Newer) if !choice.adopt => file.describe(backup, "the backup"),
+            _ => continue,
+        };
+        return Err(FileRefusal::InUse { node: file.node.clone(), description });
+    }
+    Ok(FileAction::Use(own.clone()))
+}
+
+/// Chooses between the file of the target and the newest one, for a volume whose data is not in the backup.
+fn decide_among_files(
+    own: &FoundFile,
+    newest: Option<&FoundFile>,
+    choice: Choice,
+) -> Result<FileAction, FileRefusal> {
+    match newest.filter(|file| file.node != own.node) {
+        Some(file) if choice.adopt => Ok(FileAction::Use(file.clone())),
+        Some(file) if !choice.overwrite => {
+            Err(FileRefusal::DiffersWithoutBackup(file.describe(own.summary, "the present one")))
+        }
+        _ => Ok(FileAction::Use(own.clone())),
     }
 }
 
@@ -276,5 +323,27 @@ mod tests {
         assert!(decision(BackedUp::Missing, Bound, &[], "overwrite").contains("--skip-data"));
         assert!(decision(BackedUp::Missing, Elsewhere, &[("a", 1)], "overwrite").contains("--adopt"));
         assert_eq!(decision(BackedUp::Missing, Elsewhere, &[("a", 1)], "adopt"), "use a");
+    }
+
+    #[test]
+    fn file_of_the_target_does_not_hide_a_newer_one() {
+        let check = |backup, assignment, [a, b]: [i64; 2], flags, expected: &str| {
+            let actual = decision(backup, assignment, &[("a", a), ("b", b)], flags);
+            assert!(actual.contains(expected), "{a} {b} {flags}: {actual}");
+        };
+        let data = BackedUp::Data(summary(5));
+        check(data, Bound, [7, 9], "", "node b has a file of the volume that is newer than the one in use");
+        check(data, Bound, [7, 9], "adopt", "--to-node b --adopt");
+        check(data, Bound, [7, 9], "overwrite", "use a");
+        check(data, Bound, [9, 7], "", "is newer than the backup");
+        check(data, Bound, [9, 7], "adopt", "use a");
+        check(data, Bound, [9, 5], "", "use a");
+        check(data, Bound, [0, 9], "", "may be newer or older");
+        check(data, Bound, [0, 1], "", "use a");
+        for backup in [BackedUp::Missing, BackedUp::Excluded] {
+            check(backup, Unbound, [7, 9], "", "is newer than the present one");
+            check(backup, Unbound, [7, 9], "adopt", "use b");
+            check(backup, Unbound, [9, 7], "", "use a");
+        }
     }
 }

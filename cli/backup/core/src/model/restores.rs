@@ -223,6 +223,10 @@ impl World {
         }
         self.assign(plan.claim, plan.volume)?;
         let after = self.live_data(plan.claim);
+        let is_newer = |data: Data| after.is_some_and(|used| data.modified > used.modified);
+        let hides_newer = matches!(plan.action, FileAction::Use(_))
+            && NODES.into_iter().filter_map(|node| self.any_file(node, id)).any(is_newer);
+        require(!hides_newer || choice.overwrite, Stop::Violation("a restore has passed over a newer file"))?;
         let has_data = after.is_some() && (after == plan.backup || after == before);
         require(has_data, Stop::Violation("a restore has succeeded without the data"))
     }
