@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::component::storage::{LOCAL_DRIVER, PROVISIONED_BY};
+use api::component::storage::{LOCAL_DRIVER, PROVISIONED_BY, STORAGE_PROVISIONER};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -155,6 +155,11 @@ pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
         storage::csi_source(volume).filter(|it| it.driver == DRIVER && it.volume_handle == volume.name())?;
     let node = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
     (volume.annotation(PROVISIONED_BY) == Some(DRIVER)).then_some(node)
+}
+
+/// Returns whether the binder has passed a claim to the built-in provisioner.
+pub fn is_local_claim(claim: &PersistentVolumeClaim) -> bool {
+    claim.annotation(STORAGE_PROVISIONER) == Some(DRIVER)
 }
 
 /// Writes the fields that assign a PersistentVolume to a node into its `spec`, or into the `spec` of a merge patch.

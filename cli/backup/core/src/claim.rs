@@ -1,6 +1,6 @@
 //! Decides how a claim of a backup gets its data, given the claim and the volumes that the cluster has.
 
-use api_typed::local_volume::node_of;
+use api_typed::local_volume::{is_local_claim, node_of};
 use api_typed::object::Object as _;
 use api_typed::storage;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -54,6 +54,12 @@ pub enum ClaimRefusal {
          workload, or keep it with --skip-data"
     )]
     Incompatible,
+    /// The claim in the cluster names this local volume, which only a restore of its data would create.
+    #[error(
+        "the claim waits for its volume {0}, and cannot get another one; to go on without its data, delete the claim and \
+         its pods first"
+    )]
+    WaitsForData(String),
     /// This volume is being deleted.
     #[error("its volume {0} is being deleted; wait until it is gone")]
     VolumeDeleted(String),
@@ -72,13 +78,17 @@ pub fn decide<'a>(state: &ClaimState<'a>) -> Result<ClaimAction<'a>, ClaimRefusa
     let Some(name) = storage::volume_name(stored) else {
         return Ok(ClaimAction::WithoutData("it had no volume"));
     };
+    let named = present.and_then(storage::volume_name);
     if state.skips_data {
+        // A restore whose upload has failed leaves such a claim, and `volumeName` is immutable.
+        if named == Some(name) && find(name).is_none() && is_local_claim(stored) {
+            return Err(ClaimRefusal::WaitsForData(name.to_owned()));
+        }
         return Ok(ClaimAction::WithoutData("--skip-data names it"));
     }
     if present.is_some_and(|claim| claim.is_terminating()) {
         return Err(ClaimRefusal::Terminating);
     }
-    let named = present.and_then(storage::volume_name);
     let other = named.filter(|named| *named != name);
     let is_gone = find(name).is_none() && named.is_none();
     if selection::is_excluded(stored) && (other.is_some() || is_gone) {
@@ -151,5 +161,22 @@ mod tests {
         let taken = [volume("original", "other", "")];
         let refusal = ClaimRefusal::VolumeTaken("original".into());
         assert_eq!(decide(&ClaimState { present: None, volumes: &taken, ..state }), Err(refusal));
+    }
+
+    #[test]
+    fn claim_that_would_wait_for_ever_is_not_skipped() {
+        let mut stored = claim("original");
+        stored.metadata.annotations =
+            Some([("volume.kubernetes.io/storage-provisioner".to_owned(), DRIVER.to_owned())].into());
+        let state = ClaimState {
+            stored: &stored,
+            present: Some(&stored),
+            volumes: &[],
+            skips_data: true,
+            overwrite: false,
+        };
+        assert_eq!(decide(&state), Err(ClaimRefusal::WaitsForData("original".into())));
+        assert!(decide(&ClaimState { present: None, ..state }).is_ok());
+        assert!(decide(&ClaimState { volumes: &[volume("original", "data", "")], ..state }).is_ok());
     }
 }
