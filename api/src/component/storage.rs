@@ -26,6 +26,8 @@ pub const IS_DEFAULT_CLASS: &[&str] =
     &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 /// Default StorageClasses of k3s, and of kind, minikube and GKE. Unless they exist, they stand for the default class.
 pub const DEFAULT_CLASS_ALIASES: [&str; 2] = ["local-path", "standard"];
+/// Annotation of a StorageClass that a controller has created for one of these aliases: the class that it has copied.
+pub const COPY_OF_CLASS: &str = "storage.orlop.dev/copy-of";
 
 /// Provisioner of a StorageClass whose volumes an administrator creates.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";

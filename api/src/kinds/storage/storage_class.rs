@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::checks::Field;
-use crate::component::storage::IS_DEFAULT_CLASS;
+use crate::component::storage::{COPY_OF_CLASS, IS_DEFAULT_CLASS};
 use crate::kinds::prelude::*;
 
 pub const KIND: Kind = Kind {
@@ -17,10 +17,7 @@ pub const KIND: Kind = Kind {
     },
     set_defaults,
     validate,
-    validate_update: |new, old, errors| {
-        forbid_changes(new, old, &["parameters", "provisioner", "reclaimPolicy"], errors);
-        check_same(new, old, &["volumeBindingMode"], errors);
-    },
+    validate_update,
     generation: Generation::Absent,
     columns: COLUMNS,
     returns_deleted: true,
@@ -87,6 +84,23 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         &["Immediate", "WaitForFirstConsumer"],
     );
     Field::root(object).get("allowedTopologies").items().for_each(|term| check_topology(term, errors));
+}
+
+/// Unlike in Kubernetes, a class can be replaced completely if it is Orlop's copy of the default class: the administrator
+/// who defines it expects that it does not exist.
+fn validate_update(new: &Value, old: &Value, errors: &mut ErrorList) {
+    const IMMUTABLE: [&str; 3] = ["parameters", "provisioner", "reclaimPolicy"];
+    let is_copy = |class: &Value| class["metadata"]["annotations"][COPY_OF_CLASS].is_string();
+    if is_copy(old) && !is_copy(new) {
+        return;
+    }
+    if is_copy(old) && IMMUTABLE.iter().chain(&["volumeBindingMode"]).any(|field| new[*field] != old[*field])
+    {
+        let advice = "this class is a copy of the default class; delete it before you define your own";
+        errors.forbidden(&FieldPath::root("metadata"), advice);
+    }
+    forbid_changes(new, old, &IMMUTABLE, errors);
+    check_same(new, old, &["volumeBindingMode"], errors);
 }
 
 fn check_topology(term: Field<'_, '_>, errors: &mut ErrorList) {

@@ -4,11 +4,12 @@
 //!
 //! If the default class has another provisioner, a claim for a missing `local-path` or `standard` gets a copy of it.
 
-use api::component::storage::{DEFAULT_CLASS_ALIASES, IS_DEFAULT_CLASS};
+use api::component::storage::{COPY_OF_CLASS, DEFAULT_CLASS_ALIASES, IS_DEFAULT_CLASS};
 use api::rbac::{READ, Rule};
 use api_typed::local_volume::DRIVER;
 use api_typed::object::Object as _;
 use api_typed::storage::{claim_class, default_class, volume_name};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use serde_json::json;
@@ -17,9 +18,13 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::merge_patch::to_json;
 use crate::framework::plan::{Plan, create};
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 
 const CLASS: &str = "local";
+/// Time for which a new claim waits for a class of its own, which may come later in the same manifest.
+const COPY_DELAY_SECONDS: i64 = 10;
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Controller that creates the default StorageClass. A key is the name of the driver, or an alias of the default class.
 pub struct LocalStorageClassController;
@@ -50,9 +55,9 @@ impl Controller for LocalStorageClassController {
             .when(|change| change.is_created());
     }
 
-    fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
+    fn reconcile(&self, cache: &Cache, key: &Key, cx: &mut Context) -> Plan {
         if &*key.name != DRIVER {
-            return copy_default_class(cache, &key.name);
+            return copy_default_class(cache, &key.name, cx.now);
         }
         let mut plan = Plan::default();
         if cache.get::<CSIDriver>(key).is_some() {
@@ -76,17 +81,26 @@ impl Controller for LocalStorageClassController {
 }
 
 /// Creates the class `alias` if a claim waits for it, and the provisioner of the default class needs such an object.
-fn copy_default_class(cache: &Cache, alias: &str) -> Plan {
+fn copy_default_class(cache: &Cache, alias: &str, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let default = default_class(cache.all::<StorageClass>().map(AsRef::as_ref));
-    let mut claims = cache.all::<PersistentVolumeClaim>();
+    let claims = cache.all::<PersistentVolumeClaim>();
+    let waiting = claims.filter(|claim| claim_class(claim) == Some(alias) && volume_name(claim).is_none());
     if let Some(default) =
         default.filter(|it| it.provisioner != DRIVER && !it.provisioner.starts_with("kubernetes.io/"))
         && cache.named::<StorageClass>("", alias).is_none()
-        && claims.any(|claim| claim_class(claim) == Some(alias) && volume_name(claim).is_none())
+        && let Some(created) = waiting.map(|claim| claim.creation_timestamp()).min()
     {
+        let due = after(created, COPY_DELAY_SECONDS);
+        // A time far in the future is from a wrong clock.
+        if now < due && created <= after(now, COPY_DELAY_SECONDS) {
+            plan.requeue_at(due);
+            return plan;
+        }
         let mut class = to_json(default);
-        class["metadata"] = json!({"name": alias});
+        class["metadata"] = json!({"name": alias, "annotations": {COPY_OF_CLASS: default.name()}});
+        // With this, `kubectl apply` of a class with that name removes all that was copied, including the annotation.
+        class["metadata"]["annotations"][LAST_APPLIED] = class.to_string().into();
         plan.push_sequential(create::<StorageClass>(None, class).ignore_missing_or_existing());
     }
     plan
@@ -127,7 +141,12 @@ mod tests {
         let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "standard"}});
         cluster.put("persistentvolumeclaims", claim);
         cluster.settle();
-        assert_eq!(cluster.names(CLASSES), "local nfs standard");
-        assert_eq!(cluster.get(CLASSES, "standard")["provisioner"], "nfs.csi.k8s.io");
+        assert_eq!(cluster.names(CLASSES), "local nfs");
+        cluster.advance(COPY_DELAY_SECONDS);
+        cluster.settle();
+        let copy = cluster.get(CLASSES, "standard");
+        assert_eq!(copy["provisioner"], "nfs.csi.k8s.io");
+        let applied = copy["metadata"]["annotations"][LAST_APPLIED].as_str().unwrap();
+        assert!(applied.contains(COPY_OF_CLASS) && applied.contains("nfs.csi.k8s.io"), "{applied}");
     }
 }
