@@ -63,6 +63,11 @@ pub fn move_volumes(
             None if assigned != to => {
                 let (start, needed) =
                     this.check(volume, &others, choice).with_context(|| format!("cannot move {claim}"))?;
+                if choice.adopt && start != Start::Adopt {
+                    (cluster.report)(&format!(
+                        "warning: node {to} has no file of {claim} to adopt; its data is copied"
+                    ));
+                }
                 starts.push((index, start));
                 bytes += needed;
             }
@@ -208,6 +213,16 @@ impl Move<'_> {
                 source.set_aside(&renamed(&id), &id.name)?;
             }
         }
+        let (claim, to) = (claim_of(volume), self.node.name());
+        (cluster.report)(&if start == Start::Adopt {
+            format!(
+                "adopting the file of {claim} on node {to}; if this is interrupted, run the command again"
+            )
+        } else {
+            format!(
+                "moving {claim}; if this is interrupted, its pods wait until you run the command again, or cancel it with --to-node {from}"
+            )
+        });
         cluster.assign(volume, &self.node, Some(from))
     }
 
