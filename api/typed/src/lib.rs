@@ -24,3 +24,4 @@ pub mod size;
 pub mod snapshot;
 pub mod storage;
 pub mod time;
+pub mod traefik;
