@@ -9,6 +9,7 @@ use gateway_core::model::BackendProtocol;
 use gateway_core::plan::{Action, Context, Plan, plan_request};
 use gateway_core::retry::{Outcome, Retries};
 use gateway_core::router::Route;
+use gateway_core::upgrade;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::{BodyExt, Full};
@@ -130,20 +131,25 @@ impl Forward<'_> {
         exchange: &mut Exchange,
     ) -> Result<Response<Source>, Failure> {
         let deadline = self.route.timeouts.request.and_then(|timeout| exchange.started.checked_add(timeout));
+        let send = async {
+            self.body.prefetch().await?;
+            self.send_with_retries(exchange).await
+        };
         let received = tokio::select! {
             biased;
-            received = self.send_with_retries(exchange) => received?,
+            received = send => received?,
             () = expired(deadline) => return Err(Failure::Timeout),
         };
         let Received { mut response, lease, deadline: attempt_deadline } = received;
+        let protocol = upgrade::accepted(&self.head.headers, response.headers());
         message::remove_hop_by_hop(response.headers_mut());
         // The version of the backend must not decide whether the connection of the client stays open.
         *response.version_mut() = Version::HTTP_11;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let requested = upgrade.filter(|_| self.head.headers.contains_key(header::UPGRADE));
-            let upgrades = (requested.ok_or(Failure::InvalidResponse)?, hyper::upgrade::on(&mut response));
-            message::set_websocket_upgrade(response.headers_mut());
-            tokio::spawn(relay_websocket(self.client.clone(), upgrades));
+            let (requested, protocol) = upgrade.zip(protocol).ok_or(Failure::InvalidResponse)?;
+            let upgrades = (requested, hyper::upgrade::on(&mut response));
+            upgrade::set_headers(response.headers_mut(), protocol);
+            tokio::spawn(relay_upgraded(self.client.clone(), upgrades));
         }
         let timeout = deadline.into_iter().chain(attempt_deadline).min().map(timer);
         Ok(response.map(|body| Source::Backend { body, _lease: lease, timeout }))
@@ -205,7 +211,7 @@ fn timer(deadline: Instant) -> Pin<Box<Sleep>> {
 }
 
 /// Copies bytes between the upgraded connections of a client and a backend. `client` keeps a draining process running.
-async fn relay_websocket(client: Arc<Client>, (downstream, upstream): (OnUpgrade, OnUpgrade)) {
+async fn relay_upgraded(client: Arc<Client>, (downstream, upstream): (OnUpgrade, OnUpgrade)) {
     let usage = &client.guard.usage;
     usage.requests.started.add(1);
     let relay = async {
@@ -213,6 +219,6 @@ async fn relay_websocket(client: Arc<Client>, (downstream, upstream): (OnUpgrade
         Ok::<_, BoxError>(tokio::io::copy_bidirectional(&mut downstream, &mut upstream).await?)
     };
     if let Some(Err(error)) = usage.evicted.run_until_cancelled(relay).await {
-        debug!(%error, "a WebSocket connection has failed");
+        debug!(%error, "an upgraded connection has failed");
     }
 }

@@ -1,4 +1,4 @@
-//! Body of a request on its way to backends. It is streamed; only its beginning is recorded, for retries.
+//! Body of a request on its way to backends. Its beginning is read before a backend is chosen; the rest is streamed.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,14 +10,20 @@ use gateway_core::message::Failure;
 use hyper::body::{Body, Frame, Incoming};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 use crate::BoxError;
 
-/// Maximum number of bytes that are recorded. A request of which more was sent is not retried.
+/// Number of bytes that are read before the request is sent, so that a slow client does not occupy a worker of a backend.
+const PREFETCH_BYTES: usize = 1 << 20;
+/// Maximum time for prefetching a body of unknown length. Its client may be waiting for the response to its first part.
+const STREAM_PREFETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of bytes that are recorded after the prefetched ones. A request of which more was sent is not retried.
 const MAX_RECORDED_BYTES: usize = 64 << 10;
 /// Maximum time that a backend waits for the next part of a body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Waiting time that a client earns with each byte. It makes 200 bytes per second the minimum rate.
+const TIME_PER_BYTE: Duration = Duration::from_millis(5);
 /// Maximum time for which a body that is not needed is read.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Memory for all mirrored requests together, in bytes.
@@ -36,8 +42,12 @@ pub(crate) struct Reader {
     attempt: u32,
     /// Wakes that attempt, so that it notices when it is replaced.
     waker: Option<Waker>,
-    /// All data so far. `None` if the body cannot be sent again.
+    /// Data that was read before the first attempt.
+    prefetched: Bytes,
+    /// All further data so far. `None` if the body cannot be sent again.
     recorded: Option<Vec<u8>>,
+    /// Time for which the gateway still waits for the client, at most [`IDLE_TIMEOUT`].
+    allowance: Duration,
     /// Number of bytes that the route still allows.
     remaining: u64,
     /// Whether the client may pause for any time, as in a streaming call of gRPC.
@@ -83,7 +93,9 @@ impl RequestBody {
             has_ended: false,
             attempt: 0,
             waker: None,
+            prefetched: Bytes::new(),
             recorded: Some(Vec::new()),
+            allowance: IDLE_TIMEOUT,
             remaining: limit.unwrap_or(u64::MAX),
             may_pause,
             idle_timeout: None,
@@ -92,11 +104,37 @@ impl RequestBody {
         }))))
     }
 
+    /// Reads a small body, or the beginning of a large one. Does nothing if the client may pause.
+    pub(crate) async fn prefetch(&self) -> Result<(), Failure> {
+        let Some(shared) = self.0.as_ref().filter(|shared| !shared.lock().may_pause) else { return Ok(()) };
+        let has_length = shared.lock().incoming.size_hint().exact().is_some();
+        let mut data = Vec::new();
+        let read = std::future::poll_fn(|cx| {
+            let mut reader = shared.lock();
+            while data.len() < PREFETCH_BYTES
+                && let Some(part) = ready!(reader.poll_data(cx))?
+            {
+                data.extend_from_slice(&part);
+            }
+            Poll::Ready(Ok::<_, Failure>(()))
+        });
+        let result = if has_length {
+            read.await
+        } else {
+            Box::pin(tokio::time::timeout(STREAM_PREFETCH_TIMEOUT, read)).await.unwrap_or(Ok(()))
+        };
+        shared.lock().prefetched = data.into();
+        result
+    }
+
     /// Returns the body for the next attempt, and makes that of the previous one fail. `None` if it cannot be sent again.
     pub(crate) fn next_attempt(&self) -> Option<BackendBody> {
         let Some(shared) = &self.0 else { return Some(BackendBody::Empty) };
         let mut reader = shared.lock();
-        let replay = Bytes::copy_from_slice(reader.recorded.as_ref()?);
+        let replay = match reader.recorded.as_deref()? {
+            [] => reader.prefetched.clone(),
+            recorded => [&reader.prefetched[..], recorded].concat().into(),
+        };
         reader.end_attempt();
         Some(BackendBody::Attempt { reader: shared.clone(), number: reader.attempt, replay })
     }
@@ -141,7 +179,8 @@ impl Reader {
         }
     }
 
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, Failure>> {
+    /// Returns the next part of the body. Trailers are dropped: some backends take them for headers, which no filter has seen.
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
         if self.has_ended {
             return Poll::Ready(Ok(None));
         }
@@ -150,36 +189,39 @@ impl Reader {
             if self.may_pause {
                 return Poll::Pending;
             }
-            let timeout = self.idle_timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(IDLE_TIMEOUT)));
+            let timeout =
+                self.idle_timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.allowance)));
             return timeout.as_mut().poll(cx).map(|()| Err(Failure::BodyTimeout));
         };
-        self.idle_timeout = None;
+        if let Some(timeout) = self.idle_timeout.take() {
+            self.allowance = timeout.deadline().saturating_duration_since(Instant::now());
+        }
         let frame =
             frame.transpose().map_err(|_| Failure::BadRequest("the body is malformed or incomplete"))?;
-        if let Some(frame) = &frame {
-            self.record(frame)?;
-            self.mirrors.retain(|mirror| mirror.send(frame).is_some());
+        let data = frame.and_then(|frame| frame.into_data().ok());
+        if let Some(data) = &data {
+            self.remaining = self.remaining.checked_sub(data.len() as u64).ok_or(Failure::BodyTooLarge)?;
+            let earned = TIME_PER_BYTE.saturating_mul(data.len().try_into().unwrap_or(u32::MAX));
+            self.allowance = self.allowance.saturating_add(earned).min(IDLE_TIMEOUT);
+            self.mirrors.retain(|mirror| mirror.send(data).is_some());
         }
-        self.has_ended = frame.as_ref().is_none_or(Frame::is_trailers) || self.incoming.is_end_stream();
+        self.has_ended = data.is_none() || self.incoming.is_end_stream();
         if self.has_ended {
             for mirror in self.mirrors.drain(..) {
                 // Fails if the mirrored request has already ended.
                 let _ = mirror.frames.send(None);
             }
         }
-        Poll::Ready(Ok(frame))
+        Poll::Ready(Ok(data))
     }
 
-    fn record(&mut self, frame: &Frame<Bytes>) -> Result<(), Failure> {
-        let length = frame.data_ref().map_or(0, Bytes::len);
-        self.remaining = self.remaining.checked_sub(length as u64).ok_or(Failure::BodyTooLarge)?;
-        match (&mut self.recorded, frame.data_ref()) {
-            (Some(recorded), Some(data)) if recorded.len() + length <= MAX_RECORDED_BYTES => {
-                recorded.extend_from_slice(data);
+    fn record(&mut self, data: &[u8]) {
+        match &mut self.recorded {
+            Some(recorded) if recorded.len() + data.len() <= MAX_RECORDED_BYTES => {
+                recorded.extend_from_slice(data)
             }
-            _ => self.recorded = None,
+            _ => (self.prefetched, self.recorded) = (Bytes::new(), None),
         }
-        Ok(())
     }
 }
 
@@ -203,12 +245,15 @@ impl Body for BackendBody {
                 if reader.attempt != *number {
                     return Poll::Ready(Some(Err("this attempt was given up".into())));
                 }
-                let frame = ready!(reader.poll_frame(cx));
-                if let Err(failure) = frame {
-                    (reader.failure, reader.recorded) = (Some(failure), None);
-                    reader.mirrors.clear();
+                let data = ready!(reader.poll_data(cx));
+                match &data {
+                    Ok(data) => reader.record(data.as_deref().unwrap_or_default()),
+                    Err(failure) => {
+                        (reader.failure, reader.recorded) = (Some(*failure), None);
+                        reader.mirrors.clear();
+                    }
                 }
-                frame.map_err(BoxError::from).transpose()
+                data.map(|data| data.map(Frame::data)).map_err(BoxError::from).transpose()
             }
             BackendBody::Mirror(frames) => match ready!(frames.poll_recv(cx)) {
                 Some(item) => item.map(|(frame, _)| Ok(frame)),
@@ -232,13 +277,9 @@ impl Body for BackendBody {
 // === impl Mirror ===
 
 impl Mirror {
-    /// Queues a copy of a frame. `None` if the budget is used up, or the mirrored request has ended.
-    fn send(&self, frame: &Frame<Bytes>) -> Option<()> {
-        let (copy, length) = match frame.data_ref() {
-            Some(data) => (Frame::data(data.clone()), data.len()),
-            None => (Frame::trailers(frame.trailers_ref()?.clone()), 0),
-        };
-        self.frames.send(Some((copy, self.budget.take(length)?))).ok()
+    /// Queues a part of the body. `None` if the budget is used up, or the mirrored request has ended.
+    fn send(&self, data: &Bytes) -> Option<()> {
+        self.frames.send(Some((Frame::data(data.clone()), self.budget.take(data.len())?))).ok()
     }
 }
 

@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use gateway_core::message::Failure;
 use gateway_core::model::{BackendProtocol, Service};
@@ -30,6 +30,9 @@ use crate::tls::backend::Connector;
 /// Time between calls of [`Upstream::sweep`]. An idle connection is closed by the second one, so within 4 seconds. That
 /// is before Node.js and Apache do so, and a request could be lost if it crossed their closing.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum idle time of a connection for a request that cannot be repeated. gunicorn closes connections after 2 seconds,
+/// and some servers after 1.
+const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_millis(500);
 /// Number of sweeps for which an endpoint is avoided after a connection to it could not be established.
 const AVOIDED_SWEEPS: u8 = 3;
 /// Maximum time for establishing a connection, including TLS. Allows for one lost packet.
@@ -65,6 +68,8 @@ struct Pooled {
     sender: Sender,
     /// Whether the connection was not used since the last sweep.
     is_idle: bool,
+    /// Time at which the connection was put into the pool.
+    since: Instant,
 }
 
 enum Sender {
@@ -169,13 +174,18 @@ impl Endpoint {
         body: BackendBody,
         may_reuse: bool,
     ) -> Result<(Response<Incoming>, Lease), SendError> {
-        let request = self.request(head, body).map_err(SendError::invalid_request)?;
-        let pooled = if may_reuse { self.take_from_pool(worker) } else { None };
+        // HTTP/2 has no upgrades.
+        let is_upgrade = head.headers.contains_key(header::UPGRADE);
+        let protocol = if is_upgrade { BackendProtocol::Http1 } else { self.protocol };
+        let is_repeatable = head.method.is_idempotent() && matches!(body, BackendBody::Empty);
+        let request = self.request(protocol, head, body).map_err(SendError::invalid_request)?;
+        let may_reuse = may_reuse && protocol == self.protocol;
+        let pooled = if may_reuse { self.take_from_pool(worker, is_repeatable) } else { None };
         let is_reused = pooled.is_some();
         let mut sender = match pooled {
             Some(sender) => sender,
             // On the heap, because a handshake needs much more state than a request.
-            None => Box::pin(self.handshake(worker)).await.map_err(SendError::not_connected)?,
+            None => Box::pin(self.handshake(protocol, worker)).await.map_err(SendError::not_connected)?,
         };
         let result = match &mut sender {
             Sender::Http1(sender) => sender.try_send_request(request).await,
@@ -192,8 +202,13 @@ impl Endpoint {
         SendError { outcome, failure, cause: "the node of the endpoint is unreachable".into() }
     }
 
-    /// Gives a request the form of this endpoint's version of HTTP.
-    fn request(&self, mut head: Parts, body: BackendBody) -> Result<Request<BackendBody>, http::Error> {
+    /// Gives a request the form of a version of HTTP.
+    fn request(
+        &self,
+        protocol: BackendProtocol,
+        mut head: Parts,
+        body: BackendBody,
+    ) -> Result<Request<BackendBody>, http::Error> {
         let headers = &mut head.headers;
         let host = match headers.get(header::HOST).filter(|host| !host.is_empty()) {
             Some(host) => host.clone(),
@@ -204,12 +219,12 @@ impl Endpoint {
             // hyper would send any length with an empty body, and the backend would take the next request for that body.
             Some(length) if is_empty => *length = HeaderValue::from_static("0"),
             // Without this header, hyper would leave out the body of a GET request.
-            None if !is_empty && self.protocol == BackendProtocol::Http1 => {
+            None if !is_empty && protocol == BackendProtocol::Http1 => {
                 headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
             }
             _ => {}
         }
-        match self.protocol {
+        match protocol {
             BackendProtocol::Http1 => {
                 head.version = Version::HTTP_11;
                 headers.insert(header::HOST, host);
@@ -230,12 +245,15 @@ impl Endpoint {
         Ok(Request::from_parts(head, body))
     }
 
-    fn take_from_pool(&self, worker: usize) -> Option<Sender> {
+    fn take_from_pool(&self, worker: usize, is_repeatable: bool) -> Option<Sender> {
         let mut pool = self.pools[worker].lock();
         // The most recently used connection comes first, so that surplus ones become idle.
         for index in (0..pool.len()).rev() {
             let pooled = &mut pool[index];
             match &pooled.sender {
+                Sender::Http1(_) if !is_repeatable && pooled.since.elapsed() > MAX_IDLE_WITHOUT_RETRY => {
+                    break;
+                }
                 Sender::Http1(sender) if sender.is_ready() => return Some(pool.remove(index).sender),
                 Sender::Http1(sender) if sender.is_closed() => drop(pool.remove(index)),
                 Sender::Http2(sender, _) if sender.is_closed() => drop(pool.remove(index)),
@@ -249,11 +267,11 @@ impl Endpoint {
         None
     }
 
-    async fn handshake(&self, worker: usize) -> Result<Sender, BoxError> {
-        let alpn: &[u8] = if self.protocol == BackendProtocol::Http2 { b"h2" } else { b"http/1.1" };
+    async fn handshake(&self, protocol: BackendProtocol, worker: usize) -> Result<Sender, BoxError> {
+        let alpn: &[u8] = if protocol == BackendProtocol::Http2 { b"h2" } else { b"http/1.1" };
         let stream = TokioIo::new(self.connect(true, Some(alpn)).await?);
         // An error of a connection also fails its requests, and is reported there.
-        if self.protocol == BackendProtocol::Http1 {
+        if protocol == BackendProtocol::Http1 {
             let (sender, connection) =
                 http1::Builder::new().max_buf_size(tcp::MAX_BUFFER).handshake(stream).await?;
             tokio::spawn(connection.with_upgrades());
@@ -266,7 +284,7 @@ impl Endpoint {
         let (sender, connection) = builder.handshake(stream).await?;
         tokio::spawn(connection);
         let streams = Arc::new(());
-        let pooled = Pooled { sender: Sender::Http2(sender.clone(), streams.clone()), is_idle: false };
+        let pooled = Pooled::new(Sender::Http2(sender.clone(), streams.clone()));
         self.pools[worker].lock().push(pooled);
         Ok(Sender::Http2(sender, streams))
     }
@@ -297,13 +315,23 @@ impl Endpoint {
     }
 }
 
+// === impl Pooled ===
+
+impl Pooled {
+    fn new(sender: Sender) -> Pooled {
+        Pooled { sender, is_idle: false, since: Instant::now() }
+    }
+}
+
 // === impl Lease ===
 
 impl Drop for Lease {
     /// Returns a connection of HTTP/1.1 to the pool. If its response was not read to the end, it never becomes ready.
     fn drop(&mut self) {
-        if let Some(sender @ Sender::Http1(_)) = self.sender.take() {
-            self.endpoint.pools[self.worker].lock().push(Pooled { sender, is_idle: false });
+        if let Some(sender @ Sender::Http1(_)) = self.sender.take()
+            && self.endpoint.protocol == BackendProtocol::Http1
+        {
+            self.endpoint.pools[self.worker].lock().push(Pooled::new(sender));
         }
     }
 }

@@ -6,8 +6,9 @@ use http::request::Parts;
 use http::{Response, StatusCode, Uri};
 
 use crate::cors::CorsPolicy;
-use crate::message::{Failure, empty_response, is_hop_by_hop, with_path};
+use crate::message::{CDN_LOOP, Failure, empty_response, is_hop_by_hop, remove_spellings, with_path};
 use crate::model::{self, HeaderModifier, Mirror, PathModifier, Redirect};
+use crate::path::has_parent_segment;
 use crate::route_error::RouteError;
 
 /// Compiled [`model::Filter`].
@@ -35,7 +36,10 @@ pub(crate) struct Matched<'a> {
     pub(crate) host_name: &'a str,
     /// Port of the listener.
     pub(crate) port: u16,
+    /// Normal form of the path, with the query.
     pub(crate) uri: Uri,
+    /// Path and query as the client has sent them, unless only the normal form is unambiguous.
+    pub(crate) sent: Uri,
     /// Number of bytes of the path that a prefix has matched. `None` after other kinds of matches.
     pub(crate) prefix_length: Option<usize>,
 }
@@ -82,12 +86,12 @@ fn header_value(text: &str) -> Result<HeaderValue, RouteError> {
 
 impl HeaderChanges {
     /// Omits changes of the headers that delimit messages: with them, a route could make one message look like two.
+    /// The header that detects loops cannot be changed either.
     fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, RouteError> {
         let name = |text: &String| {
             let name: HeaderName = text.parse().map_err(|_| RouteError::HeaderName(text.to_owned()))?;
-            Ok::<_, RouteError>(
-                Some(name).filter(|name| name != header::CONTENT_LENGTH && !is_hop_by_hop(name.as_str())),
-            )
+            let is_fixed = name == header::CONTENT_LENGTH || name == CDN_LOOP || is_hop_by_hop(name.as_str());
+            Ok::<_, RouteError>((!is_fixed).then_some(name))
         };
         let headers = |pairs: &[(String, String)]| {
             let mut headers = Vec::new();
@@ -99,6 +103,14 @@ impl HeaderChanges {
         let remove =
             modifier.remove.iter().filter_map(|key| name(key).transpose()).collect::<Result<_, _>>()?;
         Ok(HeaderChanges { set: headers(&modifier.set)?, add: headers(&modifier.add)?, remove })
+    }
+
+    /// Also removes the other spellings of the headers that are set or removed.
+    fn apply_to_request(&self, headers: &mut HeaderMap) {
+        for name in self.set.iter().map(|(name, _)| name).chain(&self.remove) {
+            remove_spellings(headers, name);
+        }
+        self.apply(headers);
     }
 
     fn apply(&self, headers: &mut HeaderMap) {
@@ -133,7 +145,7 @@ impl<'a> Effects<'a> {
         }));
         for filter in filters {
             match filter {
-                Filter::RequestHeaders(changes) => changes.apply(&mut request.headers),
+                Filter::RequestHeaders(changes) => changes.apply_to_request(&mut request.headers),
                 Filter::ResponseHeaders(_) => {}
                 Filter::Redirect(redirect) => return matched.redirect(redirect).map(Some),
                 Filter::Rewrite { host, path } => {
@@ -176,9 +188,16 @@ impl<'a> Effects<'a> {
 // === impl Matched ===
 
 impl Matched<'_> {
+    /// Returns what follows the first `length` bytes of the normal path, if possible as the client has spelled it.
+    fn path_after(&self, length: usize) -> &str {
+        let (prefix, normal) = self.uri.path().split_at(length);
+        let sent = self.sent.path().strip_prefix(prefix);
+        sent.filter(|rest| rest.starts_with('/') && !has_parent_segment(rest)).unwrap_or(normal)
+    }
+
     fn modified_uri(&self, modifier: &PathModifier) -> Result<Uri, Failure> {
         let mut path = match (modifier, self.prefix_length) {
-            (PathModifier::ReplacePrefix(prefix), Some(length)) => match &self.uri.path()[length..] {
+            (PathModifier::ReplacePrefix(prefix), Some(length)) => match self.path_after(length) {
                 "" => prefix.trim_end_matches('/').to_owned(),
                 rest => [prefix.trim_end_matches('/'), rest].concat(),
             },
@@ -200,7 +219,7 @@ impl Matched<'_> {
             return Err(Failure::BadRequest("it must name exactly one host"));
         }
         let uri =
-            redirect.path.as_ref().map_or_else(|| Ok(self.uri.clone()), |path| self.modified_uri(path))?;
+            redirect.path.as_ref().map_or_else(|| Ok(self.sent.clone()), |path| self.modified_uri(path))?;
         let location =
             format!("{scheme}://{host}{port}{uri}").try_into().map_err(|_| Failure::InvalidRoute)?;
         let mut response = empty_response(redirect.status.try_into().map_err(|_| Failure::InvalidRoute)?);

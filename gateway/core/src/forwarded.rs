@@ -10,6 +10,7 @@ use crate::message::{list_items, remove_matching};
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
@@ -57,16 +58,21 @@ impl TrustedProxies {
     }
 
     /// Sets the headers that describe the original request, and returns the address of the client: the last one in the
-    /// chain that is not a trusted proxy.
+    /// chain that is not a trusted proxy. `port` is that of the listener.
     pub(crate) fn set_headers(
         &self,
         headers: &mut HeaderMap,
         peer: &Peer,
         scheme: &'static str,
         host: &HeaderValue,
+        port: u16,
     ) -> IpAddr {
         let (mut client, mut chain) = (peer.address, Vec::new());
         if self.sends_headers(peer.address) {
+            // The proxy has replaced only the usual spelling. Any other is from its client.
+            remove_matching(headers, |name| {
+                describes_original_request(name) && name.contains(|it| is_punctuation(it) && it != '-')
+            });
             chain.extend(list_items(headers, &X_FORWARDED_FOR).map(str::to_owned));
             for address in chain.iter().rev().map_while(|item| item.parse().ok()) {
                 client = address;
@@ -85,15 +91,33 @@ impl TrustedProxies {
             headers.insert(X_FORWARDED_FOR, chain.unwrap_or_else(|_| peer.header_value.clone()));
             headers.insert(X_REAL_IP, header_value(client));
         }
+        let port = original_port(headers, host, port);
+        headers.entry(X_FORWARDED_PORT).or_insert(port);
         headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
         headers.entry(X_FORWARDED_HOST).or_insert_with(|| host.clone());
         client
     }
 }
 
-/// Whether backends expect this header from a proxy. CGI and WSGI do not distinguish `_` from `-`.
+/// Returns the port to which the client has connected. A NAT or a trusted proxy may use another one than the listener.
+fn original_port(headers: &HeaderMap, host: &HeaderValue, listener: u16) -> HeaderValue {
+    let host = headers.get(X_FORWARDED_HOST).unwrap_or(host);
+    let named = host.to_str().ok().and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+    let default = || headers.get(X_FORWARDED_PROTO).map(|scheme| if scheme == "https" { 443 } else { 80 });
+    match named.or_else(default).unwrap_or(listener) {
+        80 => HeaderValue::from_static("80"),
+        443 => HeaderValue::from_static("443"),
+        port => port.into(),
+    }
+}
+
+fn is_punctuation(character: char) -> bool {
+    !character.is_ascii_alphanumeric()
+}
+
+/// Whether backends expect this header from a proxy. CGI, WSGI and PHP do not distinguish other punctuation from `-`.
 fn describes_original_request(name: &str) -> bool {
-    let mut words = name.split(['-', '_']);
+    let mut words = name.split(is_punctuation);
     matches!(
         (words.next(), words.next(), words.next()),
         (Some("forwarded"), None, _)

@@ -18,4 +18,6 @@ pub mod proxy_protocol;
 pub mod retry;
 pub mod route_error;
 pub mod router;
+mod spelling;
+pub mod upgrade;
 pub mod watchdog;

@@ -72,6 +72,18 @@ impl Matcher {
         Ok(matcher)
     }
 
+    /// Compiles a match for paths in the form of [`path::fold`].
+    pub(crate) fn lenient(conditions: &Match) -> Result<Matcher, RouteError> {
+        let fold = |text: &str| path::fold(&path::normalize(text).unwrap_or(text.into()));
+        let path = match &conditions.path {
+            PathMatch::Exact(text) => PathMatch::Exact(fold(text)),
+            PathMatch::Prefix(text) => PathMatch::Prefix(fold(text)),
+            PathMatch::Regex(pattern) => PathMatch::Regex(format!("(?i:{pattern})")),
+            PathMatch::GrpcMethod(method) => PathMatch::GrpcMethod(method.to_ascii_lowercase()),
+        };
+        Matcher::new(&Match { path, ..conditions.clone() })
+    }
+
     /// Returns the precedence: of two matchers, the greater wins.
     pub(crate) fn precedence(&self) -> impl Ord + use<> {
         let path = match &self.path {
@@ -92,10 +104,17 @@ impl Matcher {
         }
     }
 
-    /// Whether a normalized request meets all conditions. The values of a repeated header are joined with commas; of a
-    /// repeated query parameter, the first counts.
-    pub(crate) fn matches(&self, request: &Parts) -> bool {
-        let path = request.uri.path();
+    /// Whether the literal path has a character that only some backends take for a separator.
+    pub(crate) fn names_separator(&self) -> bool {
+        let (PathMatcher::Whole(ValueMatcher::Exact(text)) | PathMatcher::Prefix(text)) = &self.path else {
+            return false;
+        };
+        path::readings(text).len() > 1
+    }
+
+    /// Whether a request with this path meets all conditions. The values of a repeated header are joined with commas; of
+    /// a repeated query parameter, the first counts.
+    pub(crate) fn matches(&self, request: &Parts, path: &str) -> bool {
         let matches_path = match &self.path {
             PathMatcher::Whole(value) => value.matches(path.as_bytes()),
             PathMatcher::Prefix(prefix) => path

@@ -8,10 +8,17 @@ use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{Method, Response, StatusCode, Uri, Version};
 
-use crate::path;
+use crate::{path, upgrade};
 
 /// Maximum length of a DNS name with its final dot. Each label costs a lookup of a wildcard.
 const MAX_NAME_LENGTH: usize = 254;
+/// Header with an item for each proxy that a request has passed (RFC 8586). Unlike `Via`, it does not make backends turn
+/// off compression.
+pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
+/// Item of the gateway in [`CDN_LOOP`].
+const PSEUDONYM: &str = "orlop";
+/// Maximum number of times that a request passes a gateway. Applications may themselves be proxies for other routes.
+const MAX_PASSES: usize = 10;
 
 /// Reason for an error response of the gateway itself. The message is its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,6 +44,9 @@ pub enum Failure {
     /// The route has no valid backend, or an invalid filter.
     #[error("the route has an invalid backend or filter; see its status")]
     InvalidRoute,
+    /// The request has passed the gateway too often.
+    #[error("the request keeps returning to the gateway; check whether an endpoint of the service is a node")]
+    Loop,
     /// The response of the backend is not valid HTTP.
     #[error("the backend sent an invalid response")]
     InvalidResponse,
@@ -65,6 +75,7 @@ impl Failure {
             Failure::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, 8),
             Failure::Misdirected => (StatusCode::MISDIRECTED_REQUEST, 14),
             Failure::InvalidRoute => (StatusCode::INTERNAL_SERVER_ERROR, 14),
+            Failure::Loop => (StatusCode::LOOP_DETECTED, 13),
             Failure::InvalidResponse => (StatusCode::BAD_GATEWAY, 14),
             Failure::NoEndpoints | Failure::BackendUnavailable => (StatusCode::SERVICE_UNAVAILABLE, 14),
             Failure::Timeout => (StatusCode::GATEWAY_TIMEOUT, 4),
@@ -105,11 +116,11 @@ pub fn is_grpc(request: &Parts) -> bool {
 }
 
 /// Validates a request, and gives it the same form for all versions of HTTP: a URI with only the normalized path and the
-/// query, and one `Host` header, which is also returned. It is empty if a client of HTTP/1.0 has sent none.
+/// query, and one `Host` header. Returns that header, which is empty if a client of HTTP/1.0 has sent none, and the path
+/// and query as they were sent.
 ///
-/// Hop-by-hop headers are removed, except those that ask for WebSocket or for trailers. An upgrade to any other protocol,
-/// such as `h2c`, would let the client send requests that the gateway does not see.
-pub(crate) fn normalize_request(request: &mut Parts) -> Result<HeaderValue, Failure> {
+/// Hop-by-hop headers are removed, except those that ask for an allowed upgrade or for trailers.
+pub(crate) fn normalize_request(request: &mut Parts) -> Result<(HeaderValue, Uri), Failure> {
     if request.method == Method::CONNECT {
         return Err(Failure::Connect);
     }
@@ -121,14 +132,15 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<HeaderValue, Fail
     if framing.nth(1).is_some() || !headers.get(header::TRANSFER_ENCODING).is_none_or(is_chunked) {
         return Err(Failure::BadRequest("the length of the body is ambiguous"));
     }
-    let is_websocket = has_token(headers, &header::UPGRADE, "websocket")
-        && has_token(headers, &header::CONNECTION, "upgrade")
-        && request.version == Version::HTTP_11
-        && request.method == Method::GET;
+    let may_upgrade =
+        request.version == Version::HTTP_11 && has_token(headers, &header::CONNECTION, "upgrade");
+    let protocols = may_upgrade.then(|| upgrade::allowed(list_items(headers, &header::UPGRADE)));
     let accepts_trailers = has_token(headers, &header::TE, "trailers");
     remove_hop_by_hop(headers);
-    if is_websocket {
-        set_websocket_upgrade(headers);
+    remove_matching(headers, is_misleading);
+    record_pass(headers)?;
+    if let Some(protocols) = protocols.flatten() {
+        upgrade::set_headers(headers, protocols);
     }
     if accepts_trailers {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
@@ -138,14 +150,35 @@ pub(crate) fn normalize_request(request: &mut Parts) -> Result<HeaderValue, Fail
     headers.insert(header::HOST, host.clone());
     join_cookies(headers);
     let invalid_path = Failure::BadRequest("the path is malformed or ambiguous");
-    request.uri = match path::normalize(request.uri.path()).ok_or(invalid_path)? {
-        // In an absolute URI, `/` can stand for an empty path.
-        Cow::Borrowed(path) if path != "/" || request.uri.scheme().is_none() => {
-            request.uri.path_and_query().cloned().ok_or(invalid_path)?.into()
-        }
-        path => with_path(&request.uri, path.into_owned()).ok_or(invalid_path)?,
+    // In an absolute URI, `/` can stand for an empty path.
+    let sent = if request.uri.path() == "/" && request.uri.scheme().is_some() {
+        with_path(&request.uri, "/".to_owned())
+    } else {
+        request.uri.path_and_query().cloned().map(Uri::from)
     };
-    Ok(host)
+    let sent = sent.ok_or(invalid_path)?;
+    request.uri = match path::normalize(sent.path()).ok_or(invalid_path)? {
+        Cow::Borrowed(_) => sent.clone(),
+        Cow::Owned(path) => with_path(&sent, path).ok_or(invalid_path)?,
+    };
+    Ok((host, sent))
+}
+
+/// Whether a backend may take a header of a client for one that only the gateway sets. CGI and WSGI turn `Proxy` into the
+/// variable `HTTP_PROXY` (CVE-2016-5385).
+fn is_misleading(name: &str) -> bool {
+    let is_alias = |other: &&str| name != *other && is_spelling_of(name, other);
+    matches!(name, "proxy" | "http2-settings")
+        || ["content-length", "transfer-encoding", "keep-alive", "proxy-connection"].iter().any(is_alias)
+}
+
+/// Notes in a request that it has passed the gateway, or fails if it has done so too often.
+fn record_pass(headers: &mut HeaderMap) -> Result<(), Failure> {
+    if list_items(headers, &CDN_LOOP).filter(|item| *item == PSEUDONYM).count() >= MAX_PASSES {
+        return Err(Failure::Loop);
+    }
+    headers.append(CDN_LOOP, HeaderValue::from_static(PSEUDONYM));
+    Ok(())
 }
 
 fn host(request: &Parts) -> Option<HeaderValue> {
@@ -226,10 +259,15 @@ pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     remove_matching(headers, is_hop_by_hop);
 }
 
-/// Sets the headers that request or confirm an upgrade to WebSocket.
-pub fn set_websocket_upgrade(headers: &mut HeaderMap) {
-    headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+/// Whether backends may take two lower-case header names for the same. CGI, WSGI and PHP replace punctuation with `_`.
+pub(crate) fn is_spelling_of(name: &str, other: &str) -> bool {
+    let is_same = |(a, b): (u8, u8)| a == b || !a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric();
+    name.len() == other.len() && name.bytes().zip(other.bytes()).all(is_same)
+}
+
+/// Removes a header in all spellings that a backend may take for it, such as `X_User` and `X.User` for `X-User`.
+pub fn remove_spellings(headers: &mut HeaderMap, name: &HeaderName) {
+    remove_matching(headers, |other| is_spelling_of(other, name.as_str()));
 }
 
 pub(crate) fn remove_matching(headers: &mut HeaderMap, matches: impl Fn(&str) -> bool) {

@@ -14,7 +14,9 @@ use crate::filter::{Effects, Matched};
 use crate::forwarded::{Peer, TrustedProxies};
 use crate::message::{self, Failure};
 use crate::model::{AcmeChallenges, ClientValidation};
+use crate::path;
 use crate::router::{Route, Router, VirtualHost};
+use crate::spelling::Selection;
 
 /// Path of the responses to HTTP-01 challenges (RFC 8555, section 8.3).
 const ACME_PATH: &str = "/.well-known/acme-challenge/";
@@ -94,11 +96,11 @@ impl<'a> Plan<'a> {
         request: &mut Parts,
         random: &mut impl FnMut() -> u64,
     ) -> Result<Action<'a>, Failure> {
-        let host = message::normalize_request(request)?;
+        let (host, sent) = message::normalize_request(request)?;
         let host_name = message::host_name(&host).ok_or(Failure::BadRequest("the host is malformed"))?;
         let scheme = if connection.tls.is_some() { "https" } else { "http" };
-        self.client =
-            context.trusted_proxies.set_headers(&mut request.headers, &connection.peer, scheme, &host);
+        let (proxies, port) = (context.trusted_proxies, connection.listener.port());
+        self.client = proxies.set_headers(&mut request.headers, &connection.peer, scheme, &host, port);
         if let Some(token) = request.uri.path().strip_prefix(ACME_PATH)
             && let Some(authorization) = context.acme.http01.get(&*host_name).and_then(|it| it.get(token))
         {
@@ -107,11 +109,15 @@ impl<'a> Plan<'a> {
         let virtual_host = virtual_host(context.router, connection, &host_name)?;
         let candidate = virtual_host.find(&host_name, request).ok_or(Failure::NoRoute)?;
         let route = *self.route.insert(&candidate.route);
+        let selection = Selection { host: virtual_host, host_name: &host_name, request, candidate };
+        let sent = selection.uri_to_forward(&sent)?;
+        let uri = std::mem::replace(&mut request.uri, sent.clone());
         let matched = Matched {
             scheme,
             host_name: &host_name,
-            port: connection.listener.port(),
-            uri: request.uri.clone(),
+            port,
+            uri,
+            sent,
             prefix_length: candidate.matcher.prefix_length(),
         };
         if let Some(response) = self.effects.run(&route.filters, &matched, request, random)? {
@@ -126,6 +132,12 @@ impl<'a> Plan<'a> {
         let backend = route.backend(random()).ok_or(Failure::InvalidRoute)?;
         match self.effects.run(&backend.filters, &matched, request, random)? {
             Some(response) => Ok(Action::Respond(response)),
+            // A rewrite can make `..` of a part of a segment: `/static../x` may become `/files/../x`.
+            None if request.uri.path() != matched.sent.path()
+                && path::has_parent_segment(request.uri.path()) =>
+            {
+                Err(Failure::BadRequest("the rewritten path leads to a parent directory"))
+            }
             None => Ok(Action::Forward(backend.service.as_deref().ok_or(Failure::InvalidRoute)?, route)),
         }
     }

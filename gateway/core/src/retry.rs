@@ -59,6 +59,10 @@ impl<'a> Retries<'a> {
             self.by_default += 1;
             return Some(*delay);
         }
+        // Retries in each round of a loop would multiply.
+        if outcome == Outcome::Response(StatusCode::LOOP_DETECTED) {
+            return None;
+        }
         let policy = self.policy.filter(|policy| self.by_policy < policy.attempts.min(MAX_RETRIES))?;
         if matches!(outcome, Outcome::Response(status) if !policy.codes.contains(&status.as_u16())) {
             return None;

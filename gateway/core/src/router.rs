@@ -53,6 +53,8 @@ type RouteTable = HostnameMap<Vec<Candidate>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) matcher: Arc<Matcher>,
+    /// Matcher for folded paths, if the route protects its backends.
+    pub(crate) lenient_matcher: Option<Arc<Matcher>>,
     pub(crate) route: Arc<Route>,
     single_label_wildcard: bool,
 }
@@ -69,6 +71,8 @@ pub struct Route {
     /// Maximum size of a request body, in bytes.
     pub max_body_bytes: Option<u64>,
     pub(crate) filters: Vec<Filter>,
+    /// Filters of the route and its backends that clients must not avoid.
+    pub(crate) protections: Vec<model::Filter>,
     backends: Vec<Backend>,
 }
 
@@ -147,8 +151,14 @@ impl Router {
         for conditions in if route.matches.is_empty() { &all_requests[..] } else { &route.matches } {
             let Some(matcher) = self.check(route, Matcher::new(conditions)) else { continue };
             let single_label_wildcard = route.single_label_wildcard;
-            let candidate =
-                Candidate { matcher: Arc::new(matcher), route: compiled.clone(), single_label_wildcard };
+            let is_protected = compiled.is_closed() || !compiled.protections.is_empty();
+            let lenient = is_protected.then(|| self.check(route, Matcher::lenient(conditions)));
+            let candidate = Candidate {
+                matcher: Arc::new(matcher),
+                lenient_matcher: lenient.flatten().map(Arc::new),
+                route: compiled.clone(),
+                single_label_wildcard,
+            };
             for hostname in if route.hostnames.is_empty() { &all_hosts[..] } else { &route.hostnames } {
                 candidates.entry(hostname, Vec::new).push(candidate.clone());
             }
@@ -168,6 +178,7 @@ impl Router {
             backends.push(Backend { service, cumulative_weight, filters: filters.unwrap_or_default() });
         }
         self.route_names.push(route.name.clone());
+        let all_filters = route.filters.iter().chain(route.backends.iter().flat_map(|it| &it.filters));
         Route {
             index: self.route_names.len() - 1,
             timeouts: Timeouts {
@@ -177,6 +188,7 @@ impl Router {
             retry: route.retry.clone(),
             max_body_bytes: route.max_body_bytes,
             filters: filters.unwrap_or_default(),
+            protections: all_filters.filter(|filter| filter.is_protection()).cloned().collect(),
             backends,
         }
     }
@@ -206,10 +218,18 @@ impl VirtualHost {
 
     /// Returns the match with the highest precedence for a normalized request.
     pub(crate) fn find(&self, host_name: &str, request: &Parts) -> Option<&Candidate> {
-        self.candidates.matches(host_name).find_map(|(candidates, has_several_labels)| {
-            let mut candidates =
-                candidates.iter().filter(|it| !(has_several_labels && it.single_label_wildcard));
-            candidates.find(|candidate| candidate.matcher.matches(request))
+        self.find_path(host_name, request, request.uri.path())
+    }
+
+    /// Returns the match that a request would have with this path.
+    pub(crate) fn find_path(&self, host_name: &str, request: &Parts, path: &str) -> Option<&Candidate> {
+        self.candidates(host_name).find(|candidate| candidate.matcher.matches(request, path))
+    }
+
+    /// Returns the matches for a host, the highest precedence first.
+    pub(crate) fn candidates(&self, host_name: &str) -> impl Iterator<Item = &Candidate> {
+        self.candidates.matches(host_name).flat_map(|(candidates, has_several_labels)| {
+            candidates.iter().filter(move |it| !(has_several_labels && it.single_label_wildcard))
         })
     }
 }
@@ -217,6 +237,25 @@ impl VirtualHost {
 // === impl Route ===
 
 impl Route {
+    /// Returns the services of the valid backends.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &str> {
+        self.backends.iter().filter_map(|backend| backend.service.as_deref())
+    }
+
+    pub(crate) fn has_service(&self, name: &str) -> bool {
+        self.services().any(|service| service == name)
+    }
+
+    /// Whether a request can reach a backend.
+    pub(crate) fn forwards(&self) -> bool {
+        self.services().next().is_some()
+    }
+
+    /// Whether all backends are invalid. Naming a Service that does not exist is a common way to block a path.
+    pub(crate) fn is_closed(&self) -> bool {
+        !self.backends.is_empty() && !self.forwards()
+    }
+
     /// Selects a backend by weight. `None` if none has a weight.
     pub fn backend(&self, random: u64) -> Option<&Backend> {
         let point = random.checked_rem(self.backends.last()?.cumulative_weight)?;

@@ -19,7 +19,7 @@ pub async fn keep_alive_reuses_the_connection_to_the_backend() {
     for mut client in [Client::http1(connect().await).await, Client::http2(connect().await).await] {
         let large = "x".repeat(3 << 20);
         let response = client.post("/a/../b", &large).await;
-        assert!(*response.body() == format!("POST /b {large}"));
+        assert!(*response.body() == format!("POST /a/../b {large}"));
         assert_eq!(response.headers()["echo-host"], "a.test");
         let mut connections = Vec::new();
         for _ in 0..20 {
@@ -77,7 +77,7 @@ pub async fn retry_sends_the_body_again() {
     let mut client = Client::http1(connect().await).await;
     assert_eq!(client.post("/fail-once", "body").await.status(), 200);
     assert_eq!(backend.requests(), ["POST /fail-once body"; 2]);
-    assert_eq!(client.post("/fail-once", &"x".repeat(100_000)).await.status(), 500);
+    assert_eq!(client.post("/fail-once", &"x".repeat(2 << 20)).await.status(), 500);
 }
 
 pub async fn timeouts_cover_head_and_body() {

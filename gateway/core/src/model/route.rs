@@ -186,6 +186,22 @@ pub struct Retry {
     pub backoff: Duration,
 }
 
+// === impl Filter ===
+
+impl Filter {
+    /// Whether a client could gain something by avoiding the filter. That is assumed unless it is known to be false.
+    pub(crate) fn is_protection(&self) -> bool {
+        !matches!(
+            self,
+            Filter::ResponseHeaders(_)
+                | Filter::Redirect(_)
+                | Filter::Rewrite(_)
+                | Filter::Mirror(_)
+                | Filter::Cors(_)
+        )
+    }
+}
+
 // === impl PathMatch ===
 
 impl Default for PathMatch {

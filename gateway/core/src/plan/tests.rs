@@ -1,5 +1,7 @@
 //! Requests against small configurations.
 
+mod spelling;
+
 use http::{HeaderMap, Request, Version};
 
 use super::*;
@@ -85,6 +87,10 @@ fn text(headers: &HeaderMap) -> String {
         headers.iter().map(|(name, it)| format!("{name}: {}", it.to_str().unwrap())).collect();
     lines.sort();
     lines.join(" | ")
+}
+
+fn is_from_gateway(name: &str) -> bool {
+    name.starts_with("x-") || name == "cdn-loop"
 }
 
 fn backend(service: &str, weight: u32) -> Backend {
@@ -196,20 +202,29 @@ fn ambiguous_requests_are_rejected() {
 }
 
 #[test]
-fn only_end_to_end_headers_and_websocket_upgrades_are_forwarded() {
+fn only_end_to_end_headers_and_safe_upgrades_are_forwarded() {
     let gateway = Fixture::http(vec![route("web", prefix("/"))]);
     let check = |request: &str, expected: &str| {
         let mut headers = gateway.send(request).request.headers;
         assert!(headers.contains_key("x-forwarded-for"));
-        message::remove_matching(&mut headers, |name| name.starts_with("x-"));
+        message::remove_matching(&mut headers, is_from_gateway);
         assert_eq!(text(&headers), expected, "{request}");
     };
     check("GET / | connection: a, Host, x-forwarded-for | a: 1 | b: 2 | keep-alive: 1", "b: 2 | host: a.com");
     check("GET / | connection: upgrade | upgrade: h2c", "host: a.com");
     check(
         "GET / | connection: Upgrade | upgrade: h2c, WebSocket",
-        "connection: upgrade | host: a.com | upgrade: websocket",
+        "connection: upgrade | host: a.com | upgrade: WebSocket",
     );
+    check(
+        "GET / | connection: upgrade | upgrade: TLS/1.2, HTTP/2.0, H2C-14 | http2-settings: x",
+        "host: a.com",
+    );
+    check(
+        "POST / | connection: upgrade | upgrade: tailscale-control-protocol",
+        "connection: upgrade | host: a.com | upgrade: tailscale-control-protocol",
+    );
+    check("GET / | proxy: http://b.com | content_length: 1 | transfer.encoding: chunked", "host: a.com");
     check(
         "GET http://a.com/ h2 | cookie: a=1 | cookie: b=2 | te: trailers",
         "cookie: a=1; b=2 | host: a.com | te: trailers",
@@ -222,14 +237,20 @@ fn only_trusted_proxies_name_the_client() {
     let request =
         "GET / | x-forwarded-for: 6.6.6.6, 1.2.3.4 | x-forwarded-for: 10.0.0.2 | x-forwarded-proto: https";
     assert_eq!(
-        text(&gateway.send(&format!("{request} | x_real_ip: 6.6.6.6 | forwarded: for=x")).request.headers),
-        "host: a.com | x-forwarded-for: 10.0.0.1 | x-forwarded-host: a.com | x-forwarded-proto: http | x-real-ip: 10.0.0.1"
+        text(
+            &gateway
+                .send(&format!("{request} | x_real_ip: 6.6.6.6 | x.forwarded.for: 6 | forwarded: for=x"))
+                .request
+                .headers
+        ),
+        "cdn-loop: orlop | host: a.com | x-forwarded-for: 10.0.0.1 | x-forwarded-host: a.com \
+         | x-forwarded-port: 8080 | x-forwarded-proto: http | x-real-ip: 10.0.0.1"
     );
     gateway.trusted_proxies.forwarded_headers.push("10.0.0.0/24".parse().unwrap());
     assert_eq!(
-        text(&gateway.send(request).request.headers),
-        "host: a.com | x-forwarded-for: 6.6.6.6, 1.2.3.4, 10.0.0.2, 10.0.0.1 | x-forwarded-host: a.com \
-         | x-forwarded-proto: https | x-real-ip: 1.2.3.4"
+        text(&gateway.send(&format!("{request} | x_forwarded_for: 6")).request.headers),
+        "cdn-loop: orlop | host: a.com | x-forwarded-for: 6.6.6.6, 1.2.3.4, 10.0.0.2, 10.0.0.1 | x-forwarded-host: a.com \
+         | x-forwarded-port: 443 | x-forwarded-proto: https | x-real-ip: 1.2.3.4"
     );
 }
 
@@ -321,7 +342,7 @@ fn header_filters_cannot_change_the_framing() {
     };
     let gateway = filtered(prefix("/"), vec![Filter::RequestHeaders(changes)]);
     let mut headers = gateway.send("POST / | a: old | b: old | c: old | content-length: 5").request.headers;
-    message::remove_matching(&mut headers, |name| name.starts_with("x-"));
+    message::remove_matching(&mut headers, is_from_gateway);
     assert_eq!(text(&headers), "a: new | b: new | b: old | content-length: 5 | host: a.com");
 }
 

@@ -1,0 +1,84 @@
+//! Keeps clients from avoiding a route by spelling a path in another way (docs/adr/041-gateway-limits.md).
+//!
+//! A route is selected for the normal form of the path, but the backend gets the path as the client has sent it. That is
+//! safe only if no other reading of the path belongs to a route that would treat the request differently.
+
+use http::Uri;
+use http::request::Parts;
+
+use crate::message::Failure;
+use crate::path;
+use crate::router::{Candidate, Route, VirtualHost};
+
+/// Maximum length of a path that has several readings, in bytes. Each of them is matched against the routes.
+const MAX_IRREGULAR_LENGTH: usize = 8 << 10;
+/// Maximum number of readings. Only a path with many kinds of irregular spellings has more.
+const MAX_READINGS: usize = 32;
+
+/// Route that was selected for a request, among those of its host.
+pub(crate) struct Selection<'a> {
+    pub(crate) host: &'a VirtualHost,
+    pub(crate) host_name: &'a str,
+    /// Request with the normal form of its path.
+    pub(crate) request: &'a Parts,
+    pub(crate) candidate: &'a Candidate,
+}
+
+impl Selection<'_> {
+    /// Returns the URI for the backend: `sent` if its path is unambiguous, or else the normal form if that is.
+    pub(crate) fn uri_to_forward(&self, sent: &Uri) -> Result<Uri, Failure> {
+        let normal = &self.request.uri;
+        if !self.candidate.route.forwards()
+            || !path::has_irregular_parent(sent.path()) && self.is_unambiguous(sent.path())
+        {
+            Ok(sent.clone())
+        } else if sent.path() != normal.path() && self.is_unambiguous(normal.path()) {
+            Ok(normal.clone())
+        } else {
+            Err(Failure::BadRequest("a backend may understand the path as that of another route"))
+        }
+    }
+
+    fn is_unambiguous(&self, path: &str) -> bool {
+        if path::is_plain(path) {
+            return !self.resembles_protected_route(path);
+        }
+        if path.len() > MAX_IRREGULAR_LENGTH {
+            return false;
+        }
+        let readings = path::readings(path);
+        readings.len() <= MAX_READINGS
+            && readings.iter().all(|it| self.is_treated_alike(it) && !self.resembles_protected_route(it))
+    }
+
+    /// Whether the route of a reading has the same backends as the selected one, and no further protection.
+    fn is_treated_alike(&self, reading: &str) -> bool {
+        let route = &self.candidate.route;
+        let other = self.host.find_path(self.host_name, self.request, reading).map(|it| &*it.route);
+        // A route that names `%2F` or `;` in its own path exposes it on purpose.
+        let is_exposed = other.is_some_and(|other| route.services().all(|it| other.has_service(it)))
+            || self.candidate.matcher.names_separator() && !path::has_parent_segment(reading);
+        is_exposed && other.is_none_or(|other| self.has_protections_of(other))
+    }
+
+    /// Whether a lenient backend may take a path for that of a route with a higher precedence and a further protection.
+    /// Routes without protection do not count: Kubernetes defines paths as case-sensitive.
+    fn resembles_protected_route(&self, path: &str) -> bool {
+        let mut folded = None;
+        let candidates = self.host.candidates(self.host_name);
+        candidates.take_while(|other| !std::ptr::eq(*other, self.candidate)).any(|other| {
+            let Some(matcher) = &other.lenient_matcher else { return false };
+            let forms = folded.get_or_insert_with(|| {
+                let folded = path::fold(path);
+                [format!("{folded}/"), folded]
+            });
+            forms.iter().any(|form| matcher.matches(self.request, form))
+                && !self.has_protections_of(&other.route)
+        })
+    }
+
+    fn has_protections_of(&self, other: &Route) -> bool {
+        let route = &self.candidate.route;
+        !other.is_closed() && other.protections.iter().all(|it| route.protections.contains(it))
+    }
+}
