@@ -97,7 +97,7 @@ pub struct RuleSpec {
     pub backend_refs: Vec<BackendRef>,
     pub timeouts: TimeoutsSpec,
     pub retry: Option<RetrySpec>,
-    pub session_persistence: Option<Value>,
+    pub session_persistence: Option<SessionPersistence>,
 }
 
 /// Conditions for a request.
@@ -140,6 +140,7 @@ pub struct FilterSpec {
     pub request_redirect: Option<UrlFilter>,
     pub url_rewrite: Option<UrlFilter>,
     pub cors: Option<CorsFilter>,
+    pub external_auth: Option<ExternalAuthFilter>,
 }
 
 /// Changes of headers.
@@ -206,6 +207,60 @@ pub struct CorsFilter {
     pub expose_headers: Vec<String>,
     /// In seconds.
     pub max_age: u32,
+}
+
+/// Authentication by another server (GEP-1494).
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ExternalAuthFilter {
+    /// `HTTP` or `GRPC`.
+    pub protocol: String,
+    pub backend_ref: Reference,
+    pub http: HttpAuthConfig,
+    pub forward_body: ForwardBody,
+}
+
+/// Settings for an authentication server with the protocol HTTP.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct HttpAuthConfig {
+    /// Prefix for the path of the request.
+    pub path: String,
+    pub allowed_headers: Vec<String>,
+    pub allowed_response_headers: Vec<String>,
+}
+
+/// Whether an authentication server gets the body of a request.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ForwardBody {
+    /// In bytes. Zero: no body.
+    pub max_size: u32,
+}
+
+/// Session persistence (GEP-1619).
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SessionPersistence {
+    /// `Cookie` (the default) or `Header`.
+    pub r#type: Option<String>,
+    pub session_name: Option<String>,
+    pub absolute_timeout: Option<String>,
+    pub idle_timeout: Option<String>,
+    /// Later versions of Gateway API call it `cookie`.
+    #[serde(alias = "cookie")]
+    pub cookie_config: SessionCarrier,
+    pub header: SessionCarrier,
+}
+
+/// Cookie or header of a session.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SessionCarrier {
+    pub name: Option<String>,
+    pub path: Option<String>,
+    /// `Session` (the default) or `Permanent`.
+    pub lifetime_type: Option<String>,
 }
 
 /// Backend of a rule.
