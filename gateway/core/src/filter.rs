@@ -6,7 +6,9 @@ use http::request::Parts;
 use http::{Response, StatusCode, Uri};
 
 use crate::cors::CorsPolicy;
-use crate::message::{CDN_LOOP, Failure, empty_response, is_hop_by_hop, remove_spellings, with_path};
+use crate::message::{
+    CDN_LOOP, Failure, empty_response, is_hop_by_hop, remove_spellings, text_response, with_path,
+};
 use crate::model::{self, HeaderModifier, Mirror, PathModifier, Redirect};
 use crate::path::has_parent_segment;
 use crate::route_error::RouteError;
@@ -20,6 +22,7 @@ pub(crate) enum Filter {
     Rewrite { host: Option<HeaderValue>, path: Option<PathModifier> },
     Mirror(Mirror),
     Cors(Box<CorsPolicy>),
+    Unavailable(String),
 }
 
 /// Compiled [`HeaderModifier`].
@@ -61,6 +64,16 @@ enum ResponseChange<'a> {
 
 // === impl Filter ===
 
+impl model::Filter {
+    /// Checks that the gateway can use the filter.
+    ///
+    /// # Errors
+    /// The first value that is invalid.
+    pub fn validate(&self) -> Result<(), RouteError> {
+        Filter::new(self).map(drop)
+    }
+}
+
 impl Filter {
     /// Compiles a filter.
     pub(crate) fn new(filter: &model::Filter) -> Result<Filter, RouteError> {
@@ -74,6 +87,8 @@ impl Filter {
             },
             model::Filter::Mirror(mirror) => Filter::Mirror(mirror.clone()),
             model::Filter::Cors(cors) => Filter::Cors(Box::new(CorsPolicy::new(cors)?)),
+            model::Filter::Unavailable(reason) => Filter::Unavailable(reason.clone()),
+            _ => Filter::Unavailable("this node cannot apply a filter of the route; upgrade it".to_owned()),
         })
     }
 }
@@ -147,6 +162,9 @@ impl<'a> Effects<'a> {
             match filter {
                 Filter::RequestHeaders(changes) => changes.apply_to_request(&mut request.headers),
                 Filter::ResponseHeaders(_) => {}
+                Filter::Unavailable(reason) => {
+                    return Ok(Some(text_response(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))));
+                }
                 Filter::Redirect(redirect) => return matched.redirect(redirect).map(Some),
                 Filter::Rewrite { host, path } => {
                     if let Some(host) = host {

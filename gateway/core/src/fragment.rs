@@ -3,6 +3,8 @@
 //! Controllers translate each Ingress, Gateway, ListenerSet and route into a [`Fragment`], and publish it in a Secret of
 //! its own. Nodes read only these Secrets, and add the endpoints of Services (docs/adr/018-gateway-fragments.md).
 
+mod compatibility;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -83,7 +85,7 @@ pub enum Address {
 
 /// Routes with the virtual hosts and route tables that get a copy of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(from = "compatibility::Serialized", into = "compatibility::Serialized")]
 pub struct Attachment {
     /// Values of [`Host::id`]. Unknown ones are ignored.
     pub hosts: Vec<String>,
@@ -163,6 +165,8 @@ fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Ho
             let is_new = |key: &&String| !first.certificates.contains(key);
             let added: Vec<String> = tls.certificates.iter().filter(is_new).cloned().collect();
             first.certificates.extend(added);
+            first.client_validation =
+                first.client_validation.take().or_else(|| tls.client_validation.clone());
         }
     }
     for attachment in attachments {

@@ -26,6 +26,8 @@ enum PathMatcher {
     Whole(ValueMatcher),
     /// Without a trailing slash, so `/` is empty.
     Prefix(String),
+    /// Expression for the start of the path, with the length of its text.
+    Start(ValueMatcher, usize),
     GrpcMethod(String),
 }
 
@@ -57,6 +59,15 @@ impl Matcher {
             PathMatch::Exact(path) => PathMatcher::Whole(ValueMatcher::Exact(normal(path))),
             PathMatch::Regex(pattern) => PathMatcher::Whole(ValueMatcher::regex(pattern)?),
             PathMatch::Prefix(path) => PathMatcher::Prefix(normal(path).trim_end_matches('/').to_owned()),
+            PathMatch::StartsWith(path) if path == "/" => PathMatcher::Prefix(String::new()),
+            PathMatch::StartsWith(path) => {
+                let pattern = format!("{}.*", regex::escape(&normal(path)));
+                PathMatcher::Start(ValueMatcher::regex(&pattern)?, path.len())
+            }
+            PathMatch::RegexPrefix(pattern) => {
+                ValueMatcher::regex(pattern)?;
+                PathMatcher::Start(ValueMatcher::regex(&format!("(?i:{pattern}).*"))?, pattern.len())
+            }
             PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),
         };
         let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.to_owned()));
@@ -78,6 +89,9 @@ impl Matcher {
         let path = match &conditions.path {
             PathMatch::Exact(text) => PathMatch::Exact(fold(text)),
             PathMatch::Prefix(text) => PathMatch::Prefix(fold(text)),
+            PathMatch::StartsWith(text) if text.ends_with('/') => PathMatch::Prefix(fold(text)),
+            PathMatch::StartsWith(text) => PathMatch::StartsWith(fold(text)),
+            PathMatch::RegexPrefix(_) => conditions.path.clone(),
             PathMatch::Regex(pattern) => PathMatch::Regex(format!("(?i:{pattern})")),
             PathMatch::GrpcMethod(method) => PathMatch::GrpcMethod(method.to_ascii_lowercase()),
         };
@@ -90,6 +104,7 @@ impl Matcher {
             PathMatcher::Whole(ValueMatcher::Exact(_)) => (4, 0),
             PathMatcher::Whole(ValueMatcher::Regex(_)) => (3, 0),
             PathMatcher::Prefix(prefix) if !prefix.is_empty() => (2, prefix.len()),
+            PathMatcher::Start(_, length) => (2, *length),
             PathMatcher::GrpcMethod(_) => (1, 0),
             PathMatcher::Prefix(_) => (0, 0),
         };
@@ -100,7 +115,7 @@ impl Matcher {
     pub(crate) fn prefix_length(&self) -> Option<usize> {
         match &self.path {
             PathMatcher::Prefix(prefix) => Some(prefix.len()),
-            PathMatcher::Whole(_) | PathMatcher::GrpcMethod(_) => None,
+            PathMatcher::Whole(_) | PathMatcher::Start(..) | PathMatcher::GrpcMethod(_) => None,
         }
     }
 
@@ -116,7 +131,7 @@ impl Matcher {
     /// a repeated query parameter, the first counts.
     pub(crate) fn matches(&self, request: &Parts, path: &str) -> bool {
         let matches_path = match &self.path {
-            PathMatcher::Whole(value) => value.matches(path.as_bytes()),
+            PathMatcher::Whole(value) | PathMatcher::Start(value, _) => value.matches(path.as_bytes()),
             PathMatcher::Prefix(prefix) => path
                 .strip_prefix(prefix.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),

@@ -6,7 +6,10 @@
 //! A *hostname* here is a lower-case DNS name, a wildcard such as `*.example.com` that stands for one or more labels, or
 //! the empty string, which matches everything.
 
+mod access;
 mod route;
+mod template;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,9 +17,17 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+pub use access::{
+    AuthDialect, BasicAuth, ClientCertificate, ForwardAuth, Limit, Quota, SourceRanges, Verification,
+};
+pub use ipnet::IpNet;
 pub use route::{
     Backend, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier, Redirect, Retry, Rewrite,
-    Route, Timeouts, ValueMatch,
+    Route, Timeouts, UnknownFilter, ValueMatch,
+};
+pub use template::Template;
+pub use traffic::{
+    Canary, Compression, CookieAttributes, Page, RedirectCondition, RedirectTo, RegexRewrite, Session,
 };
 
 /// Application protocol of the TLS-ALPN-01 challenge (RFC 8737).
@@ -88,7 +99,8 @@ pub struct StreamRoute {
     pub name: String,
     /// Hostnames that the server name must match. Empty: all.
     pub hostnames: Vec<String>,
-    /// Backends. Their filters are ignored.
+    /// Backends. Of their filters, [`Filter::SourceRanges`] is applied; any other that restricts access refuses all
+    /// connections.
     pub backends: Vec<Backend>,
 }
 
@@ -109,6 +121,10 @@ pub struct ClientValidation {
     pub ca_pem: String,
     /// Whether clients with an invalid certificate, or without one, are accepted too.
     pub insecure_fallback: bool,
+    /// Filter for all routes of the virtual host. With it, the handshake only asks for a certificate, and a request
+    /// without a valid one gets an error response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<ClientCertificate>,
 }
 
 /// Certificate with its private key.
@@ -162,6 +178,9 @@ pub struct BackendTls {
     pub subject_alt_names: Vec<String>,
     /// Client certificate of the gateway: a key of [`Config::certificates`].
     pub client_certificate: Option<String>,
+    /// Whether any certificate is accepted, as ingress-nginx does by default. Then `server_name` can be empty.
+    #[serde(default)]
+    pub skip_verification: bool,
 }
 
 // === impl Config ===
@@ -180,6 +199,16 @@ impl VirtualHost {
     /// Creates a virtual host that has routes of its own.
     pub fn new(hostname: impl Into<String>, protocol: Protocol) -> VirtualHost {
         VirtualHost { hostname: hostname.into(), protocol, route_table: None }
+    }
+}
+
+// === impl ClientValidation ===
+
+impl From<ClientCertificate> for ClientValidation {
+    /// Returns the validation with this policy. Nodes of the previous version ignore it, and validate in the handshake.
+    fn from(policy: ClientCertificate) -> ClientValidation {
+        let insecure_fallback = policy.verification != Verification::Required;
+        ClientValidation { ca_pem: policy.ca_pem.clone(), insecure_fallback, policy: Some(policy) }
     }
 }
 

@@ -116,7 +116,10 @@ impl Router {
 
     fn compile_table(&mut self, routes: &[model::Route]) -> Arc<RouteTable> {
         let mut table = RouteTable::default();
-        routes.iter().for_each(|route| self.add_route(route, &mut table));
+        routes
+            .iter()
+            .filter(|route| route.canary.is_none())
+            .for_each(|route| self.add_route(route, &mut table));
         for candidates in table.values_mut() {
             // Stable, so the order of the routes decides last.
             candidates.sort_by_key(|candidate| Reverse(candidate.matcher.precedence()));
@@ -184,6 +187,7 @@ impl Router {
             timeouts: Timeouts {
                 request: route.timeouts.request.filter(|timeout| !timeout.is_zero()),
                 backend_request: route.timeouts.backend_request.filter(|timeout| !timeout.is_zero()),
+                read: route.timeouts.read.filter(|timeout| !timeout.is_zero()),
             },
             retry: route.retry.clone(),
             max_body_bytes: route.max_body_bytes,

@@ -84,8 +84,8 @@ pub async fn timeouts_cover_head_and_body() {
     let backend = Backend::start().await;
     let timeout = Some(Duration::from_millis(200));
     for timeouts in [
-        Timeouts { request: timeout, backend_request: None },
-        Timeouts { request: None, backend_request: timeout },
+        Timeouts { request: timeout, ..Timeouts::default() },
+        Timeouts { backend_request: timeout, ..Timeouts::default() },
     ] {
         let gateway =
             Gateway::start(http_config(Route { timeouts, ..route("web") }, &[backend.address])).await;

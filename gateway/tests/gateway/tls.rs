@@ -134,7 +134,7 @@ pub async fn server_name_selects_certificate_and_protocol() {
 pub async fn client_certificates_are_validated() {
     let (ca, backend) = (Authority::new(), Backend::start().await);
     let https = |ca_pem, insecure_fallback| {
-        let client_validation = Some(ClientValidation { ca_pem, insecure_fallback });
+        let client_validation = Some(ClientValidation { ca_pem, insecure_fallback, policy: None });
         Protocol::Https(ServerTls { client_validation, ..server_tls(&["all"]) }, vec![route("web")])
     };
     let hosts = vec![
@@ -164,6 +164,7 @@ pub async fn backend_certificates_are_validated() {
     let ca = Authority::new();
     let backend = ca.backend("web.test", true).await;
     let valid = BackendTls {
+        skip_verification: false,
         server_name: "web.test".into(),
         ca_pem: ca.0.pem(),
         subject_alt_names: Vec::new(),

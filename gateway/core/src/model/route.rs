@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::access::{BasicAuth, ClientCertificate, ForwardAuth, Limit, SourceRanges};
+use super::template::Template;
+use super::traffic::{Canary, Compression, Page, RedirectTo, RegexRewrite, Session};
 
 /// One rule of an HTTPRoute or GRPCRoute, or one path of an Ingress.
 ///
@@ -29,6 +34,10 @@ pub struct Route {
     pub retry: Option<Retry>,
     /// Maximum size of a request body, in bytes. Larger requests get status 413.
     pub max_body_bytes: Option<u64>,
+    /// Makes this route the canary of the first route of the same namespace with the same hostnames and matches. Only its
+    /// backends are used; all else is that of the primary route. Without such a route, it gets no requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Canary>,
 }
 
 /// Conditions that a request must all meet.
@@ -53,6 +62,11 @@ pub enum PathMatch {
     Prefix(String),
     /// Regular expression for the whole path, in the syntax of the crate `regex`.
     Regex(String),
+    /// Paths that begin with this text, even within a segment. Has the precedence of a prefix.
+    StartsWith(String),
+    /// Regular expression for the start of the path that ignores case, as in ingress-nginx. Has the precedence of a prefix
+    /// of the same length.
+    RegexPrefix(String),
     /// This gRPC method of any service. Has a lower precedence than all prefixes except `/`.
     GrpcMethod(String),
 }
@@ -92,7 +106,52 @@ pub enum Filter {
     Mirror(Mirror),
     /// Responds to CORS preflight requests, and adds CORS headers to other responses.
     Cors(Cors),
+    /// CORS as in ingress-nginx: each OPTIONS request of an allowed origin is a preflight request, and `*` is sent as it
+    /// is, so that browsers refuse it for requests with credentials.
+    LiteralCors(Cors),
+    /// Responds with status 503 and this reason, whatever the position of the filter.
+    Unavailable(String),
+    /// Responds with status 403 to clients outside the ranges.
+    SourceRanges(SourceRanges),
+    /// Lets clients within the ranges skip the following [`Filter::BasicAuth`] and [`Filter::ForwardAuth`], like
+    /// `satisfy any` in nginx. Without such a filter, other clients get status 403.
+    SkipAuth(SourceRanges),
+    /// Requires a user name and a password.
+    BasicAuth(BasicAuth),
+    /// Asks another server whether the request is allowed.
+    ForwardAuth(Box<ForwardAuth>),
+    /// Requires a client certificate.
+    ClientCertificate(ClientCertificate),
+    /// Limits the requests of each client.
+    Limit(Limit),
+    /// Sets headers of the request to computed values. An empty value removes the header.
+    ComputedHeaders(Vec<(String, Template)>),
+    /// Changes the path with a regular expression.
+    RegexRewrite(RegexRewrite),
+    /// Removes the first of these texts that the path begins with, and sends it in `X-Forwarded-Prefix`.
+    StripPrefix(Vec<String>),
+    /// Responds with a redirect to a computed location.
+    RedirectTo(RedirectTo),
+    /// Responds with a page, for example during maintenance.
+    Respond(Page),
+    /// Responds with a page if the backend has no ready endpoints, cannot be reached or times out.
+    UnavailablePage(Page),
+    /// Names the key of [`super::Config::services`] that gets the request if the backend has no ready endpoints.
+    FallbackService(String),
+    /// Keeps a client with one endpoint. Only for routes, not for their backends.
+    Session(Session),
+    /// Selects the endpoint by consistent hashing of a value.
+    HashBy(Template),
+    /// Compresses responses.
+    Compress(Compression),
+    /// Filter of a later version. It may protect the route, so requests get status 503.
+    #[serde(untagged)]
+    Unknown(UnknownFilter),
 }
+
+/// Content of a filter that this version cannot read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct UnknownFilter;
 
 /// Changes of headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,6 +232,10 @@ pub struct Timeouts {
     pub request: Option<Duration>,
     /// Limit for each attempt.
     pub backend_request: Option<Duration>,
+    /// Limit for each wait for the backend after it has the whole request: for the head of the response, and for each part
+    /// of its body. It is `proxy_read_timeout` in nginx.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read: Option<Duration>,
 }
 
 /// Policy for retries after connection errors, timeouts of an attempt, and some status codes.
@@ -198,7 +261,24 @@ impl Filter {
                 | Filter::Rewrite(_)
                 | Filter::Mirror(_)
                 | Filter::Cors(_)
+                | Filter::LiteralCors(_)
+                | Filter::RegexRewrite(_)
+                | Filter::StripPrefix(_)
+                | Filter::RedirectTo(_)
+                | Filter::UnavailablePage(_)
+                | Filter::FallbackService(_)
+                | Filter::Session(_)
+                | Filter::HashBy(_)
+                | Filter::Compress(_)
         )
+    }
+}
+
+// === impl UnknownFilter ===
+
+impl<'de> Deserialize<'de> for UnknownFilter {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<UnknownFilter, D::Error> {
+        IgnoredAny::deserialize(deserializer).map(|_| UnknownFilter)
     }
 }
 

@@ -82,7 +82,7 @@ impl<'a> Policies<'a> {
         let names =
             validation.subject_alt_names.iter().filter_map(|each| each.hostname.clone().or(each.uri.clone()));
         let (server_name, subject_alt_names) = (validation.hostname.clone(), names.collect());
-        (Ok(BackendTls { server_name, ca_pem, subject_alt_names, client_certificate: None }), unresolved)
+        (Ok(BackendTls { server_name, ca_pem, subject_alt_names, ..BackendTls::default() }), unresolved)
     }
 
     /// Returns the writes for the status of all policies. All routes must have been translated.

@@ -167,7 +167,7 @@ impl<'a> Listener<'a> {
             self.certificates.clear();
         } else {
             let insecure_fallback = validation.mode == INSECURE_FALLBACK;
-            tls.client_validation = Some(ClientValidation { ca_pem, insecure_fallback });
+            tls.client_validation = Some(ClientValidation { ca_pem, insecure_fallback, policy: None });
         }
     }
 

@@ -115,6 +115,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             timeouts: Timeouts {
                 request: duration(rule.timeouts.request.as_deref())?,
                 backend_request: duration(rule.timeouts.backend_request.as_deref())?,
+                read: None,
             },
             retry: rule.retry.as_ref().map(retry).transpose()?,
             ..template.clone()
