@@ -19,6 +19,10 @@ const FORMAT_VARIABLE: &str = "ORLOP_LOG_FORMAT";
 /// Default filter of services: warnings, and the targets `orlop::{process,leadership,membership}`.
 pub const SERVICE_FILTER: &str = "warn,orlop::process=info,orlop::leadership=info,orlop::membership=info";
 
+/// Filter for libraries. kube-client also logs errors that it returns, so they would be reported twice. The others warn of
+/// each mistake of a peer, so any client could fill the log.
+const SILENT_LIBRARIES: &str = "kube_client=off,h2=off,hyper=off,rustls=off,hickory=off";
+
 /// Maximum time that an exit or a panic waits for the last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -64,8 +68,7 @@ pub fn start(default_filter: &str, format: LogFormat) {
     let chosen = std::env::var(FILTER_VARIABLE)
         .ok()
         .filter(|filter| !filter.is_empty() && EnvFilter::try_new(filter).is_ok());
-    // kube-client also logs errors that it returns, so they would be reported twice.
-    let filter = chosen.unwrap_or_else(|| format!("{default_filter},kube_client=off"));
+    let filter = chosen.unwrap_or_else(|| format!("{default_filter},{SILENT_LIBRARIES}"));
     let log = tracing_subscriber::fmt()
         .with_writer(|| QueueWriter(&QUEUE))
         // Reports errors of stderr on stderr, which panics when the terminal was closed.
