@@ -1,15 +1,19 @@
 //! Open connections by client. Under pressure, those beyond the share of their client are refused or evicted.
 
 use std::collections::BTreeMap;
+use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
 
+use gateway_core::backlog::{self, Backlog};
 use gateway_core::client_share::{ClientKey, Limits};
 use gateway_core::watchdog::Progress;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::metrics::Counter;
+use crate::socket_memory;
 
 /// Client of a connection, and a number that grows with each connection. Trusted proxies have no key.
 pub(crate) type ConnectionId = (Option<ClientKey>, u64);
@@ -27,6 +31,14 @@ pub(crate) struct Clients {
 pub(crate) struct Usage {
     /// Requests. A relay to a backend counts as one that never finishes.
     pub(crate) requests: Operations,
+    /// Parts of responses. Each is finished when hyper asks for the next.
+    pub(crate) writes: Operations,
+    /// Reads and writes of the client's socket.
+    pub(crate) transfers: Counter,
+    /// Value of `transfers`, and the time when it was first seen together with a backlog.
+    observed: Mutex<Option<(u64, Instant)>>,
+    /// Socket of the client, while it is open.
+    pub(crate) descriptor: Mutex<Option<RawFd>>,
     /// Cancelled when the connection must be closed at once.
     pub(crate) evicted: CancellationToken,
 }
@@ -92,11 +104,44 @@ impl Clients {
         }
         surplus.into_iter().map(|(client, _)| client).collect()
     }
+
+    /// Evicts connections whose data waits in buffers, until enough memory is free. `used` is in bytes. Returns their
+    /// number.
+    pub(crate) fn evict_backlog(&self, used: u64) -> usize {
+        if used <= self.limits.memory / 100 * backlog::STALLED_PERCENT {
+            return 0;
+        }
+        // A copy, so that new connections do not wait for a system call per open one.
+        let connections = self.connections.lock().clone();
+        let now = Instant::now();
+        let backlogs = connections.into_iter().map(|(id, usage)| (id.0, usage.backlog(now), (id, usage)));
+        let selected = backlog::select(backlogs.collect(), used, self.limits.memory);
+        for (id, usage) in &selected {
+            self.remove(*id);
+            usage.evicted.cancel();
+        }
+        selected.len()
+    }
 }
 
 // === impl Usage ===
 
 impl Usage {
+    fn backlog(&self, now: Instant) -> Backlog {
+        let queues = self.descriptor.lock().map(socket_memory::queues).unwrap_or_default();
+        let Progress { started, finished } = self.writes.progress();
+        let mut backlog = Backlog {
+            send_queue: queues.send,
+            receive_queue: queues.receive,
+            responses: started.saturating_sub(finished),
+            ..Backlog::default()
+        };
+        let (transfers, mut observed) = (self.transfers.get(), self.observed.lock());
+        observed.take_if(|(known, _)| *known != transfers || backlog.bytes() == 0);
+        backlog.idle = now.saturating_duration_since(observed.get_or_insert((transfers, now)).1);
+        backlog
+    }
+
     /// Returns what the connection takes from the share of its client.
     fn cost(&self) -> u64 {
         let Progress { started, finished } = self.requests.progress();

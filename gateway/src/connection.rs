@@ -20,12 +20,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use rustls::server::{Accepted, Acceptor};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::server::StartHandshake;
 use tracing::debug;
 
 use crate::access_log::Entry;
+use crate::client_socket::ClientSocket;
 use crate::metrics::RouteMetrics;
 use crate::snapshot::Snapshot;
 use crate::state::{Client, ConnectionGuard, State};
@@ -71,6 +71,8 @@ struct Relay {
     consumed: Vec<u8>,
     /// Whether the gateway has terminated TLS. Only then does it use TLS towards the backend.
     is_decrypted: bool,
+    /// Address to which the client has connected. Relaying to it would never end.
+    destination: SocketAddr,
 }
 
 /// Serves a connection that was accepted on `listener`, until it ends or is evicted.
@@ -120,8 +122,8 @@ async fn establish(
     address: SocketAddr,
     mut peer: IpAddr,
 ) -> Result<Option<Established>, BoxError> {
-    stream.set_nonblocking(true)?;
-    let mut stream = TcpStream::from_std(stream)?;
+    let mut stream = ClientSocket::new(stream, guard.usage.clone())?;
+    let destination = stream.local_addr()?;
     if guard.state.trusted_proxies.sends_proxy_protocol(peer) {
         peer = read_proxy_header(&mut stream).await?.unwrap_or(peer);
     }
@@ -134,7 +136,7 @@ async fn establish(
     let listener = snapshot.router.listener(address).ok_or("the listener was removed")?;
     if !listener.uses_tls {
         let host = listener.host("").filter(|host| !host.is_http);
-        let relay = host.map(|host| Relay::new(&snapshot, host, "", Vec::new())).transpose()?;
+        let relay = host.map(|host| Relay::new(&snapshot, host, "", Vec::new(), destination)).transpose()?;
         return Ok(Some(Established { stream: Box::new(stream), connection, relay }));
     }
 
@@ -149,13 +151,15 @@ async fn establish(
     }
     let host = listener.host(&name).ok_or_else(|| format!("no listener has the server name {name:?}"))?;
     let Some(index) = host.tls else {
-        let relay = Some(Relay::new(&snapshot, host, &name, consumed)?);
+        let relay = Some(Relay::new(&snapshot, host, &name, consumed, destination)?);
         return Ok(Some(Established { stream: Box::new(stream), connection, relay }));
     };
     let terminator = snapshot.terminator(index).ok_or("the TLS settings of the listener are invalid")?;
     let (config, relay) = match host.is_http {
         true => (terminator.http.clone(), None),
-        false => (terminator.stream.clone(), Some(Relay::new(&snapshot, host, &name, Vec::new())?)),
+        false => {
+            (terminator.stream.clone(), Some(Relay::new(&snapshot, host, &name, Vec::new(), destination)?))
+        }
     };
     let client_validation = terminator.client_validation.clone();
     connection.tls = Some(Handshake { hostname: host.hostname.clone(), client_validation });
@@ -164,7 +168,7 @@ async fn establish(
 }
 
 /// Reads the header of the PROXY protocol, and returns the address of the client if it has one.
-async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<IpAddr>, BoxError> {
+async fn read_proxy_header(stream: &mut ClientSocket) -> Result<Option<IpAddr>, BoxError> {
     let mut header = Vec::new();
     loop {
         match proxy_protocol::parse(&header) {
@@ -180,7 +184,7 @@ async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<IpAddr>, Box
 }
 
 /// Reads the first message of a TLS handshake. Also returns all bytes that were read.
-async fn read_client_hello(stream: &mut TcpStream) -> Result<(Accepted, Vec<u8>), BoxError> {
+async fn read_client_hello(stream: &mut ClientSocket) -> Result<(Accepted, Vec<u8>), BoxError> {
     let (mut acceptor, mut consumed) = (Acceptor::default(), Vec::with_capacity(2048));
     while consumed.len() < MAX_HELLO_BYTES {
         let length = consumed.len();
@@ -232,7 +236,7 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
             client.guard.state.snapshot.load().router.listener(client.connection.listener).is_some();
         match watchdog.check(
             client.guard.usage.requests.progress(),
-            client.writes.progress(),
+            client.guard.usage.writes.progress(),
             is_draining || !has_listener,
         ) {
             Verdict::Keep => {}
@@ -250,6 +254,7 @@ impl Relay {
         host: &VirtualHost,
         server_name: &str,
         consumed: Vec<u8>,
+        destination: SocketAddr,
     ) -> Result<Relay, BoxError> {
         let route = host.stream_route(server_name).ok_or("no route matches the connection")?;
         let service = route.backend(rand::random()).and_then(|backend| backend.service.clone());
@@ -259,6 +264,7 @@ impl Relay {
             metrics: snapshot.metrics_of(route).clone(),
             consumed,
             is_decrypted: host.tls.is_some(),
+            destination,
         })
     }
 
@@ -295,6 +301,9 @@ impl Relay {
             let endpoint = state.snapshot.load().upstream(&self.service).and_then(|it| it.pick(*last));
             let endpoint = endpoint.ok_or_else(|| io::Error::other("the service has no ready endpoints"))?;
             *last = Some(endpoint.address);
+            if endpoint.address == self.destination {
+                return Err(io::Error::other("the endpoint is this listener of the gateway"));
+            }
             let error = match endpoint.connect(self.is_decrypted, None).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) => error,

@@ -85,8 +85,8 @@ impl Exchange {
 
     fn set_writing(&mut self, is_writing: bool) {
         match (std::mem::replace(&mut self.is_writing, is_writing), is_writing) {
-            (false, true) => self.client.writes.started.add(1),
-            (true, false) => self.client.writes.finished.add(1),
+            (false, true) => self.client.guard.usage.writes.started.add(1),
+            (true, false) => self.client.guard.usage.writes.finished.add(1),
             _ => {}
         }
     }

@@ -11,16 +11,19 @@
 //! 4. `upstream` selects an endpoint, and sends the request on a connection from its pool.
 
 mod access_log;
+mod client_socket;
 mod clients;
 mod connection;
 mod control;
 mod exchange;
+mod log_limit;
 mod metrics;
 mod request;
 mod request_body;
 mod server;
 mod settings;
 mod snapshot;
+mod socket_memory;
 mod state;
 mod supervisor;
 mod tcp;

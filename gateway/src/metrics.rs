@@ -113,7 +113,7 @@ impl Metrics {
             ),
             (
                 "evicted_connections_total",
-                "Connections closed because their client exceeded its share",
+                "Connections closed for lack of memory or file descriptors",
                 self.evicted_connections.get(),
             ),
             (
@@ -122,7 +122,7 @@ impl Metrics {
                 self.failed_handshakes.get(),
             ),
             ("dropped_log_lines_total", "Lines missing from the access log", self.dropped_log_lines.get()),
-            ("memory_bytes", "Anonymous resident memory", used),
+            ("memory_bytes", "Anonymous resident memory and socket buffers", used),
             ("memory_limit_bytes", "Memory limit", limit),
         ] {
             snapshot.add_value(&format!("orlop_gateway_{name}"), help, value as f64);

@@ -4,6 +4,7 @@
 
 mod memory;
 mod sandbox;
+mod seccomp;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -11,7 +12,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use gateway_core::client_share::Limits;
 use rustix::process::{Resource, getrlimit};
@@ -26,6 +27,7 @@ use tracing::{debug, warn};
 use crate::access_log::AccessLog;
 use crate::connection;
 use crate::control::{Channel, Command, Launch, SocketDir};
+use crate::log_limit::LogLimit;
 use crate::snapshot::Snapshot;
 use crate::state::{ConnectionGuard, State};
 use crate::upstream::SWEEP_INTERVAL;
@@ -39,8 +41,12 @@ const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time between checks whether connections must be evicted. Open connections can grow at the speed of the network.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
-/// Minimum time between two warnings about evictions.
-const EVICTION_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Time between these checks while several connections are open and little memory is left.
+const SHORT_EVICTION_INTERVAL: Duration = Duration::from_millis(10);
+/// Memory that connections can take within [`EVICTION_INTERVAL`] on a fast network, in bytes.
+const BURST_BYTES: u64 = 192 << 20;
+/// Number of connections that cannot fill even a small memory limit.
+const FEW_CONNECTIONS: u64 = 8;
 
 /// Failure to start the gateway process.
 #[derive(Debug, thiserror::Error)]
@@ -156,20 +162,32 @@ impl Server {
     }
 
     async fn evict_under_pressure(self: Arc<Self>) {
-        let mut warned_at: Option<Instant> = None;
+        let (share_warnings, backlog_warnings) = (LogLimit::default(), LogLimit::default());
+        let mut used = 0;
         loop {
-            tokio::time::sleep(EVICTION_INTERVAL).await;
+            let is_close = self.state.metrics.open_connections.get() > FEW_CONNECTIONS
+                && used + BURST_BYTES > self.memory.limit;
+            tokio::time::sleep(if is_close { SHORT_EVICTION_INTERVAL } else { EVICTION_INTERVAL }).await;
+            used = self.memory.update();
             let evicted = self.state.clients.evict_surplus(self.memory.pressure() != Pressure::None);
             self.state.metrics.evicted_connections.add(evicted.len() as u64);
             if let Some(client) = evicted.first()
-                && warned_at.is_none_or(|time| time.elapsed() >= EVICTION_WARNING_INTERVAL)
+                && share_warnings.allows()
             {
-                warned_at = Some(Instant::now());
                 warn!(
                     "the gateway is short of memory or file descriptors, and limits {} to {} connections and requests; \
                      if this is a proxy, name it in --gateway-forwarded-headers-from or --gateway-proxy-protocol-from",
                     client.0,
                     self.state.clients.limits.share()
+                );
+            }
+            // The memory of connections that were just evicted shows in the next measurement.
+            let slow =
+                if evicted.is_empty() { self.state.clients.evict_backlog(self.memory.used()) } else { 0 };
+            self.state.metrics.evicted_connections.add(slow as u64);
+            if slow > 0 && backlog_warnings.allows() {
+                warn!(
+                    "the gateway is short of memory, and closes connections of slow clients; raise --gateway-memory-limit"
                 );
             }
         }
@@ -202,6 +220,7 @@ impl Server {
                 String::new()
             }
             Command::Metrics => {
+                self.memory.measure_sockets();
                 let memory = (self.memory.used(), self.memory.limit);
                 self.state.metrics.render(self.state.snapshot.load().route_metrics(), memory)
             }

@@ -10,7 +10,7 @@ use gateway_core::plan::Connection;
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
-use crate::clients::{Clients, ConnectionId, Operations, Usage};
+use crate::clients::{Clients, ConnectionId, Usage};
 use crate::metrics::Metrics;
 use crate::request_body::MirrorBudget;
 use crate::snapshot::Snapshot;
@@ -43,8 +43,6 @@ pub(crate) struct Client {
     pub(crate) connection: Connection,
     /// Child of [`State::draining`]. Checking it takes no lock that other threads use.
     pub(crate) draining: CancellationToken,
-    /// Parts of responses. Each is finished when hyper asks for the next.
-    pub(crate) writes: Operations,
 }
 
 // === impl State ===
@@ -99,6 +97,6 @@ impl Drop for ConnectionGuard {
 impl Client {
     pub(crate) fn new(guard: ConnectionGuard, connection: Connection) -> Client {
         let draining = guard.state.draining.child_token();
-        Client { guard, connection, draining, writes: Operations::default() }
+        Client { guard, connection, draining }
     }
 }

@@ -1,15 +1,25 @@
 //! Types and options of the TCP connections to clients and backends.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
+use nix::libc;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpSocket, TcpStream};
+
+use crate::socket_memory;
 
 /// Maximum size of hyper's buffer for each direction of a connection or stream, in bytes. Also limits the head of a
 /// message.
 pub(crate) const MAX_BUFFER: usize = 64 << 10;
+/// Maximum amount of data in a socket that it could not send yet, in bytes. Unlike a fixed send buffer, it does not limit
+/// the data in flight, and so the speed of distant clients.
+const MAX_UNSENT: libc::c_int = 64 << 10;
+/// Receive buffer of a connection to a backend, in bytes. The kernel doubles it. Its own tuning would allow 6 MiB and more.
+const BACKEND_RECEIVE_BUFFER: usize = 192 << 10;
 /// Time after which the kernel closes a connection whose peer is unreachable, or does not read, in milliseconds.
 const USER_TIMEOUT_MILLISECONDS: u32 = 60_000;
 /// Time without traffic before each keep-alive probe.
@@ -26,5 +36,20 @@ pub(crate) fn set_options(socket: &impl AsFd) -> io::Result<()> {
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
-    Ok(sockopt::set_tcp_user_timeout(socket, USER_TIMEOUT_MILLISECONDS)?)
+    sockopt::set_tcp_user_timeout(socket, USER_TIMEOUT_MILLISECONDS)?;
+    let (descriptor, value) = (socket.as_fd().as_raw_fd(), std::ptr::from_ref(&MAX_UNSENT).cast());
+    let length = size_of_val(&MAX_UNSENT) as libc::socklen_t;
+    // SAFETY: the kernel reads `length` bytes of a constant.
+    let result =
+        unsafe { libc::setsockopt(descriptor, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Connects to a backend.
+pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket_memory::track(&socket);
+    set_options(&socket)?;
+    sockopt::set_socket_recv_buffer_size(&socket, BACKEND_RECEIVE_BUFFER)?;
+    socket.connect(address).await
 }

@@ -18,11 +18,11 @@ use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::BoxError;
+use crate::log_limit::LogLimit;
 use crate::request_body::BackendBody;
 use crate::tcp::{self, Stream};
 use crate::tls::backend::Connector;
@@ -57,6 +57,7 @@ pub(crate) struct Endpoint {
     tls: Option<Arc<Connector>>,
     /// Number of sweeps for which other endpoints are preferred.
     avoided: AtomicU8,
+    warnings: LogLimit,
     /// One for each worker.
     pools: Box<[Mutex<Vec<Pooled>>]>,
     /// Cancelled when the endpoint is removed because its node is unreachable. One for each worker, because waiting
@@ -117,7 +118,15 @@ impl Upstream {
                 let pools = (0..workers).map(|_| Mutex::default()).collect();
                 let abandoned = (0..workers).map(|_| CancellationToken::new()).collect();
                 let avoided = AtomicU8::new(0);
-                Arc::new(Endpoint { address, protocol, tls: tls.clone(), avoided, pools, abandoned })
+                Arc::new(Endpoint {
+                    address,
+                    protocol,
+                    tls: tls.clone(),
+                    avoided,
+                    warnings: LogLimit::default(),
+                    pools,
+                    abandoned,
+                })
             }
         };
         let endpoints = service.endpoints.iter().map(endpoint).collect();
@@ -296,18 +305,16 @@ impl Endpoint {
         alpn: Option<&[u8]>,
     ) -> io::Result<Box<dyn Stream>> {
         let connect = async {
-            let stream = TcpStream::connect(self.address).await?;
-            tcp::set_options(&stream)?;
+            let stream = tcp::connect(self.address).await?;
             Ok::<Box<dyn Stream>, _>(match self.tls.as_ref().filter(|_| may_encrypt) {
                 Some(tls) => Box::new(tls.connect(stream, alpn).await?),
                 None => Box::new(stream),
             })
         };
         let result = tokio::time::timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|it| Err(it.into()));
-        let was_avoided =
-            self.avoided.swap(if result.is_ok() { 0 } else { AVOIDED_SWEEPS }, Ordering::Relaxed) > 0;
+        self.avoided.store(if result.is_ok() { 0 } else { AVOIDED_SWEEPS }, Ordering::Relaxed);
         if let Err(error) = &result
-            && !was_avoided
+            && self.warnings.allows()
         {
             warn!(%error, "the gateway cannot connect to the endpoint {}", self.address);
         }

@@ -8,6 +8,8 @@ mod backend;
 mod fixture;
 #[path = "gateway/lifecycle.rs"]
 mod lifecycle;
+#[path = "gateway/limits.rs"]
+mod limits;
 #[path = "gateway/overload.rs"]
 mod overload;
 #[path = "gateway/requests.rs"]
@@ -60,6 +62,11 @@ fn main() -> ExitCode {
         lifecycle::waiting_request_leaves_an_unreachable_endpoint,
         lifecycle::crash_refuses_no_connection,
         lifecycle::next_agent_adopts_or_replaces_the_process,
+        limits::slow_body_does_not_occupy_the_backend,
+        limits::post_is_not_sent_on_a_connection_that_was_idle,
+        limits::upgrade_uses_http1_beside_http2,
+        limits::loops_end,
+        overload::stalled_downloads_of_many_clients_do_not_lock_out_others,
         overload::connections_are_refused_near_the_memory_limit,
         overload::connections_of_one_client_do_not_lock_out_others,
         overload::streams_of_one_client_do_not_lock_out_others,

@@ -10,7 +10,7 @@ use crate::forwarded::TrustedProxies;
 /// Usage of memory or file descriptors from which the gateway is under pressure.
 pub const PRESSURE_PERCENT: u64 = 60;
 /// Approximate maximum of the buffers of one connection or request, in bytes.
-const MAX_BUFFER_BYTES: u64 = 512 << 10;
+pub(crate) const MAX_BUFFER_BYTES: u64 = 512 << 10;
 
 /// Address of a client, or its /64 with IPv6, where a host can choose any address of its network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

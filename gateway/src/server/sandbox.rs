@@ -1,20 +1,21 @@
 //! Gives up the privileges that the gateway process has inherited from the agent, before it reads from any client.
 
 use std::fs::{self, File};
+use std::io;
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl;
 use nix::unistd::{Gid, Uid, chdir, chroot, setgid, setgroups, setsid, setuid};
 
-use super::{ServeError, failed};
+use super::{ServeError, failed, seccomp};
 use crate::control::{Launch, SocketDir};
 
 /// User and group of the process. Distributions and systemd do not assign this ID. That of `nobody` would let other
 /// daemons send signals to the process.
 const ID: u32 = 65520;
 
-/// Enters the network namespace of the node and an empty root directory, and becomes a user without capabilities. Must
-/// be called while the process has only one thread.
+/// Enters the network namespace of the node and an empty root directory, and becomes a user without capabilities and with a
+/// seccomp filter. Must be called while the process has only one thread.
 pub(super) fn enter(launch: &Launch) -> Result<(), ServeError> {
     prctl::set_name(c"orlop-gateway").map_err(failed("set its name"))?;
     setsid().map_err(failed("leave the session of the agent"))?;
@@ -31,5 +32,6 @@ pub(super) fn enter(launch: &Launch) -> Result<(), ServeError> {
         .and_then(|()| setgid(group))
         .and_then(|()| setuid(user))
         .map_err(failed("change its user"))?;
-    prctl::set_no_new_privs().map_err(failed("forbid new privileges"))
+    prctl::set_no_new_privs().map_err(failed("forbid new privileges"))?;
+    seccomp::apply().map_err(io::Error::other).map_err(failed("install its seccomp filter"))
 }

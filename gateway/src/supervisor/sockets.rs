@@ -30,6 +30,8 @@ impl Sockets {
     /// Adds the sockets of a running gateway process.
     pub(super) fn adopt(&mut self, sockets: Vec<TcpListener>) {
         let listening = sockets.into_iter().filter(|socket| sockopt::socket_acceptconn(socket) == Ok(true));
+        // A previous version may have set other options. If this fails, they stay.
+        let listening = listening.inspect(|socket| drop(tcp::set_options(socket)));
         self.bound.extend(listening.filter_map(|socket| Some((socket.local_addr().ok()?, socket))));
     }
 

@@ -35,6 +35,7 @@ pub async fn process_has_no_privileges_and_runs_only_with_listeners() {
         "Gid:\t65520\t65520\t65520",
         "CapPrm:\t0000000000000000",
         "NoNewPrivs:\t1",
+        "Seccomp:\t2",
     ] {
         assert!(status.contains(line), "{line} is missing from {status}");
     }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use gateway::TrustedProxies;
+use gateway_core::model::{Match, PathMatch, Protocol, Route};
 use http::Request;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::backend::Backend;
 use crate::fixture::*;
@@ -100,5 +101,39 @@ pub async fn streams_of_one_client_do_not_lock_out_others() {
         assert!(is_served(connect().await).await);
     }
     assert_eq!(gateway.metric("evicted_connections_total").await, Some(4));
+    websocket.assert_works().await;
+}
+
+pub async fn stalled_downloads_of_many_clients_do_not_lock_out_others() {
+    let (backend, videos) = (Backend::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let gateway = start(&backend, 16 << 20).await;
+    let matches = vec![Match { path: PathMatch::Prefix("/video".into()), ..Match::default() }];
+    let routes = vec![route("web"), Route { matches, ..route("videos") }];
+    let mut both = config(vec![("", Protocol::Http(routes))], service(&[backend.address]));
+    both.services.insert("videos".into(), service(&[videos.local_addr().unwrap()]));
+    gateway.configure(both);
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = videos.accept().await {
+            tokio::spawn(async move {
+                stream.read_u8().await?;
+                stream.write_all(b"HTTP/1.1 206 Partial Content\r\n\r\n").await?;
+                tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await
+            });
+        }
+    });
+    let (mut websocket, mut downloads) = (WebSocket::open().await, Vec::new());
+    // Each client stays within its share, and the process alone within the limit.
+    for host in (10..250).cycle() {
+        let mut stream = connect_from(host).await;
+        // Both fail if the connection is refused.
+        stream.write_all(get("a.test", "/video").as_bytes()).await.ok();
+        stream.read_u8().await.ok();
+        downloads.push(stream);
+        if gateway.metric("evicted_connections_total").await > Some(0) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    until(async || is_served(connect().await).await).await;
     websocket.assert_works().await;
 }

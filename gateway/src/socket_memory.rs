@@ -1,0 +1,50 @@
+//! Memory that the kernel holds for the sockets of this process. With cgroup v2 it counts towards the memory limit; with
+//! cgroup v1 nothing else limits it.
+
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::{AtomicI32, Ordering};
+
+use nix::libc;
+
+/// Option of `getsockopt(2)` that returns the memory of a socket.
+const SO_MEMINFO: libc::c_int = 55;
+
+/// Highest descriptor that a connection has had. The kernel assigns the lowest free one.
+static HIGHEST_DESCRIPTOR: AtomicI32 = AtomicI32::new(0);
+
+/// Memory of one socket, in bytes.
+#[derive(Default)]
+pub(crate) struct Queues {
+    pub(crate) send: u64,
+    pub(crate) receive: u64,
+    /// Memory that is charged in advance.
+    reserved: u64,
+}
+
+/// Includes a socket in [`total`].
+pub(crate) fn track(socket: &impl AsRawFd) {
+    HIGHEST_DESCRIPTOR.fetch_max(socket.as_raw_fd(), Ordering::Relaxed);
+}
+
+/// Returns the memory of all sockets in bytes. Makes a system call for each.
+pub(crate) fn total() -> u64 {
+    let all = (0..=HIGHEST_DESCRIPTOR.load(Ordering::Relaxed)).map(queues);
+    all.map(|it| it.send + it.receive + it.reserved).sum()
+}
+
+/// Returns the memory of a socket. It is zero for any other number.
+pub(crate) fn queues(descriptor: RawFd) -> Queues {
+    let mut values = [0_u32; 6];
+    let (buffer, mut length) = (values.as_mut_ptr().cast(), size_of_val(&values) as libc::socklen_t);
+    // SAFETY: the kernel writes at most `length` bytes, and the call has no effect on the descriptor.
+    if unsafe { libc::getsockopt(descriptor, libc::SOL_SOCKET, SO_MEMINFO, buffer, &raw mut length) } != 0 {
+        return Queues::default();
+    }
+    // The order is that of SK_MEMINFO_* in linux/sock_diag.h. The reserve is signed.
+    let [receive, _, _, _, reserved, send] = values;
+    Queues {
+        send: send.into(),
+        receive: receive.into(),
+        reserved: reserved.cast_signed().try_into().unwrap_or(0),
+    }
+}

@@ -1,0 +1,56 @@
+//! Requests that could occupy a backend or the gateway, and connections that backends close or upgrade.
+
+use std::time::Duration;
+
+use gateway_core::model::{BackendProtocol, Protocol, StreamRoute};
+use tokio::io::AsyncWriteExt;
+
+use crate::backend::Backend;
+use crate::fixture::*;
+
+pub async fn slow_body_does_not_occupy_the_backend() {
+    let backend = Backend::start().await;
+    let _gateway = Gateway::start(http_config(route("web"), &[backend.address])).await;
+    let mut slow = connect().await;
+    // The backend would respond to the head of this request.
+    let head = "POST /stream HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\ncontent-length: 2\r\n\r\n";
+    slow.write_all(format!("{head}a").as_bytes()).await.unwrap();
+    let response = Client::http1(connect().await).await.post("/", "").await;
+    assert_eq!(response.headers()["backend-connection"], "0");
+    assert!(slow.try_read(&mut [0]).is_err());
+    assert!(exchange(slow, "b").await.contains("\r\nab"));
+}
+
+pub async fn post_is_not_sent_on_a_connection_that_was_idle() {
+    let backend = Backend::start().await;
+    let gateway = Gateway::start(http_config(route("web"), &[backend.address])).await;
+    let mut client = Client::http1(connect().await).await;
+    let first = client.post("/", "").await;
+    // A request is counted when its connection to the backend has returned to the pool.
+    until(async || gateway.metric(r#"requests_total{route="web",code="2xx"}"#).await.is_some()).await;
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    let second = client.post("/", "").await;
+    assert_ne!(second.headers()["backend-connection"], first.headers()["backend-connection"]);
+}
+
+pub async fn upgrade_uses_http1_beside_http2() {
+    let backend = Backend::start().await;
+    let mut web = service(&[backend.address]);
+    web.protocol = BackendProtocol::Http2;
+    let _gateway = Gateway::start(config(vec![("", Protocol::Http(vec![route("web")]))], web)).await;
+    WebSocket::open().await.assert_works().await;
+    assert_eq!(Client::http1(connect().await).await.post("/", "body").await.body(), "POST / body");
+}
+
+pub async fn loops_end() {
+    let mut config = http_config(route("web"), &[ADDRESS.parse().unwrap()]);
+    let relay = StreamRoute { backends: backends("relay"), ..StreamRoute::default() };
+    config.listeners.push(listener("0.0.0.0:81", vec![("", Protocol::Tcp(vec![relay]))]));
+    config.services.insert("relay".into(), service(&["127.0.0.2:81".parse().unwrap()]));
+    let gateway = Gateway::start(config).await;
+    let response = exchange(connect().await, &get("a.test", "/")).await;
+    assert!(response.starts_with("HTTP/1.1 508"), "{response}");
+    let mut stream = tokio::net::TcpStream::connect("127.0.0.1:81").await.unwrap();
+    assert_eq!(exchange(&mut stream, "").await, "");
+    assert!(gateway.metric("connections_total").await < Some(50));
+}
