@@ -5,7 +5,7 @@
 
 mod compatibility;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,8 @@ pub struct Fragment {
     pub certificates: BTreeMap<String, Certificate>,
     /// Responses to the challenges of an ACME order. Each order has a fragment of its own, without a source.
     pub acme: AcmeChallenges,
+    /// Entries of [`Config::hostname_users`].
+    pub hostname_users: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// Object that a fragment was translated from. The order is that of precedence: by age, then namespace and name.
@@ -136,6 +138,9 @@ pub fn combine<'a>(
         config.acme.tls_alpn01.extend(fragment.acme.tls_alpn01.clone());
         for (hostname, tokens) in &fragment.acme.http01 {
             config.acme.http01.entry(hostname.clone()).or_default().extend(tokens.clone());
+        }
+        for (hostname, users) in &fragment.hostname_users {
+            config.hostname_users.entry(hostname.clone()).or_default().extend(users.clone());
         }
         for (key, port) in &fragment.services {
             config.services.entry(key.clone()).or_insert_with(|| {

@@ -53,6 +53,8 @@ pub struct Config {
     pub certificates: BTreeMap<String, Certificate>,
     /// Responses to pending ACME challenges.
     pub acme: AcmeChallenges,
+    /// [Users](crate::hostname_users) of each hostname that has an owner.
+    pub hostname_users: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// Listening TCP socket.
@@ -75,6 +77,10 @@ pub struct VirtualHost {
     pub protocol: Protocol,
     /// Key of [`Config::route_tables`]. If there is such a table, it replaces the routes in `protocol`.
     pub route_table: Option<String>,
+    /// [Users](crate::hostname_users) that it belongs to. Unless this is empty, it is skipped for a more specific hostname
+    /// that has none of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub users: Vec<String>,
 }
 
 /// Protocol of a virtual host.
@@ -188,8 +194,8 @@ pub struct BackendTls {
 impl Config {
     /// Returns whether both configurations compile to the same [`Router`](crate::router::Router).
     pub fn has_same_routing(&self, other: &Config) -> bool {
-        (&self.listeners, self.node_address, &self.route_tables)
-            == (&other.listeners, other.node_address, &other.route_tables)
+        (&self.listeners, self.node_address, &self.route_tables, &self.hostname_users)
+            == (&other.listeners, other.node_address, &other.route_tables, &other.hostname_users)
     }
 }
 
@@ -198,7 +204,7 @@ impl Config {
 impl VirtualHost {
     /// Creates a virtual host that has routes of its own.
     pub fn new(hostname: impl Into<String>, protocol: Protocol) -> VirtualHost {
-        VirtualHost { hostname: hostname.into(), protocol, route_table: None }
+        VirtualHost { hostname: hostname.into(), protocol, route_table: None, users: Vec::new() }
     }
 }
 

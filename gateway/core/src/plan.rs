@@ -12,6 +12,7 @@ use http::{Response, StatusCode, header};
 
 use crate::filter::{Effects, Matched};
 use crate::forwarded::{Peer, TrustedProxies};
+use crate::https_redirect;
 use crate::message::{self, Failure};
 use crate::model::{AcmeChallenges, ClientValidation};
 use crate::path;
@@ -100,6 +101,8 @@ impl<'a> Plan<'a> {
         let host_name = message::host_name(&host).ok_or(Failure::BadRequest("the host is malformed"))?;
         let scheme = if connection.tls.is_some() { "https" } else { "http" };
         let (proxies, port) = (context.trusted_proxies, connection.listener.port());
+        let trusted = proxies.sends_headers(connection.peer.address).then_some(&request.headers);
+        let is_forwarded_https = trusted.and_then(https_redirect::is_forwarded_https);
         self.client = proxies.set_headers(&mut request.headers, &connection.peer, scheme, &host, port);
         if let Some(token) = request.uri.path().strip_prefix(ACME_PATH)
             && let Some(authorization) = context.acme.http01.get(&*host_name).and_then(|it| it.get(token))
@@ -120,7 +123,14 @@ impl<'a> Plan<'a> {
             sent,
             prefix_length: candidate.matcher.prefix_length(),
         };
-        if let Some(response) = self.effects.run(&route.filters, &matched, request, random)? {
+        let filters = https_redirect::filters(
+            route,
+            context.router,
+            connection.listener,
+            &host_name,
+            is_forwarded_https,
+        );
+        if let Some(response) = self.effects.run(filters, &matched, request, random)? {
             return Ok(Action::Respond(response));
         }
         if route

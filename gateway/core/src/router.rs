@@ -9,6 +9,7 @@ use http::request::Parts;
 
 use crate::filter::Filter;
 use crate::hostname::HostnameMap;
+use crate::hostname_users::HostnameUsers;
 use crate::matcher::Matcher;
 use crate::model::{self, Match, Protocol, Retry, ServerTls, Timeouts};
 use crate::route_error::RouteError;
@@ -18,6 +19,7 @@ use crate::route_error::RouteError;
 pub struct Router {
     listeners: BTreeMap<SocketAddr, Listener>,
     node_address: Option<IpAddr>,
+    hostname_users: Arc<HostnameUsers>,
     /// Names of the routes, by [`Route::index`]. A name can occur several times.
     pub route_names: Vec<String>,
     /// TLS settings of the virtual hosts, by [`VirtualHost::tls`].
@@ -44,6 +46,11 @@ pub struct VirtualHost {
     /// Whether routes are selected for requests, and not for whole connections.
     pub is_http: bool,
     candidates: Arc<RouteTable>,
+    /// Value of [`model::VirtualHost::users`].
+    users: Vec<String>,
+    /// Whether its routes are those of a route table, which all namespaces share.
+    is_shared: bool,
+    hostname_users: Arc<HostnameUsers>,
 }
 
 /// Matches of routes by hostname, each list sorted by precedence.
@@ -57,6 +64,8 @@ pub(crate) struct Candidate {
     pub(crate) lenient_matcher: Option<Arc<Matcher>>,
     pub(crate) route: Arc<Route>,
     single_label_wildcard: bool,
+    /// Namespace of the route, if it has no exact hostname.
+    namespace: Option<Arc<str>>,
 }
 
 /// Compiled [`model::Route`] or [`model::StreamRoute`].
@@ -91,7 +100,8 @@ pub struct Backend {
 impl Router {
     /// Compiles the listeners of a configuration. Invalid parts affect only their own route.
     pub fn new(config: &model::Config) -> Router {
-        let mut router = Router { node_address: config.node_address, ..Router::default() };
+        let hostname_users = Arc::new(HostnameUsers::new(&config.hostname_users));
+        let mut router = Router { hostname_users, node_address: config.node_address, ..Router::default() };
         let tables = config.route_tables.iter().map(|(name, routes)| (name, router.compile_table(routes)));
         let tables: BTreeMap<_, _> = tables.collect();
         for listener in &config.listeners {
@@ -145,11 +155,21 @@ impl Router {
             tls = Some(self.server_tls.len());
             self.server_tls.push(settings.clone());
         }
-        VirtualHost { hostname: host.hostname.as_str().into(), tls, is_http, candidates }
+        VirtualHost {
+            hostname: host.hostname.as_str().into(),
+            tls,
+            is_http,
+            candidates,
+            users: host.users.clone(),
+            is_shared: shared.is_some(),
+            hostname_users: self.hostname_users.clone(),
+        }
     }
 
     fn add_route(&mut self, route: &model::Route, candidates: &mut RouteTable) {
         let compiled = Arc::new(self.compile_route(route));
+        let is_exact = !route.hostnames.is_empty() && !route.hostnames.iter().any(|it| it.starts_with('*'));
+        let namespace: Option<Arc<str>> = route.name.split('/').nth(1).filter(|_| !is_exact).map(Arc::from);
         let (all_requests, all_hosts) = ([Match::default()], [String::new()]);
         for conditions in if route.matches.is_empty() { &all_requests[..] } else { &route.matches } {
             let Some(matcher) = self.check(route, Matcher::new(conditions)) else { continue };
@@ -161,6 +181,7 @@ impl Router {
                 lenient_matcher: lenient.flatten().map(Arc::new),
                 route: compiled.clone(),
                 single_label_wildcard,
+                namespace: namespace.clone(),
             };
             for hostname in if route.hostnames.is_empty() { &all_hosts[..] } else { &route.hostnames } {
                 candidates.entry(hostname, Vec::new).push(candidate.clone());
@@ -208,13 +229,20 @@ impl Router {
 impl Listener {
     /// Returns the virtual host for a lower-case server name or host, which can be empty.
     pub fn host(&self, name: &str) -> Option<&VirtualHost> {
-        self.hosts.get(name)
+        self.hosts.matches(name).map(|(host, _)| host).find(|host| host.may_serve(name))
     }
 }
 
 // === impl VirtualHost ===
 
 impl VirtualHost {
+    /// Returns whether the owner of a name that matches the hostname, if it has one, lets this host serve it.
+    fn may_serve(&self, name: &str) -> bool {
+        *self.hostname == *name
+            || self.users.is_empty()
+            || self.users.iter().any(|user| self.hostname_users.allows(name, user))
+    }
+
     /// Returns the route of a whole connection with this server name, which can be empty.
     pub fn stream_route(&self, server_name: &str) -> Option<&Route> {
         self.candidates.get(server_name)?.first().map(|candidate| &*candidate.route)
@@ -232,8 +260,12 @@ impl VirtualHost {
 
     /// Returns the matches for a host, the highest precedence first.
     pub(crate) fn candidates(&self, host_name: &str) -> impl Iterator<Item = &Candidate> {
-        self.candidates.matches(host_name).flat_map(|(candidates, has_several_labels)| {
+        let matching = self.candidates.matches(host_name).flat_map(|(candidates, has_several_labels)| {
             candidates.iter().filter(move |it| !(has_several_labels && it.single_label_wildcard))
+        });
+        matching.filter(move |it| {
+            let namespace = it.namespace.as_deref().filter(|_| self.is_shared);
+            namespace.is_none_or(|namespace| self.hostname_users.allows(host_name, namespace))
         })
     }
 }

@@ -8,9 +8,13 @@ pub mod gateway_api;
 pub mod ingress;
 
 mod annotations;
+mod certificates;
+mod claims;
 mod hostname;
+mod key_match;
 mod publisher;
 mod service_port;
+mod solver;
 mod tls_cache;
 
 /// Name of Orlop in `spec.controller` of an IngressClass and in `spec.controllerName` of a GatewayClass.

@@ -177,6 +177,10 @@ pub struct Redirect {
     pub path: Option<PathModifier>,
     /// Status code.
     pub status: u16,
+    /// Whether the redirect is skipped if a trusted proxy has received the request with HTTPS, or if no such proxy names
+    /// the scheme and port 443 has no certificate for the host. Only for the first filter of a route.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_conditional: bool,
 }
 
 /// Change of the URL that the backend sees.
@@ -279,6 +283,22 @@ impl Filter {
 impl<'de> Deserialize<'de> for UnknownFilter {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<UnknownFilter, D::Error> {
         IgnoredAny::deserialize(deserializer).map(|_| UnknownFilter)
+    }
+}
+
+// === impl Redirect ===
+
+impl Redirect {
+    /// Returns the redirect of a route on port 80 that applies once its host is served with HTTPS.
+    pub fn to_https() -> Redirect {
+        Redirect {
+            scheme: Some("https".to_owned()),
+            hostname: None,
+            port: None,
+            path: None,
+            status: 308,
+            is_conditional: true,
+        }
     }
 }
 

@@ -325,7 +325,14 @@ fn redirect_keeps_what_it_does_not_set() {
             ("308", format!("location: {expected} | x: 1"))
         );
     };
-    let same = || Redirect { scheme: None, hostname: None, port: None, path: None, status: 308 };
+    let same = || Redirect {
+        scheme: None,
+        hostname: None,
+        port: None,
+        path: None,
+        status: 308,
+        is_conditional: false,
+    };
     check(same(), "http://a.com:8080/p?q");
     check(Redirect { scheme: Some("https".into()), ..same() }, "https://a.com/p?q");
     check(Redirect { scheme: Some("https".into()), port: Some(80), ..same() }, "https://a.com:80/p?q");

@@ -114,7 +114,7 @@ fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publicati
     served.sort_by_cached_key(|(gateway, _)| source(*gateway));
     let mut gateways: Vec<GatewayState<'_>> = Vec::new();
     for (gateway, class) in served {
-        gateways.push(GatewayState::new(resolver, gateway, class, &gateways));
+        gateways.push(GatewayState::new(resolver, gateway, class, &gateways, &mut publication.claims));
     }
 
     let policies = Policies::new(resolver);
@@ -127,7 +127,7 @@ fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publicati
 
     // Last, because the status of a listener has the number of its routes.
     for gateway in &gateways {
-        gateway.publish(&cache, now, publication);
+        gateway.publish(resolver, now, publication);
     }
     publication.write(address::delete_unused_services(&cache));
 }

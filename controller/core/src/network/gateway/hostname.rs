@@ -6,7 +6,7 @@ pub fn intersect(a: &str, b: &str) -> bool {
 }
 
 /// Whether `outer` matches all names that `inner` matches.
-fn contains(outer: &str, inner: &str) -> bool {
+pub fn contains(outer: &str, inner: &str) -> bool {
     match outer.strip_prefix('*') {
         Some(suffix) => inner.ends_with(suffix),
         None => outer.is_empty() || outer == inner,

@@ -11,9 +11,7 @@ use api_typed::load_balancer::{is_excluded, node_address};
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use gateway_core::fragment::{Address, Attachment, Fragment, Host};
-use gateway_core::model::{
-    Backend, Filter, Match, PathMatch, Protocol, Redirect, Route, ServerTls, VirtualHost,
-};
+use gateway_core::model::{Backend, Filter, Match, PathMatch, Protocol, Redirect, Route, VirtualHost};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, IngressRule, IngressSpec};
 use serde_json::json;
@@ -22,7 +20,7 @@ use super::classes::IS_DEFAULT;
 use super::publisher::{Publication, Publisher, by_age, only_key, source};
 use super::service_port::{self, PortRef};
 use super::tls_cache::TlsReader;
-use super::{CONTROLLER_NAME, annotations};
+use super::{CONTROLLER_NAME, annotations, certificates, solver};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
@@ -101,8 +99,8 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
             continue;
         };
         let fits = sizes.entry(ingress.namespace()).or_default().try_add(spec);
-        let (fragment, problems) = if fits {
-            let mut translation = Translation::new(ingress, spec, tls);
+        let (mut fragment, problems) = if fits {
+            let mut translation = Translation::new(cache, ingress, spec, tls);
             translation.add_routes(cache);
             (translation.fragment, translation.problems)
         } else {
@@ -113,8 +111,10 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
             );
             (Fragment::default(), vec![problem])
         };
+        let has_host = publication.claims.restrict_ingress(ingress, &mut fragment);
         let published = publication.publish(&InvolvedObject::of(ingress), &fragment, problems);
-        publication.write(status(ingress, if fits && published.is_ok() { &addresses } else { &[] }));
+        publication
+            .write(status(ingress, if fits && has_host && published.is_ok() { &addresses } else { &[] }));
     }
 }
 
@@ -191,32 +191,19 @@ impl Size {
 
 impl<'a> Translation<'a> {
     /// Begins a translation with the virtual hosts.
-    fn new(ingress: &'a Ingress, spec: &'a IngressSpec, tls: &TlsReader) -> Self {
+    fn new(cache: &Cache, ingress: &'a Ingress, spec: &'a IngressSpec, tls: &TlsReader) -> Self {
         let fragment = Fragment { source: source(ingress), ..Fragment::default() };
         let mut translation = Self { ingress, spec, fragment, problems: Vec::new() };
         let hostnames = translation.hostnames();
         for hostname in &hostnames {
             translation.add_host(HTTP_PORT, hostname, Protocol::Http(Vec::new()));
         }
-        for entry in spec.tls.iter().flatten() {
-            let Some(secret) = entry.secret_name.as_deref().filter(|secret| !secret.is_empty()) else {
-                continue;
-            };
-            let key = Key::new(ingress.namespace(), secret);
-            // Without a certificate the host still exists, so that ACME can answer its challenge there.
-            let mut settings = ServerTls::default();
-            match tls.certificate(&key) {
-                Ok(certificate) => {
-                    settings.certificates.push(key.to_string());
-                    translation.fragment.certificates.insert(key.to_string(), certificate);
-                }
-                Err(problem) => translation.report(problem),
-            }
-            let listed: BTreeSet<&str> = entry.hosts.iter().flatten().map(String::as_str).collect();
-            for hostname in if listed.is_empty() { &hostnames } else { &listed } {
-                translation.add_host(HTTPS_PORT, hostname, Protocol::Https(settings.clone(), Vec::new()));
-            }
+        let found = certificates::of_ingress(cache, ingress, tls, &hostnames);
+        for (hostname, settings) in found.hosts {
+            translation.add_host(HTTPS_PORT, hostname, Protocol::Https(settings, Vec::new()));
         }
+        translation.fragment.certificates = found.certificates;
+        translation.problems = found.problems;
         translation
     }
 
@@ -256,7 +243,19 @@ impl<'a> Translation<'a> {
             ..Route::default()
         };
         for rule in spec.rules.iter().flatten() {
-            let routes = rule.http.iter().flat_map(|http| &http.paths).map(|path| {
+            let paths = || rule.http.iter().flat_map(|http| &http.paths);
+            for path in paths().filter(|path| solver::is_solver_path(path)) {
+                let backends = vec![self.backend(cache, &path.backend)];
+                let path = PathMatch::Exact(path.path.clone().unwrap_or_default());
+                let route =
+                    Route { matches: vec![Match { path, ..Match::default() }], backends, ..template.clone() };
+                self.attach(
+                    Attachment { routes: vec![route], ..Attachment::default() },
+                    rule_host(rule),
+                    false,
+                );
+            }
+            let routes = paths().filter(|path| !solver::is_solver_path(path)).map(|path| {
                 let text =
                     path.path.clone().filter(|text| !text.is_empty()).unwrap_or_else(|| "/".to_owned());
                 // `ImplementationSpecific` is a prefix too.
@@ -286,16 +285,9 @@ impl<'a> Translation<'a> {
         }
         attachment.route_tables = vec![route_table(HTTPS_PORT)];
         if redirects {
-            let redirect = Redirect {
-                scheme: Some("https".into()),
-                hostname: None,
-                port: None,
-                path: None,
-                status: 308,
-            };
             let mut plain = Attachment { route_tables: vec![route_table(HTTP_PORT)], ..attachment.clone() };
             for route in &mut plain.routes {
-                (route.filters, route.backends) = (vec![Filter::Redirect(redirect.clone())], Vec::new());
+                route.filters.insert(0, Filter::Redirect(Redirect::to_https()));
             }
             self.fragment.attachments.push(plain);
         } else {

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use api_typed::object::{Object as _, TypedObject};
 use gateway_core::fragment::{Attachment, Fragment, NAMESPACE, SECRET_KEY, SECRET_TYPE, Source};
+use gateway_core::ownership::RECORD_ANNOTATION;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use super::claims::Claims;
 use super::tls_cache::{TlsCache, TlsReader};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
@@ -17,6 +19,7 @@ use crate::framework::plan::{
     EventInfo, InvolvedObject, LiveRead, LiveReadResult, Plan, PlannedWrite, create, delete,
     merge_patch_at_revision,
 };
+use crate::framework::time::after;
 use crate::framework::watches::MetadataChange;
 use crate::framework::write::RestMapping;
 
@@ -26,6 +29,10 @@ const SOURCE: &str = "orlop.dev/gateway-source";
 const HASH: &str = "orlop.dev/gateway-hash";
 /// Maximum size of a fragment in bytes: that of a Secret.
 const MAX_BYTES: usize = 1024 * 1024;
+/// Maximum time until the validity of certificates is checked again. Timers do not follow the wall clock.
+const MAX_WAIT_SECONDS: i64 = 60 * 60;
+/// Start of the names of the Secrets of all controllers that publish fragments.
+const COMMON_PREFIX: &str = "orlop-";
 /// Maximum of [`bytes_on_node`] for all objects of a kind in a namespace. All namespaces share the memory of the gateway.
 const MAX_BYTES_PER_NAMESPACE: usize = 16 * 1024 * 1024;
 
@@ -45,6 +52,8 @@ pub struct Publication<'a> {
     /// Sum of [`bytes_on_node`] of the published fragments, by namespace and kind.
     used_bytes: BTreeMap<(String, String), usize>,
     writes: Vec<PlannedWrite>,
+    /// Hostnames and ports of the objects. [`Publication::publish`] stores and reports those of its object.
+    pub claims: Claims,
 }
 
 /// Fragment that is within the limits.
@@ -114,9 +123,10 @@ impl Publisher {
 
     /// Returns the keys to reconcile after a change of any object.
     pub fn keys(&self, change: &MetadataChange<'_>) -> Vec<Key> {
+        // The Secrets of the other controller have claims too.
         let is_published = change.resource.is::<Secret>()
             && change.object.namespace == NAMESPACE
-            && change.object.name.starts_with(self.prefix);
+            && change.object.name.starts_with(COMMON_PREFIX);
         if self.tls.record_change(change) || is_published { only_key() } else { Vec::new() }
     }
 
@@ -131,13 +141,20 @@ impl Publisher {
         let previous =
             named.filter(|(name, meta)| name.starts_with(self.prefix) && meta.annotation(HASH).is_some());
         let mut publication = Publication {
+            claims: Claims::new(secrets.iter().filter(|meta| meta.annotation(HASH).is_some())),
             prefix: self.prefix,
             previous: previous.collect(),
             used_bytes: BTreeMap::new(),
             writes: Vec::new(),
         };
-        let tls = self.tls.reader(cx.live_reads);
+        let tls = self.tls.reader(cx.live_reads, cx.now);
         translate(&tls, &mut publication);
+        // An object keeps its hostnames while it has nothing to serve.
+        for (object, source) in publication.claims.unpublished() {
+            // An empty fragment exceeds no limit of its own.
+            let _ = publication.publish(&object, &Fragment { source, ..Fragment::default() }, Vec::new());
+        }
+        let requeue_at = tls.next_change().map(|time| time.min(after(cx.now, MAX_WAIT_SECONDS)));
         let missing = self.tls.end(tls);
         if !missing.is_empty() {
             return Plan::with_live_reads(missing);
@@ -145,7 +162,7 @@ impl Publisher {
         let Publication { previous, mut writes, .. } = publication;
         writes.extend(previous.into_values().map(delete::<Secret>));
         // One step, so that a write that is refused does not keep back those for other objects.
-        let mut plan = Plan { has_next_stage: !writes.is_empty(), ..Plan::default() };
+        let mut plan = Plan { has_next_stage: !writes.is_empty(), requeue_at, ..Plan::default() };
         plan.push_parallel(writes);
         plan
     }
@@ -190,32 +207,37 @@ impl Publication<'_> {
         fragment: &Fragment,
         mut problems: Vec<String>,
     ) -> Result<(), SizeError> {
+        let mut fragment = fragment.clone();
+        let record = self.claims.finish(&object.uid, &mut fragment, &mut problems);
+        let (fragment, record) = (&fragment, record.as_str());
         match self.encode(fragment) {
             Ok(Encoded { json, used_bytes }) => {
                 self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);
-                self.write_secret(object, json, &problems);
+                self.write_secret(object, json, record, &problems);
                 Ok(())
             }
             Err(problem) => {
                 problems.push(format!("nothing is served: {problem}"));
-                self.write_secret(object, b"{}".to_vec(), &problems);
+                self.write_secret(object, b"{}".to_vec(), record, &problems);
                 Err(problem)
             }
         }
     }
 
     /// Adds the write of an object's Secret, unless that is up to date.
-    fn write_secret(&mut self, object: &InvolvedObject, json: Vec<u8>, problems: &[String]) {
+    fn write_secret(&mut self, object: &InvolvedObject, json: Vec<u8>, record: &str, problems: &[String]) {
         let problems = problems.join("; ");
         let hash = hex::encode(Sha256::new().chain_update(&json).chain_update(&problems).finalize());
         let name = format!("{}{}", self.prefix, object.uid);
         let previous = self.previous.remove(&*name);
-        if previous.is_some_and(|meta| meta.annotation(HASH) == Some(&hash)) {
+        let is_unchanged = previous.is_some_and(|meta| meta.annotation(HASH) == Some(&hash));
+        if is_unchanged && previous.and_then(|meta| meta.annotation(RECORD_ANNOTATION)) == Some(record) {
             return;
         }
         let source = format!("{}/{}/{}", object.kind, object.namespace, object.name);
+        let annotations = json!({SOURCE: source, HASH: hash, RECORD_ANNOTATION: record});
         let secret = json!({
-            "metadata": {"namespace": NAMESPACE, "name": name, "annotations": {SOURCE: source, HASH: hash}},
+            "metadata": {"namespace": NAMESPACE, "name": name, "annotations": annotations},
             "type": SECRET_TYPE,
             "data": {SECRET_KEY: ByteString(json)},
         });
@@ -223,7 +245,7 @@ impl Publication<'_> {
             Some(meta) => merge_patch_at_revision::<Secret>(meta, None, secret),
             None => create::<Secret>(Some(NAMESPACE), secret),
         };
-        if !problems.is_empty() {
+        if !problems.is_empty() && !is_unchanged {
             write = write.on_success(EventInfo::warning(object, "InvalidConfiguration", problems));
         }
         let failure =

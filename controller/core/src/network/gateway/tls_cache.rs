@@ -4,15 +4,17 @@
 //! fetched with live reads, and again when their metadata changes.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gateway_core::model::Certificate;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use pem::{EncodeConfig, LineEnding, Pem};
 use serde_json::Value;
 
+use super::key_match::{self, KeyError};
 use crate::framework::cache::Key;
 use crate::framework::controller::ControllerState;
 use crate::framework::plan::{LiveRead, LiveReadResult, LiveReadResults};
@@ -39,8 +41,8 @@ pub enum TlsError {
 pub enum ContentError {
     #[error("does not exist")]
     Missing,
-    #[error("does not have the type kubernetes.io/tls; create it with `kubectl create secret tls`")]
-    NotTls,
+    #[error(transparent)]
+    Key(#[from] KeyError),
     #[error("has no unencrypted private key in tls.key")]
     NoKey,
     #[error("has more than {MAX_PEM_BYTES} bytes in {0}")]
@@ -67,6 +69,9 @@ struct Entries {
 pub struct TlsReader {
     contents: BTreeMap<ObjectRef, Option<Arc<Content>>>,
     used: RefCell<BTreeSet<ObjectRef>>,
+    now: Timestamp,
+    /// Earliest time for which [`TlsReader::is_past`] has returned `false`.
+    next_change: Cell<Option<Timestamp>>,
 }
 
 // === impl TlsCache ===
@@ -98,7 +103,7 @@ impl TlsCache {
     }
 
     /// Stores the results of live reads, and returns a snapshot.
-    pub fn reader(&self, results: &LiveReadResults) -> TlsReader {
+    pub fn reader(&self, results: &LiveReadResults, now: Timestamp) -> TlsReader {
         let mut entries = self.0.lock();
         for (object, content) in entries.contents.iter_mut().filter(|(_, content)| content.is_none()) {
             let parsed = match results.get(&LiveRead::GetObject(object.clone())) {
@@ -116,7 +121,12 @@ impl TlsCache {
             };
             *content = Some(Arc::new(parsed.map_err(describe)));
         }
-        TlsReader { contents: entries.contents.clone(), used: RefCell::default() }
+        TlsReader {
+            contents: entries.contents.clone(),
+            used: RefCell::default(),
+            now,
+            next_change: Cell::default(),
+        }
     }
 
     /// Ends a translation. Returns the reads of the objects that it lacked; if there are any, its result is invalid.
@@ -136,6 +146,19 @@ impl TlsCache {
 // === impl TlsReader ===
 
 impl TlsReader {
+    /// Returns whether a time has come. If not, the translation is repeated then.
+    pub fn is_past(&self, time: Timestamp) -> bool {
+        if time > self.now {
+            self.next_change.update(|earlier| Some(earlier.map_or(time, |earlier| earlier.min(time))));
+        }
+        time <= self.now
+    }
+
+    /// Returns the time at which the translation must be repeated.
+    pub fn next_change(&self) -> Option<Timestamp> {
+        self.next_change.get()
+    }
+
     /// Returns the certificate and key in a Secret.
     pub fn certificate(&self, secret: &Key) -> Result<Certificate, TlsError> {
         self.content(ObjectRef::of::<Secret>(secret.clone()))
@@ -155,16 +178,16 @@ impl TlsReader {
 
 /// Returns the certificates and the key of a Secret, and nothing else that it contains.
 fn key_pair(secret: &Value) -> Result<Certificate, ContentError> {
-    if secret["type"] != "kubernetes.io/tls" {
-        return Err(ContentError::NotTls);
-    }
     let blocks = |name: &'static str| {
         let bytes = serde_json::from_value::<k8s_openapi::ByteString>(secret["data"][name].clone());
         pem_blocks(name, &bytes.unwrap_or_default().0)
     };
-    let chain_pem = certificates("tls.crt", blocks("tls.crt")?)?;
+    let chain = blocks("tls.crt")?;
+    let leaf = chain.iter().find(|block| block.tag() == "CERTIFICATE").cloned();
+    let chain_pem = certificates("tls.crt", chain)?;
     let is_key = |block: &Pem| matches!(block.tag(), "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY");
     let key = blocks("tls.key")?.into_iter().find(is_key).ok_or(ContentError::NoKey)?;
+    key_match::check(&leaf.ok_or(ContentError::NoCertificate("tls.crt"))?, &key)?;
     Ok(Certificate { chain_pem, key_pem: encode(&[key]) })
 }
 

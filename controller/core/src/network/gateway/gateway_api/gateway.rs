@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_typed::gateway_api::{GROUP, Gateway, GatewayClass, ListenerSet, ListenerSpec};
 use api_typed::object::Object as _;
 use gateway_core::fragment::{Address, Fragment, Host};
+use gateway_core::hostname_users;
 use gateway_core::model::{Certificate, VirtualHost};
+use gateway_core::ownership::{Claim, Name};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -17,6 +19,8 @@ use super::status::{
     ACCEPTED, Condition, INSECURE_VALIDATION, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, Subject,
 };
 use crate::framework::cache::Cache;
+use crate::network::gateway::certificates;
+use crate::network::gateway::claims::{Claims, Refusal};
 use crate::network::gateway::publisher::{Publication, source};
 
 const LISTENERS_NOT_VALID: &str = "ListenersNotValid";
@@ -64,7 +68,13 @@ fn no_valid_listener() -> Problem {
 
 impl<'a> GatewayState<'a> {
     /// Resolves the references of a Gateway and its ListenerSets. The `older` Gateways have precedence.
-    pub fn new(resolver: Resolver<'a>, gateway: &'a Gateway, class: &GatewayClass, older: &[Self]) -> Self {
+    pub fn new(
+        resolver: Resolver<'a>,
+        gateway: &'a Gateway,
+        class: &GatewayClass,
+        older: &[Self],
+        claims: &mut Claims,
+    ) -> Self {
         let mut own = Parent::new(resolver, gateway, Subject::of(gateway), &gateway.spec.listeners, &[]);
         let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
             Problem::new(
@@ -90,27 +100,64 @@ impl<'a> GatewayState<'a> {
             state.add_listener_set(resolver, set);
         }
         listener::mark_overlaps(state.parents.iter_mut().flat_map(|parent| &mut parent.listeners));
+        state.claim_names(claims);
         state.check_ports(older);
         state
+    }
+
+    /// Returns the claim of a name that this Gateway serves; `None` while it has no address.
+    pub fn claim(&self, name: Name) -> Option<Claim> {
+        Some(Claim { name, gateway: Some(self.gateway.uid().to_owned()), address: self.address()? })
+    }
+
+    /// Claims the ports and hostnames of the listeners, and marks those that belong to others.
+    fn claim_names(&mut self, claims: &mut Claims) {
+        let Ok(Assignment { address, ports, .. }) = &self.assignment else { return };
+        let gateway = Some(self.gateway.uid().to_owned());
+        for Parent { subject, listeners, .. } in &mut self.parents {
+            for listener in listeners.iter_mut().filter(|each| ports.contains(&each.spec.port.into())) {
+                let Some(protocol) = &listener.protocol else { continue };
+                let names = Name::of_host(&listener.spec.hostname, listener.spec.port, protocol);
+                let refusal = names.into_iter().find_map(|name| {
+                    let claim = Claim { name, gateway: gateway.clone(), address: *address };
+                    claims.claim(&subject.object, &subject.source, subject.meta, claim).err()
+                });
+                listener.unavailable = refusal.map(|refusal| {
+                    let reason = if matches!(refusal, Refusal::TooMany) { "Invalid" } else { "Pending" };
+                    Problem::new(reason, refusal.to_string())
+                });
+            }
+        }
     }
 
     /// Marks the listeners that cannot use their port. Gateways on the addresses of the nodes share ports, but not
     /// hostnames.
     fn check_ports(&mut self, older: &[Self]) {
         let address = self.address();
-        let neighbours = older.iter().filter(|other| other.address() == address).flat_map(Self::listeners);
-        let neighbours: Vec<_> = neighbours.filter(|other| other.unavailable.is_none()).collect();
-        for listener in self.parents.iter_mut().flat_map(|parent| &mut parent.listeners) {
+        let mut neighbours = Vec::new();
+        for other in older.iter().filter(|other| other.address() == address) {
+            let is_foreign = other.gateway.namespace() != self.gateway.namespace();
+            let available = other.listeners().filter(|each| each.unavailable.is_none());
+            neighbours.extend(available.map(|each| (each, is_foreign)));
+        }
+        let listeners = self.parents.iter_mut().flat_map(|parent| &mut parent.listeners);
+        for listener in listeners.filter(|listener| listener.unavailable.is_none()) {
             let port = listener.spec.port;
             let message = match &self.assignment {
                 Err(problem) => problem.message.clone(),
                 Ok(assigned) if !assigned.ports.contains(&port.into()) => {
                     format!("port {port} is not assigned; see the events of the Gateway's Service")
                 }
-                Ok(_) if neighbours.iter().any(|other| listener.interferes_with(other)) => format!(
-                    "an older Gateway has port {port} of the nodes, for these hostnames or with another protocol; \
+                Ok(_)
+                    if neighbours
+                        .iter()
+                        .any(|(other, is_foreign)| listener.interferes_with(other, *is_foreign)) =>
+                {
+                    format!(
+                        "an older Gateway has port {port} of the nodes, for these hostnames or with another protocol; \
                      choose another hostname or port, or use a load balancer pool"
-                ),
+                    )
+                }
                 Ok(_) => continue,
             };
             listener.unavailable = Some(Problem::new("Pending", message));
@@ -152,18 +199,19 @@ impl<'a> GatewayState<'a> {
     }
 
     /// Adds the fragments, the Service and the status of the Gateway and its ListenerSets.
-    pub fn publish(&self, cache: &Cache, now: Timestamp, publication: &mut Publication<'_>) {
+    pub fn publish(&self, resolver: Resolver<'_>, now: Timestamp, publication: &mut Publication<'_>) {
         let ports: BTreeSet<u16> =
             self.listeners().filter(|each| each.protocol.is_some()).map(|each| each.spec.port).collect();
         // An invalid Gateway keeps its Service, and so its address.
         if self.is_accepted() {
-            publication.write(address::sync_service(cache, self.gateway, &ports));
+            publication.write(address::sync_service(&resolver.cache, self.gateway, &ports));
         }
         for (index, parent) in self.parents.iter().enumerate() {
-            let fragment = self.address().map(|address| parent.fragment(address));
+            let fragment = self.address().map(|address| parent.fragment(self.gateway, address));
             let mut too_large = None;
             if let Some(fragment) = fragment.filter(|fragment| !fragment.hosts.is_empty()) {
-                let published = publication.publish(&parent.subject.object, &fragment, Vec::new());
+                let problems = certificates::problems_of(&fragment, resolver.tls);
+                let published = publication.publish(&parent.subject.object, &fragment, problems);
                 too_large = published.err().map(|error| Problem::new("Invalid", error.to_string()));
             }
             let mut update = StatusUpdate::new(&parent.subject, now);
@@ -263,12 +311,15 @@ impl<'a> Parent<'a> {
     }
 
     /// Returns the virtual hosts of the listeners that can use their port.
-    fn fragment(&self, address: Address) -> Fragment {
+    fn fragment(&self, gateway: &Gateway, address: Address) -> Fragment {
+        let mut users = vec![gateway.namespace().to_owned(), hostname_users::gateway(gateway.uid())];
+        // A Gateway shares its own address with nothing.
+        users.retain(|_| address == Address::Node);
         let (mut hosts, mut certificates) = (Vec::new(), BTreeMap::new());
         for listener in self.listeners.iter().filter(|listener| listener.unavailable.is_none()) {
             let ListenerSpec { port, hostname, .. } = listener.spec;
             let Some(protocol) = &listener.protocol else { continue };
-            let host = VirtualHost::new(hostname, protocol.clone());
+            let host = VirtualHost { users: users.clone(), ..VirtualHost::new(hostname, protocol.clone()) };
             hosts.push(Host { id: listener.id.clone(), address, port: *port, host });
             certificates.extend(listener.certificates.clone());
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use api_typed::gateway_api::{FrontendValidation, GROUP, Gateway, ListenerSpec};
 use gateway_core::model::{Certificate, ClientValidation, Protocol, ServerTls};
+use gateway_core::ownership::Transport;
 use serde_json::{Value, json};
 
 use super::resolver::Resolver;
@@ -41,14 +42,6 @@ pub struct Listener<'a> {
     is_conflicted: bool,
     /// Name of another TLS listener on the same port that matches some of its hostnames.
     overlaps: Option<&'a str>,
-}
-
-/// What the first bytes of a connection are. All listeners on a port must expect the same.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Transport {
-    Http,
-    Tls,
-    Tcp,
 }
 
 /// Rejects the `listeners` of one object that conflict with the `earlier` ones of other objects, or with each other.
@@ -184,11 +177,7 @@ impl<'a> Listener<'a> {
     }
 
     fn transport(&self) -> Option<Transport> {
-        Some(match self.protocol.as_ref()? {
-            Protocol::Http(_) => Transport::Http,
-            Protocol::Https(..) | Protocol::TlsPassthrough(_) | Protocol::TlsTerminate(..) => Transport::Tls,
-            Protocol::Tcp(_) => Transport::Tcp,
-        })
+        self.protocol.as_ref().map(Transport::of)
     }
 
     fn conflict_with(&self, other: &Listener<'_>) -> Option<Problem> {
@@ -224,10 +213,12 @@ impl<'a> Listener<'a> {
     }
 
     /// Whether the listener could take connections or requests from one of another Gateway on the same address.
-    pub fn interferes_with(&self, other: &Listener<'_>) -> bool {
+    /// If that is in another namespace, the owners of the hostnames have decided about wildcards already.
+    pub fn interferes_with(&self, other: &Listener<'_>, is_foreign: bool) -> bool {
         let (Some(own), Some(theirs)) = (self.transport(), other.transport()) else { return false };
+        let (a, b) = (&self.spec.hostname, &other.spec.hostname);
         self.spec.port == other.spec.port
-            && (own != theirs || hostname::intersect(&self.spec.hostname, &other.spec.hostname))
+            && (own != theirs || a == b || !is_foreign && hostname::intersect(a, b))
     }
 
     /// Returns the entry for the list `previous` in the status. `too_large` says why its parent is not served.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_typed::gateway_api::{GROUP, Reference, RouteKind, RouteSpec};
 use gateway_core::fragment::{Attachment, Fragment};
 use gateway_core::model::Protocol;
+use gateway_core::ownership::Name;
 use jiff::Timestamp;
 
 use super::backend_tls::Policies;
@@ -14,6 +15,7 @@ use super::resolver::Resolver;
 use super::rule::{RuleProblems, RuleTranslator};
 use super::status::{ACCEPTED, Condition, PARTIALLY_INVALID, Problem, RESOLVED_REFS, StatusUpdate, Subject};
 use crate::framework::merge_patch::to_json;
+use crate::network::gateway::claims::{Claims, remove_hostnames};
 use crate::network::gateway::hostname;
 use crate::network::gateway::publisher::{Publication, by_age};
 
@@ -34,6 +36,8 @@ struct Binding<'a> {
     gateway: usize,
     /// Listeners that accept the route, or why none does.
     listeners: Result<Vec<&'a Listener<'a>>, Problem>,
+    /// Hostnames of the route that belong to another namespace.
+    refused: BTreeSet<String>,
 }
 
 // === impl RouteTranslator ===
@@ -64,8 +68,11 @@ impl<'a> RouteTranslator<'a> {
     }
 
     fn translate(&self, route: &Subject<'a>, spec: &'a RouteSpec, publication: &mut Publication<'_>) {
-        let bindings: Vec<Binding<'a>> =
+        let mut bindings: Vec<Binding<'a>> =
             spec.parent_refs.iter().filter_map(|reference| self.bind(route, spec, reference)).collect();
+        for binding in &mut bindings {
+            self.claim_hostnames(route, spec, binding, &mut publication.claims);
+        }
         let (mut rejection, mut problems) = (None, RuleProblems::default());
         if !bindings.is_empty() {
             // The problems of the rules are the same for all parents.
@@ -101,6 +108,43 @@ impl<'a> RouteTranslator<'a> {
         let mut update = StatusUpdate::new(route, self.now);
         update.set_entries("parents", "parentRef", entries);
         publication.write(update.into_write());
+    }
+
+    /// Claims the hostnames of a route that are more specific than those of its listeners. A route that gets none of
+    /// its hostnames is not accepted.
+    fn claim_hostnames(
+        &self,
+        route: &Subject<'_>,
+        spec: &RouteSpec,
+        binding: &mut Binding<'a>,
+        claims: &mut Claims,
+    ) {
+        let (Ok(listeners), Some(gateway)) = (&binding.listeners, self.gateways.get(binding.gateway)) else {
+            return;
+        };
+        let (mut last_refusal, mut has_hostname) = (None, false);
+        for name in spec
+            .hostnames
+            .iter()
+            .filter(|name| listeners.iter().any(|it| hostname::intersect(name, &it.spec.hostname)))
+        {
+            let is_narrower = listeners.iter().any(|it| {
+                it.unavailable.is_none()
+                    && it.spec.hostname != *name
+                    && hostname::contains(&it.spec.hostname, name)
+            });
+            let claim = gateway.claim(Name::Hostname(name.clone())).filter(|_| is_narrower);
+            match claim.map(|claim| claims.claim(&route.object, &route.source, route.meta, claim)) {
+                Some(Err(refusal)) => {
+                    binding.refused.insert(name.clone());
+                    last_refusal = Some(refusal);
+                }
+                _ => has_hostname = true,
+            }
+        }
+        if let Some(refusal) = last_refusal.filter(|_| !has_hostname) {
+            binding.listeners = Err(Problem::new("HostnameConflict", refusal.to_string()));
+        }
     }
 
     /// Selects the listeners of a parent. Returns `None` if the parent is not one of Orlop's.
@@ -148,7 +192,7 @@ impl<'a> RouteTranslator<'a> {
                         "no listener has a matching hostname",
                     )
                 });
-        Some(Binding { reference, gateway, listeners })
+        Some(Binding { reference, gateway, listeners, refused: BTreeSet::new() })
     }
 
     /// Returns the routes for all listeners that are served.
@@ -165,10 +209,14 @@ impl<'a> RouteTranslator<'a> {
         }
         let mut fragment = Fragment { source: route.source.clone(), ..Fragment::default() };
         for ((gateway, forwards), hosts) in groups {
+            let own = bindings.iter().filter(|binding| binding.gateway == gateway);
+            let refused: BTreeSet<&str> =
+                own.flat_map(|binding| &binding.refused).map(String::as_str).collect();
             let Some(gateway) = self.gateways.get(gateway) else { continue };
             let mut rules =
                 RuleTranslator::new(self.resolver, route, (!forwards).then_some((gateway, self.policies)));
-            let attachment = rules.translate(spec);
+            let mut attachment = rules.translate(spec);
+            remove_hostnames(&mut attachment, |hostname| refused.contains(hostname));
             fragment
                 .attachments
                 .push(Attachment { hosts: hosts.into_iter().map(str::to_owned).collect(), ..attachment });

@@ -199,6 +199,7 @@ fn filter(spec: &FilterSpec) -> Option<Filter> {
             Filter::ResponseHeaders(header_modifier(headers))
         }
         FilterSpec { request_redirect: Some(url), .. } => Filter::Redirect(Redirect {
+            is_conditional: false,
             scheme: url.scheme.clone(),
             hostname: url.hostname.clone(),
             port: url.port,

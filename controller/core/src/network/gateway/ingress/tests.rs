@@ -121,7 +121,6 @@ fn certificate_is_published_only_while_it_is_valid_and_used() {
     for (patch, problem) in [
         (json!({"data": {"tls.key": ""}}), "has no unencrypted private key in tls.key"),
         (json!({"data": {"tls.crt": "eA=="}}), "has no valid certificate in tls.crt"),
-        (json!({"type": "Opaque"}), "does not have the type kubernetes.io/tls"),
     ] {
         put_certificate(&mut cluster, "default", "tls");
         cluster.patch("secrets", "tls", patch);

@@ -1,0 +1,197 @@
+//! Selects the certificates for the hostnames of an Ingress, and finds the reasons for which clients would refuse them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_typed::object::Object as _;
+use gateway_core::fragment::{Fragment, NAMESPACE};
+use gateway_core::model::{Certificate, Protocol, ServerTls};
+use jiff::Timestamp;
+use k8s_openapi::api::networking::v1::{Ingress, IngressTLS};
+use x509_parser::prelude::{GeneralName, parse_x509_pem};
+
+use super::tls_cache::{ContentError, TlsError, TlsReader};
+use crate::framework::cache::{Cache, Key};
+
+/// Name of the Secret in [`NAMESPACE`] with the certificate for Ingresses that have no usable one.
+const DEFAULT_SECRET: &str = "default-certificate";
+
+/// TLS settings of an Ingress.
+#[derive(Default)]
+pub struct IngressCertificates<'a> {
+    /// Settings of the virtual hosts on port 443.
+    pub hosts: BTreeMap<&'a str, ServerTls>,
+    /// Certificates of these hosts, by their key in the configuration.
+    pub certificates: BTreeMap<String, Certificate>,
+    /// Reasons for which a hostname has no certificate that clients accept.
+    pub problems: Vec<String>,
+}
+
+/// Fields of the first certificate of a chain that clients check.
+struct Leaf {
+    names: Vec<String>,
+    not_before: Timestamp,
+    not_after: Timestamp,
+}
+
+/// Returns the TLS settings of an Ingress whose rules have these hostnames.
+pub fn of_ingress<'a>(
+    cache: &Cache,
+    ingress: &'a Ingress,
+    tls: &TlsReader,
+    hostnames: &BTreeSet<&'a str>,
+) -> IngressCertificates<'a> {
+    let mut found = IngressCertificates::default();
+    for entry in entries(ingress) {
+        let listed: BTreeSet<&str> = entry.hosts.iter().flatten().map(String::as_str).collect();
+        let hostnames = if listed.is_empty() { hostnames } else { &listed };
+        match secret_name(entry) {
+            Some(name) => found.add_secret(&Key::new(ingress.namespace(), name), hostnames, tls),
+            None => {
+                for hostname in hostnames.iter().filter(|it| !has_secret(cache, ingress.namespace(), it)) {
+                    found.add_without_secret(hostname, tls);
+                }
+            }
+        }
+    }
+    found.problems.extend(problems(
+        found.hosts.iter().map(|(name, it)| (*name, it)),
+        &found.certificates,
+        tls,
+    ));
+    let mut seen = BTreeSet::new();
+    found.problems.retain(|problem| seen.insert(problem.clone()));
+    found
+}
+
+/// Returns the reasons for which clients would refuse the certificates of the virtual hosts in a fragment.
+pub fn problems_of(fragment: &Fragment, tls: &TlsReader) -> Vec<String> {
+    let hosts = fragment.hosts.iter().filter_map(|host| match &host.host.protocol {
+        Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) => {
+            Some((&*host.host.hostname, settings))
+        }
+        _ => None,
+    });
+    problems(hosts, &fragment.certificates, tls).into_iter().collect()
+}
+
+fn problems<'a>(
+    hosts: impl Iterator<Item = (&'a str, &'a ServerTls)>,
+    certificates: &BTreeMap<String, Certificate>,
+    tls: &TlsReader,
+) -> BTreeSet<String> {
+    let leaves: BTreeMap<_, _> =
+        certificates.iter().filter_map(|(key, it)| Some((key, Leaf::parse(it)?))).collect();
+    let problem = |(hostname, settings): (&str, &ServerTls)| {
+        let all = || settings.certificates.iter().filter_map(|key| Some((key, leaves.get(key)?)));
+        // The gateway chooses in the same way.
+        let (key, leaf) = all().find(|(_, leaf)| leaf.is_for(hostname)).or_else(|| all().next())?;
+        let problem = if tls.is_past(leaf.not_after) {
+            format!("has expired at {}; renew it", leaf.not_after)
+        } else if !tls.is_past(leaf.not_before) {
+            format!("is not valid before {}; check the clocks", leaf.not_before)
+        } else if leaf.is_for(hostname) {
+            return None;
+        } else {
+            format!("is not valid for {hostname}; it needs the name as a subject alternative name")
+        };
+        Some(format!("the certificate in Secret {key} {problem}"))
+    };
+    hosts.filter_map(problem).collect()
+}
+
+fn entries(ingress: &Ingress) -> impl Iterator<Item = &IngressTLS> {
+    ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten())
+}
+
+fn secret_name(entry: &IngressTLS) -> Option<&str> {
+    entry.secret_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// Returns whether an Ingress of a namespace names a Secret for a hostname.
+fn has_secret(cache: &Cache, namespace: &str, hostname: &str) -> bool {
+    let all = cache.in_namespace::<Ingress>(namespace).flat_map(|ingress| entries(ingress));
+    let mut hosts =
+        all.filter(|entry| secret_name(entry).is_some()).flat_map(|entry| entry.hosts.iter().flatten());
+    hosts.any(|name| is_match(name, hostname))
+}
+
+/// Returns whether a name in a certificate matches a hostname (RFC 9525, section 6.3).
+fn is_match(name: &str, hostname: &str) -> bool {
+    name == hostname
+        || name
+            .strip_prefix("*.")
+            .is_some_and(|domain| hostname.split_once('.').is_some_and(|it| it.1 == domain))
+}
+
+// === impl IngressCertificates ===
+
+impl<'a> IngressCertificates<'a> {
+    fn add_secret(&mut self, key: &Key, hostnames: &BTreeSet<&'a str>, tls: &TlsReader) {
+        let certificate = match tls.certificate(key) {
+            // The translation is repeated after the read.
+            Err(TlsError::NotRead) => return,
+            read => read.map_err(|problem| self.problems.push(problem.to_string())).ok(),
+        };
+        let leaf = certificate.as_ref().and_then(Leaf::parse);
+        self.certificates.extend(certificate.map(|certificate| (key.to_string(), certificate)));
+        for hostname in hostnames {
+            // Without a certificate the host still exists, so that ACME can answer its challenge there.
+            let settings = self.hosts.entry(hostname).or_default();
+            settings.certificates.extend(leaf.as_ref().map(|_| key.to_string()));
+            if !leaf.as_ref().is_some_and(|leaf| leaf.is_for(hostname)) {
+                self.add_default(hostname, tls);
+            }
+        }
+    }
+
+    fn add_without_secret(&mut self, hostname: &'a str, tls: &TlsReader) {
+        if !self.add_default(hostname, tls) {
+            self.problems.push(format!(
+                "an entry of spec.tls has no secretName, and there is no default certificate; name a Secret, or \
+                 create the TLS Secret {NAMESPACE}/{DEFAULT_SECRET}"
+            ));
+        }
+    }
+
+    /// Adds the default certificate to a virtual host. Returns whether there is one.
+    fn add_default(&mut self, hostname: &'a str, tls: &TlsReader) -> bool {
+        let key = Key::new(NAMESPACE, DEFAULT_SECRET);
+        match tls.certificate(&key) {
+            Ok(certificate) => {
+                self.hosts.entry(hostname).or_default().certificates.push(key.to_string());
+                self.certificates.insert(key.to_string(), certificate);
+                return true;
+            }
+            Err(TlsError::Unusable { problem: ContentError::Missing, .. }) => {}
+            Err(problem) => self.problems.push(problem.to_string()),
+        }
+        false
+    }
+}
+
+// === impl Leaf ===
+
+impl Leaf {
+    fn parse(certificate: &Certificate) -> Option<Leaf> {
+        let (_, pem) = parse_x509_pem(certificate.chain_pem.as_bytes()).ok()?;
+        let certificate = pem.parse_x509().ok()?;
+        let extension = certificate.subject_alternative_name().ok().flatten();
+        let names = extension.iter().flat_map(|it| &it.value.general_names).filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+            _ => None,
+        });
+        let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
+        let validity = certificate.validity();
+        Some(Leaf {
+            names: names.collect(),
+            not_before: time(validity.not_before.timestamp()),
+            not_after: time(validity.not_after.timestamp()),
+        })
+    }
+
+    /// Returns whether the certificate is for a hostname, or for any name that a wildcard or the empty one matches.
+    fn is_for(&self, hostname: &str) -> bool {
+        let is_within = |name: &str| hostname.strip_prefix('*').is_some_and(|domain| name.ends_with(domain));
+        hostname.is_empty() || self.names.iter().any(|name| is_match(name, hostname) || is_within(name))
+    }
+}

@@ -1,0 +1,38 @@
+//! Keeps wildcards, and rules without a hostname, from getting the requests for a hostname of another namespace.
+//!
+//! A *user* is a namespace, a Gateway, or the shared route tables of Ingresses. The controllers publish the users of each
+//! hostname that has an owner (docs/adr/042-hostname-owners.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::hostname::HostnameMap;
+
+/// User that stands for the route tables of Ingresses, in which each route is checked on its own.
+pub const INGRESSES: &str = "/ingresses";
+
+/// Users by hostname.
+#[derive(Debug, Default)]
+pub(crate) struct HostnameUsers(HostnameMap<BTreeSet<String>>);
+
+/// Returns the user that stands for the Gateway with this UID. No namespace has such a name.
+pub fn gateway(uid: &str) -> String {
+    format!("/gateways/{uid}")
+}
+
+impl HostnameUsers {
+    pub(crate) fn new(users: &BTreeMap<String, BTreeSet<String>>) -> HostnameUsers {
+        let mut map = HostnameMap::default();
+        for (hostname, users) in users {
+            map.entry(hostname, || users.clone());
+        }
+        HostnameUsers(map)
+    }
+
+    /// Returns whether `user` may serve a name. Everybody may serve a name without an owner.
+    pub(crate) fn allows(&self, name: &str, user: &str) -> bool {
+        // The wildcard of an Ingress stands for one label.
+        let mut matching =
+            self.0.matches(name).filter(|(users, several)| !(*several && users.contains(INGRESSES)));
+        matching.next().is_none_or(|(users, _)| users.contains(user))
+    }
+}
