@@ -1,0 +1,73 @@
+//! Decides whether Orlop serves an Ingress, and with the defaults of which controller.
+
+/// Name of Orlop in `spec.controller` of an IngressClass and in `spec.controllerName` of a GatewayClass.
+pub const CONTROLLER_NAME: &str = "orlop.dev/gateway";
+/// Name of Orlop's own IngressClass and GatewayClass.
+pub const OWN_CLASS: &str = "orlop";
+/// Deprecated annotation of an Ingress with the name of its class. It has precedence over `spec.ingressClassName`.
+pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+/// Annotation of an IngressClass: with the value `true`, it is the class of Ingresses that name none.
+pub const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
+/// Classes that are served without an IngressClass, each with the controller that usually has it.
+const IMPLICIT: [(&str, &str, Dialect); 2] = [
+    ("nginx", "k8s.io/ingress-nginx", Dialect::Nginx),
+    ("traefik", "traefik.io/ingress-controller", Dialect::Traefik),
+];
+
+/// Relevant fields of an IngressClass.
+#[derive(Clone, Debug)]
+pub struct Class {
+    /// Name.
+    pub name: String,
+    /// `spec.controller`.
+    pub controller: String,
+    /// Whether [`IS_DEFAULT`] is `true`.
+    pub is_default: bool,
+}
+
+/// Controller whose defaults an Ingress gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Orlop.
+    Orlop,
+    /// ingress-nginx.
+    Nginx,
+    /// Traefik.
+    Traefik,
+}
+
+/// Reason why Orlop does not serve an Ingress.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotServed {
+    /// The Ingress is left to another controller.
+    #[error("the Ingress belongs to another controller")]
+    OtherController,
+    /// The class with this name does not exist.
+    #[error(
+        "IngressClass {0} does not exist, so Orlop does not serve the Ingress; use the class {OWN_CLASS}, or create \
+         the class with the controller {CONTROLLER_NAME}"
+    )]
+    MissingClass(String),
+}
+
+/// Returns the dialect of an Ingress that names this class, or none.
+///
+/// # Errors
+/// If Orlop does not serve it.
+pub fn dialect(name: Option<&str>, classes: &[Class]) -> Result<Dialect, NotServed> {
+    let is_ours = |class: &Class| class.controller == CONTROLLER_NAME;
+    let Some(name) = name else {
+        let mut defaults = classes.iter().filter(|class| class.is_default).peekable();
+        let is_served = defaults.peek().is_some() && defaults.all(is_ours);
+        return if is_served { Ok(Dialect::Orlop) } else { Err(NotServed::OtherController) };
+    };
+    let implicit = IMPLICIT.iter().find(|(class, ..)| *class == name);
+    match (classes.iter().find(|class| class.name == name), implicit) {
+        (Some(class), _) if is_ours(class) => Ok(implicit.map_or(Dialect::Orlop, |(.., dialect)| *dialect)),
+        (None, Some((_, usual, dialect))) if classes.iter().all(|class| class.controller != *usual) => {
+            Ok(*dialect)
+        }
+        (None, None) => Err(NotServed::MissingClass(name.to_owned())),
+        _ => Err(NotServed::OtherController),
+    }
+}

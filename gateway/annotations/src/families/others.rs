@@ -1,0 +1,103 @@
+//! Annotations of the controllers that Orlop does not imitate.
+//!
+//! These families list only the names that [`unknown`](crate::table::unknown) would misjudge.
+
+use crate::table::{Family, block, harmless, obey, report};
+use crate::value::{boolean, is_off, nginx_size, once};
+
+const RESTRICTS: &str = "it can restrict access, and Orlop does not support it";
+const UNSUPPORTED: &str = "Orlop does not support it";
+
+pub(super) const KUBERNETES: Family = Family {
+    title: "Kubernetes",
+    prefixes: "kubernetes.io",
+    entries: &[
+        obey(
+            "ingress.class",
+            "class of the Ingress; it has precedence over `spec.ingressClassName`",
+            |_, _| Ok(()),
+        ),
+        obey("tls-acme", "see [certificates](../guides/certificates.md)", |_, _| Ok(())),
+        obey("ingress.allow-http", "`false` serves the paths only over HTTPS", |s, v| {
+            boolean(v).map(|allows| s.routing.omits_http |= !allows)
+        }),
+        report("ingress.*", UNSUPPORTED),
+        harmless("*", "no Ingress controller reads it"),
+    ],
+};
+
+pub(super) const HAPROXY: Family = Family {
+    title: "HAProxy",
+    prefixes: "haproxy.org haproxy.com haproxy-ingress.github.io *haproxy.router.openshift.io",
+    entries: &[block("config-* cr-* route-acl src-ip-header", RESTRICTS)],
+};
+
+pub(super) const F5_NGINX: Family = Family {
+    title: "F5 NGINX and BIG-IP",
+    prefixes: "nginx.org nginx.com *.nginx.org *.f5.com",
+    entries: &[
+        block("app-protect-* irules listen-ports listen-ports-ssl", RESTRICTS),
+        block(
+            "mergeable-ingress-type",
+            "a minion inherits the restrictions of its master; merge the Ingresses",
+        ),
+    ],
+};
+
+pub(super) const KONG: Family = Family {
+    title: "Kong",
+    prefixes: "konghq.com *.konghq.com",
+    entries: &[block("headers.* methods override snis", RESTRICTS)],
+};
+
+pub(super) const AWS: Family = Family {
+    title: "AWS Load Balancer Controller",
+    prefixes: "alb.ingress.kubernetes.io",
+    entries: &[
+        block("scheme", "an internal load balancer is not public, but the nodes may be")
+            .unless(|v| v == "internet-facing"),
+        block("auth-type", RESTRICTS).unless(|v| v == "none"),
+        block("actions.* conditions.*", RESTRICTS),
+        report("ssl-policy", UNSUPPORTED),
+    ],
+};
+
+pub(super) const CONTOUR: Family =
+    Family { title: "Contour", prefixes: "projectcontour.io contour.heptio.com", entries: &[] };
+
+pub(super) const APISIX: Family = Family {
+    title: "APISIX",
+    prefixes: "*.apisix.apache.org",
+    entries: &[block("enable-csrf", RESTRICTS).unless(is_off), block("svc-namespace", UNSUPPORTED)],
+};
+
+pub(super) const AUTHENTICATING_PROXIES: Family = Family {
+    title: "Pomerium, Skipper, ngrok and Tailscale",
+    prefixes: "ingress.pomerium.io k8s.ngrok.com tailscale.com zalando.org",
+    entries: &[block("*", RESTRICTS)],
+};
+
+pub(super) const LEGACY: Family = Family {
+    title: "Former prefix of several controllers",
+    prefixes: "ingress.kubernetes.io",
+    entries: &[
+        obey("proxy-body-size", "as in ingress-nginx", |s, v| once(&mut s.max_body_bytes, nginx_size(v))),
+        obey("ssl-redirect", "as in ingress-nginx", |s, v| once(&mut s.redirects.to_https, boolean(v))),
+        obey("force-ssl-redirect", "as in ingress-nginx", |s, v| {
+            boolean(v).map(|forces| s.redirects.forces_https |= forces)
+        }),
+        block("config-*", RESTRICTS),
+        harmless(
+            "backends forwarding-rule https-* ssl-cert target-proxy url-map",
+            "status that GKE has written",
+        ),
+    ],
+};
+
+pub(super) const REMAINING: Family = Family {
+    title: "Istio, Azure, GKE, Cilium, Emissary, Higress, OpenShift, Citrix and others",
+    prefixes: "*.ingress.kubernetes.io *istio.io networking.gke.io ingress.gcp.kubernetes.io ingress.cilium.io \
+        getambassador.io higress.io *route.openshift.io ingress.citrix.com ingress.appscode.com ingress.bluemix.net \
+        *traefik.io bunkerweb.io",
+    entries: &[block("config", RESTRICTS)],
+};

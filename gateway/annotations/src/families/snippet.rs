@@ -1,0 +1,31 @@
+//! Recognizes snippets of nginx configuration that cannot restrict access. No snippet is ever executed.
+
+/// Directives that only add headers to responses, or tune buffers, logs, compression and timeouts.
+const DIRECTIVES: &str = "access_log add_header charset chunked_transfer_encoding client_body_buffer_size \
+    client_body_timeout expires gzip gzip_comp_level gzip_min_length gzip_proxied gzip_types gzip_vary \
+    keepalive_timeout more_set_headers proxy_buffer_size proxy_buffering proxy_buffers proxy_connect_timeout \
+    proxy_http_version proxy_read_timeout proxy_request_buffering proxy_send_timeout send_timeout server_tokens";
+
+/// Returns whether each line is a comment, or exactly one of [`DIRECTIVES`].
+pub(super) fn restricts_nothing(snippet: &str) -> bool {
+    snippet.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#') || is_known(line))
+}
+
+fn is_known(line: &str) -> bool {
+    let Some((name, arguments)) = line.strip_suffix(';').and_then(|it| it.split_once([' ', '\t'])) else {
+        return false;
+    };
+    // As in nginx, a quote only counts at the start of an argument.
+    let (mut quote, mut previous) = (None, ' ');
+    for character in arguments.chars() {
+        match (quote, character) {
+            (_, '\\') | (None, ';' | '{' | '}' | '#') => return false,
+            (None, '"' | '\'') if previous == ' ' => quote = Some(character),
+            (None, '"' | '\'') => return false,
+            (Some(open), _) if open == character => quote = None,
+            _ => {}
+        }
+        previous = character;
+    }
+    quote.is_none() && DIRECTIVES.split_whitespace().any(|known| known == name)
+}

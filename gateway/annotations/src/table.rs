@@ -1,0 +1,118 @@
+//! Types of the table of annotations.
+
+use crate::settings::Settings;
+use crate::value::Parsed;
+
+/// Parts of names that suggest a restriction of access.
+const RESTRICTIVE_WORDS: &str = "access acl allow api-key apikey auth blacklist block cidr client-ca client-cert \
+    csrf deny firewall geo internal jwt ldap login middleware mtls oidc passw plugin polic private protect restrict \
+    saml secur snippet source-range sso verify waf white";
+/// Parts of names that contain such a word, and restrict nothing.
+const UNRESTRICTIVE_WORDS: &str = "access-log cors secure-backends";
+
+/// Annotations of one controller.
+pub(crate) struct Family {
+    /// Name of the controller.
+    #[cfg_attr(not(test), expect(dead_code, reason = "only the generated reference page uses it"))]
+    pub title: &'static str,
+    /// Prefixes of the keys, without the slash, separated by spaces. `*` at the start stands for any text.
+    pub prefixes: &'static str,
+    /// Entries. The first that has a name counts.
+    pub entries: &'static [Entry],
+}
+
+/// Annotations with the same handling.
+#[derive(Clone, Copy)]
+pub(crate) struct Entry {
+    /// Names without the prefix, separated by spaces. `*` at the end stands for any rest.
+    pub names: &'static str,
+    pub handling: Handling,
+    /// Effect of an annotation that is obeyed, or else the reason why it has none.
+    pub note: &'static str,
+    /// Whether a value asks for nothing that Orlop does not do anyway.
+    pub is_inert: fn(&str) -> bool,
+    /// Whether the annotation concerns all paths of the Ingress's hostnames, also those of other Ingresses.
+    pub is_host_wide: bool,
+}
+
+/// Stores the value of an annotation.
+pub(crate) type Parser = fn(&mut Settings, &str) -> Parsed;
+
+/// What Orlop does with an annotation.
+#[derive(Clone, Copy)]
+pub(crate) enum Handling {
+    /// Obeys it. An invalid value is reported, and an empty one counts as missing.
+    Obey(Parser),
+    /// Obeys it. An invalid value blocks the Ingress.
+    Enforce(Parser),
+    /// Nothing: clients and backends notice no difference.
+    Harmless,
+    /// Reports that it has no effect.
+    Report,
+    /// Blocks the Ingress.
+    Block,
+    /// Blocks the Ingress, unless the function proves that the value restricts nothing. Then it is only reported.
+    BlockUnless(fn(&str) -> bool),
+}
+
+pub(crate) const fn obey(names: &'static str, effect: &'static str, parser: Parser) -> Entry {
+    Entry::new(names, Handling::Obey(parser), effect)
+}
+
+pub(crate) const fn enforce(names: &'static str, effect: &'static str, parser: Parser) -> Entry {
+    Entry::new(names, Handling::Enforce(parser), effect)
+}
+
+pub(crate) const fn harmless(names: &'static str, reason: &'static str) -> Entry {
+    Entry::new(names, Handling::Harmless, reason)
+}
+
+pub(crate) const fn report(names: &'static str, reason: &'static str) -> Entry {
+    Entry::new(names, Handling::Report, reason)
+}
+
+pub(crate) const fn block(names: &'static str, reason: &'static str) -> Entry {
+    Entry::new(names, Handling::Block, reason)
+}
+
+/// Returns the entry for a name that its family does not list.
+pub(crate) fn unknown(name: &str) -> Entry {
+    let name = name.to_ascii_lowercase();
+    let has_any = |words: &str| words.split_whitespace().any(|word| name.contains(word));
+    if has_any(RESTRICTIVE_WORDS) && !has_any(UNRESTRICTIVE_WORDS) {
+        block("", "Orlop does not support it, and its name suggests that it restricts access")
+    } else {
+        report("", "Orlop does not support it")
+    }
+}
+
+// === impl Family ===
+
+impl Family {
+    pub fn has_prefix(&self, prefix: &str) -> bool {
+        let matches = |own: &str| own.strip_prefix('*').map_or(own == prefix, |end| prefix.ends_with(end));
+        self.prefixes.split_whitespace().any(matches)
+    }
+
+    pub fn entry(&self, name: &str) -> Option<Entry> {
+        let matches = |own: &str| own.strip_suffix('*').map_or(own == name, |start| name.starts_with(start));
+        self.entries.iter().find(|entry| entry.names.split_whitespace().any(matches)).copied()
+    }
+}
+
+// === impl Entry ===
+
+impl Entry {
+    pub const fn new(names: &'static str, handling: Handling, note: &'static str) -> Entry {
+        Entry { names, handling, note, is_inert: |_| false, is_host_wide: false }
+    }
+
+    /// Makes the annotation harmless with the values that `is_inert` accepts.
+    pub const fn unless(self, is_inert: fn(&str) -> bool) -> Entry {
+        Entry { is_inert, ..self }
+    }
+
+    pub const fn host_wide(self) -> Entry {
+        Entry { is_host_wide: true, ..self }
+    }
+}

@@ -1,0 +1,197 @@
+//! Parsers for the values of annotations.
+
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use api::quantity::Quantity;
+use ipnet::IpNet;
+
+use crate::settings::Protocol;
+
+/// Reason why a value cannot be used. It never contains the value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Invalid(pub &'static str);
+
+/// Result of parsing a value.
+pub(crate) type Parsed<T = ()> = Result<T, Invalid>;
+
+/// Stores a value.
+pub(crate) fn set<T>(field: &mut T, value: Parsed<T>) -> Parsed {
+    *field = value?;
+    Ok(())
+}
+
+/// Stores a value, unless another annotation has stored a different one.
+pub(crate) fn once<T: PartialEq>(field: &mut Option<T>, value: Parsed<T>) -> Parsed {
+    let value = value?;
+    if field.as_ref().is_some_and(|earlier| *earlier != value) {
+        return Err(Invalid("another annotation gives this setting a different value; remove one of them"));
+    }
+    *field = Some(value);
+    Ok(())
+}
+
+/// Parses a boolean like Go's `strconv.ParseBool`.
+pub(crate) fn boolean(text: &str) -> Parsed<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
+        _ => Err(Invalid("the value must be true or false")),
+    }
+}
+
+/// Returns whether a value turns a feature off.
+pub(crate) fn is_off(text: &str) -> bool {
+    matches!(text, "" | "off") || boolean(text) == Ok(false)
+}
+
+pub(crate) fn number<T: FromStr>(text: &str) -> Parsed<T> {
+    text.parse().map_err(|_| Invalid("the value must be a whole number that is not negative"))
+}
+
+/// Parses a single line.
+pub(crate) fn line(text: &str) -> Parsed<String> {
+    if text.is_empty() || text.contains(char::is_control) {
+        return Err(Invalid("the value must be one line of text"));
+    }
+    Ok(text.to_owned())
+}
+
+/// Parses the name of a header, cookie, method or query parameter (RFC 9110, section 5.6.2).
+pub(crate) fn token(text: &str) -> Parsed<String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
+    if text.is_empty() || !text.chars().all(is_allowed) {
+        return Err(Invalid("a name is empty, or has a character that HTTP does not allow"));
+    }
+    Ok(text.to_owned())
+}
+
+/// Returns the items of a list with commas.
+pub(crate) fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+pub(crate) fn tokens(text: &str) -> Parsed<Vec<String>> {
+    items(text).map(token).collect()
+}
+
+/// Returns the value of the choice with this name, in any case.
+pub(crate) fn choice<T: Copy>(text: &str, choices: &[(&str, T)], problem: &'static str) -> Parsed<T> {
+    let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
+    found.map(|(_, value)| *value).ok_or(Invalid(problem))
+}
+
+pub(crate) fn same_site(text: &str) -> Parsed<&'static str> {
+    let choices = ["None", "Lax", "Strict"].map(|name| (name, name));
+    choice(text, &choices, "the value must be None, Lax or Strict")
+}
+
+pub(crate) fn protocol(text: &str) -> Parsed<Protocol> {
+    let choices = [
+        ("HTTP", Protocol::Http),
+        ("HTTPS", Protocol::Https),
+        ("GRPC", Protocol::Grpc),
+        ("h2c", Protocol::Grpc),
+        ("GRPCS", Protocol::Grpcs),
+    ];
+    choice(text, &choices, "the supported protocols are HTTP, HTTPS, GRPC and GRPCS")
+}
+
+/// Parses an absolute URL.
+pub(crate) fn url(text: &str) -> Parsed<String> {
+    let rest = ["http://", "https://", "$scheme://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+    if rest.is_none_or(|rest| rest.is_empty() || rest.starts_with('/') || rest.contains(' ')) {
+        return Err(Invalid("the value must be a URL that begins with http:// or https://"));
+    }
+    line(text)
+}
+
+/// Parses an absolute URL or path.
+pub(crate) fn location(text: &str) -> Parsed<String> {
+    if text.starts_with('/') { line(text) } else { url(text) }
+}
+
+/// Parses the name of an object, which can be preceded by its namespace and a slash.
+pub(crate) fn reference(text: &str) -> Parsed<String> {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
+    let is_name = |part: &str| part.starts_with(char::is_alphanumeric) && part.chars().all(is_allowed);
+    if !text.splitn(2, '/').all(is_name) {
+        return Err(Invalid("the value must be the name of an object in the namespace of the Ingress"));
+    }
+    Ok(text.to_owned())
+}
+
+/// Parses a network or a single address.
+///
+/// # Errors
+/// If it is neither.
+pub fn network(text: &str) -> Result<IpNet, Invalid> {
+    let network = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+    network
+        .map(|network| network.trunc())
+        .ok_or(Invalid("an item is no address or network such as 192.0.2.0/24"))
+}
+
+pub(crate) fn networks(text: &str) -> Parsed<Vec<IpNet>> {
+    items(text).map(network).collect()
+}
+
+/// Adds a list of allowed networks, unless it contains all addresses.
+pub(crate) fn allow(lists: &mut Vec<Vec<IpNet>>, text: &str) -> Parsed {
+    let list = networks(text)?;
+    if list.is_empty() {
+        return Err(Invalid("the list is empty"));
+    }
+    let has_all = |is_ipv4| list.iter().any(|it| it.prefix_len() == 0 && it.addr().is_ipv4() == is_ipv4);
+    if !(has_all(true) && has_all(false)) {
+        lists.push(list);
+    }
+    Ok(())
+}
+
+/// Adds denied networks.
+pub(crate) fn deny(denied: &mut Vec<IpNet>, text: &str) -> Parsed {
+    denied.extend(networks(text)?);
+    Ok(())
+}
+
+/// Parses a size in the syntax of nginx, such as `8m`.
+pub(crate) fn nginx_size(text: &str) -> Parsed<u64> {
+    let digits = text.trim_end_matches(char::is_alphabetic);
+    let problem = "the value must be a size such as 8m, or 0 for no limit";
+    let units = [("", 1_u64), ("k", 1 << 10), ("m", 1 << 20), ("g", 1 << 30)];
+    let unit = choice(&text[digits.len()..], &units, problem)?;
+    digits.parse::<u64>().ok().and_then(|count| count.checked_mul(unit)).ok_or(Invalid(problem))
+}
+
+/// Parses a number of bytes in the syntax of Kubernetes, such as `10Mi`.
+///
+/// # Errors
+/// If it is no whole number of bytes. So `10m`, which is a size in nginx and 0.01 in Kubernetes, is refused.
+pub fn quantity_bytes(text: &str) -> Result<u64, Invalid> {
+    let size = text.parse::<Quantity>().ok().filter(|_| !text.ends_with(['m', 'u', 'n']));
+    let bytes = size.and_then(|size| u64::try_from(size.value()).ok());
+    bytes.ok_or(Invalid("the value must be a size such as 10Mi, or 0 for no limit"))
+}
+
+/// Parses a duration such as `1m30s`. A number without a unit is in seconds.
+///
+/// # Errors
+/// If it has another form.
+pub fn duration(text: &str) -> Result<Duration, Invalid> {
+    let problem = "the value must be a duration such as 90s";
+    let units = [("", 1000_u64), ("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
+    let (mut rest, mut millis) = (text, 0_u64);
+    loop {
+        let (digits, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
+        let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+        let count = digits.parse::<u32>().map_err(|_| Invalid(problem))?;
+        millis = millis.saturating_add(u64::from(count) * choice(unit, &units, problem)?);
+        if tail.is_empty() {
+            return Ok(Duration::from_millis(millis));
+        }
+        rest = tail;
+    }
+}
