@@ -14,6 +14,7 @@ mod default_ingress_class;
 mod default_storage_class;
 mod default_toleration_seconds;
 mod deny_service_external_ips;
+mod ingress_annotations;
 mod limit_ranger;
 mod mutating_admission_policy;
 mod mutating_admission_webhook;
@@ -73,6 +74,7 @@ const PLUGINS: &[plugin::Plugin] = &[
     shared_claims::PLUGIN,
     mutating_admission_policy::PLUGIN,
     mutating_admission_webhook::PLUGIN,
+    ingress_annotations::PLUGIN,
     validating_admission_policy::PLUGIN,
     validating_admission_webhook::PLUGIN,
     resource_quota::PLUGIN,

@@ -1,0 +1,49 @@
+//! IngressAnnotations: warns about the annotations of an Ingress that Orlop does not obey, and about a missing class.
+//! Kubernetes has no such plugin.
+
+use annotations_core::class::{self, CLASS_ANNOTATION, Class, IS_DEFAULT, NotServed};
+use annotations_core::reading::{Finding, read};
+
+use super::plugin::prelude::*;
+use crate::{json_scan, storage_keys};
+
+pub const PLUGIN: Plugin =
+    Plugin { handles: |admission| admission.writes(kinds::INGRESS), validate, ..Plugin::NO_OP };
+
+/// Maximum number of warnings for one Ingress.
+const MAX_WARNINGS: usize = 20;
+
+fn validate(admission: &mut Admission<'_>, ingress: &Value) -> PlanResult<()> {
+    let annotations = &ingress["metadata"]["annotations"];
+    let name = annotations[CLASS_ANNOTATION].as_str().or(ingress["spec"]["ingressClassName"].as_str());
+    let classes = classes(admission.call);
+    match class::dialect(name, &classes) {
+        Ok(_) => {
+            let pairs = annotations.as_object().into_iter().flatten();
+            let mut findings =
+                read(pairs.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))).findings;
+            findings.sort_by_key(|finding| !finding.blocks());
+            admission.warnings.extend(findings.iter().take(MAX_WARNINGS).map(Finding::to_string));
+        }
+        // Without any class, Orlop's controllers do not run yet.
+        Err(problem @ NotServed::MissingClass(_)) if !classes.is_empty() => {
+            admission.warnings.push(problem.to_string());
+        }
+        Err(_) => {}
+    }
+    Ok(())
+}
+
+fn classes(call: &RequestContext<'_>) -> Vec<Class> {
+    let names = &kinds::INGRESS_CLASS.names;
+    let prefix = storage_keys::prefix(names.group, names.plural);
+    let classes = call.state.snapshot.prefix(prefix.as_bytes()).map(|(_, entry)| {
+        let text = |path: &[&str]| json_scan::text(&entry.value, path).unwrap_or_default().into_owned();
+        Class {
+            name: text(&["metadata", "name"]),
+            controller: text(&["spec", "controller"]),
+            is_default: text(&["metadata", "annotations", IS_DEFAULT]) == "true",
+        }
+    });
+    classes.collect()
+}
