@@ -17,8 +17,7 @@ mod service_port;
 mod solver;
 mod tls_cache;
 
-/// Name of Orlop in `spec.controller` of an IngressClass and in `spec.controllerName` of a GatewayClass.
-pub const CONTROLLER_NAME: &str = "orlop.dev/gateway";
+pub use annotations_core::class::CONTROLLER_NAME;
 
 #[cfg(test)]
 mod test_cluster;

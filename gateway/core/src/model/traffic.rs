@@ -108,3 +108,17 @@ pub struct Compression {
     /// Media types that are not compressed.
     pub excluded_types: Vec<String>,
 }
+
+// === impl RedirectTo ===
+
+impl RedirectTo {
+    /// Returns the permanent redirect of requests over HTTP to HTTPS.
+    pub fn to_https() -> RedirectTo {
+        RedirectTo {
+            condition: RedirectCondition::SchemeIsNot("https".to_owned()),
+            location: "https://$host$request_uri".into(),
+            status: 308,
+            preserves_method: false,
+        }
+    }
+}

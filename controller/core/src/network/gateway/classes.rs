@@ -1,8 +1,10 @@
-//! Creates the IngressClass and the GatewayClass `orlop`.
+//! Creates the IngressClass and the GatewayClass `orlop`, and the CRD of Traefik's Middleware.
 
+use annotations_core::class::{Class, IS_DEFAULT, OWN_CLASS as CLASS};
 use api::rbac::Rule;
 use api_typed::gateway_api::{GROUP, GatewayClass};
 use api_typed::object::{Object as _, Resource as _};
+use api_typed::traefik::Middleware;
 use k8s_openapi::api::networking::v1::IngressClass;
 use serde_json::json;
 
@@ -11,17 +13,13 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{Plan, PlannedWrite, create, merge_patch_at_revision};
 use crate::framework::watches::Watches;
-use crate::framework::write::RestMapping;
+use crate::framework::write::{ApiWrite, RestMapping};
 
-/// Name of both classes.
-const CLASS: &str = "orlop";
-/// Annotation of an IngressClass: with the value `true`, it is the class of Ingresses that name none.
-pub const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
-/// Annotation of the IngressClass `orlop`: while it is `true`, the class is the default exactly if there is no other.
-/// Another Ingress controller may serve Ingresses without a class, and a default class would take them away from it.
+/// Annotation of the IngressClass `orlop`: while it is `true`, the class is the default exactly if no class has
+/// another controller. That controller may serve Ingresses without a class, and a default class would take them away from it.
 const AUTOMATIC_DEFAULT: &str = "orlop.dev/automatic-default";
 
-/// Controller of the built-in classes. Its keys are the names of the two kinds.
+/// Controller of the built-in classes. Its keys are the names of the kinds.
 pub struct ClassController;
 
 impl Controller for ClassController {
@@ -33,27 +31,48 @@ impl Controller for ClassController {
             verbs: &["create", "get", "list", "patch", "watch"],
         },
         Rule { group: GROUP, resources: &["gatewayclasses"], verbs: &["create", "get", "list", "watch"] },
+        Rule { group: "apiextensions.k8s.io", resources: &["customresourcedefinitions"], verbs: &["create"] },
     ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.api_resources(|_, _, _| {
-            vec![Key::cluster(IngressClass::kind(&())), Key::cluster(GatewayClass::kind(&()))]
+            [IngressClass::kind(&()), GatewayClass::kind(&()), Middleware::kind(&())].map(Key::cluster).into()
         })
         .maps::<IngressClass>(|_, _| vec![Key::cluster(IngressClass::kind(&()))])
         .maps::<GatewayClass>(|_, _| vec![Key::cluster(GatewayClass::kind(&()))]);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
-        let write =
-            if *key.name == *IngressClass::kind(&()) { ingress_class(cache) } else { gateway_class(cache) };
         let mut plan = Plan::default();
+        let write = if *key.name == *IngressClass::kind(&()) {
+            ingress_class(cache)
+        } else if *key.name == *GatewayClass::kind(&()) {
+            gateway_class(cache)
+        } else {
+            // The kind is missing until the next discovery.
+            plan.has_next_stage = true;
+            middleware_crd(cache)
+        };
         plan.push_parallel(write.into_iter().collect());
         plan
     }
 }
 
+/// Returns all IngressClasses.
+pub fn all(cache: &Cache) -> Vec<Class> {
+    let classes = cache.all::<IngressClass>().map(|class| Class {
+        name: class.name().to_owned(),
+        controller: class.spec.as_ref().and_then(|spec| spec.controller.clone()).unwrap_or_default(),
+        is_default: class.annotation(IS_DEFAULT) == Some("true"),
+    });
+    classes.collect()
+}
+
 fn ingress_class(cache: &Cache) -> Option<PlannedWrite> {
-    let is_default = cache.all::<IngressClass>().all(|class| class.name() == CLASS).to_string();
+    // A class of Orlop that is the default keeps that role.
+    let is_rival =
+        |class: &Class| class.name != CLASS && (class.controller != CONTROLLER_NAME || class.is_default);
+    let is_default = (!all(cache).iter().any(is_rival)).to_string();
     let Some(class) = cache.named::<IngressClass>("", CLASS) else {
         let metadata =
             json!({"name": CLASS, "annotations": {IS_DEFAULT: is_default, AUTOMATIC_DEFAULT: "true"}});
@@ -72,6 +91,39 @@ fn gateway_class(cache: &Cache) -> Option<PlannedWrite> {
         && cache.named::<GatewayClass>("", CLASS).is_none();
     let class = json!({"metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER_NAME}});
     is_missing.then(|| create::<GatewayClass>(None, class).ignore_missing_or_existing())
+}
+
+fn crds() -> RestMapping {
+    RestMapping::new(
+        "apiextensions.k8s.io",
+        "v1",
+        "CustomResourceDefinition",
+        "customresourcedefinitions",
+        false,
+    )
+}
+
+/// Returns the write that creates the CRD of Middleware, if the kind is missing. It has no schema, because the Ingress
+/// controller must see unknown options. Traefik's own CRD can replace it.
+fn middleware_crd(cache: &Cache) -> Option<PlannedWrite> {
+    let (resource, kind) = (crds(), RestMapping::of::<Middleware>());
+    if !cache.resources().serves(&resource) || cache.resources().serves(&kind) {
+        return None;
+    }
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let object = json!({
+        "apiVersion": resource.api_version(),
+        "kind": resource.kind,
+        "metadata": {"name": format!("{}.{}", kind.plural, kind.group)},
+        "spec": {
+            "group": kind.group,
+            "scope": "Namespaced",
+            "names": {"kind": kind.kind, "plural": kind.plural},
+            "versions": [{"name": kind.version, "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    let write = PlannedWrite::from(ApiWrite::Create { resource, namespace: String::new(), object });
+    Some(write.ignore_missing_or_existing())
 }
 
 #[cfg(test)]
@@ -98,6 +150,26 @@ mod tests {
         let chosen = json!({"metadata": {"annotations": {IS_DEFAULT: "true", AUTOMATIC_DEFAULT: "false"}}});
         cluster.patch("ingressclasses", CLASS, chosen);
         assert!(is_default(&mut cluster));
+    }
+
+    #[test]
+    fn second_class_of_orlop_does_not_end_the_default() {
+        let mut cluster = FakeCluster::new(1, &[ClassController::NAME]);
+        cluster.put(
+            "ingressclasses",
+            json!({"metadata": {"name": "nginx"}, "spec": {"controller": CONTROLLER_NAME}}),
+        );
+        assert!(is_default(&mut cluster));
+    }
+
+    #[test]
+    fn crd_of_middleware_is_created_unless_the_kind_exists() {
+        let mut cluster = FakeCluster::new(1, &[ClassController::NAME]);
+        let key = Key::cluster(Middleware::kind(&()));
+        cluster.serve(&[crds()]);
+        assert_eq!(cluster.plan::<ClassController>(&key).actions().count(), 1);
+        cluster.serve(&[crds(), RestMapping::of::<Middleware>()]);
+        assert_eq!(cluster.plan::<ClassController>(&key).actions().count(), 0);
     }
 
     #[test]

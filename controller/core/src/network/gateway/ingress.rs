@@ -1,39 +1,48 @@
 //! Ingress controller: translates the Ingresses of Orlop's classes, and writes the addresses of the nodes to their status.
 //!
 //! All these Ingresses share the ports 80 and 443. Each hostname has one virtual host on each port. All hosts of a port
-//! share one route table, so the fragment of an Ingress does not depend on other Ingresses.
+//! share one route table, so the fragment of an Ingress depends only on Ingresses with the same hostnames.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod backends;
+mod paths;
+mod routes;
+mod served;
+
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use annotations_core::class::{self, CLASS_ANNOTATION, Class, Dialect, NotServed};
+use annotations_core::reading::Finding;
 use api::rbac::{READ, Rule};
 use api_typed::load_balancer::{is_excluded, node_address};
 use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
-use gateway_core::fragment::{Address, Attachment, Fragment, Host};
-use gateway_core::model::{Backend, Filter, Match, PathMatch, Protocol, Redirect, Route, VirtualHost};
+use api_typed::traefik::{self, Middleware};
+use gateway_core::fragment::{Address, Fragment, Host};
+use gateway_core::model::{Protocol, VirtualHost};
 use k8s_openapi::api::core::v1::{Node, Service};
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, IngressRule, IngressSpec};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressSpec};
 use serde_json::json;
 
-use super::classes::IS_DEFAULT;
+use self::served::{Hosts, Served, rule_host};
+use super::annotations::blocked;
+use super::annotations::references::References;
 use super::publisher::{Publication, Publisher, by_age, only_key, source};
-use super::service_port::{self, PortRef};
 use super::tls_cache::TlsReader;
-use super::{CONTROLLER_NAME, annotations, certificates, solver};
+use super::{certificates, classes};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::watches::Watches;
 
-/// Deprecated annotation of an Ingress with the name of its class.
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 /// Ports of the nodes on which Ingresses are served.
 pub const PORTS: [u16; 2] = [HTTP_PORT, HTTPS_PORT];
 /// Maximum size of the Ingresses of a namespace.
 const MAX_PER_NAMESPACE: Size = Size { hosts: 1000, shared_routes: 100 };
+/// Maximum number of problems in the event of an Ingress.
+const MAX_PROBLEMS: usize = 30;
 
 /// Controller of Ingresses.
 pub struct IngressController(Publisher);
@@ -42,7 +51,12 @@ pub struct IngressController(Publisher);
 struct Translation<'a> {
     ingress: &'a Ingress,
     spec: &'a IngressSpec,
+    served: &'a Served<'a>,
+    hosts: &'a Hosts<'a>,
+    references: References<'a>,
     fragment: Fragment,
+    /// Settings that are not obeyed. They become problems at the end.
+    findings: Vec<Finding>,
     problems: Vec<String>,
 }
 
@@ -69,6 +83,8 @@ impl Controller for IngressController {
         Rule { group: "networking.k8s.io", resources: &["ingressclasses", "ingresses"], verbs: READ },
         Rule { group: "networking.k8s.io", resources: &["ingresses/status"], verbs: &["patch"] },
         Rule { group: "", resources: &["nodes", "services"], verbs: READ },
+        Rule { group: traefik::GROUP, resources: &["middlewares"], verbs: READ },
+        Rule { group: "", resources: &["configmaps"], verbs: &["get"] },
         Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "list", "patch"] },
     ];
 
@@ -77,8 +93,9 @@ impl Controller for IngressController {
         w.all_metadata(|controller, change| controller.0.keys(change))
             .maps::<Ingress>(|_, _| only_key())
             .maps::<IngressClass>(move |_, change| if_used(&change.cache))
+            .maps::<Middleware>(move |_, change| if_used(&change.cache))
             .maps::<Service>(move |_, change| if_used(&change.cache))
-            .when(|change| change.differs(|service| &service.spec))
+            .when(|change| change.differs(|service| (&service.spec, &service.metadata.annotations)))
             .maps::<Node>(move |_, change| if_used(&change.cache))
             .when(|change| change.differs(published_address));
     }
@@ -90,51 +107,72 @@ impl Controller for IngressController {
 
 fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) {
     let addresses: Vec<String> = cache.all::<Node>().filter_map(|node| published_address(node)).collect();
-    let mut sizes = BTreeMap::<&str, Size>::new();
+    let (classes, mut sizes, mut served) = (classes::all(cache), BTreeMap::<&str, Size>::new(), Vec::new());
     for ingress in by_age::<Ingress>(cache) {
-        let Some(spec) = ingress.spec.as_ref().filter(|_| is_served(cache, ingress)) else {
-            if publication.was_published(ingress.uid()) {
-                publication.write(status(ingress, &[]));
+        match (dialect(&classes, ingress), &ingress.spec) {
+            (Ok(dialect), Some(spec)) if !ingress.is_terminating() => {
+                let references = References { cache: *cache, tls, namespace: ingress.namespace() };
+                let fits = sizes.entry(ingress.namespace()).or_default().try_add(spec);
+                served.push(Served::new(ingress, spec, dialect, references, fits));
             }
-            continue;
-        };
-        let fits = sizes.entry(ingress.namespace()).or_default().try_add(spec);
-        let (mut fragment, problems) = if fits {
-            let mut translation = Translation::new(cache, ingress, spec, tls);
-            translation.add_routes(cache);
-            (translation.fragment, translation.problems)
-        } else {
-            let Size { hosts, shared_routes } = MAX_PER_NAMESPACE;
-            let problem = format!(
-                "not served: the Ingresses of a namespace can have {hosts} hostnames, and {shared_routes} paths \
-                 without an exact hostname"
-            );
-            (Fragment::default(), vec![problem])
-        };
-        let has_host = publication.claims.restrict_ingress(ingress, &mut fragment);
-        let published = publication.publish(&InvolvedObject::of(ingress), &fragment, problems);
-        publication
-            .write(status(ingress, if fits && has_host && published.is_ok() { &addresses } else { &[] }));
+            (dialect, _) => {
+                if publication.was_published(ingress.uid()) {
+                    publication.write(status(ingress, &[]));
+                }
+                if let Err(problem @ NotServed::MissingClass(_)) = dialect {
+                    publication.report_unserved(&InvolvedObject::of(ingress), problem.to_string());
+                }
+            }
+        }
+    }
+    let hosts = Hosts::new(&served);
+    for each in &served {
+        let references = References { cache: *cache, tls, namespace: each.ingress.namespace() };
+        let (mut fragment, problems) = fragment(each, &hosts, references, publication);
+        let has_host = publication.claims.restrict_ingress(each.ingress, &mut fragment);
+        let published = publication.publish(&InvolvedObject::of(each.ingress), &fragment, problems);
+        let is_reachable = each.fits && has_host && published.is_ok();
+        publication.write(status(each.ingress, if is_reachable { &addresses } else { &[] }));
     }
 }
 
-/// Whether Orlop serves an Ingress: its class is one of Orlop's, or it names none and only such classes are the default.
-pub fn is_served(cache: &Cache, ingress: &Ingress) -> bool {
-    let is_ours = |class: &IngressClass| {
-        class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER_NAME)
+/// Returns the fragment of an Ingress, and its problems.
+fn fragment<'a>(
+    served: &'a Served<'a>,
+    hosts: &'a Hosts<'a>,
+    references: References<'a>,
+    publication: &Publication<'_>,
+) -> (Fragment, Vec<String>) {
+    if !served.fits {
+        let Size { hosts, shared_routes } = MAX_PER_NAMESPACE;
+        let problem = format!(
+            "not served: the Ingresses of a namespace can have {hosts} hostnames, and {shared_routes} paths without \
+             an exact hostname"
+        );
+        return (Fragment::default(), vec![problem]);
+    }
+    let translate = |block: Option<Finding>| {
+        let mut translation = Translation::new(served, hosts, references);
+        translation.add_routes(block);
+        (translation.fragment, translation.problems)
     };
+    let (fragment, problems) = translate(None);
+    // Routes that respond with status 503 are small, and keep the requests from other Ingresses.
+    match served.restricts().then(|| publication.check_size(&fragment)) {
+        Some(Err(problem)) => translate(Some(blocked("a restriction of access", problem))),
+        _ => (fragment, problems),
+    }
+}
+
+fn dialect(classes: &[Class], ingress: &Ingress) -> Result<Dialect, NotServed> {
     let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
     // Admission sets the field of an Ingress that is created without a class; a later annotation overrides that.
-    let has_our_class = match ingress.annotation(CLASS_ANNOTATION).or(field) {
-        Some(class) => cache.named::<IngressClass>("", class).is_some_and(|class| is_ours(class)),
-        None => {
-            let classes = cache.all::<IngressClass>();
-            let mut defaults =
-                classes.filter(|class| class.annotation(IS_DEFAULT) == Some("true")).peekable();
-            defaults.peek().is_some() && defaults.all(|class| is_ours(class))
-        }
-    };
-    has_our_class && !ingress.is_terminating()
+    class::dialect(ingress.annotation(CLASS_ANNOTATION).or(field), classes)
+}
+
+/// Whether Orlop serves an Ingress.
+pub fn is_served(cache: &Cache, ingress: &Ingress) -> bool {
+    dialect(&classes::all(cache), ingress).is_ok() && !ingress.is_terminating()
 }
 
 /// Returns the address of a node that clients should use.
@@ -159,8 +197,8 @@ fn route_table(port: u16) -> String {
     format!("ingress:{port}")
 }
 
-fn rule_host(rule: &IngressRule) -> &str {
-    rule.host.as_deref().unwrap_or_default()
+fn host_id(hostname: &str, port: u16) -> String {
+    format!("{hostname}:{port}")
 }
 
 // === impl Size ===
@@ -191,123 +229,36 @@ impl Size {
 
 impl<'a> Translation<'a> {
     /// Begins a translation with the virtual hosts.
-    fn new(cache: &Cache, ingress: &'a Ingress, spec: &'a IngressSpec, tls: &TlsReader) -> Self {
-        let fragment = Fragment { source: source(ingress), ..Fragment::default() };
-        let mut translation = Self { ingress, spec, fragment, problems: Vec::new() };
-        let hostnames = translation.hostnames();
+    fn new(served: &'a Served<'a>, hosts: &'a Hosts<'a>, references: References<'a>) -> Self {
+        let (ingress, spec, hostnames) = (served.ingress, served.spec, served.hostnames());
+        let found = certificates::of_ingress(&references.cache, ingress, references.tls, &hostnames);
+        let fragment =
+            Fragment { source: source(ingress), certificates: found.certificates, ..Fragment::default() };
+        let (findings, problems) = (Vec::new(), found.problems);
+        let mut translation = Self { ingress, spec, served, hosts, references, fragment, findings, problems };
         for hostname in &hostnames {
             translation.add_host(HTTP_PORT, hostname, Protocol::Http(Vec::new()));
         }
-        let found = certificates::of_ingress(cache, ingress, tls, &hostnames);
         for (hostname, settings) in found.hosts {
             translation.add_host(HTTPS_PORT, hostname, Protocol::Https(settings, Vec::new()));
         }
-        translation.fragment.certificates = found.certificates;
-        translation.problems = found.problems;
         translation
     }
 
-    /// Returns the hostnames that the Ingress has routes for. A default backend is for all names.
-    fn hostnames(&self) -> BTreeSet<&'a str> {
-        let all = self.spec.default_backend.as_ref().map(|_| "");
-        self.spec.rules.iter().flatten().map(rule_host).chain(all).collect()
-    }
-
     fn add_host(&mut self, port: u16, hostname: &str, protocol: Protocol) {
-        let host =
-            VirtualHost { route_table: Some(route_table(port)), ..VirtualHost::new(hostname, protocol) };
-        self.fragment.hosts.push(Host {
-            id: format!("{hostname}:{port}"),
-            address: Address::All,
-            port,
-            host,
-        });
+        let is_http = matches!(protocol, Protocol::Http(_) | Protocol::Https(..));
+        let host = VirtualHost {
+            route_table: is_http.then(|| route_table(port)),
+            ..VirtualHost::new(hostname, protocol)
+        };
+        self.fragment.hosts.push(Host { id: host_id(hostname, port), address: Address::All, port, host });
     }
 
     fn report(&mut self, problem: impl Display) {
         let problem = problem.to_string();
-        if !self.problems.contains(&problem) {
+        if self.problems.len() < MAX_PROBLEMS && !self.problems.contains(&problem) {
             self.problems.push(problem);
         }
-    }
-
-    fn add_routes(&mut self, cache: &Cache) {
-        let (spec, meta) = (self.spec, &self.ingress.metadata);
-        let max_body_bytes = annotations::max_body_bytes(meta).map_err(|problem| self.report(problem));
-        let redirects =
-            annotations::ssl_redirect(meta).map_err(|problem| self.report(problem)).unwrap_or(false);
-        let template = Route {
-            name: format!("Ingress/{}/{}", self.ingress.namespace(), self.ingress.name()),
-            single_label_wildcard: true,
-            max_body_bytes: max_body_bytes.unwrap_or_default(),
-            ..Route::default()
-        };
-        for rule in spec.rules.iter().flatten() {
-            let paths = || rule.http.iter().flat_map(|http| &http.paths);
-            for path in paths().filter(|path| solver::is_solver_path(path)) {
-                let backends = vec![self.backend(cache, &path.backend)];
-                let path = PathMatch::Exact(path.path.clone().unwrap_or_default());
-                let route =
-                    Route { matches: vec![Match { path, ..Match::default() }], backends, ..template.clone() };
-                self.attach(
-                    Attachment { routes: vec![route], ..Attachment::default() },
-                    rule_host(rule),
-                    false,
-                );
-            }
-            let routes = paths().filter(|path| !solver::is_solver_path(path)).map(|path| {
-                let text =
-                    path.path.clone().filter(|text| !text.is_empty()).unwrap_or_else(|| "/".to_owned());
-                // `ImplementationSpecific` is a prefix too.
-                let matched =
-                    if path.path_type == "Exact" { PathMatch::Exact(text) } else { PathMatch::Prefix(text) };
-                let matches = vec![Match { path: matched, ..Match::default() }];
-                Route { matches, backends: vec![self.backend(cache, &path.backend)], ..template.clone() }
-            });
-            let attachment = Attachment { routes: routes.collect(), ..Attachment::default() };
-            self.attach(attachment, rule_host(rule), redirects);
-        }
-        if let Some(backend) = &spec.default_backend {
-            let route = Route { backends: vec![self.backend(cache, backend)], ..template };
-            // For its own hostnames, it has precedence over the default backends of older Ingresses.
-            for hostname in self.hostnames() {
-                let attachment =
-                    Attachment { routes: vec![route.clone()], is_fallback: true, ..Attachment::default() };
-                self.attach(attachment, hostname, redirects);
-            }
-        }
-    }
-
-    /// Restricts routes to a hostname, and adds them to the route tables of both ports.
-    fn attach(&mut self, mut attachment: Attachment, hostname: &str, redirects: bool) {
-        if !hostname.is_empty() {
-            attachment.routes.iter_mut().for_each(|route| route.hostnames = vec![hostname.to_owned()]);
-        }
-        attachment.route_tables = vec![route_table(HTTPS_PORT)];
-        if redirects {
-            let mut plain = Attachment { route_tables: vec![route_table(HTTP_PORT)], ..attachment.clone() };
-            for route in &mut plain.routes {
-                route.filters.insert(0, Filter::Redirect(Redirect::to_https()));
-            }
-            self.fragment.attachments.push(plain);
-        } else {
-            attachment.route_tables.push(route_table(HTTP_PORT));
-        }
-        self.fragment.attachments.push(attachment);
-    }
-
-    fn backend(&mut self, cache: &Cache, backend: &IngressBackend) -> Backend {
-        let port = backend.service.as_ref().and_then(|service| Some((&service.name, service.port.as_ref()?)));
-        let found = port.ok_or(service_port::BackendError::NotAService).and_then(|(service, port)| {
-            let port = match port.name.as_deref().filter(|name| !name.is_empty()) {
-                Some(name) => PortRef::Name(name),
-                None => PortRef::Number(port.number.unwrap_or_default()),
-            };
-            service_port::find(cache, &Key::new(self.ingress.namespace(), service.as_str()), port)
-        });
-        let port = found.map_err(|problem| self.report(problem)).ok();
-        let service = port.map(|port| service_port::add(&mut self.fragment, port));
-        Backend { service, weight: 1, filters: Vec::new() }
     }
 }
 

@@ -213,22 +213,42 @@ impl Publication<'_> {
         match self.encode(fragment) {
             Ok(Encoded { json, used_bytes }) => {
                 self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);
-                self.write_secret(object, json, record, &problems);
+                self.write_secret(object, "", json, record, &problems);
                 Ok(())
             }
             Err(problem) => {
                 problems.push(format!("nothing is served: {problem}"));
-                self.write_secret(object, b"{}".to_vec(), record, &problems);
+                self.write_secret(object, "", b"{}".to_vec(), record, &problems);
                 Err(problem)
             }
         }
     }
 
-    /// Adds the write of an object's Secret, unless that is up to date.
-    fn write_secret(&mut self, object: &InvolvedObject, json: Vec<u8>, record: &str, problems: &[String]) {
+    /// Checks that a fragment can be published.
+    ///
+    /// # Errors
+    /// The limit that it exceeds.
+    pub fn check_size(&self, fragment: &Fragment) -> Result<(), SizeError> {
+        self.encode(fragment).map(drop)
+    }
+
+    /// Reports in one event why an object is not served. For [`Publication::was_published`], it has no fragment.
+    pub fn report_unserved(&mut self, object: &InvolvedObject, problem: String) {
+        self.write_secret(object, "-unserved", b"{}".to_vec(), "{}", &[problem]);
+    }
+
+    /// Adds the write of an object's Secret, whose name ends with `suffix`, unless that is up to date.
+    fn write_secret(
+        &mut self,
+        object: &InvolvedObject,
+        suffix: &str,
+        json: Vec<u8>,
+        record: &str,
+        problems: &[String],
+    ) {
         let problems = problems.join("; ");
         let hash = hex::encode(Sha256::new().chain_update(&json).chain_update(&problems).finalize());
-        let name = format!("{}{}", self.prefix, object.uid);
+        let name = format!("{}{}{suffix}", self.prefix, object.uid);
         let previous = self.previous.remove(&*name);
         let is_unchanged = previous.is_some_and(|meta| meta.annotation(HASH) == Some(&hash));
         if is_unchanged && previous.and_then(|meta| meta.annotation(RECORD_ANNOTATION)) == Some(record) {

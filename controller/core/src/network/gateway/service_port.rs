@@ -3,6 +3,7 @@
 use gateway_core::fragment::{Fragment, ServicePort};
 use gateway_core::model::{self, BackendProtocol};
 use k8s_openapi::api::core::v1::Service;
+use sha2::{Digest, Sha256};
 
 use crate::framework::cache::{Cache, Key};
 
@@ -71,6 +72,8 @@ pub fn add(fragment: &mut Fragment, port: ServicePort) -> String {
     }
     if let Some(tls) = &port.service.tls {
         key += "+tls";
+        let digest = Sha256::digest(serde_json::to_vec(tls).unwrap_or_default());
+        key += &format!("-{}", hex::encode(&digest[..8]));
         key.extend(tls.client_certificate.iter().map(|certificate| format!("={certificate}")));
     }
     fragment.services.insert(key.clone(), port);

@@ -1,6 +1,6 @@
-//! Cache of the certificates that Ingresses and Gateways refer to.
+//! Cache of the Secrets and ConfigMaps that Ingresses and Gateways refer to.
 //!
-//! Controllers have only the metadata of Secrets and ConfigMaps in their cache. The few objects with certificates are
+//! Controllers have only the metadata of Secrets and ConfigMaps in their cache. The few objects that are used are
 //! fetched with live reads, and again when their metadata changes.
 
 use std::borrow::Cow;
@@ -24,8 +24,16 @@ use crate::framework::write::ObjectRef;
 /// Maximum size of the PEM text in one key of a Secret or ConfigMap, in bytes.
 const MAX_PEM_BYTES: usize = 256 * 1024;
 
-/// Certificates of an object, or the reason why it has none. Those of a ConfigMap have no key.
-type Content = Result<Certificate, TlsError>;
+/// Data of a Secret or ConfigMap, as text.
+pub type Data = BTreeMap<String, String>;
+
+/// Content of a Secret or ConfigMap.
+struct Content {
+    /// Certificates, or the reason why it has none. Those of a ConfigMap have no key.
+    certificates: Result<Certificate, ContentError>,
+    /// `None` if the object does not exist.
+    data: Option<Data>,
+}
 
 /// Reason why there are no certificates for a reference.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -108,18 +116,18 @@ impl TlsCache {
         for (object, content) in entries.contents.iter_mut().filter(|(_, content)| content.is_none()) {
             let parsed = match results.get(&LiveRead::GetObject(object.clone())) {
                 Some(LiveReadResult::Document(document)) if object.resource.is::<Secret>() => {
-                    key_pair(document)
+                    Content { certificates: key_pair(document), data: Some(secret_data(document)) }
                 }
-                Some(LiveReadResult::Document(document)) => ca_bundle(document),
-                Some(LiveReadResult::Absent) => Err(ContentError::Missing),
+                Some(LiveReadResult::Document(document)) => {
+                    let data = serde_json::from_value(document["data"].clone()).unwrap_or_default();
+                    Content { certificates: ca_bundle(document), data: Some(data) }
+                }
+                Some(LiveReadResult::Absent) => {
+                    Content { certificates: Err(ContentError::Missing), data: None }
+                }
                 _ => continue,
             };
-            let describe = |problem| TlsError::Unusable {
-                kind: object.resource.kind.clone(),
-                key: object.key.clone(),
-                problem,
-            };
-            *content = Some(Arc::new(parsed.map_err(describe)));
+            *content = Some(Arc::new(parsed));
         }
         TlsReader {
             contents: entries.contents.clone(),
@@ -169,11 +177,37 @@ impl TlsReader {
         self.content(ObjectRef::of::<ConfigMap>(config_map.clone())).map(|bundle| bundle.chain_pem)
     }
 
-    fn content(&self, object: ObjectRef) -> Content {
-        let content = self.contents.get(&object).cloned().flatten();
-        self.used.borrow_mut().insert(object);
-        content.map_or(Err(TlsError::NotRead), Arc::unwrap_or_clone)
+    /// Returns the CA certificates in the key `ca.crt` of a Secret as PEM.
+    pub fn secret_ca_pem(&self, secret: &Key) -> Result<String, TlsError> {
+        let object = ObjectRef::of::<Secret>(secret.clone());
+        let text = self.data(object.clone())?.get("ca.crt").map(String::as_bytes).unwrap_or_default();
+        let pem = pem_blocks("ca.crt", text).and_then(|blocks| certificates("ca.crt", blocks));
+        pem.map_err(|problem| unusable(object, problem))
     }
+
+    /// Returns the data of a Secret or ConfigMap.
+    pub fn data(&self, object: ObjectRef) -> Result<&Data, TlsError> {
+        self.lookup(&object)?.data.as_ref().ok_or_else(|| unusable(object, ContentError::Missing))
+    }
+
+    fn content(&self, object: ObjectRef) -> Result<Certificate, TlsError> {
+        self.lookup(&object)?.certificates.clone().map_err(|problem| unusable(object, problem))
+    }
+
+    fn lookup(&self, object: &ObjectRef) -> Result<&Content, TlsError> {
+        self.used.borrow_mut().insert(object.clone());
+        self.contents.get(object).and_then(Option::as_deref).ok_or(TlsError::NotRead)
+    }
+}
+
+fn unusable(object: ObjectRef, problem: ContentError) -> TlsError {
+    TlsError::Unusable { kind: object.resource.kind, key: object.key, problem }
+}
+
+fn secret_data(secret: &Value) -> Data {
+    let data = serde_json::from_value::<BTreeMap<String, k8s_openapi::ByteString>>(secret["data"].clone());
+    let data = data.unwrap_or_default().into_iter();
+    data.map(|(key, bytes)| (key, String::from_utf8_lossy(&bytes.0).into_owned())).collect()
 }
 
 /// Returns the certificates and the key of a Secret, and nothing else that it contains.

@@ -10,7 +10,7 @@ use api_typed::gateway_api::{
 use gateway_core::fragment::{Attachment, Fragment, ServicePort};
 use gateway_core::model::{
     Backend, BackendProtocol, Cors, Filter, HeaderModifier, Match, Mirror, PathMatch, PathModifier, Redirect,
-    Retry, Rewrite, Route, StreamRoute, Timeouts, ValueMatch,
+    RedirectTo, Retry, Rewrite, Route, StreamRoute, Timeouts, ValueMatch,
 };
 use gateway_core::route_error::RouteError;
 
@@ -18,7 +18,9 @@ use super::backend_tls::Policies;
 use super::gateway::GatewayState;
 use super::resolver::Resolver;
 use super::status::{Problem, Subject};
-use crate::network::gateway::{annotations, service_port};
+use crate::network::gateway::annotations::references::References;
+use crate::network::gateway::annotations::{self, FilterBuilder};
+use crate::network::gateway::service_port;
 
 /// Maximum number of retries, whatever a rule asks for. Each one multiplies the load on a failing backend.
 const MAX_RETRIES: u32 = 10;
@@ -84,19 +86,24 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         let name = format!("{}/{}/{}", route.object.kind, route.object.namespace, route.object.name);
         let hostnames = spec.hostnames.clone();
         let mut attachment = Attachment::default();
+        let annotated = self.annotated_route(&name);
         if matches!(&*route.object.kind, "TLSRoute" | "TCPRoute") {
             let backends =
                 spec.rules.iter().flat_map(|rule| &rule.backend_refs).map(|each| self.backend(each));
-            attachment.stream_routes.push(StreamRoute { name, hostnames, backends: backends.collect() });
+            let mut backends: Vec<Backend> = backends.collect();
+            backends.iter_mut().for_each(|backend| backend.filters.extend_from_slice(&annotated.filters));
+            attachment.stream_routes.push(StreamRoute { name, hostnames, backends });
             return attachment;
         }
-        let max_body_bytes = annotations::max_body_bytes(route.meta);
-        self.problems.rejection = max_body_bytes.err().map(|error| error.to_string());
         let template =
-            Route { name, hostnames, max_body_bytes: max_body_bytes.unwrap_or_default(), ..Route::default() };
+            Route { name, hostnames, max_body_bytes: annotated.max_body_bytes, ..Route::default() };
         for (index, rule) in spec.rules.iter().enumerate() {
             match self.rule(rule, &template) {
-                Ok(route) => attachment.routes.push(route),
+                Ok(mut route) => {
+                    route.filters = [annotated.filters.clone(), route.filters].concat();
+                    route.timeouts.read = annotated.timeouts.read;
+                    attachment.routes.push(route);
+                }
                 Err(problem) => self.problems.dropped.push(format!("Dropped Rule {index}: {problem}")),
             }
         }
@@ -104,6 +111,25 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             self.problems.rejection = Some(self.problems.dropped.join("; "));
         }
         attachment
+    }
+
+    /// Returns a route with the settings from annotations, and reports those that are not obeyed.
+    fn annotated_route(&mut self, name: &str) -> Route {
+        let Resolver { cache, tls } = self.resolver;
+        let references = References { cache, tls, namespace: &self.route.object.namespace };
+        let (mut reading, mut route) = (annotations::read_route(self.route.meta), Route::default());
+        if reading.settings.redirects.to_https == Some(true) {
+            route.filters.push(Filter::RedirectTo(RedirectTo::to_https()));
+        }
+        FilterBuilder::new(references, name, &mut self.fragment, &mut reading.findings)
+            .apply(&reading.settings, &mut route);
+        if let Some(finding) = reading.block() {
+            route.filters = vec![annotations::unavailable(finding)];
+        }
+        if let Some(finding) = reading.block().or(reading.findings.first()) {
+            self.report(Problem::new("UnsupportedValue", finding.to_string()));
+        }
+        route
     }
 
     fn rule(&mut self, rule: &RuleSpec, template: &Route) -> Result<Route, RuleError> {

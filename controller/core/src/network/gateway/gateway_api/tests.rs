@@ -364,7 +364,7 @@ fn backend_with_an_invalid_tls_policy_is_never_reached_in_plain_text() {
     let policy_problems =
         |cluster: &mut FakeCluster, key| problems(cluster, "backendtlspolicies", key, "/ancestors/0");
     let server_name = |cluster: &mut FakeCluster| {
-        config(cluster).services["default/web:http+tls"].clone().tls.unwrap().server_name
+        config(cluster).services.into_values().find_map(|service| service.tls).unwrap().server_name
     };
     put(&mut cluster, "backendtlspolicies", "default/old", policy("old.example", None));
     let expected = "Accepted=False:NoValidCACertificate ResolvedRefs=False:InvalidCACertificateRef";

@@ -1,5 +1,6 @@
 //! Tests of the Ingress controller.
 
+use gateway_core::model::{Filter, Redirect};
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 
@@ -191,7 +192,7 @@ fn annotations_limit_bodies_and_redirect_to_https() {
         json!({"metadata": {"annotations": annotations}, "spec": {"tls": [{"secretName": "tls"}]}}),
     );
     let routes = http_routes(&mut cluster);
-    assert!(matches!(&routes[0].filters[..], [Filter::Redirect(Redirect { status: 308, .. })]));
+    assert_eq!(routes[0].filters, [Filter::Redirect(Redirect::to_https())]);
     assert_eq!(routes[0].max_body_bytes, Some(2048));
     assert_eq!(served(&mut cluster)[1], "0.0.0.0:443 'a.example' [] shop>default/web:http");
 }

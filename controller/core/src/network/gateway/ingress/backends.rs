@@ -1,0 +1,85 @@
+//! Backends of an Ingress, with the settings of the Ingress and of their Service.
+
+use annotations_core::class::Dialect;
+use annotations_core::reading::{Finding, read_service};
+use annotations_core::settings::Protocol;
+use api_typed::object::Object as _;
+use gateway_core::fragment::ServicePort;
+use gateway_core::model::{Backend, Route};
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::IngressBackend;
+
+use super::Translation;
+use super::served::Served;
+use crate::framework::cache::Key;
+use crate::network::gateway::annotations::references::set_protocol;
+use crate::network::gateway::annotations::{self, FilterBuilder, blocked, pairs};
+use crate::network::gateway::service_port::{self, BackendError, PortRef};
+
+impl Translation<'_> {
+    /// Returns the port of a backend, or reports why there is none.
+    fn service_port(&mut self, backend: &IngressBackend) -> Option<ServicePort> {
+        let port = backend.service.as_ref().and_then(|service| Some((&service.name, service.port.as_ref()?)));
+        let found = port.ok_or(BackendError::NotAService).and_then(|(service, port)| {
+            let port = match port.name.as_deref().filter(|name| !name.is_empty()) {
+                Some(name) => PortRef::Name(name),
+                None => PortRef::Number(port.number.unwrap_or_default()),
+            };
+            service_port::find(
+                &self.references.cache,
+                &Key::new(self.ingress.namespace(), service.as_str()),
+                port,
+            )
+        });
+        found.map_err(|problem| self.report(problem)).ok()
+    }
+
+    /// Returns a backend to which no annotation applies.
+    pub(super) fn plain_backends(&mut self, backend: &IngressBackend) -> Vec<Backend> {
+        let service = self.service_port(backend).map(|port| service_port::add(&mut self.fragment, port));
+        vec![Backend { service, weight: 1, filters: Vec::new() }]
+    }
+
+    /// Gives a route its backend, and the filters that the Service asks for. `primary` has the settings.
+    pub(super) fn add_backend(&mut self, route: &mut Route, backend: &IngressBackend, primary: &Served<'_>) {
+        let service = self.service_port(backend).map(|mut port| {
+            let settings = &primary.settings().backend;
+            let of_service = self.apply_service_annotations(route, &port, primary);
+            // Traefik derives TLS from the port.
+            let number = backend.service.as_ref().and_then(|service| service.port.as_ref()?.number);
+            let is_tls_port = number == Some(443) || port.port_name.starts_with("https");
+            let uses_tls = settings.is_passthrough || (primary.dialect == Dialect::Traefik && is_tls_port);
+            if let Some(protocol) = settings.protocol.or(of_service).or(uses_tls.then_some(Protocol::Https)) {
+                set_protocol(&mut port, protocol);
+            }
+            if let Some(tls) = &mut port.service.tls
+                && let Err(problem) = self.references.complete_tls(tls, settings, &mut self.fragment)
+            {
+                self.findings.push(blocked("annotation proxy-ssl-secret", problem));
+            }
+            service_port::add(&mut self.fragment, port)
+        });
+        route.backends = vec![Backend { service, weight: 1, filters: Vec::new() }];
+    }
+
+    /// Applies Traefik's annotations of a Service. Returns the protocol that they name.
+    fn apply_service_annotations(
+        &mut self,
+        route: &mut Route,
+        port: &ServicePort,
+        primary: &Served<'_>,
+    ) -> Option<Protocol> {
+        let service = self.references.cache.named::<Service>(&port.namespace, &port.name);
+        let mut reading =
+            read_service(pairs(&service.filter(|_| primary.dialect != Dialect::Nginx)?.metadata));
+        let of_service =
+            |it: Finding| Finding { subject: format!("{} of Service {}", it.subject, port.name), ..it };
+        self.findings.extend(reading.findings.into_iter().map(of_service));
+        let mut session = std::mem::take(&mut reading.settings.session);
+        session.name.get_or_insert_with(|| format!("_{}", port.name));
+        FilterBuilder::new(self.references, &route.name.clone(), &mut self.fragment, &mut self.findings)
+            .apply(&reading.settings, route);
+        route.filters.extend(annotations::session(&session, false));
+        reading.settings.backend.protocol
+    }
+}

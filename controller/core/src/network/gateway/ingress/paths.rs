@@ -1,0 +1,84 @@
+//! Paths of Ingresses, with the meaning that they have in Orlop, ingress-nginx and Traefik.
+
+use annotations_core::class::Dialect;
+use annotations_core::settings::{PathMatcher, Routing};
+use gateway_core::model::{
+    Filter, HeaderModifier, Match, PathMatch, RedirectCondition, RegexRewrite, Template,
+};
+use k8s_openapi::api::networking::v1::HTTPIngressPath;
+
+use super::served::{Served, path_text};
+use crate::network::gateway::annotations::redirect;
+
+/// Maximum number of `.*` that give an expression its precedence. Many more would exceed its size limit.
+const MAX_PADDING: usize = 128;
+
+pub fn matches(path: PathMatch) -> Vec<Match> {
+    vec![Match { path, ..Match::default() }]
+}
+
+/// Returns the match of a path. `uses_regex` is that of its hostname.
+pub fn path_match(path: &HTTPIngressPath, served: &Served<'_>, uses_regex: bool) -> PathMatch {
+    let text = path_text(path).to_owned();
+    let is_specific = path.path_type == "ImplementationSpecific";
+    let matcher = served.settings().routing.path_matcher.filter(|_| is_specific);
+    match (served.path_dialect(), matcher) {
+        (Dialect::Nginx, _) if uses_regex && text != "/" => PathMatch::RegexPrefix(text),
+        _ if path.path_type == "Exact" => PathMatch::Exact(text),
+        (Dialect::Traefik, Some(PathMatcher::Exact)) => PathMatch::Exact(text),
+        (Dialect::Traefik, Some(PathMatcher::Regex)) => PathMatch::Regex(format!(".*(?:{text}).*")),
+        _ if text == "/" => PathMatch::Prefix(text),
+        (Dialect::Traefik, _) => PathMatch::StartsWith(text),
+        (Dialect::Nginx, _) if is_specific => PathMatch::StartsWith(text),
+        _ => PathMatch::Prefix(text),
+    }
+}
+
+/// Returns whether a path looks like a pattern, but is matched as plain text.
+pub fn is_unused_pattern(path: &HTTPIngressPath, matched: &PathMatch) -> bool {
+    !matches!(matched, PathMatch::Regex(_) | PathMatch::RegexPrefix(_))
+        && path.path_type != "Exact"
+        && path_text(path).contains(['*', '(', '['])
+}
+
+/// Returns a match for all requests that a pattern in an unknown syntax may stand for, with the pattern's precedence.
+pub fn widest_match(pattern: &str) -> PathMatch {
+    // Kong marks regular expressions like this.
+    let text = pattern.strip_prefix("/~").unwrap_or(pattern);
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-_~".contains(c);
+    let (start, rest) = text.split_at(text.find(|c| !is_plain(c)).unwrap_or(text.len()));
+    // A quantifier makes the last character optional.
+    let is_optional = rest.starts_with(['*', '?', '{']);
+    let start = &start[..start.len().saturating_sub(usize::from(is_optional))];
+    let mut depth = 0_i32;
+    let has_alternatives = rest.chars().any(|c| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        c == '|' && depth <= 0
+    });
+    let start = if has_alternatives { "" } else { start };
+    // The precedence is the length of the expression, and `.*` changes nothing else.
+    let padding = ".*".repeat((pattern.len() - start.len()).div_ceil(2).min(MAX_PADDING));
+    PathMatch::RegexPrefix(format!("{start}{padding}"))
+}
+
+/// Returns the filters for `rewrite-target`.
+pub fn rewrite(routing: &Routing, path: &str) -> Vec<Filter> {
+    let Some(target) = routing.rewrite_target.as_ref().filter(|target| *target != path) else {
+        return Vec::new();
+    };
+    let pattern = format!("(?i){path}");
+    if ["http://", "https://", "$scheme"].iter().any(|scheme| target.starts_with(scheme)) {
+        let location = match target.strip_suffix('?') {
+            Some(without_query) => without_query.to_owned(),
+            None if target.contains('?') => format!("{target}&$args"),
+            None => format!("{target}${{is_args}}$args"),
+        };
+        return vec![redirect(RedirectCondition::Path(pattern), location, 302)];
+    }
+    let rewrite = RegexRewrite { pattern, replacement: Template(target.clone()), replaces_matches: false };
+    let prefix = routing.forwarded_prefix.iter().map(|prefix| {
+        let set = vec![("X-Forwarded-Prefix".to_owned(), prefix.clone())];
+        Filter::RequestHeaders(HeaderModifier { set, ..HeaderModifier::default() })
+    });
+    prefix.chain([Filter::RegexRewrite(rewrite)]).collect()
+}

@@ -1,0 +1,354 @@
+//! Routes of an Ingress.
+//!
+//! A blocked Ingress keeps a route for each of its paths, which responds with status 503. Without them, its requests
+//! would go to a shorter path or a default backend, which may lead to the same pods without any restriction.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use annotations_core::class::Dialect;
+use annotations_core::reading::Finding;
+use annotations_core::settings::{Limits, Settings};
+use api_typed::object::Object as _;
+use gateway_core::fragment::Attachment;
+use gateway_core::model::{
+    Canary, Filter, PathMatch, Protocol, Redirect, RedirectCondition, RedirectTo, Route, ServerTls,
+    StreamRoute,
+};
+use k8s_openapi::api::networking::v1::HTTPIngressPath;
+
+use super::paths;
+use super::served::{Host, Served, covers, path_text};
+use super::{HTTP_PORT, HTTPS_PORT, Translation, host_id, route_table};
+use crate::network::gateway::annotations::auth::authority;
+use crate::network::gateway::annotations::{self, FilterBuilder, blocked, ignored};
+use crate::network::gateway::solver::is_solver_path;
+
+/// Defaults of ingress-nginx.
+const NGINX_MAX_BODY_BYTES: u64 = 1024 * 1024;
+const NGINX_READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the filter that redirects requests on port 80 to HTTPS, if they are redirected.
+fn https_redirect(served: &Served<'_>, host: &Host<'_>) -> Option<Filter> {
+    let Settings { redirects, routing, .. } = served.settings();
+    let is_wanted = redirects.to_https.unwrap_or(served.dialect == Dialect::Nginx && host.has_tls());
+    if redirects.forces_https || (is_wanted && routing.omits_http) {
+        return Some(Filter::RedirectTo(RedirectTo::to_https()));
+    }
+    // The nodes skip this one while the hostname has no certificate.
+    is_wanted.then(|| Filter::Redirect(Redirect::to_https()))
+}
+
+impl<'a> Translation<'a> {
+    /// Adds the routes, and reports the findings. `block` is a reason to block the Ingress that the caller knows.
+    pub(super) fn add_routes(&mut self, block: Option<Finding>) {
+        self.findings.extend(self.served.reading.findings.iter().cloned().chain(block));
+        let hosts: Vec<Host<'a>> = self
+            .served
+            .hostnames()
+            .into_iter()
+            .map(|name| self.hosts.get(self.ingress.namespace(), name))
+            .collect();
+        if self.served.is_canary() {
+            hosts.iter().for_each(|host| self.add_canaries(host));
+        } else {
+            let template = self.template();
+            hosts.iter().for_each(|host| self.add_host_routes(host, &template));
+        }
+        if let Some(finding) = self.findings.iter().find(|finding| finding.blocks()).cloned() {
+            self.fragment.attachments.clear();
+            self.fragment.services.clear();
+            if self.served.is_canary() {
+                self.report("this canary gets no requests; the primary Ingress is not affected");
+            } else {
+                hosts.iter().for_each(|host| self.add_blocked(host, &finding));
+            }
+        }
+        self.add_solver_routes();
+        let mut findings = std::mem::take(&mut self.findings);
+        findings.sort_by_key(|finding| !finding.blocks());
+        // The findings come first, so that no limit omits the reason for a block.
+        let others = std::mem::take(&mut self.problems);
+        findings.iter().map(Finding::to_string).chain(others).for_each(|problem| self.report(problem));
+    }
+
+    fn empty_route(&self) -> Route {
+        let name = format!("Ingress/{}/{}", self.ingress.namespace(), self.ingress.name());
+        Route { name, single_label_wildcard: true, ..Route::default() }
+    }
+
+    /// Returns a route with the settings that all paths have.
+    fn template(&mut self) -> Route {
+        let (served, mut route) = (self.served, self.empty_route());
+        if served.dialect == Dialect::Nginx {
+            (route.max_body_bytes, route.timeouts.read) =
+                (Some(NGINX_MAX_BODY_BYTES), Some(NGINX_READ_TIMEOUT));
+        }
+        route.filters.extend(served.client_certificate.clone().map(Filter::ClientCertificate));
+        FilterBuilder::new(self.references, &route.name.clone(), &mut self.fragment, &mut self.findings)
+            .apply(served.settings(), &mut route);
+        for filter in &route.filters {
+            let Filter::ForwardAuth(auth) = filter else { continue };
+            let (host, _) = authority(&auth.url.0);
+            if auth.service.is_none() && !host.starts_with('$') && !self.hosts.contains(host) {
+                self.report(format_args!(
+                    "requests get status 503 unless a route of this cluster serves {host}, the host of the \
+                     authentication server; name a Service as http://NAME.NAMESPACE.svc"
+                ));
+            }
+        }
+        if served.settings().routing.omits_http && self.spec.tls.as_deref().unwrap_or_default().is_empty() {
+            self.report("the annotations allow only HTTPS, but spec.tls names no certificate");
+        }
+        route
+    }
+
+    fn add_host_routes(&mut self, host: &Host<'a>, template: &Route) {
+        let (served, name) = (self.served, host.hostname.as_str());
+        self.add_tls_settings(host);
+        if let Some(finding) = host.block().filter(|_| served.reading.block().is_none()) {
+            // Only this hostname of the Ingress is blocked.
+            self.add_blocked(host, &finding);
+            return self.report(finding);
+        }
+        let (mut sorted, uses_regex) = (served.paths(name), host.uses_regex());
+        if uses_regex {
+            // ingress-nginx orders paths of the same length like this.
+            sorted.sort_by_key(|path| Reverse(path_text(path)));
+        }
+        let mut routes: Vec<Route> = self.app_root().into_iter().collect();
+        routes
+            .extend(sorted.into_iter().filter_map(|path| self.path_route(host, path, uses_regex, template)));
+        let redirects = &served.settings().redirects;
+        let to_https = https_redirect(served, host);
+        self.attach(routes, name, to_https.as_ref(), false);
+        if let Some(backend) = &self.spec.default_backend {
+            let mut route = template.clone();
+            self.add_backend(&mut route, backend, served);
+            // For its own hostnames, it has precedence over the default backends of older Ingresses.
+            self.attach(vec![route], name, to_https.as_ref(), true);
+        } else if served.paths(name).is_empty() {
+            self.add_redirect_without_paths(name, template);
+        }
+        if redirects.from_www {
+            self.add_www_redirect(name);
+        }
+    }
+
+    /// Adds the paths of cert-manager's solver, which nothing may restrict.
+    fn add_solver_routes(&mut self) {
+        let spec = self.spec;
+        for rule in spec.rules.iter().flatten() {
+            for path in rule.http.iter().flat_map(|http| &http.paths).filter(|path| is_solver_path(path)) {
+                let route = Route {
+                    hostnames: rule.host.iter().filter(|host| !host.is_empty()).cloned().collect(),
+                    matches: paths::matches(PathMatch::Exact(path_text(path).to_owned())),
+                    backends: self.plain_backends(&path.backend),
+                    ..self.empty_route()
+                };
+                let route_tables = vec![route_table(HTTPS_PORT), route_table(HTTP_PORT)];
+                self.fragment.attachments.push(Attachment {
+                    routes: vec![route],
+                    route_tables,
+                    ..Attachment::default()
+                });
+            }
+        }
+    }
+
+    fn path_route(
+        &mut self,
+        host: &Host<'a>,
+        path: &HTTPIngressPath,
+        uses_regex: bool,
+        template: &Route,
+    ) -> Option<Route> {
+        let (served, text) = (self.served, path_text(path));
+        let matched = paths::path_match(path, served, uses_regex);
+        let subject = format!("path {text}");
+        let finding = |reason: String| {
+            if served.restricts() { blocked(&subject, reason) } else { ignored(&subject, reason) }
+        };
+        if paths::is_unused_pattern(path, &matched) {
+            let reason = "it looks like a pattern, but would match only this text; use a prefix or use-regex";
+            if served.restricts() {
+                self.findings.push(finding(reason.to_owned()));
+            } else {
+                self.report(format_args!("{subject}: {reason}"));
+            }
+        }
+        let mut route = Route { matches: paths::matches(matched), ..template.clone() };
+        if let Some(problem) = route.matches.iter().find_map(|it| it.validate().err()) {
+            self.findings.push(finding(problem.to_string()));
+            return None;
+        }
+        if let Some(first) = host.first_with(path, served).filter(|first| !std::ptr::eq(*first, served)) {
+            let name = first.ingress.name();
+            self.report(format_args!("{subject} is not used: the older Ingress {name} has it too"));
+        }
+        let rewrite = paths::rewrite(&served.settings().routing, text);
+        let problems = rewrite.iter().filter_map(|filter| filter.validate().err());
+        self.findings.extend(problems.map(|problem| blocked("annotation rewrite-target", problem)));
+        route.filters.extend(rewrite);
+        self.add_backend(&mut route, &path.backend, served);
+        Some(route)
+    }
+
+    fn redirect_route(&self, path: PathMatch, location: String, status: u16) -> Route {
+        let filters = vec![annotations::redirect(RedirectCondition::Always, location, status)];
+        Route { matches: paths::matches(path), filters, ..self.empty_route() }
+    }
+
+    fn app_root(&self) -> Option<Route> {
+        let root = self.served.settings().redirects.app_root.as_ref().filter(|root| *root != "/")?;
+        let location = format!("$scheme://${{http_host}}{}", root.replace('$', "$$"));
+        Some(self.redirect_route(PathMatch::Exact("/".to_owned()), location, 302))
+    }
+
+    /// Adds the redirect of a rule that has only a hostname. ingress-nginx gives such a rule the path `/`.
+    fn add_redirect_without_paths(&mut self, hostname: &str, template: &Route) {
+        let mut route = template.clone();
+        route.filters.extend(paths::rewrite(&self.served.settings().routing, "/"));
+        if route.filters.iter().any(|filter| matches!(filter, Filter::RedirectTo(_))) {
+            self.attach(vec![route], hostname, None, true);
+        }
+    }
+
+    fn add_www_redirect(&mut self, hostname: &str) {
+        let other = hostname.strip_prefix("www.").map_or_else(|| format!("www.{hostname}"), str::to_owned);
+        if hostname.is_empty() || hostname.starts_with('*') || self.hosts.contains(&other) {
+            return;
+        }
+        self.add_host(HTTP_PORT, &other, Protocol::Http(Vec::new()));
+        let route =
+            self.redirect_route(PathMatch::default(), format!("$scheme://{hostname}$request_uri"), 308);
+        self.attach(vec![route], &other, None, true);
+    }
+
+    /// Applies client certificates and TLS passthrough to the virtual host on port 443.
+    fn add_tls_settings(&mut self, host: &Host<'a>) {
+        let (served, name) = (self.served, host.hostname.as_str());
+        let id = host_id(name, HTTPS_PORT);
+        let passthrough = host.passthrough();
+        if passthrough.is_some() {
+            self.fragment.hosts.retain(|each| each.id != id);
+        }
+        if passthrough.is_some_and(|it| std::ptr::eq(it, served)) {
+            return self.add_passthrough(name, id);
+        }
+        if served.settings().backend.is_passthrough && passthrough.is_none() {
+            let reason =
+                "it needs a hostname for which no Ingress restricts access, because it would bypass that";
+            self.findings.push(blocked("annotation ssl-passthrough", reason));
+        }
+        let Some(policy) = &served.client_certificate else { return };
+        // A hostname that only a wildcard covers needs a virtual host of its own, with the same certificates.
+        let mut settings =
+            ServerTls { client_validation: Some(policy.clone().into()), ..ServerTls::default() };
+        for each in self.fragment.hosts.iter().filter(|each| covers(&each.host.hostname, name)) {
+            if let Protocol::Https(tls, _) = &each.host.protocol {
+                settings.certificates.extend_from_slice(&tls.certificates);
+            }
+        }
+        self.fragment.hosts.retain(|each| each.id != id);
+        self.add_host(HTTPS_PORT, name, Protocol::Https(settings, Vec::new()));
+    }
+
+    fn add_passthrough(&mut self, hostname: &str, id: String) {
+        let root = self.served.paths(hostname).into_iter().find(|path| path_text(path) == "/");
+        let Some(backend) = root.map(|path| &path.backend).or(self.spec.default_backend.as_ref()) else {
+            return self.findings.push(blocked("annotation ssl-passthrough", "it needs the path /"));
+        };
+        let settings = self.served.settings();
+        if settings.limits != Limits::default() || settings.maintenance_page.is_some() {
+            self.report("with ssl-passthrough, rate limits and the maintenance page apply only to port 80");
+        }
+        let backends = self.plain_backends(backend);
+        let route = StreamRoute { name: self.empty_route().name, hostnames: Vec::new(), backends };
+        self.add_host(HTTPS_PORT, hostname, Protocol::TlsPassthrough(Vec::new()));
+        let attachment = Attachment { hosts: vec![id], stream_routes: vec![route], ..Attachment::default() };
+        self.fragment.attachments.push(attachment);
+    }
+
+    /// Adds the routes of a canary. They have the matches of their primary routes, and get all else from these.
+    fn add_canaries(&mut self, host: &Host<'a>) {
+        let served = self.served;
+        let settings = &served.settings().canary;
+        let canary = Canary {
+            header: settings.header.clone(),
+            header_value: settings.header_value.clone(),
+            header_pattern: settings.header_pattern.clone(),
+            cookie: settings.cookie.clone(),
+            weight: settings.weight,
+            weight_total: settings.weight_total.max(100),
+        };
+        if host.passthrough().is_some() {
+            self.fragment.hosts.retain(|each| each.id != host_id(&host.hostname, HTTPS_PORT));
+        }
+        let mut routes = Vec::new();
+        for path in served.paths(&host.hostname) {
+            let Some(primary) = host.first_with(path, served) else {
+                self.report(format_args!("path {} is not used: no primary Ingress has it", path_text(path)));
+                continue;
+            };
+            if served.restricts() && served.settings().access != primary.settings().access {
+                let reason = format!("a canary has the restrictions of Ingress {}", primary.ingress.name());
+                self.findings.push(blocked("its own restriction of access", reason));
+            }
+            let matches = paths::matches(paths::path_match(path, primary, host.uses_regex()));
+            let mut route = Route { matches, canary: Some(canary.clone()), ..self.empty_route() };
+            self.add_backend(&mut route, &path.backend, primary);
+            routes.push(route);
+        }
+        if self.spec.default_backend.is_some() {
+            self.report("the default backend of a canary is not used");
+        }
+        self.attach(routes, &host.hostname, None, false);
+    }
+
+    fn add_blocked(&mut self, host: &Host<'a>, finding: &Finding) {
+        let route = Route { filters: vec![annotations::unavailable(finding)], ..self.empty_route() };
+        let uses_regex = host.uses_regex();
+        let blocked_path = |path: &HTTPIngressPath| {
+            let matched = paths::path_match(path, self.served, uses_regex);
+            let is_pattern = paths::is_unused_pattern(path, &matched);
+            let mut matches = paths::matches(matched);
+            if is_pattern || matches.iter().any(|it| it.validate().is_err()) {
+                matches = paths::matches(paths::widest_match(path_text(path)));
+            }
+            Route { matches, ..route.clone() }
+        };
+        let routes = self.served.paths(&host.hostname).into_iter().map(blocked_path).collect();
+        self.attach(routes, &host.hostname, None, false);
+        if self.spec.default_backend.is_some() {
+            self.attach(vec![route], &host.hostname, None, true);
+        }
+    }
+
+    /// Restricts routes to a hostname, and adds them to the route tables of their ports.
+    fn attach(
+        &mut self,
+        mut routes: Vec<Route>,
+        hostname: &str,
+        to_https: Option<&Filter>,
+        is_fallback: bool,
+    ) {
+        if !hostname.is_empty() {
+            routes.iter_mut().for_each(|route| route.hostnames = vec![hostname.to_owned()]);
+        }
+        let served: &'a Served<'a> = self.served;
+        let routing = &served.settings().routing;
+        let mut attachment = Attachment { routes, is_fallback, ..Attachment::default() };
+        if !routing.omits_https {
+            attachment.route_tables.push(route_table(HTTPS_PORT));
+        }
+        if let Some(redirect) = to_https {
+            let mut plain = Attachment { route_tables: vec![route_table(HTTP_PORT)], ..attachment.clone() };
+            plain.routes.iter_mut().for_each(|route| route.filters.insert(0, redirect.clone()));
+            self.fragment.attachments.push(plain);
+        } else if !routing.omits_http {
+            attachment.route_tables.push(route_table(HTTP_PORT));
+        }
+        self.fragment.attachments.push(attachment);
+    }
+}

@@ -1,0 +1,206 @@
+//! Ingresses that Orlop serves, and the settings that concern all Ingresses of a namespace with the same hostname.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annotations_core::class::Dialect;
+use annotations_core::reading::{Consequence, Finding, Reading, read};
+use annotations_core::settings::Settings;
+use api_typed::object::Object as _;
+use gateway_core::model::ClientCertificate;
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressRule, IngressSpec};
+
+use crate::network::gateway::annotations::pairs;
+use crate::network::gateway::annotations::references::References;
+use crate::network::gateway::solver::is_solver_path;
+
+/// Ingress of one of Orlop's classes.
+pub struct Served<'a> {
+    pub ingress: &'a Ingress,
+    pub spec: &'a IngressSpec,
+    /// Dialect of its class.
+    pub dialect: Dialect,
+    pub reading: Reading,
+    /// Policy for client certificates.
+    pub client_certificate: Option<ClientCertificate>,
+    /// Whether it is within the limits of its namespace. Otherwise it has no routes.
+    pub fits: bool,
+}
+
+/// Served Ingresses by namespace and hostname, the oldest first.
+pub struct Hosts<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a Served<'a>>>);
+
+pub fn rule_host(rule: &IngressRule) -> &str {
+    rule.host.as_deref().unwrap_or_default()
+}
+
+/// Returns the text of a path.
+pub fn path_text(path: &HTTPIngressPath) -> &str {
+    path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/")
+}
+
+/// Returns whether a hostname or a wildcard for one label includes `name`.
+pub fn covers(hostname: &str, name: &str) -> bool {
+    let parent = name.split_once('.').map(|(_, parent)| parent);
+    hostname == name || hostname.strip_prefix("*.").is_some_and(|suffix| Some(suffix) == parent)
+}
+
+// === impl Served ===
+
+impl<'a> Served<'a> {
+    pub fn new(
+        ingress: &'a Ingress,
+        spec: &'a IngressSpec,
+        dialect: Dialect,
+        references: References<'_>,
+        fits: bool,
+    ) -> Self {
+        let mut reading = read(pairs(&ingress.metadata));
+        let policy = references.client_certificate(&reading.settings.access.client);
+        let client_certificate = policy.unwrap_or_else(|problem| {
+            reading.findings.push(Finding::new(
+                "the CA of client certificates",
+                problem,
+                Consequence::BlocksHosts,
+            ));
+            None
+        });
+        Self { ingress, spec, dialect, reading, client_certificate, fits }
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.reading.settings
+    }
+
+    pub fn is_canary(&self) -> bool {
+        self.settings().canary.is_enabled
+    }
+
+    /// Returns whether its annotations restrict access, or try to.
+    pub fn restricts(&self) -> bool {
+        self.settings().access.restricts() || self.reading.block().is_some()
+    }
+
+    /// Returns the controller whose paths it has. Without the class of another controller, its annotations tell.
+    pub fn path_dialect(&self) -> Dialect {
+        let routing = &self.settings().routing;
+        match self.dialect {
+            _ if routing.uses_regex || routing.rewrite_target.is_some() => Dialect::Nginx,
+            _ if routing.path_matcher.is_some() => Dialect::Traefik,
+            Dialect::Orlop if self.reading.is_for_traefik => Dialect::Traefik,
+            Dialect::Orlop if self.reading.is_for_nginx => Dialect::Nginx,
+            dialect => dialect,
+        }
+    }
+
+    /// Returns the hostnames that it has routes for. A default backend is for all names.
+    pub fn hostnames(&self) -> BTreeSet<&'a str> {
+        let all = self.spec.default_backend.as_ref().map(|_| "");
+        self.spec.rules.iter().flatten().map(rule_host).chain(all).collect()
+    }
+
+    /// Returns its paths for a hostname, except those of cert-manager's solver.
+    pub fn paths(&self, hostname: &str) -> Vec<&'a HTTPIngressPath> {
+        let rules = self.spec.rules.iter().flatten().filter(|rule| rule_host(rule) == hostname);
+        rules
+            .flat_map(|rule| &rule.http)
+            .flat_map(|http| &http.paths)
+            .filter(|path| !is_solver_path(path))
+            .collect()
+    }
+
+    /// Returns whether `spec.tls` applies to one of its hostnames.
+    fn has_tls(&self, hostname: &str) -> bool {
+        let mut lists = self.spec.tls.iter().flatten().map(|it| it.hosts.as_deref().unwrap_or_default());
+        lists.any(|hosts| hosts.is_empty() || hosts.iter().any(|listed| covers(listed, hostname)))
+    }
+}
+
+// === impl Hosts ===
+
+impl<'a> Hosts<'a> {
+    /// Indexes all Ingresses except canaries, whose settings are those of their primary Ingress.
+    pub fn new(served: &'a [Served<'a>]) -> Self {
+        let mut hosts = BTreeMap::<_, Vec<_>>::new();
+        for each in served.iter().filter(|each| !each.is_canary()) {
+            for hostname in each.hostnames() {
+                hosts.entry((each.ingress.namespace(), hostname)).or_default().push(each);
+            }
+        }
+        Self(hosts)
+    }
+
+    /// Returns the Ingresses of a namespace with this hostname.
+    pub fn get(&self, namespace: &str, hostname: &str) -> Host<'a> {
+        let hosts: &BTreeMap<(&str, &str), Vec<&'a Served<'a>>> = &self.0;
+        let ingresses = hosts.get(&(namespace, hostname)).cloned().unwrap_or_default();
+        Host { hostname: hostname.to_owned(), ingresses }
+    }
+
+    /// Returns whether an Ingress of any namespace has exactly this hostname.
+    pub fn contains(&self, hostname: &str) -> bool {
+        self.0.keys().any(|(_, each)| *each == hostname)
+    }
+}
+
+/// Ingresses of a namespace with the same hostname, the oldest first.
+pub struct Host<'a> {
+    pub hostname: String,
+    pub ingresses: Vec<&'a Served<'a>>,
+}
+
+// === impl Host ===
+
+impl<'a> Host<'a> {
+    /// Returns whether the paths in the dialect of ingress-nginx are regular expressions.
+    pub fn uses_regex(&self) -> bool {
+        self.ingresses.iter().any(|each| {
+            let routing = &each.settings().routing;
+            let rewrites =
+                |target: &String| each.paths(&self.hostname).iter().any(|it| path_text(it) != target);
+            routing.uses_regex || routing.rewrite_target.as_ref().is_some_and(rewrites)
+        })
+    }
+
+    pub fn has_tls(&self) -> bool {
+        self.ingresses.iter().any(|each| each.has_tls(&self.hostname))
+    }
+
+    /// Returns the Ingress whose backend terminates TLS. There is none if that would bypass a restriction.
+    pub fn passthrough(&self) -> Option<&'a Served<'a>> {
+        let wanted =
+            self.ingresses.iter().copied().find(|each| each.fits && each.settings().backend.is_passthrough);
+        wanted.filter(|_| !self.hostname.is_empty() && !self.ingresses.iter().any(|each| each.restricts()))
+    }
+
+    /// Returns why all Ingresses of the hostname are blocked.
+    pub fn block(&self) -> Option<Finding> {
+        self.ingresses.iter().find_map(|each| {
+            let name = each.ingress.name();
+            let reason = match each.reading.block() {
+                Some(finding) if finding.consequence == Consequence::BlocksHosts => {
+                    format!("Ingress {name} has it for the same hostname: {}", finding.reason)
+                }
+                // It has no routes, so its requests would go to the others.
+                _ if !each.fits && each.restricts() => {
+                    format!(
+                        "Ingress {name} has it for the same hostname, and exceeds the limits of the namespace"
+                    )
+                }
+                _ => return None,
+            };
+            Some(Finding::new("a restriction of access", reason, Consequence::BlocksHosts))
+        })
+    }
+
+    /// Returns the oldest Ingress that has this path, on a port on which `served` has it too.
+    pub fn first_with(&self, path: &HTTPIngressPath, served: &Served<'_>) -> Option<&'a Served<'a>> {
+        let key = |path: &HTTPIngressPath| (path_text(path).to_owned(), path.path_type == "Exact");
+        let own = &served.settings().routing;
+        self.ingresses.iter().copied().find(|each| {
+            let other = &each.settings().routing;
+            let shares_port =
+                !(own.omits_http || other.omits_http) || !(own.omits_https || other.omits_https);
+            each.fits && shares_port && each.paths(&self.hostname).iter().any(|it| key(it) == key(path))
+        })
+    }
+}
