@@ -2,9 +2,11 @@
 //!
 //! The order and its key are in the record before the issuer validates anything, so the next leader continues it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use acme_core::dns::{DnsSettings, TxtRecord};
 use acme_core::record::{self, Failure, PendingOrder, Record};
 use acme_core::request::{Challenge, Request};
 use acme_core::storage;
@@ -21,11 +23,14 @@ use rcgen::{CertificateParams, DistinguishedName, KeyPair, PublicKeyData as _};
 use tokio::sync::Mutex;
 use tracing::{debug, warn};
 
+use crate::dns::{self, Change};
 use crate::failure::{self, interrupted};
 use crate::transport::{RetryAfter, Transport};
 use crate::{account, challenges};
 
-/// Maximum duration of an attempt.
+/// Maximum number of TXT records whose removal has failed, and is tried again after the next order.
+const MAX_LEFT_RECORDS: usize = 200;
+/// Maximum duration of an attempt, without the time that DNS may need.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Time between two reads of an order, unless the issuer asks for more.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,9 +72,10 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
     if contents.is_current(Timestamp::now()) || attempt.record.is_backing_off(Timestamp::now()) {
         return Ok(());
     }
+    let timeout = TIMEOUT + request.dns().map(|dns| dns.propagation).unwrap_or_default();
     let outcome = match contents {
         Contents::Foreign => Err(Failure::not_owned()),
-        _ => tokio::time::timeout(TIMEOUT, attempt.obtain())
+        _ => tokio::time::timeout(timeout, attempt.obtain())
             .await
             .unwrap_or_else(|_| Err(Failure::interrupted("the issuer has not finished the order yet"))),
     };
@@ -80,6 +86,7 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
             attempt.record.fail(failure, attempt.retry_after.get(), Timestamp::now(), rand::random());
         }
     }
+    attempt.remove_dns_records().await;
     challenges::withdraw(&shared.client, attempt.save().await?).await
 }
 
@@ -145,13 +152,15 @@ impl Attempt<'_> {
         chain.ok_or_else(|| Failure::interrupted("the issuer has not finished the order yet"))
     }
 
-    /// Makes the gateways serve the responses for all pending authorizations, and then asks the issuer to validate them.
+    /// Publishes the responses for all pending authorizations, and then asks the issuer to validate them.
     async fn respond_to_challenges(&mut self, order: &mut Order) -> Result<(), Failure> {
         let Self { shared, request, .. } = *self;
         let (kind, name) = match request.challenge {
             Challenge::Http01 => (ChallengeType::Http01, "http-01"),
             Challenge::TlsAlpn01 => (ChallengeType::TlsAlpn01, "tls-alpn-01"),
+            Challenge::Dns01 => (ChallengeType::Dns01, "dns-01"),
         };
+        let mut records = BTreeSet::new();
         let (mut responses, mut authorizations) = (AcmeChallenges::default(), order.authorizations());
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(failure::of_issuer)?;
@@ -160,15 +169,23 @@ impl Attempt<'_> {
                 let challenge = challenge
                     .ok_or_else(|| Failure::rejected(format!("the issuer does not offer {name}")))?;
                 let subject = (challenge.identifier().to_string(), challenge.token.clone());
-                challenges::add(&mut responses, request.challenge, subject, &challenge.key_authorization())
-                    .map_err(interrupted("cannot create the response to a challenge"))?;
+                let key = challenge.key_authorization();
+                match request.dns() {
+                    Some(settings) => records.extend([settings.record(&subject.0, key.dns_value())]),
+                    None => challenges::add(&mut responses, request.challenge, subject, &key)
+                        .map_err(interrupted("cannot create the response to a challenge"))?,
+                }
             }
         }
-        let record = self.save().await.map_err(interrupted("cannot record the order"))?;
-        challenges::publish(&shared.client, record, &responses)
-            .await
-            .map_err(interrupted("cannot publish the challenges"))?;
-        challenges::wait_until_served(&responses, &request.addresses).await;
+        if let Some(settings) = request.dns() {
+            self.add_dns_records(settings, &records).await?;
+        } else {
+            let record = self.save().await.map_err(interrupted("cannot record the order"))?;
+            challenges::publish(&shared.client, record, &responses)
+                .await
+                .map_err(interrupted("cannot publish the challenges"))?;
+            challenges::wait_until_served(&responses, &request.addresses).await;
+        }
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(failure::of_issuer)?;
@@ -180,6 +197,37 @@ impl Attempt<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Adds all records before any is validated: a wildcard and its domain share a name, and resolvers cache it.
+    async fn add_dns_records(
+        &mut self,
+        settings: &DnsSettings,
+        records: &BTreeSet<TxtRecord>,
+    ) -> Result<(), Failure> {
+        self.record.dns_records.extend(records.iter().cloned());
+        self.save().await.map_err(interrupted("cannot record the order"))?;
+        for record in records {
+            dns::apply(&settings.provider, Change::Add, record).await?;
+        }
+        dns::wait_until_served(settings, records).await;
+        Ok(())
+    }
+
+    /// Removes the TXT records, unless the order continues. A record below a name hides that name from DNS wildcards.
+    async fn remove_dns_records(&mut self) {
+        let request = self.request;
+        let Some(settings) = request.issuer.dns.as_ref().filter(|_| self.record.order.is_none()) else {
+            return;
+        };
+        for record in std::mem::take(&mut self.record.dns_records) {
+            if let Err(failure) = dns::apply(&settings.provider, Change::Remove, &record).await {
+                warn!(secret = %request.secret, "{}", failure.message);
+                if self.record.dns_records.len() < MAX_LEFT_RECORDS {
+                    self.record.dns_records.insert(record);
+                }
+            }
+        }
     }
 
     async fn poll_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), Failure> {

@@ -6,6 +6,7 @@
 mod account;
 mod attempt;
 mod challenges;
+mod dns;
 mod failure;
 mod transport;
 mod watches;
@@ -59,10 +60,10 @@ async fn reconcile_forever(client: Client, informers: InformerFactory) {
     loop {
         let (sources, is_complete) = watches.sources().await;
         let plan = {
-            let (tls_secrets, storage) = (&watches.tls_secrets(&sources).await, &watches.storage());
+            let ([tls_secrets, fragments], storage) = (&watches.secrets(&sources).await, &watches.storage());
             let running = &running.values().cloned().collect::<BTreeSet<_>>();
             plan(
-                &Snapshot { sources: &sources, is_complete, tls_secrets, storage, running },
+                &Snapshot { sources: &sources, is_complete, tls_secrets, storage, fragments, running },
                 Timestamp::now(),
             )
         };

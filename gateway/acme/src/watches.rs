@@ -11,6 +11,7 @@ use client::core::compact_meta::CompactMeta;
 use client::core::object::RestMapping;
 use client::core::reflector::{CacheObject, Indexer};
 use client::{InformerFactory, ListScope, SharedInformer};
+use gateway_core::fragment;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::Ingress;
 use tokio::sync::Notify;
@@ -30,7 +31,7 @@ pub(crate) struct Watches {
     definitions: Watch<CompactMeta>,
     /// With a factory of its own, so that the informer stops when the CRD is deleted.
     gateways: Option<(Watch<Gateway>, InformerFactory)>,
-    tls_secrets: Option<Watch<Secret>>,
+    secrets: Option<[Watch<Secret>; 2]>,
 }
 
 /// Informer whose changes are reported until this is dropped.
@@ -58,7 +59,7 @@ impl Watches {
         let storage = Watch::new(informers.get(stored), &changed);
         let definitions = Watch::new(informers.metadata(crds, ListScope::all()), &changed);
         tokio::join!(ingresses.informer.synced(), storage.informer.synced(), definitions.informer.synced());
-        Self { informers, changed, ingresses, storage, definitions, gateways: None, tls_secrets: None }
+        Self { informers, changed, ingresses, storage, definitions, gateways: None, secrets: None }
     }
 
     /// Waits until an object has changed since the last call.
@@ -85,14 +86,24 @@ impl Watches {
         (sources, is_complete)
     }
 
-    /// Returns the TLS Secrets; none until a source has asked for a certificate.
-    pub async fn tls_secrets(&mut self, sources: &[Source]) -> Indexer<Secret> {
-        if self.tls_secrets.is_none() && sources.iter().any(Source::has_issuer) {
-            let watch = Watch::new(self.informers.get(of_type(tls_secret::TYPE)), &self.changed);
-            watch.informer.synced().await;
-            self.tls_secrets = Some(watch);
+    /// Returns the TLS Secrets and those with fragments; none until a source has asked for a certificate.
+    pub async fn secrets(&mut self, sources: &[Source]) -> [Indexer<Secret>; 2] {
+        if self.secrets.is_none() && sources.iter().any(Source::has_issuer) {
+            let fragments = ListScope {
+                namespace: Some(fragment::NAMESPACE.to_owned()),
+                ..of_type(fragment::SECRET_TYPE)
+            };
+            let scopes = [of_type(tls_secret::TYPE), fragments];
+            let watches = scopes.map(|scope| Watch::new(self.informers.get(scope), &self.changed));
+            for watch in &watches {
+                watch.informer.synced().await;
+            }
+            self.secrets = Some(watches);
         }
-        self.tls_secrets.as_ref().map(|watch| watch.informer.store()).unwrap_or_default()
+        self.secrets
+            .as_ref()
+            .map(|all| all.each_ref().map(|watch| watch.informer.store()))
+            .unwrap_or_default()
     }
 
     /// Returns the Secrets with issuers, accounts and records.

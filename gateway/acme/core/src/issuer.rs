@@ -5,11 +5,16 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
+use crate::dns::{DnsSettings, SettingError};
 use crate::storage;
 
+/// Name of the issuer that `kubernetes.io/tls-acme` selects.
+pub(crate) const DEFAULT: &str = "default";
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Names and directories of the issuers that need no configuration.
-const BUILT_IN: [(&str, &str); 2] = [
-    ("letsencrypt", "https://acme-v02.api.letsencrypt.org/directory"),
+const BUILT_IN: [(&str, &str); 3] = [
+    (DEFAULT, LETS_ENCRYPT),
+    ("letsencrypt", LETS_ENCRYPT),
     ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
 ];
 
@@ -26,6 +31,10 @@ pub struct Issuer {
     pub external_account: Option<(String, Vec<u8>)>,
     /// Whether a namespace gets certificates for hostnames that other namespaces use too.
     pub allows_shared_hostnames: bool,
+    /// Namespaces that may use the issuer. `None`: all.
+    pub namespaces: Option<Vec<String>>,
+    /// Settings for DNS-01 challenges.
+    pub dns: Option<DnsSettings>,
 }
 
 /// Issuer that cannot be used.
@@ -53,6 +62,9 @@ pub enum IssuerProblem {
     /// Its external account binding is incomplete or invalid.
     #[error("needs both eab-key-id and an eab-hmac-key in base64url")]
     ExternalAccount,
+    /// One of its DNS settings is missing or invalid.
+    #[error(transparent)]
+    Dns(SettingError),
 }
 
 /// Returns the name of the Secret that configures an issuer.
@@ -92,6 +104,8 @@ impl Issuer {
             ca_pem: text("ca.crt"),
             external_account,
             allows_shared_hostnames,
+            namespaces: text("namespaces").map(|all| all.split(',').map(|it| it.trim().to_owned()).collect()),
+            dns: DnsSettings::new(&text).map_err(|error| unusable(IssuerProblem::Dns(error)))?,
         })
     }
 

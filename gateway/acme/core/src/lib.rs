@@ -4,6 +4,7 @@
 //! Each of its TLS Secrets becomes a [`Request`](request::Request). [`plan`](plan::plan) returns the requests to order
 //! now. What happens to an order is kept in a [`Record`](record::Record), which tenants cannot change.
 
+pub mod dns;
 pub mod issuer;
 pub mod plan;
 pub mod record;

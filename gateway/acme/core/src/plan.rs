@@ -6,6 +6,7 @@ use api_typed::object::{Object as _, ObjectKey};
 use client_core::event_correlator::EventInfo;
 use client_core::reflector::Indexer;
 use client_core::writes::ApiWrite;
+use gateway_core::ownership::{Owners, RECORD_ANNOTATION, SHARE_ANNOTATION};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 
@@ -39,6 +40,8 @@ pub struct Snapshot<'a> {
     pub tls_secrets: &'a Indexer<Secret>,
     /// Secrets of the type [`storage::SECRET_TYPE`](crate::storage::SECRET_TYPE).
     pub storage: &'a Indexer<Secret>,
+    /// Secrets with the fragments of the gateway's configuration, which say who owns a hostname.
+    pub fragments: &'a Indexer<Secret>,
     /// TLS Secrets for which an attempt is running.
     pub running: &'a BTreeSet<ObjectKey>,
 }
@@ -57,7 +60,8 @@ pub struct Plan {
 struct Planner<'a> {
     snapshot: &'a Snapshot<'a>,
     now: Timestamp,
-    /// Namespaces by the hostnames that they use.
+    owners: Owners,
+    /// Namespaces by the hostnames of their sources that Orlop does not serve. These have no owner.
     namespaces: BTreeMap<&'a str, BTreeSet<&'a str>>,
     /// Namespace of each recent order, and the time until which it counts.
     orders: Vec<(String, Timestamp)>,
@@ -71,7 +75,16 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
         secrets.map(|secret| (secret.name(), (&**secret, Record::decode(secret)))).collect();
     let mut planner = Planner::new(snapshot, records.values().map(|(_, record)| record), now);
     let mut conditions = BTreeMap::new();
-    for (secret, request) in request::collect(snapshot.sources, snapshot.storage) {
+    // Without a record, the Ingress is that of another controller.
+    let own = |source: &Source| {
+        if source.is_implicit && !planner.owners.has_record(source.uid()) {
+            source.without_issuer()
+        } else {
+            source.clone()
+        }
+    };
+    let sources: Vec<Source> = snapshot.sources.iter().map(own).collect();
+    for (secret, request) in request::collect(&sources, snapshot.storage) {
         let record =
             records.remove(&*record::secret_name(&secret)).map(|(_, record)| record).unwrap_or_default();
         let (reason, message) = match request {
@@ -81,7 +94,7 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
         let message = format!("Secret {}: {message}", secret.name.chars().take(253).collect::<String>());
         conditions.insert(secret, Condition { reason, message });
     }
-    for source in snapshot.sources {
+    for source in &sources {
         planner.report(source, &conditions);
     }
     for (secret, record) in records.into_values().filter(|_| snapshot.is_complete) {
@@ -100,9 +113,20 @@ impl<'a> Planner<'a> {
         records: impl Iterator<Item = &'r Record>,
         now: Timestamp,
     ) -> Self {
-        let mut planner =
-            Self { snapshot, now, namespaces: BTreeMap::new(), orders: Vec::new(), plan: Plan::default() };
-        for source in snapshot.sources {
+        let mut owners = Owners::default();
+        let claims = snapshot.fragments.iter().filter_map(|secret| secret.annotation(RECORD_ANNOTATION));
+        claims.filter_map(|json| serde_json::from_str(json).ok()).for_each(|record| owners.add(&record));
+        let unserved: Vec<_> =
+            snapshot.sources.iter().filter(|source| !owners.has_record(source.uid())).collect();
+        let mut planner = Self {
+            snapshot,
+            now,
+            owners,
+            namespaces: BTreeMap::new(),
+            orders: Vec::new(),
+            plan: Plan::default(),
+        };
+        for source in unserved {
             for hostname in &source.hostnames {
                 planner.namespaces.entry(hostname).or_default().insert(&source.target.key.namespace);
             }
@@ -135,11 +159,10 @@ impl<'a> Planner<'a> {
 
     /// Starts an attempt unless something prevents it, and returns the state of the order.
     fn order(&mut self, record: &Record, request: Request) -> (Reason, String) {
-        if let Some(hostname) = self.shared_hostname(record, &request) {
-            let why = format!("an Ingress or Gateway of another namespace uses the hostname {hostname} too");
+        if let Some(why) = self.conflict(record, &request) {
             return (Reason::HostnameConflict, why);
         }
-        if request.addresses.is_empty() {
+        if request.addresses.is_empty() && request.dns().is_none() {
             let why = "waiting for an IP address in the status; check that the class is served by Orlop";
             return (Reason::Pending, why.to_owned());
         }
@@ -168,13 +191,27 @@ impl<'a> Planner<'a> {
         (reason, format!("{}; next attempt at {retry_at}", failure.message))
     }
 
-    /// Returns a hostname that may belong to another tenant. Hostnames of the last certificate are not checked, so that
-    /// nobody can prevent its renewal.
-    fn shared_hostname<'r>(&self, record: &Record, request: &'r Request) -> Option<&'r String> {
-        let is_shared =
-            |hostname: &&String| self.namespaces.get(hostname.as_str()).is_some_and(|all| all.len() > 1);
-        let mut unchecked = request.hostnames.iter().filter(|hostname| !record.issued.contains(*hostname));
-        unchecked.find(is_shared).filter(|_| !request.issuer.allows_shared_hostnames)
+    /// Returns why a hostname may belong to another tenant.
+    fn conflict(&self, record: &Record, request: &Request) -> Option<String> {
+        let namespace = &*request.secret.namespace;
+        let conflict = |hostname: &String| {
+            if let Some(owner) =
+                self.owners.certificate_refusal(namespace, request.gateway.as_deref(), hostname)
+            {
+                let owner = &owner.description;
+                return Some(format!(
+                    "{owner} has used a name of {hostname} first; its annotation {SHARE_ANNOTATION} can allow this namespace"
+                ));
+            }
+            // The hostnames of the last certificate are exempt, so that nobody can prevent its renewal.
+            let users =
+                self.namespaces.get(hostname.as_str()).filter(|_| !record.issued.contains(hostname))?;
+            let is_shared = users.iter().any(|user| *user != namespace);
+            is_shared.then(|| {
+                format!("an Ingress or Gateway of another namespace uses the hostname {hostname} too")
+            })
+        };
+        request.hostnames.iter().filter(|_| !request.issuer.allows_shared_hostnames).find_map(conflict)
     }
 
     /// Returns the time at which a namespace can order again, if it cannot now.

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::dns::TxtRecord;
 use crate::request::Request;
 use crate::storage;
 
@@ -44,6 +45,9 @@ pub struct Record {
     request: String,
     /// Order that the next attempt continues.
     pub order: Option<PendingOrder>,
+    /// Records of challenges that may exist in DNS. They are noted before they are added, and removed after the order.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub dns_records: BTreeSet<TxtRecord>,
     /// Times of the recent orders.
     ordered_at: Vec<Timestamp>,
     /// Hostnames of the last certificate.
@@ -133,6 +137,7 @@ impl Record {
             request: digest,
             ordered_at: self.ordered_at,
             issued: self.issued,
+            dns_records: self.dns_records,
             ..Self::default()
         }
     }

@@ -8,6 +8,7 @@ use client_core::reflector::Indexer;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
+use crate::dns::DnsSettings;
 use crate::issuer::{self, Issuer, IssuerError};
 use crate::source::{CHALLENGE_ANNOTATION, ISSUER_ANNOTATION, Source};
 use crate::storage;
@@ -30,6 +31,8 @@ pub struct Request {
     pub challenge: Challenge,
     /// Addresses at which the sources are served.
     pub addresses: BTreeSet<IpAddr>,
+    /// UID of the first source that is a Gateway.
+    pub(crate) gateway: Option<String>,
 }
 
 /// Type of a challenge.
@@ -39,6 +42,8 @@ pub enum Challenge {
     Http01,
     /// TLS handshake on port 443 (RFC 8737).
     TlsAlpn01,
+    /// TXT record (RFC 8555, section 8.4). The issuer has DNS settings.
+    Dns01,
 }
 
 /// Reason why no certificate can be ordered for a Secret.
@@ -52,12 +57,22 @@ pub(crate) enum RequestError {
     ConflictingSettings,
     #[error("{ISSUER_ANNOTATION} must be the name of an issuer, such as letsencrypt")]
     IssuerName,
-    #[error("{CHALLENGE_ANNOTATION} must be http-01 or tls-alpn-01")]
+    #[error("{CHALLENGE_ANNOTATION} must be http-01, tls-alpn-01 or dns-01")]
     Challenge,
     #[error("it needs between 1 and {MAX_HOSTNAMES} hostnames, but has {0}")]
     HostnameCount(usize),
-    #[error("{0} is a wildcard, which needs a DNS challenge; list the hostnames instead")]
+    #[error(
+        "{0} is a wildcard, which needs the challenge dns-01; use an issuer with a dns-provider, or list the hostnames"
+    )]
     Wildcard(String),
+    #[error(
+        "the challenge dns-01 needs an issuer with a dns-provider; ask an administrator to configure one"
+    )]
+    NoDnsProvider,
+    #[error(
+        "the issuer is not for this namespace; ask an administrator to add it to the issuer's namespaces"
+    )]
+    Namespace,
     #[error(transparent)]
     Issuer(#[from] IssuerError),
 }
@@ -91,11 +106,11 @@ pub(crate) fn collect(
     requests.collect()
 }
 
-fn check_hostnames(hostnames: &BTreeSet<String>) -> Result<(), RequestError> {
+fn check_hostnames(hostnames: &BTreeSet<String>, challenge: Challenge) -> Result<(), RequestError> {
     if !(1..=MAX_HOSTNAMES).contains(&hostnames.len()) {
         return Err(RequestError::HostnameCount(hostnames.len()));
     }
-    match hostnames.iter().find(|name| name.starts_with('*')) {
+    match hostnames.iter().find(|name| name.starts_with('*') && challenge != Challenge::Dns01) {
         Some(name) => Err(RequestError::Wildcard(name.clone())),
         None => Ok(()),
     }
@@ -122,7 +137,13 @@ impl Request {
         let name = name.filter(|name| api::names::is_dns1123_label(name));
         let name = name.ok_or(RequestError::IssuerName)?;
         let configuration = settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
+        let issuer = Issuer::new(name, configuration.map(|secret| &**secret))?;
+        if issuer.namespaces.as_ref().is_some_and(|all| !all.iter().any(|each| **each == *secret.namespace)) {
+            return Err(RequestError::Namespace);
+        }
         let challenge = match challenge {
+            Some("dns-01") | None if issuer.dns.is_some() => Challenge::Dns01,
+            Some("dns-01") => return Err(RequestError::NoDnsProvider),
             Some("http-01") => Challenge::Http01,
             Some("tls-alpn-01") => Challenge::TlsAlpn01,
             Some(_) => return Err(RequestError::Challenge),
@@ -130,11 +151,12 @@ impl Request {
             None => Challenge::TlsAlpn01,
         };
         let hostnames = wanted().flat_map(|wanted| &wanted.hostnames).cloned().collect();
-        check_hostnames(&hostnames)?;
+        check_hostnames(&hostnames, challenge)?;
         Ok(Self {
             secret: secret.clone(),
             hostnames,
-            issuer: Issuer::new(name, configuration.map(|secret| &**secret))?,
+            issuer,
+            gateway: sources.iter().find_map(|source| source.gateway_uid()),
             challenge,
             addresses: sources.iter().flat_map(|source| source.addresses.iter().copied()).collect(),
         })
@@ -144,12 +166,12 @@ impl Request {
     pub(crate) fn digest(&self) -> String {
         let Issuer { ca_pem, external_account, .. } = &self.issuer;
         let is_http = self.challenge == Challenge::Http01;
-        storage::digest(&json!([
-            self.hostnames,
-            is_http,
-            self.issuer.account_name(),
-            ca_pem,
-            external_account
-        ]))
+        let inputs = json!([self.hostnames, is_http, self.issuer.account_name(), ca_pem, external_account]);
+        storage::digest(&self.dns().map(|dns| json!([inputs, dns])).unwrap_or(inputs))
+    }
+
+    /// Returns the DNS settings if the challenge is DNS-01.
+    pub fn dns(&self) -> Option<&DnsSettings> {
+        self.issuer.dns.as_ref().filter(|_| self.challenge == Challenge::Dns01)
     }
 }

@@ -10,13 +10,20 @@ use client_core::writes::Precondition;
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::Value;
 
+use crate::issuer;
+
 /// Annotation with the name of the issuer. A Gateway's listener can have it in `tls.options` instead, which has
 /// precedence. Without either, nothing is ordered.
 pub const ISSUER_ANNOTATION: &str = "orlop.dev/acme-issuer";
-/// Annotation with the type of the challenge: `http-01` or `tls-alpn-01`.
+/// Annotation with the type of the challenge: `http-01`, `tls-alpn-01` or `dns-01`.
 pub const CHALLENGE_ANNOTATION: &str = "orlop.dev/acme-challenge";
 /// Type of the condition of a Gateway. An Ingress has no conditions, and gets it as an annotation with this name.
 pub const CONDITION: &str = "orlop.dev/CertificateReady";
+
+/// Annotation of an Ingress: with the value `true`, it asks for certificates from the default issuer.
+const TLS_ACME_ANNOTATION: &str = "kubernetes.io/tls-acme";
+/// Annotations with which an Ingress asks cert-manager for its certificates.
+const CERT_MANAGER_ANNOTATIONS: [&str; 2] = ["cert-manager.io/cluster-issuer", "cert-manager.io/issuer"];
 
 /// Ingress or Gateway.
 #[derive(Clone, Debug)]
@@ -27,6 +34,8 @@ pub struct Source {
     pub(crate) generation: Option<i64>,
     /// Whether the object or one of its listeners names an issuer.
     has_issuer: bool,
+    /// Whether only [`TLS_ACME_ANNOTATION`] asks for certificates, which other controllers obey too.
+    pub(crate) is_implicit: bool,
     /// Value of [`CHALLENGE_ANNOTATION`].
     pub(crate) challenge: Option<String>,
     /// All hostnames, also those without TLS.
@@ -67,6 +76,7 @@ impl Source {
             version: Precondition::same_version(object),
             generation: object.metadata().generation,
             has_issuer: annotation(ISSUER_ANNOTATION).is_some() && !object.is_terminating(),
+            is_implicit: false,
             challenge: annotation(CHALLENGE_ANNOTATION),
             hostnames: BTreeSet::new(),
             secrets: BTreeMap::new(),
@@ -83,7 +93,12 @@ impl Source {
         let mut source = Self { serves_http: true, ..Self::new(ingress, Conditions::Annotation(condition)) };
         let Some(spec) = &ingress.spec else { return source };
         source.hostnames.extend(spec.rules.iter().flatten().filter_map(|rule| rule.host.clone()));
-        let issuer = ingress.annotation(ISSUER_ANNOTATION).filter(|_| source.has_issuer);
+        let named = ingress.annotation(ISSUER_ANNOTATION);
+        source.is_implicit = named.is_none()
+            && ingress.annotation(TLS_ACME_ANNOTATION) == Some("true")
+            && CERT_MANAGER_ANNOTATIONS.iter().all(|name| ingress.annotation(name).is_none());
+        source.has_issuer |= source.is_implicit && !ingress.is_terminating();
+        let issuer = source.has_issuer.then_some(named.unwrap_or(issuer::DEFAULT));
         for tls in spec.tls.iter().flatten() {
             let hosts = || tls.hosts.iter().flatten().cloned();
             source.hostnames.extend(hosts());
@@ -128,6 +143,20 @@ impl Source {
         let wanted = self.secrets.entry(secret.to_owned()).or_default();
         wanted.hostnames.extend(hostnames);
         wanted.issuers.insert(issuer.to_owned());
+    }
+
+    /// Returns the source as if it asked for no certificates.
+    pub(crate) fn without_issuer(&self) -> Self {
+        Self { has_issuer: false, secrets: BTreeMap::new(), ..self.clone() }
+    }
+
+    pub(crate) fn uid(&self) -> &str {
+        self.version.uid.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the UID if this is a Gateway.
+    pub(crate) fn gateway_uid(&self) -> Option<String> {
+        matches!(self.conditions, Conditions::Status(_)).then(|| self.uid().to_owned())
     }
 
     /// Whether it asks for certificates.

@@ -23,6 +23,7 @@ struct Cluster {
     objects: Vec<Value>,
     tls_secrets: Indexer<Secret>,
     storage: Indexer<Secret>,
+    fragments: Indexer<Secret>,
     running: BTreeSet<ObjectKey>,
     now: Timestamp,
     requeue_at: Option<Timestamp>,
@@ -45,8 +46,11 @@ impl Cluster {
             false => Source::of_ingress(&serde_json::from_value(object.clone()).unwrap()),
         };
         let sources: Vec<Source> = self.objects.iter().map(source).collect();
-        let Self { tls_secrets, storage, running, .. } = self;
-        plan(&Snapshot { sources: &sources, is_complete: true, tls_secrets, storage, running }, self.now)
+        let Self { tls_secrets, storage, fragments, running, .. } = self;
+        plan(
+            &Snapshot { sources: &sources, is_complete: true, tls_secrets, storage, fragments, running },
+            self.now,
+        )
     }
 
     /// Executes the writes of a plan, and returns its attempts.
@@ -103,6 +107,29 @@ impl Cluster {
 
     fn configure_issuer(&mut self, name: &str, key: &str, value: &str) {
         put(&mut self.storage, storage::secret(&crate::issuer::secret_name(name), key, value.into()));
+    }
+
+    /// Adds an object with the record that it has when Orlop serves it, and has granted it its first hostname.
+    fn serve(&mut self, mut object: Value, shared_with: &str) {
+        let (uid, rank) = (format!("uid-{}", self.objects.len()), self.objects.len());
+        object["metadata"]["uid"] = json!(uid);
+        let claim = json!({"name": {"Hostname": object["spec"]["tls"][0]["hosts"][0]}, "address": "All"});
+        let claimant =
+            json!({"uid": uid, "namespace": object["metadata"]["namespace"], "sharedWith": shared_with});
+        let record = json!({"claimant": claimant, "held": [[claim, rank]]}).to_string();
+        let metadata = json!({"name": uid, "annotations": {RECORD_ANNOTATION: record}});
+        put(&mut self.fragments, serde_json::from_value(json!({"metadata": metadata})).unwrap());
+        self.objects.push(object);
+    }
+
+    /// Configures the issuer `letsencrypt` with a webhook for DNS, and with another key.
+    fn configure_dns(&mut self, key: &str, value: &str) {
+        let mut secret =
+            storage::secret(&crate::issuer::secret_name("letsencrypt"), "dns-provider", "webhook".into());
+        for (key, value) in [("dns-url", "https://dns.example"), (key, value)] {
+            secret.data.as_mut().unwrap().insert(key.into(), ByteString(value.into()));
+        }
+        put(&mut self.storage, secret);
     }
 
     /// Moves the clock to the time that the last plan has asked for. Returns the seconds that have passed.
@@ -361,4 +388,58 @@ fn listener_can_name_the_issuer_of_its_own_certificate() {
 
     cluster.objects[0]["spec"]["listeners"][1] = listener("b.example", "web", Some("letsencrypt-staging"));
     cluster.check_waits("CertificateInvalidRequest: Secret web: several");
+}
+
+#[test]
+fn wildcard_is_ordered_from_an_issuer_with_a_dns_provider() {
+    let mut cluster = Cluster::new([ingress("shop", "web", "*.shop.example")]);
+    cluster.configure_dns("namespaces", "blog, shop");
+    let request = cluster.reconcile().remove(0);
+    assert_eq!(
+        request.dns().unwrap().record("*.shop.example", "v".into()).name,
+        "_acme-challenge.shop.example"
+    );
+    cluster.reject(&request);
+    cluster.configure_dns("dns-alias", "_acme.Other.example.");
+    let request = cluster.reconcile().remove(0);
+    let record = request.dns().unwrap().record("*.shop.example", "v".into());
+    assert_eq!(record.zones(), ["_acme.other.example", "other.example", "example"]);
+    for (key, value, expected) in [
+        ("namespaces", "blog", "the issuer is not for this namespace"),
+        ("dns-provider", "rfc2136", "the issuer \"letsencrypt\" needs dns-server with"),
+        ("dns-resolvers", "dns.example", "the issuer \"letsencrypt\" needs dns-resolvers with"),
+    ] {
+        cluster.configure_dns(key, value);
+        cluster.check_waits(&format!("CertificateInvalidRequest: Secret web: {expected}"));
+    }
+}
+
+#[test]
+fn only_the_owner_of_a_hostname_and_its_guests_get_certificates() {
+    for (first, second, shared_with, expected) in [
+        ("a.example", "a.example", "", &["first"][..]),
+        ("a.example", "*.example", "", &["first"]),
+        ("*.example", "a.example", "", &["first"]),
+        ("*.example", "b.a.example", "", &["first", "second"]),
+        ("a.example", "*.example", "second", &["first", "second"]),
+    ] {
+        let mut cluster = Cluster::new([]);
+        cluster.configure_dns("email", "a@example");
+        cluster.serve(ingress("first", "web", first), shared_with);
+        cluster.serve(ingress("second", "web", second), "");
+        let namespaces = Vec::from_iter(cluster.reconcile().iter().map(|it| it.secret.namespace.to_string()));
+        assert_eq!(namespaces, expected, "{first} {second}");
+    }
+}
+
+#[test]
+fn tls_acme_selects_the_default_issuer_unless_the_ingress_is_for_others() {
+    let mut object = shop();
+    object["metadata"]["annotations"] = json!({"kubernetes.io/tls-acme": "true"});
+    assert!(Cluster::new([object.clone()]).reconcile().is_empty());
+    let mut cluster = Cluster::new([]);
+    cluster.serve(object, "");
+    assert!(cluster.reconcile()[0].issuer.directory.contains("acme-v02.api.letsencrypt.org"));
+    cluster.objects[0]["metadata"]["annotations"]["cert-manager.io/cluster-issuer"] = json!("other");
+    assert!(cluster.reconcile().is_empty());
 }

@@ -1,0 +1,217 @@
+//! Settings of an issuer for DNS-01 challenges (RFC 8555, section 8.4), and the records that answer them.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+
+/// Port of DNS servers.
+pub const PORT: u16 = 53;
+const CLOUDFLARE_URL: &str = "https://api.cloudflare.com/client/v4";
+/// Default and maximum of `dns-propagation-seconds`.
+const PROPAGATION_SECONDS: (u64, u64) = (120, 1800);
+
+/// DNS settings of an issuer.
+#[derive(Clone, PartialEq, Eq, Serialize)]
+pub struct DnsSettings {
+    /// Service that changes the zone.
+    pub provider: Provider,
+    /// Name that gets all records, because the names of the challenges are CNAMEs of it.
+    pub alias: Option<String>,
+    /// Resolvers that find the name servers of a zone. Empty: those of the host.
+    pub resolvers: Vec<SocketAddr>,
+    /// Maximum time to wait until all name servers have a record.
+    pub propagation: Duration,
+}
+
+/// Service that changes a zone.
+#[derive(Clone, PartialEq, Eq, Serialize)]
+pub enum Provider {
+    /// Name server that accepts dynamic updates (RFC 2136).
+    Rfc2136 {
+        /// Host and port.
+        server: String,
+        /// Key that signs the messages.
+        key: TsigKey,
+    },
+    /// API of Cloudflare.
+    Cloudflare {
+        /// URL, without a slash at the end.
+        url: String,
+        /// API token.
+        token: String,
+    },
+    /// Server with the paths `present` and `cleanup`, as for the provider `httpreq` of lego.
+    Webhook {
+        /// URL, without a slash at the end.
+        url: String,
+        /// Bearer token.
+        token: Option<String>,
+    },
+}
+
+/// Shared secret for DNS messages (RFC 8945).
+#[derive(Clone, PartialEq, Eq, Serialize)]
+pub struct TsigKey {
+    /// Name.
+    pub name: String,
+    /// Algorithm.
+    pub algorithm: TsigAlgorithm,
+    /// Secret.
+    pub secret: Vec<u8>,
+}
+
+/// Algorithm of a [`TsigKey`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum TsigAlgorithm {
+    /// `hmac-sha256`.
+    Sha256,
+    /// `hmac-sha384`.
+    Sha384,
+    /// `hmac-sha512`.
+    Sha512,
+}
+
+/// TXT record that answers a challenge. A wildcard and its domain have two with the same name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TxtRecord {
+    /// Name, without a dot at the end.
+    pub name: String,
+    /// Text.
+    pub value: String,
+}
+
+/// Key of an issuer's Secret that is missing or invalid. The message contains nothing of its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("needs {key} with {expected}")]
+pub struct SettingError {
+    key: &'static str,
+    expected: &'static str,
+}
+
+/// Reads the keys of an issuer's Secret.
+struct Reader<'a>(&'a dyn Fn(&str) -> Option<String>);
+
+fn dns_name(text: &str) -> Option<String> {
+    let name = text.trim_end_matches('.').to_ascii_lowercase();
+    api::names::is_dns1123_subdomain(&name.replace('_', "a")).then_some(name)
+}
+
+fn socket_address(text: &str) -> Option<SocketAddr> {
+    text.parse().ok().or_else(|| Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, PORT)))
+}
+
+fn host_and_port(text: &str) -> Option<String> {
+    match (socket_address(text), text.split_once(':')) {
+        (Some(address), _) => Some(address.to_string()),
+        (None, Some((host, port))) => Some(format!("{}:{}", dns_name(host)?, port.parse::<u16>().ok()?)),
+        (None, None) => Some(format!("{}:{PORT}", dns_name(text)?)),
+    }
+}
+
+fn url(text: &str) -> Option<String> {
+    (text.starts_with("https://") || text.starts_with("http://"))
+        .then(|| text.trim_end_matches('/').to_owned())
+}
+
+fn token(text: &str) -> Option<String> {
+    (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())).then(|| text.to_owned())
+}
+
+// === impl DnsSettings ===
+
+impl DnsSettings {
+    /// Reads the settings; `None` if they name no provider. `text` returns the value of a key.
+    pub(crate) fn new(text: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, SettingError> {
+        let read = Reader(text);
+        let provider = match text("dns-provider").as_deref() {
+            None => return Ok(None),
+            Some("rfc2136") => Provider::Rfc2136 {
+                server: read.required("dns-server", "a host, or a host and a port", host_and_port)?,
+                key: read.tsig_key()?,
+            },
+            Some("cloudflare") => Provider::Cloudflare {
+                url: read.optional("dns-url", "a URL", url)?.unwrap_or_else(|| CLOUDFLARE_URL.to_owned()),
+                token: read.required("dns-token", "an API token", token)?,
+            },
+            Some("webhook") => Provider::Webhook {
+                url: read.required("dns-url", "a URL", url)?,
+                token: read.optional("dns-token", "a bearer token", token)?,
+            },
+            Some(_) => {
+                return Err(SettingError { key: "dns-provider", expected: "rfc2136, cloudflare or webhook" });
+            }
+        };
+        let addresses =
+            |text: &str| text.split(',').map(|each| socket_address(each.trim())).collect::<Option<Vec<_>>>();
+        let (default, maximum) = PROPAGATION_SECONDS;
+        let seconds = |text: &str| text.parse::<u64>().ok().filter(|seconds| *seconds <= maximum);
+        let seconds = read.optional("dns-propagation-seconds", "a number up to 1800", seconds)?;
+        Ok(Some(Self {
+            provider,
+            alias: read.optional("dns-alias", "a DNS name", dns_name)?,
+            resolvers: read
+                .optional("dns-resolvers", "IP addresses, separated by commas", addresses)?
+                .unwrap_or_default(),
+            propagation: Duration::from_secs(seconds.unwrap_or(default)),
+        }))
+    }
+
+    /// Returns the record that answers the challenge for a hostname or wildcard.
+    pub fn record(&self, hostname: &str, value: String) -> TxtRecord {
+        let own = || format!("_acme-challenge.{}", hostname.trim_start_matches("*."));
+        TxtRecord { name: self.alias.clone().unwrap_or_else(own), value }
+    }
+}
+
+// === impl TxtRecord ===
+
+impl TxtRecord {
+    /// Returns the names that the zone of the record can have, the longest first.
+    pub fn zones(&self) -> Vec<&str> {
+        let parents = self.name.match_indices('.').map(|(dot, _)| &self.name[dot + 1..]);
+        std::iter::once(&*self.name).chain(parents).collect()
+    }
+}
+
+// === impl Reader ===
+
+impl Reader<'_> {
+    fn optional<T>(
+        &self,
+        key: &'static str,
+        expected: &'static str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, SettingError> {
+        self.0(key).map(|text| parse(&text).ok_or(SettingError { key, expected })).transpose()
+    }
+
+    fn required<T>(
+        &self,
+        key: &'static str,
+        expected: &'static str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<T, SettingError> {
+        self.optional(key, expected, parse)?.ok_or(SettingError { key, expected })
+    }
+
+    fn tsig_key(&self) -> Result<TsigKey, SettingError> {
+        // cert-manager spells them as `HMACSHA256`.
+        let algorithm = |text: &str| match &*text.to_ascii_lowercase().replace(['-', '.'], "") {
+            "hmacsha256" => Some(TsigAlgorithm::Sha256),
+            "hmacsha384" => Some(TsigAlgorithm::Sha384),
+            "hmacsha512" => Some(TsigAlgorithm::Sha512),
+            _ => None,
+        };
+        let algorithm =
+            self.optional("tsig-algorithm", "hmac-sha256, hmac-sha384 or hmac-sha512", algorithm)?;
+        let secret = |text: &str| STANDARD.decode(text).ok().filter(|secret| !secret.is_empty());
+        Ok(TsigKey {
+            name: self.required("tsig-key-name", "the name of the key", dns_name)?,
+            algorithm: algorithm.unwrap_or(TsigAlgorithm::Sha256),
+            secret: self.required("tsig-secret", "the secret of the key in base64", secret)?,
+        })
+    }
+}
