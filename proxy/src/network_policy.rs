@@ -9,11 +9,12 @@ mod nft_rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_typed::object::ObjectKey;
 use api_typed::pod_identity::PodIdentity;
 use client::disk_cache::DiskCache;
 use client::event_recorder::EventRecorder;
@@ -26,14 +27,15 @@ use futures::{FutureExt, StreamExt};
 use hostnet::Ipv4Net;
 use hostnet::nfnetlink::NetlinkError;
 use hostnet::ruleset_monitor::RulesetMonitor;
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use parking_lot::Mutex;
 pub use proxy_core::network_policy::LocalPod;
 use proxy_core::network_policy::{
-    MAX_SIZE_PER_NAMESPACE, PolicyInput, has_listed_policies, has_seen, reserved_addresses,
+    GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways, MAX_SIZE_PER_NAMESPACE, PolicyInput,
+    has_listed_policies, has_seen, reserved_addresses,
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tracing::warn;
 
 pub use self::filter::PolicyFilter;
@@ -57,6 +59,8 @@ pub struct PolicyConfig {
     pub cluster_cidr: Ipv4Net,
     /// Service IP of the cluster DNS.
     pub cluster_dns: Ipv4Addr,
+    /// Endpoints to which the node's gateway sends requests.
+    pub gateway_endpoints: watch::Receiver<BTreeSet<SocketAddr>>,
 }
 
 /// Reason why the policies are not in force.
@@ -85,7 +89,10 @@ pub struct PolicyEnforcer {
     /// Pods of this node.
     local_pods: SharedInformer<Pod>,
     policies: SharedInformer<NetworkPolicy>,
+    nodes: SharedInformer<Node>,
     peers: Mutex<Option<Arc<PeerCaches>>>,
+    /// Policies that were reported for keeping the gateway from a port.
+    blocking_gateway: Mutex<BTreeSet<(ObjectKey, u16)>>,
     /// Pods of this node by the id of their sandbox.
     sandboxes: Mutex<BTreeMap<String, (Ipv4Addr, LocalPod)>>,
     /// Locked from reading the caches to writing the rules, so that older rules never replace newer ones.
@@ -122,7 +129,9 @@ impl PolicyEnforcer {
             client: informers.client().clone(),
             disk_cache: informers.disk_cache().cloned(),
             policies: informers.get(ListScope::all()),
+            nodes: informers.get(ListScope::all()),
             peers: Mutex::default(),
+            blocking_gateway: Mutex::default(),
             sandboxes: Mutex::new(sandboxes),
             filter: Arc::new(tokio::sync::Mutex::new(filter)),
             outdated: Notify::new(),
@@ -195,6 +204,7 @@ impl PolicyEnforcer {
         // The stream is replaced together with the caches that it follows.
         let mut peers = self.peers().await;
         let mut changes = self.changes(peers.as_deref());
+        let mut gateway_endpoints = self.config.gateway_endpoints.clone();
         loop {
             while let Some(Some(())) = changes.next().now_or_never() {}
             let current = self.peers().await;
@@ -214,6 +224,7 @@ impl PolicyEnforcer {
             tokio::select! {
                 Some(()) = changes.next() => {}
                 () = self.outdated.notified() => {}
+                Ok(()) = gateway_endpoints.changed(), if peers.is_some() => {}
                 () = self.removed_by_others(&mut monitor) => {
                     warn!("the rules of the NetworkPolicies were removed by another program, restoring them");
                 }
@@ -231,6 +242,11 @@ impl PolicyEnforcer {
                 )
             });
             streams.extend([pods.map(drop).boxed(), peers.namespaces.subscribe().map(drop).boxed()]);
+            let nodes = self.nodes.subscribe().filter(|change| {
+                let is_same = |new: &Node, old: &Node| GatewayNode::of(new) == GatewayNode::of(old);
+                ready(!matches!(change, CacheChange::Applied { new, old: Some(old) } if is_same(new, old)))
+            });
+            streams.push(nodes.map(drop).boxed());
         }
         select_all(streams).boxed()
     }
@@ -282,13 +298,21 @@ impl PolicyEnforcer {
             local: self.sandboxes.lock().values().cloned().collect(),
             pod_cidr: self.config.cluster_cidr,
             dns: self.config.cluster_dns,
+            gateways: Gateways::default(),
         };
         if let Some(peers) = peers {
-            tokio::join!(peers.pods.synced(), peers.namespaces.synced());
+            tokio::join!(peers.pods.synced(), peers.namespaces.synced(), self.nodes.synced());
             (input.pods, input.namespaces) = (peers.pods.store(), peers.namespaces.store());
+            let (nodes, endpoints) = (self.nodes.store(), self.config.gateway_endpoints.borrow().clone());
+            let (name, cidr) = (&self.config.node_name, self.config.cluster_cidr);
+            input.gateways = Gateways::new(nodes.iter().map(AsRef::as_ref), name, cidr, endpoints);
         }
         let (policies, reported) = (input.policies.clone(), filter.oversized());
-        let oversized = blocking(move || filter.apply(&input, added).map(|()| filter.oversized())).await?;
+        let apply = move || {
+            filter.apply(&input, added).map(|()| (filter.oversized(), filter.blocking_gateway(&input)))
+        };
+        let (oversized, blocking_gateway) = blocking(apply).await?;
+        self.report_blocked_gateway(&policies, &blocking_gateway);
         for policy in oversized.difference(&reported).filter_map(|key| policies.get(key)) {
             let message = format!(
                 "The policy allows nothing on node {}: the policies of the namespace for its pods have more than \
@@ -298,6 +322,24 @@ impl PolicyEnforcer {
             self.events.event(&**policy, EventType::Warning, "PolicyTooLarge", message);
         }
         Ok(())
+    }
+
+    fn report_blocked_gateway(
+        &self,
+        policies: &Indexer<NetworkPolicy>,
+        blocking: &BTreeSet<(ObjectKey, u16)>,
+    ) {
+        let reported = std::mem::replace(&mut *self.blocking_gateway.lock(), blocking.clone());
+        for (key, port) in blocking.difference(&reported) {
+            let Some(policy) = policies.get(key) else { continue };
+            let (label, value) = GATEWAY_LABEL;
+            let message = format!(
+                "An Ingress or route sends requests to port {port} of a pod that this policy isolates, and no policy allows \
+                 the gateway; allow the pods with the label {label}={value} in the namespace {GATEWAY_NAMESPACE}"
+            );
+            warn!(policy = %key, "{message}");
+            self.events.event(&**policy, EventType::Warning, "GatewayBlocked", message);
+        }
     }
 }
 

@@ -50,7 +50,7 @@ pub struct TestNodes {
     _dir: TempDir,
 }
 
-fn pod_cidr(node: usize) -> Ipv4Net {
+pub fn pod_cidr(node: usize) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(10, 244, node as u8, 0), 24)
 }
 

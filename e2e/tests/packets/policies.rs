@@ -1,6 +1,6 @@
 //! NetworkPolicies in the kernel. The first node filters for its pods `one` and `neighbour`.
 
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{Ipv4Addr, TcpStream, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,14 +8,15 @@ use api_typed::object::ObjectKey;
 use hostnet::netns;
 use preconditions::harness::Failed;
 use proxy::network_policy::{LocalPod, PolicyFilter};
-use proxy_core::network_policy::PolicyInput;
+use proxy_core::network_policy::{GATEWAY_USER_ID, GatewayNode, Gateways, PolicyInput};
 use serde_json::{Value, from_value, json};
 
 use crate::Test;
-use crate::nodes::{DNS, TestNodes, TestPod, check_saved_ruleset, fetch, serve, shell};
+use crate::nodes::{DNS, TestNodes, TestPod, check_saved_ruleset, fetch, pod_cidr, serve, shell};
 
 pub const TESTS: &[Test] = &[
     ("ingress_policies_filter_packets", ingress),
+    ("policies_select_the_gateways_of_all_nodes", gateways),
     ("egress_policies_filter_packets", egress),
     ("policies_survive_restart_and_flush", restart_and_flush),
     ("pod_does_not_inherit_connections_with_its_address", reused_address),
@@ -48,6 +49,7 @@ impl TestPolicy<'_> {
             local: nodes.pods()[..2].iter().map(local).collect(),
             pod_cidr: "10.244.0.0/16".parse()?,
             dns: DNS,
+            gateways: Gateways::default(),
         };
         Ok(TestPolicy { nodes, filter: PolicyFilter::open(Some(nodes.netns(0)))?, input, version: 0 })
     }
@@ -145,6 +147,45 @@ fn ingress() -> Result<(), Failed> {
     policy.apply(None)?;
     check(&neighbour.netns, one.ip, 8080, true);
     assert!(!shell(nodes.netns(0), "nft list tables")?.contains("orlop-policy"));
+    Ok(())
+}
+
+/// Connects to a pod as the gateway of a node.
+#[track_caller]
+fn check_gateway(node: &Path, pod: &TestPod, is_allowed: bool) {
+    let result = netns::run_in(Some(node), || {
+        // A socket belongs to the file system user of the thread that creates it.
+        let previous = nix::unistd::setfsuid(GATEWAY_USER_ID.into());
+        let result = TcpStream::connect_timeout(&(pod.ip, 8080).into(), timeout(is_allowed));
+        nix::unistd::setfsuid(previous);
+        result
+    });
+    assert_eq!(result.unwrap().is_ok(), is_allowed, "{}", node.display());
+}
+
+fn gateways() -> Result<(), Failed> {
+    let nodes = TestNodes::create()?;
+    let [one, _, remote] = nodes.pods();
+    let node = |index| GatewayNode { pod_cidr: pod_cidr(index), address: Some(nodes.address(index)) };
+    let view =
+        |own: usize| Gateways { local: Some(node(own)), remote: vec![node(1 - own)], ..Gateways::default() };
+    let (mut policy, mut other_filter) =
+        (TestPolicy::open(&nodes)?, PolicyFilter::open(Some(nodes.netns(1)))?);
+    policy.input.gateways = view(0);
+    for (peer, is_allowed) in [(json!({"namespaceSelector": {}}), true), (json!({"podSelector": {}}), false)]
+    {
+        policy.set("Ingress", json!([{"from": [peer]}]))?;
+        let local =
+            [(remote.ip, LocalPod { key: ObjectKey::new("x", &*remote.name), uid: remote.name.clone() })];
+        other_filter
+            .apply(&PolicyInput { local: local.into(), gateways: view(1), ..policy.input.clone() }, None)?;
+        check_gateway(nodes.netns(0), one, is_allowed);
+        check_gateway(nodes.netns(1), one, is_allowed);
+        check(nodes.netns(0), one.ip, 8080, true);
+        check(nodes.netns(1), one.ip, 8080, false);
+        check(nodes.host_netns(), nodes.address(1), one.node_port, false);
+        check_saved_ruleset(nodes.netns(1))?;
+    }
     Ok(())
 }
 

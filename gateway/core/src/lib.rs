@@ -25,3 +25,7 @@ pub mod router;
 mod spelling;
 pub mod upgrade;
 pub mod watchdog;
+
+/// User and group of the gateway process, by which NetworkPolicies recognize its connections. Distributions and systemd do
+/// not assign this ID. That of `nobody` would let other daemons send signals to the process.
+pub const USER_ID: u32 = 65520;

@@ -192,6 +192,11 @@ pub struct BackendTls {
 // === impl Config ===
 
 impl Config {
+    /// Returns the endpoints of all services.
+    pub fn endpoints(&self) -> BTreeSet<SocketAddr> {
+        self.services.values().flat_map(|service| &service.endpoints).copied().collect()
+    }
+
     /// Returns whether both configurations compile to the same [`Router`](crate::router::Router).
     pub fn has_same_routing(&self, other: &Config) -> bool {
         (&self.listeners, self.node_address, &self.route_tables, &self.hostname_users)

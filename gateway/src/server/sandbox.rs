@@ -3,16 +3,13 @@
 use std::fs::{self, File};
 use std::io;
 
+use gateway_core::USER_ID;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::prctl;
 use nix::unistd::{Gid, Uid, chdir, chroot, setgid, setgroups, setsid, setuid};
 
 use super::{ServeError, failed, seccomp};
 use crate::control::{Launch, SocketDir};
-
-/// User and group of the process. Distributions and systemd do not assign this ID. That of `nobody` would let other
-/// daemons send signals to the process.
-const ID: u32 = 65520;
 
 /// Enters the network namespace of the node and an empty root directory, and becomes a user without capabilities and with a
 /// seccomp filter. Must be called while the process has only one thread.
@@ -27,7 +24,7 @@ pub(super) fn enter(launch: &Launch) -> Result<(), ServeError> {
     fs::create_dir_all(&root).map_err(failed("create its root directory"))?;
     chroot(&root).and_then(|()| chdir("/")).map_err(failed("change its root directory"))?;
     // Changing the user clears all capabilities, and forbids processes of the same user to read this one's memory.
-    let (user, group) = (Uid::from_raw(ID), Gid::from_raw(ID));
+    let (user, group) = (Uid::from_raw(USER_ID), Gid::from_raw(USER_ID));
     setgroups(&[])
         .and_then(|()| setgid(group))
         .and_then(|()| setuid(user))

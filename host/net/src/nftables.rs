@@ -97,6 +97,8 @@ pub enum NftExpr {
     InputLink { register: u32 },
     /// Load the name of the outgoing network device into 16 bytes.
     OutputLink { register: u32 },
+    /// Load the user ID of the local socket that has sent the packet. Continue only if there is such a socket.
+    SocketUser { register: u32 },
     /// Load the packet mark.
     LoadMark { register: u32 },
     /// Set the packet mark.
@@ -446,6 +448,7 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
         NftExpr::InputLink { register } => ("meta", attributes.number(1, *register).number(2, 6)),
         NftExpr::OutputLink { register } => ("meta", attributes.number(1, *register).number(2, 7)),
         NftExpr::Family { register } => ("meta", attributes.number(1, *register).number(2, 15)),
+        NftExpr::SocketUser { register } => ("meta", attributes.number(1, *register).number(2, 10)),
         NftExpr::LoadMark { register } => ("meta", attributes.number(1, *register).number(2, 3)),
         NftExpr::StoreMark { register } => ("meta", attributes.number(2, 3).number(3, *register)),
         NftExpr::ConntrackState { register } => ("ct", attributes.number(1, *register).number(2, 0)),

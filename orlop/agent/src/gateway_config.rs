@@ -1,7 +1,7 @@
 //! Keeps the configuration of the node's gateway up to date, from the published fragments and the EndpointSlices.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ pub struct NodeGateway {
     address: IpAddr,
     settings: gateway::Settings,
     unreachable_nodes: watch::Receiver<BTreeSet<String>>,
+    endpoints: watch::Sender<BTreeSet<SocketAddr>>,
 }
 
 /// Informers that feed the [`GatewayInputs`].
@@ -57,7 +58,18 @@ impl NodeGateway {
         settings: gateway::Settings,
         unreachable_nodes: watch::Receiver<BTreeSet<String>>,
     ) -> Self {
-        Self { node_name: node_name.to_owned(), address: address.into(), settings, unreachable_nodes }
+        Self {
+            node_name: node_name.to_owned(),
+            address: address.into(),
+            settings,
+            unreachable_nodes,
+            endpoints: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the endpoints to which the gateway sends requests, while it runs.
+    pub fn endpoints(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
+        self.endpoints.subscribe()
     }
 
     /// Runs the gateway until `shutdown`. Its process exists only while a fragment has a virtual host. `synced_revision`
@@ -70,11 +82,12 @@ impl NodeGateway {
         sockets: watch::Sender<proxy::GatewaySockets>,
         shutdown: CancellationToken,
     ) {
-        let Self { node_name, address, settings, unreachable_nodes } = self;
+        let Self { node_name, address, settings, unreachable_nodes, endpoints } = self;
         let events = EventRecorder::new(informers.client(), "gateway", Some(&node_name));
         // Until then, the process of the previous agent goes on with its configuration.
         let mut inputs = Inputs::synced(node_name.clone(), address, &informers, unreachable_nodes).await;
         let (desired, config) = watch::channel(inputs.build());
+        endpoints.send_replace(desired.borrow().endpoints());
         let sources = watch::Sender::new(inputs.state.sources());
         let (applied, mut in_effect) = watch::channel(Arc::<Config>::default());
         let (failures, current_failures) = watch::channel(None);
@@ -97,6 +110,7 @@ impl NodeGateway {
                 if inputs.state.is_outdated() {
                     sources.send_replace(inputs.state.sources());
                     desired.send_replace(inputs.build());
+                    endpoints.send_replace(desired.borrow().endpoints());
                 }
             }
         };

@@ -221,13 +221,14 @@ impl NodeProcess {
         let overlaps = host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events);
         node.spawn("host networks", overlaps);
         let unreachable_nodes = node.spawn_pod_network(name, network, &informers);
+        let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
+        let gateway = NodeGateway::new(name, *address, settings, unreachable_nodes.clone());
+        let (networks, runtime, endpoints) = (&file.networks, &node.runtime, gateway.endpoints());
         let policies =
-            network_policy::enforce(name.clone(), netns.clone(), &file.networks, &informers, &node.runtime);
+            network_policy::enforce(name.clone(), netns.clone(), networks, &informers, runtime, endpoints);
         let policies = policies.await?;
         node.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
-        let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
-        let gateway = NodeGateway::new(name, *address, settings, unreachable_nodes.clone());
         let (gateway_revision, gateway_sockets) = node.spawn_gateway(gateway, informers.clone());
         if flags.disable_proxy {
             dns_sockets::release(cgroup_root);

@@ -1,7 +1,7 @@
 //! Connects the container runtime to the enforcement of NetworkPolicies. The two crates do not know each other.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
@@ -12,6 +12,7 @@ use cri::{ContainerRuntime, SandboxStatus};
 use futures::future::BoxFuture;
 use proxy::network_policy::{LocalPod, PolicyConfig, PolicyEnforcer};
 use runtime::{EmbeddedRuntime, NetworkHook, NetworkHookError};
+use tokio::sync::watch;
 
 use config::cluster_network::ClusterNetwork;
 
@@ -37,9 +38,10 @@ pub async fn enforce(
     cluster: &ClusterNetwork,
     informers: &InformerFactory,
     runtime: &EmbeddedRuntime,
+    gateway_endpoints: watch::Receiver<BTreeSet<SocketAddr>>,
 ) -> Result<impl Future<Output = Result<()>> + use<>> {
-    let config =
-        PolicyConfig { node_name, netns, cluster_cidr: cluster.pods()?, cluster_dns: cluster.cluster_dns };
+    let (cluster_cidr, cluster_dns) = (cluster.pods()?, cluster.cluster_dns);
+    let config = PolicyConfig { node_name, netns, cluster_cidr, cluster_dns, gateway_endpoints };
     let running = runtime.list_sandboxes().await?.into_iter().filter(|sandbox| sandbox.ready);
     let running =
         running.filter_map(|sandbox| Some((sandbox.id.0.clone(), (address(&sandbox)?, pod(&sandbox)))));

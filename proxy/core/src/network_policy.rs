@@ -7,11 +7,12 @@
 //! The semantics are those of <https://kubernetes.io/docs/concepts/services-networking/network-policies/>.
 
 mod freshness;
+mod gateways;
 mod ip_blocks;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use api_typed::component::label_selector;
@@ -23,7 +24,9 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 pub use self::freshness::{has_listed_policies, has_seen};
+pub use self::gateways::{GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode, Gateways};
 use crate::services::Protocol;
+pub use gateway_core::USER_ID as GATEWAY_USER_ID;
 
 /// Maximum number of rules, selectors and ports in the policies of a namespace that select pods of one node. The pods of
 /// all namespaces wait for the compilation before they start.
@@ -62,6 +65,8 @@ pub struct PolicyInput {
     pub pod_cidr: Ipv4Net,
     /// Address of the cluster DNS.
     pub dns: Ipv4Addr,
+    /// Gateways of all nodes.
+    pub gateways: Gateways,
 }
 
 /// Packet filter of a node. A connection must be allowed as egress of its source and as ingress of its destination.
@@ -76,6 +81,17 @@ pub struct PolicyRuleset {
     pub sets: BTreeMap<String, Set>,
     /// Policies that exceed [`MAX_SIZE_PER_NAMESPACE`]. They isolate their pods, but their chains allow nothing.
     pub oversized: BTreeSet<ObjectKey>,
+    /// Source NAT for the gateway of this node. `None` if no policy for a pod of another node selects it.
+    pub gateway_source: Option<GatewaySource>,
+}
+
+/// Source address with which the gateway of this node connects to some pods of other nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GatewaySource {
+    /// Source address.
+    pub address: Ipv4Addr,
+    /// Addresses of the pods.
+    pub destinations: BTreeSet<Ipv4Addr>,
 }
 
 /// Rule that allows the connections which meet both conditions.
@@ -94,6 +110,8 @@ pub struct AllowRule {
 pub enum PeerMatch {
     /// Any address.
     Any,
+    /// The gateway of this node, whatever its address.
+    LocalGateway,
     /// This address.
     Address(Ipv4Addr),
     /// The addresses in the [`Set::Pods`] or [`Set::Ranges`] with this name.
@@ -114,7 +132,7 @@ pub enum PortMatch {
 /// Set that rules refer to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Set {
-    /// Addresses of pods.
+    /// Addresses of pods or gateways.
     Pods(BTreeSet<Ipv4Addr>),
     /// Sorted address ranges that neither overlap nor touch. They never change: other ranges get another name.
     Ranges(Vec<RangeInclusive<Ipv4Addr>>),
@@ -125,9 +143,9 @@ pub enum Set {
 /// Pod with the address that it has.
 type AddressedPod<'a> = (Ipv4Addr, &'a PodIdentity);
 
-/// Returns the packet filter of the node. It is empty if no policy selects a pod of the node.
+/// Returns the packet filter of the node. It is empty if no policy selects a pod or the gateway of the node.
 pub fn compile(input: &PolicyInput) -> PolicyRuleset {
-    let mut ruleset = PolicyRuleset::default();
+    let mut ruleset = PolicyRuleset { gateway_source: gateway_source(input), ..PolicyRuleset::default() };
     let mut selected: BTreeMap<(ObjectKey, Direction), Vec<AddressedPod<'_>>> = BTreeMap::new();
     for (address, local) in &input.local {
         let pod = input.identity(local);
@@ -166,6 +184,50 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
     ruleset
 }
 
+fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
+    let gateway = input.gateways.local?;
+    let mut destinations = BTreeSet::new();
+    for policy in input.policies.iter() {
+        if directions(policy).any(|it| it == Direction::Ingress)
+            && rules::needs_identity(input, policy, &gateway)
+        {
+            let pods = input.pods.in_namespace(policy.namespace()).filter(|pod| selects(policy, pod));
+            destinations.extend(pods.filter_map(|pod| pod.address()));
+        }
+    }
+    destinations.retain(|address| input.pod_cidr.contains(address) && !input.local.contains_key(address));
+    (!destinations.is_empty()).then(|| GatewaySource { address: gateway.identity(), destinations })
+}
+
+/// Returns the policies that keep the gateway from one of its endpoints on this node, each with the port.
+pub fn policies_blocking_gateway(ruleset: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<(ObjectKey, u16)> {
+    let mut blocking = BTreeSet::new();
+    for endpoint in &input.gateways.endpoints {
+        let SocketAddr::V4(endpoint) = endpoint else { continue };
+        let (address, port) = (*endpoint.ip(), endpoint.port());
+        let Some(chains) = ruleset.isolated.get(&(Direction::Ingress, address)) else { continue };
+        let allows = |rule: &AllowRule| {
+            let has_port = match &rule.port {
+                PortMatch::Any => true,
+                PortMatch::Range(protocol, ports) => *protocol == Protocol::Tcp && ports.contains(&port),
+                PortMatch::Set(name) => {
+                    matches!(ruleset.sets.get(name), Some(Set::Ports(set)) if set.contains(&(address, Protocol::Tcp, port)))
+                }
+            };
+            has_port && matches!(rule.peer, PeerMatch::Any | PeerMatch::LocalGateway)
+        };
+        if let Some(pod) = input.local.get(&address)
+            && !chains.iter().filter_map(|name| ruleset.chains.get(name)).flatten().any(allows)
+        {
+            let policies = input.policies.in_namespace(&pod.key.namespace);
+            let isolating =
+                policies.filter(|policy| chains.contains(&chain_name(policy, Direction::Ingress)));
+            blocking.extend(isolating.map(|policy| (policy.key(), port)));
+        }
+    }
+    blocking
+}
+
 /// Returns the peers in `previous` whose pod is gone. Their connections must be forgotten, or the next pod with one of
 /// these addresses could continue them.
 pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<Ipv4Addr> {
@@ -177,6 +239,9 @@ pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet
     }
     for (address, _) in input.addressed_pods() {
         departed.remove(&address);
+    }
+    for gateway in &input.gateways.remote {
+        departed.remove(&gateway.identity());
     }
     departed.retain(|address| !input.local.contains_key(address));
     departed
@@ -203,6 +268,15 @@ fn selects(policy: &NetworkPolicy, pod: &PodIdentity) -> bool {
 /// Namespace and name together can exceed the 255 bytes of a name in nf_tables.
 fn chain_name(policy: &NetworkPolicy, direction: Direction) -> String {
     format!("{}-policy-{}", direction.name(), policy.uid())
+}
+
+// === impl PolicyRuleset ===
+
+impl PolicyRuleset {
+    /// Whether the node needs any rule.
+    pub fn has_rules(&self) -> bool {
+        !self.isolated.is_empty() || self.gateway_source.is_some()
+    }
 }
 
 // === impl Direction ===

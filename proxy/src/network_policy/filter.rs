@@ -9,7 +9,9 @@ use api_typed::object::ObjectKey;
 use hostnet::netns;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::Fingerprint;
-use proxy_core::network_policy::{PolicyInput, PolicyRuleset, compile, departed_peers};
+use proxy_core::network_policy::{
+    PolicyInput, PolicyRuleset, compile, departed_peers, policies_blocking_gateway,
+};
 
 use super::nft_rules;
 use crate::conntrack;
@@ -54,13 +56,11 @@ impl PolicyFilter {
         }
         match self.installed.take() {
             Some(installed) if installed == wanted => {}
-            _ if wanted.isolated.is_empty() => {
+            _ if !wanted.has_rules() => {
                 nft_rules::remove(&self.socket)?;
                 self.fingerprint = None;
             }
-            Some(installed) if !installed.isolated.is_empty() => {
-                nft_rules::update(&self.socket, &installed, &wanted)?
-            }
+            Some(installed) if installed.has_rules() => nft_rules::update(&self.socket, &installed, &wanted)?,
             _ => {
                 nft_rules::replace(&self.socket, &wanted)?;
                 self.fingerprint = nft_rules::fingerprint(&self.socket)?;
@@ -79,13 +79,18 @@ impl PolicyFilter {
         self.installed.as_ref().map(|installed| installed.oversized.clone()).unwrap_or_default()
     }
 
+    /// Returns the policies in force that keep the gateway from an endpoint, each with the port.
+    pub fn blocking_gateway(&self, input: &PolicyInput) -> BTreeSet<(ObjectKey, u16)> {
+        self.installed.as_ref().map(|rules| policies_blocking_gateway(rules, input)).unwrap_or_default()
+    }
+
     /// Returns `false` if another program has removed the rules, as `nft flush ruleset` does before Linux 6.9, or has
     /// loaded saved ones. The next [`PolicyFilter::apply`] restores them.
     ///
     /// # Errors
     /// If the kernel rejects the request.
     pub fn check(&mut self) -> Result<bool, NetlinkError> {
-        let has_rules = self.installed.as_ref().is_some_and(|installed| !installed.isolated.is_empty());
+        let has_rules = self.installed.as_ref().is_some_and(PolicyRuleset::has_rules);
         let found = nft_rules::fingerprint(&self.socket)?;
         let is_intact =
             self.installed.is_none() || (found.is_some() == has_rules && found == self.fingerprint);

@@ -1,8 +1,8 @@
-//! NetworkPolicies in nftables: the table `orlop-policy`, which exists only while a pod of the node is isolated.
+//! NetworkPolicies in nftables: the table `orlop-policy`, which exists only while the node needs a rule.
 //!
 //! The maps `ingress` and `egress` map the address of an isolated pod to its chain. That chain jumps to the chains of
 //! the pod's policies, and drops what none of them accepts. Each direction has base chains of its own, because an accept
-//! ends only one base chain. There is none for the output hook: a node always reaches its pods, for probes.
+//! ends only one base chain. In the output hook, only the gateway is filtered: a node always reaches its pods, for probes.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -12,17 +12,28 @@ use hostnet::nftables::{
     self, Element, ElementValue, FAMILY_IPV4, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction,
     REGISTER, VERDICT,
 };
-use proxy_core::network_policy::{AllowRule, Direction, PeerMatch, PolicyRuleset, PortMatch, Set};
+use proxy_core::network_policy::{
+    AllowRule, Direction, GATEWAY_USER_ID, GatewaySource, PeerMatch, PolicyRuleset, PortMatch, Set,
+};
 
 const TABLE: &str = "orlop-policy";
 /// Copy of the table that filters while the table is replaced.
 const STANDBY_TABLE: &str = "orlop-policy-standby";
 /// Base chains with their hook numbers. The input hook gets the packets of pods to their own node.
-const BASE_CHAINS: [(&str, u32, Direction); 3] = [
+const BASE_CHAINS: [(&str, u32, Direction); 4] = [
     ("input-egress", 1, Direction::Egress),
     ("forward-egress", 2, Direction::Egress),
     ("forward-ingress", 2, Direction::Ingress),
+    ("output-ingress", OUTPUT, Direction::Ingress),
 ];
+const OUTPUT: u32 = 3;
+/// Chain for the packets of the gateway in the output hook.
+const FROM_GATEWAY: &str = "from-gateway";
+/// Chain that gives the gateway its source address. It precedes the source NAT of the pod network and of Services.
+const GATEWAY_SOURCE: &str = "gateway-source";
+const GATEWAY_SOURCE_HOOK: Hook = Hook { kind: "nat", number: 4, priority: 50 };
+/// Set with the destinations for which it does so.
+const GATEWAY_DESTINATIONS: &str = "gateway-destinations";
 /// Offsets in the IPv4 header.
 const SOURCE: u32 = 12;
 const DESTINATION: u32 = 16;
@@ -78,9 +89,17 @@ fn add_base_chains(transaction: &mut NftTransaction) {
     for direction in [Direction::Ingress, Direction::Egress] {
         transaction.add_set(direction.name(), &[Field::Address], MapType::Verdict);
     }
+    transaction.add_set(GATEWAY_DESTINATIONS, &[Field::Address], MapType::Set);
+    transaction.add_chain(GATEWAY_SOURCE, Some(GATEWAY_SOURCE_HOOK));
+    transaction.add_chain(FROM_GATEWAY, None);
     for (name, number, direction) in BASE_CHAINS {
         transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
         transaction.add_rule(name, &nftables::accept_established());
+        if number == OUTPUT {
+            transaction
+                .add_rule(name, &[&from_gateway()[..], &[NftExpr::Jump(FROM_GATEWAY.to_owned())]].concat());
+        }
+        let name = if number == OUTPUT { FROM_GATEWAY } else { name };
         let pod = address(if direction == Direction::Ingress { DESTINATION } else { SOURCE });
         transaction.add_rule(
             name,
@@ -91,6 +110,9 @@ fn add_base_chains(transaction: &mut NftTransaction) {
 
 /// Adds objects before their first use, and deletes them after their last use.
 fn add_changes(transaction: &mut NftTransaction, old: &PolicyRuleset, new: &PolicyRuleset) {
+    if old.gateway_source != new.gateway_source {
+        change_gateway_source(transaction, old.gateway_source.as_ref(), new.gateway_source.as_ref());
+    }
     for (name, set) in new.sets.iter().filter(|(name, set)| old.sets.get(*name) != Some(set)) {
         write_set(transaction, name, old.sets.get(name), set);
     }
@@ -127,6 +149,31 @@ fn add_changes(transaction: &mut NftTransaction, old: &PolicyRuleset, new: &Poli
         .keys()
         .filter(|name| !new.sets.contains_key(*name))
         .for_each(|name| transaction.delete_set(name));
+}
+
+fn change_gateway_source(
+    transaction: &mut NftTransaction,
+    old: Option<&GatewaySource>,
+    new: Option<&GatewaySource>,
+) {
+    let set = |source: Option<&GatewaySource>| {
+        Set::Pods(source.map(|it| it.destinations.clone()).unwrap_or_default())
+    };
+    write_set(transaction, GATEWAY_DESTINATIONS, Some(&set(old)), &set(new));
+    transaction.flush_chain(GATEWAY_SOURCE);
+    let Some(source) = new else { return };
+    let translate = [
+        address(DESTINATION),
+        NftExpr::Lookup { set: GATEWAY_DESTINATIONS.to_owned(), key: REGISTER, into: None },
+        NftExpr::Constant { register: REGISTER, value: source.address.octets().to_vec() },
+        NftExpr::SourceNat { address: REGISTER },
+    ];
+    transaction.add_rule(GATEWAY_SOURCE, &[&from_gateway()[..], &translate].concat());
+}
+
+fn from_gateway() -> [NftExpr; 2] {
+    let value = GATEWAY_USER_ID.to_ne_bytes().to_vec();
+    [NftExpr::SocketUser { register: REGISTER }, NftExpr::Equal { register: REGISTER, value }]
 }
 
 fn reset_chain(transaction: &mut NftTransaction, name: &str, exists: bool) {
@@ -175,6 +222,7 @@ fn expressions(rule: &AllowRule) -> Vec<NftExpr> {
     let peer = address(if rule.direction == Direction::Ingress { SOURCE } else { DESTINATION });
     let mut list = match &rule.peer {
         PeerMatch::Any => Vec::new(),
+        PeerMatch::LocalGateway => from_gateway().into(),
         PeerMatch::Address(ip) => {
             vec![peer, NftExpr::Equal { register: REGISTER, value: ip.octets().to_vec() }]
         }

@@ -1,6 +1,8 @@
 //! Compiles the rules of one policy: resolves selectors to addresses, and named ports to numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
 use api_typed::component::label_selector;
 use api_typed::object::Object;
@@ -10,7 +12,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::{
-    AddressedPod, AllowRule, Direction, PeerMatch, PolicyInput, PolicyRuleset, PortMatch, Set, ip_blocks,
+    AddressedPod, AllowRule, Direction, GATEWAY_LABEL, GATEWAY_NAMESPACE, GatewayNode,
+    MAX_SIZE_PER_NAMESPACE, PeerMatch, PolicyInput, PolicyRuleset, PortMatch, Set, ip_blocks,
 };
 use crate::services::Protocol;
 
@@ -62,7 +65,7 @@ impl<'a> RuleCompiler<'a> {
                 ruleset.sets.insert(set_name.clone(), set);
                 set_name
             };
-            let peer_pods = self.select(rule, &self.pods);
+            let peer_pods = select(self.input, rule, &self.pods);
             let mut peers = Vec::new();
             if rule.peers.is_empty() {
                 peers.push(PeerMatch::Any);
@@ -71,7 +74,14 @@ impl<'a> RuleCompiler<'a> {
                 let addresses = peer_pods.iter().map(|(address, _)| *address).collect();
                 peers.push(PeerMatch::Set(add_set("pods", Set::Pods(addresses))));
             }
-            let ranges = ip_blocks::ranges(rule.peers.iter().filter_map(|peer| peer.ip_block.as_ref()));
+            let ranges = rule.ranges();
+            if direction == Direction::Ingress {
+                let (is_local_allowed, remote) = self.gateways(rule, &ranges);
+                peers.extend(is_local_allowed.then_some(PeerMatch::LocalGateway));
+                if !remote.is_empty() {
+                    peers.push(PeerMatch::Set(add_set("gateways", Set::Pods(remote))));
+                }
+            }
             let has_only_pods = !rule.peers.is_empty() && ranges.is_empty();
             if !ranges.is_empty() {
                 peers.push(PeerMatch::Set(add_set("blocks", Set::Ranges(ranges))));
@@ -105,32 +115,23 @@ impl<'a> RuleCompiler<'a> {
         ruleset.chains.insert(name, chain);
     }
 
-    /// Returns those of `pods` that the selectors of a rule's peers select.
-    fn select<'p>(&self, rule: &PolicyRule<'_>, pods: &PodsByNamespace<'p>) -> Vec<AddressedPod<'p>> {
-        let mut found = Vec::new();
-        for peer in rule.peers.iter().filter(|peer| peer.ip_block.is_none()) {
-            let [namespace_selector, pod_selector] = [&peer.namespace_selector, &peer.pod_selector]
-                .map(|selector| selector.as_ref().map(|selector| label_selector(Some(selector))));
-            let is_selected = |name: &str| match &namespace_selector {
-                None => name == rule.namespace,
-                Some(selector) => {
-                    let namespace = self.input.namespaces.get_by_name("", name);
-                    namespace.is_some_and(|namespace| selector.matches(&namespace.metadata.labels))
-                }
-            };
-            let candidates = pods.iter().filter(|(name, _)| is_selected(name)).flat_map(|(_, pods)| pods);
-            found.extend(candidates.filter(|(_, pod)| {
-                pod_selector.as_ref().is_none_or(|selector| selector.matches(&pod.metadata.labels))
-            }));
-        }
-        found
+    /// Returns whether an ingress rule allows the gateway of this node, and the identities of the others that it allows.
+    fn gateways(
+        &self,
+        rule: &PolicyRule<'_>,
+        ranges: &[RangeInclusive<Ipv4Addr>],
+    ) -> (bool, BTreeSet<Ipv4Addr>) {
+        let (gateways, is_selected) = (&self.input.gateways, selects_gateway(self.input, rule));
+        let remote = gateways.remote.iter().filter(|gateway| is_selected || gateway.is_in(ranges));
+        let is_local_allowed = is_selected || gateways.local.is_some_and(|gateway| gateway.is_in(ranges));
+        (is_local_allowed, remote.map(GatewayNode::identity).collect())
     }
 
     /// Returns rules for the cluster DNS, if an egress rule would allow queries to [`dns_pod`]. The address is not put
     /// into the set of the peers: it belongs to the node, whose other ports must not become reachable.
     fn dns_rules(&self, rule: &PolicyRule<'_>) -> Vec<AllowRule> {
         let dns = PodsByNamespace::from([(DNS_NAMESPACE, vec![(self.input.dns, &self.dns_pod)])]);
-        if !rule.peers.is_empty() && self.select(rule, &dns).is_empty() {
+        if !rule.peers.is_empty() && select(self.input, rule, &dns).is_empty() {
             return Vec::new();
         }
         let named = rule.resolve_names(dns.values().flatten());
@@ -154,11 +155,15 @@ impl<'a> RuleCompiler<'a> {
 // === impl PolicyRule ===
 
 impl PolicyRule<'_> {
+    fn ranges(&self) -> Vec<RangeInclusive<Ipv4Addr>> {
+        ip_blocks::ranges(self.peers.iter().filter_map(|peer| peer.ip_block.as_ref()))
+    }
+
     /// Returns the ports of `pods` that this rule has by name.
     fn resolve_names<'p>(
         &self,
         pods: impl Iterator<Item = &'p AddressedPod<'p>>,
-    ) -> BTreeSet<(std::net::Ipv4Addr, Protocol, u16)> {
+    ) -> BTreeSet<(Ipv4Addr, Protocol, u16)> {
         let resolve = |address, declared: &NamedPort| {
             let protocol = Protocol::parse(declared.protocol.as_deref())?;
             let is_listed = self.ports.iter().any(|port| {
@@ -170,6 +175,50 @@ impl PolicyRule<'_> {
         pods.flat_map(|(address, pod)| pod.spec.ports.iter().filter_map(move |port| resolve(*address, port)))
             .collect()
     }
+}
+
+/// Returns those of `pods` that the selectors of a rule's peers select.
+fn select<'p>(
+    input: &PolicyInput,
+    rule: &PolicyRule<'_>,
+    pods: &PodsByNamespace<'p>,
+) -> Vec<AddressedPod<'p>> {
+    let mut found = Vec::new();
+    for peer in rule.peers.iter().filter(|peer| peer.ip_block.is_none()) {
+        let [namespace_selector, pod_selector] = [&peer.namespace_selector, &peer.pod_selector]
+            .map(|selector| selector.as_ref().map(|selector| label_selector(Some(selector))));
+        let is_selected = |name: &str| match &namespace_selector {
+            None => name == rule.namespace,
+            Some(selector) => {
+                let namespace = input.namespaces.get_by_name("", name);
+                namespace.is_some_and(|namespace| selector.matches(&namespace.metadata.labels))
+            }
+        };
+        let candidates = pods.iter().filter(|(name, _)| is_selected(name)).flat_map(|(_, pods)| pods);
+        found.extend(candidates.filter(|(_, pod)| {
+            pod_selector.as_ref().is_none_or(|selector| selector.matches(&pod.metadata.labels))
+        }));
+    }
+    found
+}
+
+/// Whether the ingress rules of a policy recognize a gateway only by its identity.
+pub fn needs_identity(input: &PolicyInput, policy: &NetworkPolicy, gateway: &GatewayNode) -> bool {
+    size(policy, Direction::Ingress) <= MAX_SIZE_PER_NAMESPACE
+        && rules(policy, Direction::Ingress)
+            .iter()
+            .any(|rule| selects_gateway(input, rule) || gateway.needs_identity_for(&rule.ranges()))
+}
+
+/// Whether the selectors of a rule select the pod that a gateway counts as.
+fn selects_gateway(input: &PolicyInput, rule: &PolicyRule<'_>) -> bool {
+    let labels = Some([(GATEWAY_LABEL.0.to_owned(), GATEWAY_LABEL.1.to_owned())].into());
+    let pod = PodIdentity {
+        metadata: ObjectMeta { labels, ..ObjectMeta::default() },
+        spec: PodIdentityFields::default(),
+    };
+    let pods = PodsByNamespace::from([(GATEWAY_NAMESPACE, vec![(Ipv4Addr::UNSPECIFIED, &pod)])]);
+    !select(input, rule, &pods).is_empty()
 }
 
 /// Returns the number of rules, selectors and ports of a policy. IP blocks are cheap, and not counted.

@@ -1,5 +1,7 @@
 //! Compares compiled filters with a model that evaluates the policies for each connection.
 
+mod gateway;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -79,6 +81,7 @@ impl Cluster {
             pods,
             pod_cidr: "10.244.0.0/16".parse().unwrap(),
             dns: DNS,
+            gateways: Gateways::default(),
         }
     }
 
@@ -196,6 +199,7 @@ fn passes(ruleset: &PolicyRuleset, direction: Direction, connection: Connection)
         let (_, peer) = ends(rule.direction, connection);
         let peer_matches = match &rule.peer {
             PeerMatch::Any => true,
+            PeerMatch::LocalGateway => false,
             PeerMatch::Address(address) => *address == peer,
             PeerMatch::Set(name) => match &ruleset.sets[name] {
                 Set::Pods(addresses) => addresses.contains(&peer),

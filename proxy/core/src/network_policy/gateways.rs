@@ -1,0 +1,92 @@
+//! Gateways as peers of policies (docs/adr/041-gateway-limits.md).
+//!
+//! The gateway of the pod's own node is recognized by its user. That of another node is recognized by a source address that
+//! nothing else uses: the node's own address is also the source of masqueraded connections to node ports.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
+
+use api_typed::load_balancer::node_address;
+use api_typed::object::Object;
+use ipnet::Ipv4Net;
+use k8s_openapi::api::core::v1::Node;
+
+/// Namespace of the pod that a gateway counts as.
+pub const GATEWAY_NAMESPACE: &str = "kube-system";
+/// Label of that pod.
+pub const GATEWAY_LABEL: (&str, &str) = ("app.kubernetes.io/name", "orlop-gateway");
+
+/// Gateways of the cluster, as one node sees them.
+#[derive(Clone, Debug, Default)]
+pub struct Gateways {
+    /// This node, once it has a pod CIDR.
+    pub local: Option<GatewayNode>,
+    /// The other nodes.
+    pub remote: Vec<GatewayNode>,
+    /// Endpoints to which the gateways send requests.
+    pub endpoints: BTreeSet<SocketAddr>,
+}
+
+/// Addresses from which the gateway of a node connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GatewayNode {
+    /// Pod CIDR of the node.
+    pub pod_cidr: Ipv4Net,
+    /// Main address of the node.
+    pub address: Option<Ipv4Addr>,
+}
+
+// === impl Gateways ===
+
+impl Gateways {
+    /// Describes the gateways of `nodes` for the node `own_name`. Pod CIDRs outside `cluster_cidr` are ignored.
+    pub fn new<'a>(
+        nodes: impl Iterator<Item = &'a Node>,
+        own_name: &str,
+        cluster_cidr: Ipv4Net,
+        endpoints: BTreeSet<SocketAddr>,
+    ) -> Gateways {
+        let mut gateways = Gateways { endpoints, ..Gateways::default() };
+        for node in nodes {
+            let gateway = GatewayNode::of(node).filter(|it| cluster_cidr.contains(&it.pod_cidr));
+            if node.name() == own_name {
+                gateways.local = gateway;
+            } else {
+                gateways.remote.extend(gateway);
+            }
+        }
+        gateways
+    }
+}
+
+// === impl GatewayNode ===
+
+impl GatewayNode {
+    /// Returns `None` if the node has no IPv4 pod CIDR.
+    pub fn of(node: &Node) -> Option<GatewayNode> {
+        let spec = node.spec.as_ref()?;
+        let mut cidrs = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
+        Some(GatewayNode { pod_cidr: cidrs.find_map(|cidr| cidr.parse().ok())?, address: node_address(node) })
+    }
+
+    /// Returns the source address that identifies the gateway: the first one of the pod CIDR, which no pod gets.
+    pub fn identity(&self) -> Ipv4Addr {
+        self.pod_cidr.network()
+    }
+
+    /// Whether IP blocks contain an address of the gateway: its identity, or one from which the node itself connects.
+    pub(super) fn is_in(&self, ranges: &[RangeInclusive<Ipv4Addr>]) -> bool {
+        let addresses = [Some(self.identity()), self.pod_cidr.hosts().next(), self.address];
+        addresses.iter().flatten().any(|address| contains(ranges, address))
+    }
+
+    /// Whether IP blocks allow the gateway only if it connects from its identity.
+    pub(super) fn needs_identity_for(&self, ranges: &[RangeInclusive<Ipv4Addr>]) -> bool {
+        contains(ranges, &self.identity()) && !self.address.is_some_and(|address| contains(ranges, &address))
+    }
+}
+
+fn contains(ranges: &[RangeInclusive<Ipv4Addr>], address: &Ipv4Addr) -> bool {
+    ranges.iter().any(|range| range.contains(address))
+}
