@@ -1,5 +1,6 @@
-//! Controllers of endpoints, load balancers, Ingresses, Gateways and pod CIDRs.
+//! Controllers of endpoints, load balancers, Ingresses, Gateways, pod CIDRs and the Service of the cluster DNS.
 
+pub mod dns_service;
 pub mod endpoint;
 pub mod endpoint_slice;
 pub mod gateway;

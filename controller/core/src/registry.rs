@@ -26,6 +26,7 @@ pub fn register(registry: &mut impl Registry) {
     registry.add(|_| workloads::ttl_after_finished::TtlAfterFinishedController::default());
     registry.add(|_| network::endpoint::EndpointController);
     registry.add(|_| network::endpoint_slice::EndpointSliceController);
+    registry.add(|_| network::dns_service::DnsServiceController);
     registry.add(network::load_balancer::LoadBalancerController::new);
     registry.add(|_| network::gateway::classes::ClassController);
     registry.add(|_| network::gateway::ingress::IngressController::default());
