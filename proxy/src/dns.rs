@@ -1,29 +1,30 @@
 //! Cluster DNS server of one node. It resolves cluster names from the local zone and forwards all other queries to the
-//! host's DNS servers.
+//! host's DNS servers, or to those of a stub domain.
 
+mod forwarder;
+mod limit;
 mod query_metrics;
 mod server;
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use std::{io, str};
 
 use arc_swap::ArcSwap;
 use hickory_server::net::runtime::Time;
 use hickory_server::net::xfer::Protocol;
-use hickory_server::proto::op::{Edns, Message, Metadata, ResponseCode};
+use hickory_server::proto::op::{Edns, Message, Metadata, OpCode, ResponseCode};
 use hickory_server::proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_server::proto::rr::{Name, RData, RecordType};
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
 use proxy_core::zone::{ClusterZone, LookupResult, QueryType, Record};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tracing::debug;
 
+use self::forwarder::{Flags, Forwarder, Question};
 use self::query_metrics::Query;
 pub use self::server::{DnsServer, DnsSockets};
 
@@ -32,8 +33,6 @@ type DnsRecord = hickory_server::proto::rr::Record;
 /// TTL of cluster records.
 const TTL_SECONDS: u32 = 5;
 const PORT: u16 = 53;
-/// Time limit for one upstream server before the next one is tried.
-const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_UDP_RESPONSE_BYTES: u16 = 512;
 const MAX_UDP_RESPONSE_BYTES: u16 = 4096;
 /// Maximum number of cluster names to look up when following CNAMEs.
@@ -48,7 +47,10 @@ pub fn serve(
     zone: Arc<ArcSwap<ClusterZone>>,
     upstream: watch::Receiver<Vec<SocketAddr>>,
 ) -> io::Result<DnsServer> {
-    DnsServer::start(sockets, DnsHandler { zone, upstream, activity: Arc::default() })
+    DnsServer::start(
+        sockets,
+        DnsHandler { zone, upstream, forwarder: Forwarder::new(), activity: Arc::default() },
+    )
 }
 
 /// Returns the DNS servers of the host, parsed from its `resolv.conf`.
@@ -69,9 +71,11 @@ fn name_server(text: &str) -> Option<SocketAddr> {
     }
 }
 
+#[derive(Clone)]
 struct DnsHandler {
     zone: Arc<ArcSwap<ClusterZone>>,
     upstream: watch::Receiver<Vec<SocketAddr>>,
+    forwarder: Arc<Forwarder>,
     activity: Arc<Activity>,
 }
 
@@ -87,6 +91,8 @@ struct Activity {
 struct DnsResponse {
     code: ResponseCode,
     authoritative: bool,
+    /// Whether an upstream server has validated all records with DNSSEC.
+    authentic_data: bool,
     /// Whether the query itself was sent to the upstream servers.
     forwarded: bool,
     answers: Vec<DnsRecord>,
@@ -101,29 +107,7 @@ impl RequestHandler for DnsHandler {
         request: &Request,
         mut response: R,
     ) -> ResponseInfo {
-        let start = Instant::now();
-        self.activity.received.fetch_add(1, Ordering::Relaxed);
-        let sections = self.resolve(request).await;
-        self.activity.answered.fetch_add(1, Ordering::Relaxed);
-        let query = Query {
-            is_udp: request.protocol() == Protocol::Udp,
-            kind: request.request_info().ok().map(|info| info.query.query_type()),
-            code: sections.code,
-            forwarded: sections.forwarded,
-        };
-        query.record(request.as_slice().len(), start.elapsed());
-        let mut metadata = Metadata::response_from_request(&request.metadata);
-        metadata.response_code = sections.code;
-        metadata.authoritative = sections.authoritative;
-        metadata.recursion_available = true;
-        // The size of a UDP response is limited to what the client accepts, which is 512 bytes without EDNS (RFC 6891).
-        let edns = request.edns.as_ref().map(|requested| {
-            let mut edns = Edns::new();
-            edns.set_max_payload(
-                requested.max_payload().clamp(MIN_UDP_RESPONSE_BYTES, MAX_UDP_RESPONSE_BYTES),
-            );
-            edns
-        });
+        let (metadata, edns, sections) = self.respond(request).await;
         let message = MessageResponseBuilder::new(&request.queries, edns.as_ref()).build(
             metadata,
             &sections.answers,
@@ -147,18 +131,73 @@ impl RequestHandler for DnsHandler {
 }
 
 impl DnsHandler {
+    /// Returns the response to a query over TCP.
+    async fn response_message(&self, request: &Request) -> Message {
+        let (metadata, edns, sections) = self.respond(request).await;
+        let mut message = Message::response(metadata.id, metadata.op_code);
+        (message.metadata, message.edns) = (metadata, edns);
+        message.queries.extend(request.request_info().ok().map(|info| info.query.original().clone()));
+        message.answers = sections.answers;
+        message.authorities = sections.authorities;
+        message.additionals = sections.additionals;
+        message
+    }
+
+    async fn respond(&self, request: &Request) -> (Metadata, Option<Edns>, DnsResponse) {
+        let start = Instant::now();
+        self.activity.received.fetch_add(1, Ordering::Relaxed);
+        let sections = self.resolve(request).await;
+        self.activity.answered.fetch_add(1, Ordering::Relaxed);
+        let query = Query {
+            is_udp: request.protocol() == Protocol::Udp,
+            kind: request.request_info().ok().map(|info| info.query.query_type()),
+            code: sections.code,
+            forwarded: sections.forwarded,
+        };
+        query.record(request.as_slice().len(), start.elapsed());
+        let mut metadata = Metadata::response_from_request(&request.metadata);
+        metadata.response_code = sections.code;
+        metadata.authoritative = sections.authoritative;
+        // Only for clients that understand the flag (RFC 6840, section 5.8).
+        let flags = flags(request);
+        metadata.authentic_data =
+            sections.authentic_data && (flags.authentic_data || flags.dnssec_ok == Some(true));
+        metadata.recursion_available = true;
+        // The size of a UDP response is limited to what the client accepts, which is 512 bytes without EDNS (RFC 6891).
+        let edns = request.edns.as_ref().map(|requested| {
+            let mut edns = Edns::new();
+            edns.set_max_payload(
+                requested.max_payload().clamp(MIN_UDP_RESPONSE_BYTES, MAX_UDP_RESPONSE_BYTES),
+            );
+            edns.set_dnssec_ok(requested.flags().dnssec_ok);
+            edns
+        });
+        (metadata, edns, sections)
+    }
+
     async fn resolve(&self, request: &Request) -> DnsResponse {
+        if request.metadata.op_code != OpCode::Query {
+            return DnsResponse { code: ResponseCode::NotImp, ..DnsResponse::default() };
+        }
         let Ok(info) = request.request_info() else {
             return DnsResponse { code: ResponseCode::FormErr, ..DnsResponse::default() };
         };
         let query = info.query.original();
-        let kind = query.query_type();
-        let (local, external_name) = self.local(query.name(), kind);
+        let (mut local, external_name) = self.local(query.name(), query.query_type());
         let Some(external_name) = external_name else { return local };
+        let mut question =
+            Question { query: query.clone(), flags: flags(request), is_udp: info.protocol == Protocol::Udp };
         if local.answers.is_empty() {
-            return DnsResponse { forwarded: true, ..self.forward(request.as_slice(), info.protocol).await };
+            return DnsResponse { forwarded: true, ..self.forward(&question, request.src().ip()).await };
         }
-        self.resolve_cname(local, external_name, kind).await
+        // The name is an alias of one outside the cluster.
+        question.query.set_name(external_name);
+        question.flags.recursion_desired = true;
+        let response = self.forward(&question, request.src().ip()).await;
+        local.code = response.code;
+        local.answers.extend(response.answers);
+        local.authorities.extend(response.authorities);
+        local
     }
 
     /// Resolves a name from the zone. Also returns the name to forward, if the name itself or the target of its CNAME
@@ -196,75 +235,36 @@ impl DnsHandler {
         (sections, None)
     }
 
-    /// Resolves the CNAME target `name` upstream and appends the result to `local`.
-    async fn resolve_cname(&self, mut local: DnsResponse, name: Name, kind: RecordType) -> DnsResponse {
-        let mut query = Message::query();
-        query.metadata.recursion_desired = true;
-        query.queries.push(hickory_server::proto::op::Query::query(name, kind));
-        let Ok(bytes) = query.to_vec() else { return DnsResponse { code: ResponseCode::ServFail, ..local } };
-        let response = self.forward(&bytes, Protocol::Udp).await;
-        local.code = response.code;
-        local.answers.extend(response.answers);
-        local.authorities.extend(response.authorities);
-        local
-    }
-
-    async fn forward(&self, request: &[u8], protocol: Protocol) -> DnsResponse {
-        let upstream = self.upstream.borrow().clone();
-        for server in &upstream {
-            let query = async {
-                match protocol {
-                    Protocol::Udp => query_udp(*server, request).await,
-                    _ => query_tcp(*server, request).await,
-                }
-            };
-            let start = Instant::now();
-            let response = tokio::time::timeout(UPSTREAM_TIMEOUT, query).await;
-            let code = response.iter().flatten().next().map(|message| message.metadata.response_code);
-            query_metrics::record_forward(*server, code, start.elapsed());
-            match response {
-                Ok(Ok(message)) => {
-                    return DnsResponse {
-                        code: message.metadata.response_code,
-                        answers: message.answers,
-                        authorities: message.authorities,
-                        additionals: message.additionals,
-                        ..DnsResponse::default()
-                    };
-                }
-                Ok(Err(error)) => debug!(%error, %server, "DNS query to upstream server failed"),
-                Err(_) => debug!(%server, "DNS query to upstream server timed out"),
-            }
+    async fn forward(&self, question: &Question, client: IpAddr) -> DnsResponse {
+        let name = question.query.name();
+        let stub_servers = self.zone.load().custom().stub_servers(&name.to_ascii()).map(<[_]>::to_vec);
+        let servers = stub_servers.unwrap_or_else(|| self.upstream.borrow().clone());
+        let mut message = match self.forwarder.resolve(question, servers, client).await {
+            Ok(message) => message,
+            Err(code) => return DnsResponse { code, ..DnsResponse::default() },
+        };
+        // Some clients compare the case of names, and a cached response has that of another query.
+        for record in message.answers.iter_mut().filter(|record| record.name == *name) {
+            record.name = name.clone();
         }
-        DnsResponse { code: ResponseCode::ServFail, ..DnsResponse::default() }
+        DnsResponse {
+            code: message.metadata.response_code,
+            authentic_data: message.metadata.authentic_data,
+            answers: message.answers,
+            authorities: message.authorities,
+            additionals: message.additionals,
+            ..DnsResponse::default()
+        }
     }
 }
 
-async fn query_udp(server: SocketAddr, request: &[u8]) -> io::Result<Message> {
-    let local: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
-    let socket = UdpSocket::bind(local).await?;
-    socket.connect(server).await?;
-    socket.send(request).await?;
-    let mut buffer = vec![0; usize::from(MAX_UDP_RESPONSE_BYTES)];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        let response = buffer.get(..length).unwrap_or_default();
-        // Ignore responses with another ID: they could be spoofed.
-        if response.get(..2) != request.get(..2) {
-            continue;
-        }
-        let message = Message::from_vec(response).map_err(io::Error::other)?;
-        return if message.metadata.truncation { query_tcp(server, request).await } else { Ok(message) };
+fn flags(request: &Request) -> Flags {
+    Flags {
+        recursion_desired: request.metadata.recursion_desired,
+        authentic_data: request.metadata.authentic_data,
+        checking_disabled: request.metadata.checking_disabled,
+        dnssec_ok: request.edns.as_ref().map(|edns| edns.flags().dnssec_ok),
     }
-}
-
-async fn query_tcp(server: SocketAddr, request: &[u8]) -> io::Result<Message> {
-    let mut stream = TcpStream::connect(server).await?;
-    let length = u16::try_from(request.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), request].concat()).await?;
-    let mut response = vec![0; usize::from(stream.read_u16().await?)];
-    stream.read_exact(&mut response).await?;
-    Message::from_vec(&response).map_err(io::Error::other)
 }
 
 fn query_type(kind: RecordType) -> QueryType {
@@ -299,6 +299,42 @@ fn soa_record(zone: &ClusterZone) -> Option<DnsRecord> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn authentic_data_is_passed_on_also_from_the_cache() {
+        let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let handler = DnsHandler {
+            zone: Arc::new(ArcSwap::from_pointee(ClusterZone::new("cluster.local"))),
+            upstream: watch::channel(vec![server.local_addr().unwrap()]).1,
+            forwarder: Forwarder::new(),
+            activity: Arc::default(),
+        };
+        // Answers one query only.
+        let upstream = async move {
+            let mut bytes = Vec::with_capacity(512);
+            let (_, client) = server.recv_buf_from(&mut bytes).await.unwrap();
+            let mut message = Message::from_vec(&bytes).unwrap();
+            message.metadata.message_type = hickory_server::proto::op::MessageType::Response;
+            let data = RData::A(A([192, 0, 2, 7].into()));
+            message.answers.push(DnsRecord::from_rdata(message.queries[0].name().clone(), 300, data));
+            server.send_to(&message.to_vec().unwrap(), client).await.unwrap();
+        };
+        let ask = async |name: &str| {
+            let mut query = Message::query();
+            query.metadata.authentic_data = true;
+            query.queries.push(hickory_server::proto::op::Query::query(
+                Name::from_ascii(name).unwrap(),
+                RecordType::A,
+            ));
+            let request =
+                Request::from_bytes(query.to_vec().unwrap(), ([127, 0, 0, 1], 1).into(), Protocol::Udp);
+            let response = handler.response_message(&request.unwrap()).await;
+            assert!(response.metadata.authentic_data && response.answers[0].ttl <= 30, "{response}");
+            assert_eq!(response.answers[0].name.to_ascii(), name);
+        };
+        tokio::join!(ask("signed.example."), upstream);
+        ask("Signed.Example.").await;
+    }
 
     #[test]
     fn resolv_conf_nameservers_are_parsed() {

@@ -30,6 +30,7 @@ use api_typed::object::Object;
 use arc_swap::ArcSwap;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
+use client_core::event_correlator::EventType;
 use client_core::reflector::CacheChange;
 use hostnet::links::Netlink;
 use hostnet::nfnetlink::NetlinkError;
@@ -40,7 +41,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use proxy_core::changes::{BY_SERVICE, affected_objects, service_of, slice_key};
 use proxy_core::host_ports::build_host_port_rules;
 use proxy_core::services::{LocalNode, addresses_on, build_service_rules};
-use proxy_core::zone::ClusterZone;
+use proxy_core::zone::{ClusterZone, DNS_SERVICE};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -145,7 +146,8 @@ pub async fn run(
         node: LocalNode::new(&config.node_name, None),
         gateway_sockets: config.gateway_sockets,
         unreachable_nodes: config.unreachable_nodes,
-        load_balancers: LoadBalancers::new(config.node_name, config.netns, events),
+        load_balancers: LoadBalancers::new(config.node_name, config.netns, events.clone()),
+        events,
         data_plane,
         ruleset_monitor,
         zone,
@@ -200,6 +202,7 @@ struct ProxyServer {
     gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
     unreachable_nodes: tokio::sync::watch::Receiver<BTreeSet<String>>,
     load_balancers: LoadBalancers,
+    events: EventRecorder,
     data_plane: Proxier,
     ruleset_monitor: RulesetMonitor,
     zone: Arc<ArcSwap<ClusterZone>>,
@@ -351,6 +354,13 @@ impl ProxyServer {
                 }
             }
             updates.push((index, rules));
+        }
+        if zone.custom().problems != self.zone.load().custom().problems
+            && let Some(service) = services.get_by_name(DNS_SERVICE.0, DNS_SERVICE.1)
+        {
+            for problem in &zone.custom().problems {
+                self.events.event(&**service, EventType::Warning, "InvalidDNSConfig", problem.clone());
+            }
         }
         zone.mark_synced();
         self.zone.store(Arc::new(zone));

@@ -3,12 +3,20 @@
 //! Follows the specification of DNS-based service discovery for Kubernetes, version 1.1.0
 //! (<https://github.com/kubernetes/dns/blob/master/docs/specification.md>).
 
+mod custom;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 use imbl::OrdMap;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+pub use self::custom::CustomRecords;
+
+/// Namespace and name of the Service of the cluster DNS.
+pub const DNS_SERVICE: (&str, &str) = ("kube-system", "kube-dns");
 
 /// Requested record type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +99,7 @@ pub struct ClusterZone {
     services: OrdMap<(String, String), ServiceRecords>,
     /// Names of each address. An endpoint can belong to several services.
     addresses: OrdMap<IpAddr, BTreeSet<ReverseName>>,
+    custom: Arc<CustomRecords>,
     /// Whether services may be missing.
     is_partial: bool,
 }
@@ -99,7 +108,13 @@ impl ClusterZone {
     /// Creates a zone without services. `domain` is the cluster domain, for instance `cluster.local`.
     pub fn new(domain: &str) -> ClusterZone {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
-        ClusterZone { domain, services: OrdMap::new(), addresses: OrdMap::new(), is_partial: false }
+        ClusterZone {
+            domain,
+            services: OrdMap::new(),
+            addresses: OrdMap::new(),
+            custom: Arc::default(),
+            is_partial: false,
+        }
     }
 
     /// Creates a zone whose services are not complete yet: until [`ClusterZone::mark_synced`], names in the cluster
@@ -123,6 +138,11 @@ impl ClusterZone {
         &self.domain
     }
 
+    /// Returns the hosts and stub domains that users have added.
+    pub fn custom(&self) -> &CustomRecords {
+        &self.custom
+    }
+
     /// Sets the DNS names of a Service. `None` removes them.
     pub fn set(
         &mut self,
@@ -130,6 +150,10 @@ impl ClusterZone {
         name: &str,
         service: Option<(&Service, &mut dyn Iterator<Item = &EndpointSlice>)>,
     ) {
+        if (namespace, name) == DNS_SERVICE {
+            let custom = service.as_ref().map(|(service, _)| CustomRecords::parse(service, &self.domain));
+            self.custom = Arc::new(custom.unwrap_or_default());
+        }
         let key = (namespace.to_owned(), name.to_owned());
         let base = format!("{name}.{namespace}.svc.{}.", self.domain);
         for (address, name) in reverse_records(&self.services.remove(&key).unwrap_or_default(), &base) {
@@ -150,9 +174,13 @@ impl ClusterZone {
     /// Looks up `name`, which is case-insensitive and may end with a dot.
     pub fn answer(&self, name: &str, query_type: QueryType) -> LookupResult {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
+        if let Some(host) = self.custom.hosts.get(&name) {
+            return LookupResult::Records(addresses(host, query_type));
+        }
         if let Some(address) = parse_reverse_name(&name) {
-            return match self.addresses.get(&address) {
-                Some(names) if query_type == QueryType::Ptr => LookupResult::Records(ptr(names)),
+            let custom = || Some(vec![Record::Ptr(format!("{}.", self.custom.names.get(&address)?))]);
+            return match self.addresses.get(&address).map(ptr).or_else(custom) {
+                Some(records) if query_type == QueryType::Ptr => LookupResult::Records(records),
                 Some(_) => LookupResult::Records(Vec::new()),
                 None => LookupResult::NotAuthoritative,
             };

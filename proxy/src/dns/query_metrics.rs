@@ -32,6 +32,15 @@ static METRICS: LazyLock<DnsMetrics> = LazyLock::new(|| DnsMetrics {
         exponential_buckets(0.00025, 2.0, 16),
     ),
     forward_series: SeriesCache::default(),
+    cache_hits: metrics::register("coredns_cache_hits_total", "Queries that the cache has answered"),
+    cache_misses: metrics::register(
+        "coredns_cache_misses_total",
+        "Queries for names outside the cluster that were not cached",
+    ),
+    rejections: metrics::register(
+        "coredns_forward_max_concurrent_rejects_total",
+        "Queries refused because too many were in flight",
+    ),
 });
 
 struct DnsMetrics {
@@ -45,6 +54,9 @@ struct DnsMetrics {
     forward_durations: Histograms,
     /// By server and response code.
     forward_series: SeriesCache<(SocketAddr, Option<&'static str>), ForwardSeries>,
+    cache_hits: Counter,
+    cache_misses: Counter,
+    rejections: Counter,
 }
 
 /// Query that was resolved.
@@ -119,6 +131,17 @@ pub(super) fn record_forward(server: SocketAddr, code: Option<ResponseCode>, dur
             durations.observe(duration.as_secs_f64());
         }
     });
+}
+
+/// Records whether the cache had a response.
+pub(super) fn record_cache_lookup(is_hit: bool) {
+    let counter = if is_hit { &METRICS.cache_hits } else { &METRICS.cache_misses };
+    counter.inc();
+}
+
+/// Records a query that exceeded the limit of concurrent ones.
+pub(super) fn record_rejection() {
+    METRICS.rejections.inc();
 }
 
 fn has_own_series(kind: RecordType) -> bool {

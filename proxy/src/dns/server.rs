@@ -1,7 +1,7 @@
 //! Sockets and thread of the DNS server. With a thread of its own, it answers whatever the rest of the process waits for.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,18 +10,27 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use hickory_server::Server;
+use hickory_server::net::xfer::Protocol;
+use hickory_server::server::Request;
 use hostnet::netns;
 use proxy_core::zone::ClusterZone;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::forwarder::{read_message, write_message};
+use super::limit::Limit;
 use super::{Activity, DnsHandler, PORT};
 
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-const TCP_RESPONSE_BUFFER: usize = 32;
+/// Maximum number of connections of all clients.
+const MAX_TCP_CONNECTIONS: usize = 500;
+/// Time to wait after `accept` has failed, for example for lack of file descriptors.
+const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
 /// Space for the queries that arrive while no process reads them: about 10,000. It takes memory only then.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
+const TCP_SEND_BUFFER_BYTES: usize = 32 << 10;
 const TCP_BACKLOG: i32 = 4096;
 /// Maximum time for which queries stay in the sockets because the Services are not known yet. After it, names outside the
 /// cluster are resolved, and the others get SERVFAIL.
@@ -67,6 +76,8 @@ impl DnsSockets {
         // In a user namespace, the size is limited to `net.core.rmem_max`.
         sockopt::set_socket_recv_buffer_size_force(&udp, RECEIVE_BUFFER_BYTES)
             .or_else(|_| sockopt::set_socket_recv_buffer_size(&udp, RECEIVE_BUFFER_BYTES))?;
+        // Connections inherit it. Otherwise each could hold megabytes of responses that its client does not read.
+        sockopt::set_socket_send_buffer_size(&tcp, TCP_SEND_BUFFER_BYTES)?;
         rustix::net::listen(&tcp, TCP_BACKLOG)?;
         Ok(Self { udp: udp.into(), tcp: tcp.into() })
     }
@@ -121,12 +132,36 @@ async fn answer(
         return;
     }
     let activity = handler.activity.clone();
-    let mut server = Server::new(handler);
+    let mut server = Server::new(handler.clone());
     server.register_socket(udp);
-    server.register_listener(tcp, TCP_IDLE_TIMEOUT, TCP_RESPONSE_BUFFER);
-    stop.cancelled().await;
+    stop.run_until_cancelled(accept(tcp, handler)).await;
     // After the timeout, the clients of the remaining queries ask again.
     let _ = timeout(DRAIN_TIMEOUT, idle(&activity)).await;
+}
+
+/// Serves TCP. The server of hickory has no limit for the number of connections.
+async fn accept(listener: tokio::net::TcpListener, handler: DnsHandler) {
+    let limit = Limit::new(MAX_TCP_CONNECTIONS);
+    loop {
+        let Ok((mut stream, client)) = listener.accept().await else {
+            sleep(ACCEPT_ERROR_DELAY).await;
+            continue;
+        };
+        let Some(permit) = limit.acquire(client.ip()) else { continue };
+        let handler = handler.clone();
+        tokio::spawn(async move {
+            let _permit = permit;
+            while answer_query(&mut stream, client, &handler).await.is_some() {}
+        });
+    }
+}
+
+/// Answers the next query of a connection. `None` if the client has left, is too slow or has sent something else.
+async fn answer_query(stream: &mut TcpStream, client: SocketAddr, handler: &DnsHandler) -> Option<()> {
+    let bytes = timeout(TCP_IDLE_TIMEOUT, read_message(stream)).await.ok()?.ok()?;
+    let request = Request::from_bytes(bytes, client, Protocol::Tcp).ok()?;
+    let response = handler.response_message(&request).await;
+    timeout(TCP_IDLE_TIMEOUT, write_message(stream, &response)).await.ok()?.ok()
 }
 
 async fn synced(zone: &Arc<ArcSwap<ClusterZone>>) {

@@ -1,0 +1,64 @@
+//! Health of upstream servers, as real queries show it. Queries of its own, such as `. NS`, would go unanswered on some
+//! working servers, and would run while the node is idle.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Number of consecutive failures after which a server is down. It is the default of `max_fails` in CoreDNS.
+const MAX_FAILURES: u32 = 2;
+/// Minimum time between two probes of a server that is down.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Servers whose last query has failed.
+#[derive(Debug, Default)]
+pub struct ServerHealth(BTreeMap<SocketAddr, Failures>);
+
+#[derive(Debug, Default)]
+struct Failures {
+    count: u32,
+    next_probe: Duration,
+}
+
+impl ServerHealth {
+    /// Returns the servers in the order in which a query tries them: those that are down come last.
+    pub fn order(&self, mut servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        servers.sort_by_key(|server| self.0.get(server).is_some_and(|it| it.count >= MAX_FAILURES));
+        servers
+    }
+
+    /// Returns whether a server is down, and should get a copy of a query for which no client waits.
+    pub fn take_probe(&mut self, server: SocketAddr, now: Duration) -> bool {
+        let due = self.0.get_mut(&server).filter(|it| it.count >= MAX_FAILURES && it.next_probe <= now);
+        due.map(|failures| failures.next_probe = now + PROBE_INTERVAL).is_some()
+    }
+
+    /// Records whether a server has responded to a query, with any response code.
+    pub fn record(&mut self, server: SocketAddr, has_responded: bool) {
+        if has_responded {
+            self.0.remove(&server);
+        } else {
+            let failures = self.0.entry(server).or_default();
+            failures.count = failures.count.saturating_add(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failing_server_comes_last_until_it_answers_a_probe() {
+        let [first, second] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 53)));
+        let (mut health, time) = (ServerHealth::default(), Duration::from_secs);
+        health.record(first, false);
+        assert_eq!(health.order(vec![first, second]), [first, second]);
+        assert!(!health.take_probe(first, time(0)));
+        health.record(first, false);
+        assert_eq!(health.order(vec![first, second]), [second, first]);
+        assert_eq!([0, 4, 5].map(|now| health.take_probe(first, time(now))), [true, false, true]);
+        health.record(first, true);
+        assert_eq!(health.order(vec![first, second]), [first, second]);
+    }
+}
