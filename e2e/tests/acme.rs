@@ -1,17 +1,21 @@
 //! Certificates from Pebble, the ACME server for tests. Its random failures are on: it rejects valid nonces, and delays
 //! validations.
 
+#[path = "acme/wildcard.rs"]
+mod wildcard;
+
 use std::fs::{self, File};
 use std::process::{Child, Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use e2e::cluster::ClusterDir;
+use e2e::harness::Threads;
 use e2e::kubectl::Kubectl;
 use e2e::wait::{eventually, eventually_within};
 use e2e::{harness, manifests};
 use nix::sys::signal::Signal;
-use preconditions::{CURL, KUBECTL, MOUNT, Need, PEBBLE, UNSHARE, programs};
+use preconditions::{BIND, CURL, DIG, KUBECTL, MOUNT, Need, PEBBLE, UNSHARE, programs};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -44,10 +48,17 @@ struct Pebble {
 }
 
 fn main() -> ExitCode {
-    harness::run_sequentially(&[("one_order_is_served_by_all_nodes", NEEDS, test)])
+    let challenges = harness::test("one_order_is_served_by_all_nodes", NEEDS, || with_pebble(&[], check));
+    let wildcard =
+        harness::test("wildcard_is_issued_through_bind", &[NEEDS, &[BIND, DIG]].concat(), wildcard::test);
+    harness::run(
+        Threads::One,
+        [challenges, wildcard.ignored("long tier: cargo xtask nightly --only certificates")],
+    )
 }
 
-fn test() -> Result<()> {
+/// Runs `check` with the addresses of three nodes, and with a Pebble that has these arguments.
+fn with_pebble(arguments: &[&str], check: fn(&Kubectl, &Pebble, &[&str]) -> Result<()>) -> Result<()> {
     let dir = ClusterDir::new(3)?;
     let mut up = dir.up()?;
     up.env("NO_PROXY", "localhost");
@@ -56,7 +67,7 @@ fn test() -> Result<()> {
     let addresses = kubectl.path("nodes", "{.items[*].status.addresses[?(@.type=='InternalIP')].address}")?;
     let addresses: Vec<&str> = addresses.split(' ').collect();
     ensure!(addresses.len() == 3, "{addresses:?}");
-    let pebble = Pebble::start(&addresses)?;
+    let pebble = Pebble::start(&addresses, arguments)?;
     let result = check(&kubectl, &pebble, &addresses).map_err(|error| {
         let events = kubectl.ok(&["get", "events"]).unwrap_or_default();
         error.context(format!("{events}\n{}\n{}", pebble.log(), cluster.stderr()))
@@ -147,7 +158,7 @@ fn curl(arguments: &[&str]) -> Result<()> {
 
 impl Pebble {
     /// Starts Pebble with a hosts file in which each name of [`NAMES`] has another of the addresses.
-    fn start(addresses: &[&str]) -> Result<Pebble> {
+    fn start(addresses: &[&str], arguments: &[&str]) -> Result<Pebble> {
         let folder = tempfile::tempdir()?;
         let write = |name: &str, text: String| fs::write(folder.path().join(name), text);
         let own = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
@@ -165,9 +176,10 @@ impl Pebble {
                 "--mount",
                 "sh",
                 "-c",
-                "mount --bind hosts /etc/hosts && exec \"$0\" -strict -config config",
+                "mount --bind hosts /etc/hosts && exec \"$0\" -strict -config config \"$@\"",
             ])
             .arg(programs::clients_dir().join("pebble/pebble"))
+            .args(arguments)
             .current_dir(&folder)
             .stdout(log.try_clone()?)
             .stderr(log)

@@ -29,6 +29,11 @@ const STAGES: &[Stage] = &[
         needs: &[CONTAINERS, &[GO, PYTHON, IP, UNSHARE, KUBECTL]],
         run: gateway_api,
     },
+    Stage {
+        name: "certificates",
+        needs: &[CONTAINERS, &[BIND, CURL, DIG, GO, MOUNT, UNSHARE]],
+        run: certificates,
+    },
     Stage { name: "vm", needs: &[&[ROOT, QEMU, DEBOOTSTRAP, E2FSCK]], run: vm },
     Stage { name: "simulator", needs: &[&[GIT]], run: simulator },
     Stage { name: "load", needs: &[CONTAINERS, &[KUBECTL]], run: load },
@@ -193,6 +198,13 @@ fn backups() -> Result<()> {
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "lifecycle"]);
     let servers = execute(tests.args(["--", "--ignored", "backups_"]).env("ORLOP_TEST_BINARY", orlop));
     all([servers, execute(&mut script("cli/backup/core/bugs/run"))])
+}
+
+fn certificates() -> Result<()> {
+    execute(&mut script("e2e/clients/prepare"))?;
+    let orlop = cargo::build_orlop("release")?;
+    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "acme"]);
+    execute(tests.args(["--", "--ignored"]).env("ORLOP_TEST_BINARY", orlop))
 }
 
 fn fuzz() -> Result<()> {

@@ -105,6 +105,8 @@ needs! {
     /// `unshare`, and `nsenter` of the same package.
     UNSHARE = "unshare", programs::is_installed, "apt-get install util-linux";
 
+    /// The DNS server BIND.
+    BIND = "named", programs::is_installed, "apt-get install bind9";
     /// Shell and tools of the images of the conformance suite.
     BUSYBOX = "busybox", programs::is_installed, "apt-get install busybox-static";
     /// C++ compiler.

@@ -211,7 +211,7 @@ fn redirect_leads_only_to_a_place_that_serves_the_request() {
 #[test]
 fn solver_of_cert_manager_is_reached_without_the_filters_of_the_hostname() {
     const PATH: &str = "/.well-known/acme-challenge/t0-_";
-    for (class, name) in [("orlop", "solver"), ("orlop", "shop")] {
+    for (class, name) in [("orlop", "solver"), ("orlop", "shop"), ("nginx", "solver"), ("nginx", "shop")] {
         let mut cluster = cluster();
         put_certificate(&mut cluster, "default", "tls");
         put_service(&mut cluster, "default", "cm-acme-http-solver-x");
@@ -232,6 +232,11 @@ fn solver_of_cert_manager_is_reached_without_the_filters_of_the_hostname() {
         }
         put(&mut cluster, "ingresses", "default/shop", spec);
         annotate(&mut cluster, "shop", "orlop.dev/ssl-redirect", "true");
+        if class == "nginx" {
+            for (key, value) in [("rewrite-target", "/x"), ("auth-url", "http://web.default.svc/auth")] {
+                annotate(&mut cluster, "shop", &format!("nginx.ingress.kubernetes.io/{key}"), value);
+            }
+        }
         assert_eq!(get(&mut cluster, &format!("http://a.example{PATH}")), "default", "{class} {name}");
         assert_eq!(get(&mut cluster, &format!("http://a.example{PATH}/x")), "308", "{class} {name}");
     }
