@@ -134,6 +134,9 @@ async fn establish(
     }
     let snapshot = guard.state.snapshot.load_full();
     let listener = snapshot.router.listener(address).ok_or("the listener was removed")?;
+    if !listener.admits(connection.peer.address) {
+        return Ok(None);
+    }
     if !listener.uses_tls {
         let host = listener.host("").filter(|host| !host.is_http);
         let relay = host.map(|host| Relay::new(&snapshot, host, "", Vec::new(), destination)).transpose()?;
@@ -150,6 +153,9 @@ async fn establish(
         return Ok(None);
     }
     let host = listener.host(&name).ok_or_else(|| format!("no listener has the server name {name:?}"))?;
+    if !host.admits(connection.peer.address) {
+        return Ok(None);
+    }
     let Some(index) = host.tls else {
         let relay = Some(Relay::new(&snapshot, host, &name, consumed, destination)?);
         return Ok(Some(Established { stream: Box::new(stream), connection, relay }));

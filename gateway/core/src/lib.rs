@@ -3,6 +3,7 @@
 //! A [`model::Config`] is compiled into a [`router::Router`]. With it, [`plan::plan_request`] turns the head of a request
 //! into a response, or into the request for a service. [`retry::Retries`] decides what follows a failed attempt.
 
+pub mod addresses;
 pub mod backlog;
 pub mod client_share;
 mod cors;

@@ -42,6 +42,8 @@ pub struct Config {
     /// Main address of the node. If its listener on a port is removed, the one for all addresses takes over the open
     /// connections.
     pub node_address: Option<IpAddr>,
+    /// Further addresses of the node, for which the same holds.
+    pub other_node_addresses: BTreeSet<IpAddr>,
     /// Routes that several virtual hosts share, by [`VirtualHost::route_table`].
     pub route_tables: BTreeMap<String, Vec<Route>>,
     /// Services by a name such as `NAMESPACE/NAME:PORT`.
@@ -81,6 +83,9 @@ pub struct VirtualHost {
     /// that has none of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<String>,
+    /// Networks of the clients that may use it. `None`: all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_ranges: Option<Vec<IpNet>>,
 }
 
 /// Protocol of a virtual host.
@@ -199,8 +204,9 @@ impl Config {
 
     /// Returns whether both configurations compile to the same [`Router`](crate::router::Router).
     pub fn has_same_routing(&self, other: &Config) -> bool {
-        (&self.listeners, self.node_address, &self.route_tables, &self.hostname_users)
-            == (&other.listeners, other.node_address, &other.route_tables, &other.hostname_users)
+        self.other_node_addresses == other.other_node_addresses
+            && (&self.listeners, self.node_address, &self.route_tables, &self.hostname_users)
+                == (&other.listeners, other.node_address, &other.route_tables, &other.hostname_users)
     }
 }
 
@@ -209,7 +215,13 @@ impl Config {
 impl VirtualHost {
     /// Creates a virtual host that has routes of its own.
     pub fn new(hostname: impl Into<String>, protocol: Protocol) -> VirtualHost {
-        VirtualHost { hostname: hostname.into(), protocol, route_table: None, users: Vec::new() }
+        VirtualHost {
+            hostname: hostname.into(),
+            protocol,
+            route_table: None,
+            users: Vec::new(),
+            source_ranges: None,
+        }
     }
 }
 

@@ -160,7 +160,8 @@ fn virtual_host<'a>(
     connection: &Connection,
     name: &str,
 ) -> Result<&'a VirtualHost, Failure> {
-    let host = router.listener(connection.listener).and_then(|it| it.host(name)).ok_or(Failure::NoRoute)?;
+    let host = router.listener(connection.listener).and_then(|it| it.host(name));
+    let host = host.filter(|host| host.admits(connection.peer.address)).ok_or(Failure::NoRoute)?;
     let is_same = match (&connection.tls, host.tls.and_then(|index| router.server_tls.get(index))) {
         (None, None) => true,
         (Some(handshake), Some(settings)) => {

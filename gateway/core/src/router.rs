@@ -18,7 +18,7 @@ use crate::route_error::RouteError;
 #[derive(Debug, Default)]
 pub struct Router {
     listeners: BTreeMap<SocketAddr, Listener>,
-    node_address: Option<IpAddr>,
+    node_addresses: BTreeSet<IpAddr>,
     hostname_users: Arc<HostnameUsers>,
     /// Names of the routes, by [`Route::index`]. A name can occur several times.
     pub route_names: Vec<String>,
@@ -34,6 +34,8 @@ pub struct Listener {
     /// Whether connections begin with a TLS handshake.
     pub uses_tls: bool,
     hosts: HostnameMap<VirtualHost>,
+    /// Source ranges of all its hosts. `None` if one of them admits all clients.
+    source_ranges: Option<Vec<model::IpNet>>,
 }
 
 /// Compiled [`model::VirtualHost`].
@@ -46,6 +48,7 @@ pub struct VirtualHost {
     /// Whether routes are selected for requests, and not for whole connections.
     pub is_http: bool,
     candidates: Arc<RouteTable>,
+    source_ranges: Option<Vec<model::IpNet>>,
     /// Value of [`model::VirtualHost::users`].
     users: Vec<String>,
     /// Whether its routes are those of a route table, which all namespaces share.
@@ -101,11 +104,15 @@ impl Router {
     /// Compiles the listeners of a configuration. Invalid parts affect only their own route.
     pub fn new(config: &model::Config) -> Router {
         let hostname_users = Arc::new(HostnameUsers::new(&config.hostname_users));
-        let mut router = Router { hostname_users, node_address: config.node_address, ..Router::default() };
+        let node_addresses = config.other_node_addresses.iter().copied().chain(config.node_address).collect();
+        let mut router = Router { hostname_users, node_addresses, ..Router::default() };
         let tables = config.route_tables.iter().map(|(name, routes)| (name, router.compile_table(routes)));
         let tables: BTreeMap<_, _> = tables.collect();
         for listener in &config.listeners {
-            let mut compiled = Listener::default();
+            let ranges: Option<Vec<_>> =
+                listener.hosts.iter().map(|it| it.source_ranges.as_deref()).collect();
+            let mut compiled =
+                Listener { source_ranges: ranges.map(|all| all.concat()), ..Listener::default() };
             for host in &listener.hosts {
                 compiled.uses_tls |= !matches!(host.protocol, Protocol::Http(_) | Protocol::Tcp(_));
                 let table = host.route_table.as_ref().and_then(|name| tables.get(name));
@@ -120,7 +127,7 @@ impl Router {
     pub fn listener(&self, address: SocketAddr) -> Option<&Listener> {
         self.listeners.get(&address).or_else(|| {
             let all = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port());
-            self.listeners.get(&all).filter(|_| Some(address.ip()) == self.node_address)
+            self.listeners.get(&all).filter(|_| self.node_addresses.contains(&address.ip()))
         })
     }
 
@@ -160,6 +167,7 @@ impl Router {
             tls,
             is_http,
             candidates,
+            source_ranges: host.source_ranges.clone(),
             users: host.users.clone(),
             is_shared: shared.is_some(),
             hostname_users: self.hostname_users.clone(),
@@ -224,9 +232,18 @@ impl Router {
     }
 }
 
+fn is_in(ranges: Option<&[model::IpNet]>, client: IpAddr) -> bool {
+    ranges.is_none_or(|ranges| ranges.iter().any(|range| range.contains(&client.to_canonical())))
+}
+
 // === impl Listener ===
 
 impl Listener {
+    /// Returns whether a client may use any of its hosts.
+    pub fn admits(&self, client: IpAddr) -> bool {
+        is_in(self.source_ranges.as_deref(), client)
+    }
+
     /// Returns the virtual host for a lower-case server name or host, which can be empty.
     pub fn host(&self, name: &str) -> Option<&VirtualHost> {
         self.hosts.matches(name).map(|(host, _)| host).find(|host| host.may_serve(name))
@@ -236,6 +253,11 @@ impl Listener {
 // === impl VirtualHost ===
 
 impl VirtualHost {
+    /// Returns whether a client is in its source ranges.
+    pub fn admits(&self, client: IpAddr) -> bool {
+        is_in(self.source_ranges.as_deref(), client)
+    }
+
     /// Returns whether the owner of a name that matches the hostname, if it has one, lets this host serve it.
     fn may_serve(&self, name: &str) -> bool {
         *self.hostname == *name

@@ -461,6 +461,21 @@ fn with_route_table() -> Fixture {
 }
 
 #[test]
+fn source_ranges_hold_for_each_host_of_a_shared_port() {
+    let host = |hostname: &str, range: &str| model::VirtualHost {
+        source_ranges: Some(vec![range.parse().unwrap()]),
+        ..model::VirtualHost::new(hostname, Protocol::Http(vec![route(hostname, Match::default())]))
+    };
+    let fixture = Fixture::http(Vec::new());
+    let (address, hosts) =
+        (fixture.connection.listener, vec![host("a.com", "203.0.113.0/24"), host("b.com", "10.0.0.0/8")]);
+    let router = Router::new(&Config { listeners: vec![Listener { address, hosts }], ..Config::default() });
+    let admits = |client: [u8; 4]| router.listener(address).unwrap().admits(client.into());
+    assert!(admits([203, 0, 113, 9]) && !admits([192, 0, 2, 1]));
+    Fixture { router, ..fixture }.check(&[("GET /", "404"), ("GET / | host: b.com", "b.com")]);
+}
+
+#[test]
 fn route_table_is_compiled_once_for_all_its_hosts() {
     let fixture = with_route_table();
     fixture.check(&[("GET /", "a.com"), ("GET / | host: b.com", "b.com"), ("GET / | host: c.com", "404")]);

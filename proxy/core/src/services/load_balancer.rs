@@ -7,15 +7,13 @@ use api_typed::load_balancer::{
     AddressSource, assigned_ports, has_local_policy, ingress, ingress_address, is_gateway, is_load_balancer,
 };
 use api_typed::object::Object;
-use ipnet::Ipv4Net;
+use gateway_core::addresses::{self, SOURCE_RANGES_ANNOTATION};
+use ipnet::{IpNet, Ipv4Net};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use super::backends::{is_on, is_ready, is_serving_while_terminating};
 use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, port_number};
-
-/// Predecessor of `loadBalancerSourceRanges`: CIDRs, separated by commas.
-const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// Returns frontends that refuse connections, for the ports that a Service holds on an address of the pool. They apply
 /// where [`rules`] has none, so the address never leads to the programs of the node that announces it.
@@ -81,19 +79,16 @@ fn ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
         .filter_map(|(protocol, port)| Protocol::parse(Some(protocol)).zip(port_number(port)))
 }
 
+/// Returns the networks that may connect to a load balancer; `None` if all may.
+pub(crate) fn admitted_networks(service: &Service) -> Option<Vec<IpNet>> {
+    let field = service.spec.as_ref()?.load_balancer_source_ranges.as_deref();
+    addresses::source_ranges(field, service.annotation(SOURCE_RANGES_ANNOTATION))
+}
+
 /// Returns the networks that may connect to an address. Ranges that are invalid or for IPv6 match no client.
 fn source_ranges(service: &Service, address: Ipv4Addr, node: &LocalNode) -> Option<Vec<Ipv4Net>> {
-    let field =
-        service.spec.as_ref()?.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty());
-    let texts: Vec<&str> = match field {
-        Some(ranges) => ranges.iter().map(String::as_str).collect(),
-        None => service
-            .annotation(SOURCE_RANGES_ANNOTATION)
-            .filter(|text| !text.trim().is_empty())?
-            .split(',')
-            .collect(),
-    };
-    let mut ranges: Vec<Ipv4Net> = texts.iter().filter_map(|text| text.trim().parse().ok()).collect();
+    let ipv4 = |range: IpNet| if let IpNet::V4(range) = range { Some(range) } else { None };
+    let mut ranges: Vec<Ipv4Net> = admitted_networks(service)?.into_iter().filter_map(ipv4).collect();
     // Connections of the announcing node come from the address itself.
     if node.load_balancer_address.is_some_and(|own| ranges.iter().any(|range| range.contains(&own))) {
         ranges.push(address.into());

@@ -4,12 +4,14 @@
 //! of the gateway serve it.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use api_typed::gateway_api::Gateway;
 use api_typed::load_balancer::{self, AddressSource, GATEWAY_LABEL, is_gateway};
 use api_typed::object::{Object as _, Resource as _, controller_reference};
+use gateway_core::addresses::{SOURCE_RANGES_ANNOTATION, source_ranges};
 use gateway_core::fragment::Address;
+use gateway_core::model::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, json};
 
@@ -31,9 +33,11 @@ pub struct Assignment {
     /// Address of its sockets.
     pub address: Address,
     /// Addresses for clients.
-    pub ips: Vec<Ipv4Addr>,
+    pub ips: Vec<IpAddr>,
     /// Ports that it may use on these addresses.
     pub ports: BTreeSet<i32>,
+    /// Networks of the clients that its sockets must admit. On an address of the pool, the service rules do that.
+    pub source_ranges: Option<Vec<IpNet>>,
 }
 
 /// Returns why the requested addresses of a Gateway are not accepted.
@@ -47,7 +51,7 @@ pub fn unsupported(gateway: &Gateway) -> Option<Problem> {
 pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Problem> {
     let service = service(cache, gateway);
     let entries = service.map(load_balancer::ingress).unwrap_or_default();
-    let mut ips: Vec<Ipv4Addr> = entries.iter().filter_map(load_balancer::ingress_address).collect();
+    let mut ips: Vec<IpAddr> = entries.iter().filter_map(|entry| entry.ip.as_ref()?.parse().ok()).collect();
     let advice = format!("see the events of the Service {}", service_name(gateway));
     match requested(gateway).collect::<Vec<_>>()[..] {
         [] => {}
@@ -57,13 +61,23 @@ pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Proble
     }
     let address = match (service.and_then(AddressSource::of), ips.first()) {
         (Some(AddressSource::Nodes), _) => Address::Node,
-        (Some(AddressSource::Pool), Some(&ip)) => Address::Floating(ip.into()),
+        (Some(AddressSource::Pool), Some(&ip)) => Address::Floating(ip),
         _ => return Err(Problem::new("AddressNotAssigned", format!("no address is assigned; {advice}"))),
     };
     ips.truncate(MAX_ADDRESSES);
     let ports = service.into_iter().flat_map(load_balancer::assigned_ports);
     let ports = ports.filter_map(|(protocol, port)| (protocol == "TCP").then_some(port)).collect();
-    Ok(Assignment { address, ips, ports })
+    let source_ranges =
+        service.filter(|_| address == Address::Node).and_then(|it| admitted_networks(gateway, it));
+    Ok(Assignment { address, ips, ports, source_ranges })
+}
+
+/// Returns the source ranges of a Gateway's Service. The annotation is read from the Gateway first, because the API
+/// server keeps an invalid one from reaching the Service.
+fn admitted_networks(gateway: &Gateway, service: &Service) -> Option<Vec<IpNet>> {
+    let field = service.spec.as_ref().and_then(|spec| spec.load_balancer_source_ranges.as_deref());
+    let own = gateway.spec.infrastructure.annotations.get(SOURCE_RANGES_ANNOTATION).map(String::as_str);
+    source_ranges(field, own.or(service.annotation(SOURCE_RANGES_ANNOTATION)))
 }
 
 /// Returns the write that gives a Gateway a Service with these ports, unless it has one.

@@ -207,7 +207,8 @@ impl<'a> GatewayState<'a> {
             publication.write(address::sync_service(&resolver.cache, self.gateway, &ports));
         }
         for (index, parent) in self.parents.iter().enumerate() {
-            let fragment = self.address().map(|address| parent.fragment(self.gateway, address));
+            let fragment =
+                self.assignment.as_ref().ok().map(|assigned| parent.fragment(self.gateway, assigned));
             let mut too_large = None;
             if let Some(fragment) = fragment.filter(|fragment| !fragment.hosts.is_empty()) {
                 let problems = certificates::problems_of(&fragment, resolver.tls);
@@ -311,7 +312,8 @@ impl<'a> Parent<'a> {
     }
 
     /// Returns the virtual hosts of the listeners that can use their port.
-    fn fragment(&self, gateway: &Gateway, address: Address) -> Fragment {
+    fn fragment(&self, gateway: &Gateway, assigned: &Assignment) -> Fragment {
+        let address = assigned.address;
         let mut users = vec![gateway.namespace().to_owned(), hostname_users::gateway(gateway.uid())];
         // A Gateway shares its own address with nothing.
         users.retain(|_| address == Address::Node);
@@ -319,7 +321,11 @@ impl<'a> Parent<'a> {
         for listener in self.listeners.iter().filter(|listener| listener.unavailable.is_none()) {
             let ListenerSpec { port, hostname, .. } = listener.spec;
             let Some(protocol) = &listener.protocol else { continue };
-            let host = VirtualHost { users: users.clone(), ..VirtualHost::new(hostname, protocol.clone()) };
+            let host = VirtualHost {
+                users: users.clone(),
+                source_ranges: assigned.source_ranges.clone(),
+                ..VirtualHost::new(hostname, protocol.clone())
+            };
             hosts.push(Host { id: listener.id.clone(), address, port: *port, host });
             certificates.extend(listener.certificates.clone());
         }

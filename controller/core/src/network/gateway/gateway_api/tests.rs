@@ -399,3 +399,14 @@ fn status_entries_of_other_controllers_keep_their_content_and_position() {
     let conditions = items(&cluster.get("gateways", "edge")["status"]["conditions"]);
     assert_eq!((&conditions[0], conditions.len()), (&condition, 4));
 }
+
+#[test]
+fn source_ranges_reach_the_listeners_and_fail_closed() {
+    let mut cluster = cluster(json!([http("http", "")]));
+    for (text, expected) in [("203.0.113.0/24, 2001:db8::/32", 2), ("office", 0)] {
+        let annotations = json!({gateway_core::addresses::SOURCE_RANGES_ANNOTATION: text});
+        cluster.patch("gateways", "edge", json!({"spec": {"infrastructure": {"annotations": annotations}}}));
+        let config = config(&mut cluster);
+        assert_eq!(config.listeners[0].hosts[0].source_ranges.as_ref().map(Vec::len), Some(expected));
+    }
+}
