@@ -14,19 +14,20 @@ mod conntrack;
 mod health_check;
 mod load_balancers;
 mod nft_rules;
+mod port_conflicts;
 mod proxier;
 mod service_device;
 mod sync_metrics;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_typed::load_balancer::is_gateway;
-use api_typed::object::Object;
+use api_typed::object::{Object, ObjectKey};
 use arc_swap::ArcSwap;
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
@@ -39,7 +40,7 @@ use hostnet::{Ipv4Net, NetError};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use proxy_core::changes::{BY_SERVICE, affected_objects, service_of, slice_key};
-use proxy_core::host_ports::build_host_port_rules;
+use proxy_core::port_owners::{GatewayPorts, PortOwners};
 use proxy_core::services::{LocalNode, addresses_on, build_service_rules};
 use proxy_core::zone::{ClusterZone, DNS_SERVICE};
 use tokio_util::sync::CancellationToken;
@@ -47,6 +48,8 @@ use tracing::warn;
 
 use crate::load_balancers::LoadBalancers;
 pub use crate::nft_rules::ClusterCidrs;
+use crate::port_conflicts::ConflictReporter;
+pub use crate::port_conflicts::warning_event;
 pub use crate::proxier::Proxier;
 use crate::sync_metrics::TriggerTimes;
 
@@ -54,6 +57,8 @@ use crate::sync_metrics::TriggerTimes;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check that the kernel still has the service rules.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum time to wait for the ports of the gateway at the start.
+const GATEWAY_WAIT: Duration = Duration::from_secs(2);
 
 /// Configuration of a node's proxy.
 #[derive(Clone, Debug)]
@@ -80,6 +85,10 @@ pub struct ProxyConfig {
     pub gateway_revision: tokio::sync::watch::Receiver<u64>,
     /// Addresses on which the node's gateway listens.
     pub gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
+    /// Users of the gateway's ports. The first change says that they are known.
+    pub gateway_ports: tokio::sync::watch::Receiver<GatewayPorts>,
+    /// Receives a message for each Ingress or Gateway that does not get its port.
+    pub lost_gateway_ports: tokio::sync::watch::Sender<Vec<String>>,
     /// Nodes that have stopped answering the probes of this node.
     pub unreachable_nodes: tokio::sync::watch::Receiver<BTreeSet<String>>,
 }
@@ -102,6 +111,9 @@ pub enum Error {
     /// The service device could not be changed.
     #[error("cannot set up or remove the service device")]
     ServiceDevice(#[source] NetError),
+    /// The addresses of the host could not be read.
+    #[error("cannot read the addresses of the host")]
+    Addresses(#[source] NetError),
     /// The service rules could not be changed.
     #[error("cannot change the service rules")]
     Install(#[source] NetlinkError),
@@ -138,7 +150,19 @@ pub async fn run(
     let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
     let synced_revision =
         sync_status::publish(client, config.node_name.clone(), config.gateway_revision.clone());
+    let host_addresses =
+        hostnet::links::watch_addresses(config.netns.as_deref(), vec![cidrs.pods, cidrs.services]);
+    let host_addresses = host_addresses.await.map_err(Error::Addresses)?;
     let mut proxy = ProxyServer {
+        host_addresses,
+        gateway_ports: config.gateway_ports,
+        port_owners: PortOwners::default(),
+        conflicts: ConflictReporter {
+            node_name: config.node_name.clone(),
+            events: events.clone(),
+            lost_gateway_ports: config.lost_gateway_ports,
+            reported: BTreeMap::new(),
+        },
         services: informers.get(ListScope::all()),
         slices: informers.get(ListScope::all()),
         pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
@@ -201,6 +225,10 @@ struct ProxyServer {
     node: LocalNode,
     gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
     unreachable_nodes: tokio::sync::watch::Receiver<BTreeSet<String>>,
+    host_addresses: tokio::sync::watch::Receiver<BTreeSet<IpAddr>>,
+    gateway_ports: tokio::sync::watch::Receiver<GatewayPorts>,
+    port_owners: PortOwners,
+    conflicts: ConflictReporter,
     load_balancers: LoadBalancers,
     events: EventRecorder,
     data_plane: Proxier,
@@ -225,23 +253,17 @@ impl ProxyServer {
         // Fail immediately if the kernel lacks a feature that the rules need.
         self.data_plane.check_kernel_support().await.map_err(Error::Install)?;
         let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
-        let mut changes = ChangeTracker::default();
+        // Otherwise a younger pod would have the ports of the gateway for a moment. Without a gateway, this fails at once.
+        let _ = tokio::time::timeout(GATEWAY_WAIT, self.gateway_ports.changed()).await;
+        let mut changes = ChangeTracker { gateway_ports: true, ..ChangeTracker::default() };
         loop {
-            while let Some(change) = services.try_next() {
-                changes.service(&change);
-            }
-            while let Some(change) = slices.try_next() {
-                changes.slice(&change);
-            }
-            while let Some(change) = pods.try_next() {
-                changes.pod(&change);
-            }
+            std::iter::from_fn(|| services.try_next()).for_each(|change| changes.service(&change));
+            std::iter::from_fn(|| slices.try_next()).for_each(|change| changes.slice(&change));
+            std::iter::from_fn(|| pods.try_next()).for_each(|change| changes.pod(&change));
             while nodes.try_next().is_some() {}
             changes.services.extend(self.update_node());
             changes.services.extend(self.update_unreachable_nodes());
-            if std::mem::take(&mut changes.host_ports) {
-                changes.services.extend(self.load_balancers.services());
-            }
+            self.update_port_owners(&mut changes);
             let synced_revision = changes.latest_revision;
             if !self
                 .sync_proxy_rules(std::mem::take(&mut changes.services), std::mem::take(&mut changes.pods))
@@ -255,29 +277,63 @@ impl ProxyServer {
                 std::mem::replace(published, synced_revision) != synced_revision
             });
             let change = tokio::select! {
-                change = services.next() => change.map(|change| changes.service(&change)),
-                change = slices.next() => change.map(|change| changes.slice(&change)),
-                change = pods.next() => change.map(|change| changes.pod(&change)),
-                change = nodes.next() => change.map(drop),
-                Ok(()) = self.gateway_sockets.changed() => Some(()),
-                Ok(()) = self.unreachable_nodes.changed() => Some(()),
-                waiting = self.load_balancers.retry_due() => {
-                    changes.services.extend(waiting);
-                    Some(())
-                }
-                _ = check_timer.tick() => {
-                    self.check_rules().await;
-                    Some(())
-                }
-                // Errors are left to the timer.
-                Ok(()) = self.ruleset_monitor.changed() => {
-                    self.check_rules().await;
-                    Some(())
-                }
-            };
+                            change = services.next() => change.map(|change| changes.service(&change)),
+                            change = slices.next() => change.map(|change| changes.slice(&change)),
+                            change = pods.next() => change.map(|change| changes.pod(&change)),
+                            change = nodes.next() => change.map(drop),
+                            Ok(()) = self.gateway_sockets.changed() => Some(()),
+                            Ok(()) = self.gateway_ports.changed() => {
+            changes.gateway_ports = true;
+            Some(())
+            }
+                            Ok(()) = self.host_addresses.changed() => Some(()),
+                            Ok(()) = self.unreachable_nodes.changed() => Some(()),
+                            waiting = self.load_balancers.retry_due() => {
+                                changes.services.extend(waiting);
+                                Some(())
+                            }
+                            _ = check_timer.tick() => {
+                                self.conflicts.report(self.port_owners.conflicts());
+                                self.check_rules().await;
+                                Some(())
+                            }
+                            // Errors are left to the timer.
+                            Ok(()) = self.ruleset_monitor.changed() => {
+                                self.check_rules().await;
+                                Some(())
+                            }
+                        };
             if change.is_none() {
                 return Ok(());
             }
+        }
+    }
+
+    /// Records who wants which port of the node. After a change, adds all users of ports to `changes`.
+    fn update_port_owners(&mut self, changes: &mut ChangeTracker) {
+        let mut has_changed = std::mem::take(&mut changes.gateway_ports);
+        if has_changed {
+            self.port_owners.set_gateway(self.gateway_ports.borrow_and_update().clone());
+        }
+        let (services, pods) = (self.services.store(), self.pods.store());
+        for (namespace, name) in &changes.services {
+            let service = services.get_by_name(namespace, name).map(AsRef::as_ref);
+            has_changed |= self.port_owners.set_service(
+                ObjectKey::new(namespace.as_str(), name.as_str()),
+                service,
+                &self.node,
+            );
+        }
+        for (namespace, name) in &changes.pods {
+            let pod = pods.get_by_name(namespace, name).map(AsRef::as_ref);
+            has_changed |= self.port_owners.set_pod(ObjectKey::new(namespace.as_str(), name.as_str()), pod);
+        }
+        if has_changed {
+            changes.services.extend(self.load_balancers.services());
+            changes
+                .pods
+                .extend(self.port_owners.pods().map(|pod| (pod.namespace.to_string(), pod.name.to_string())));
+            self.conflicts.report(self.port_owners.conflicts());
         }
     }
 
@@ -285,6 +341,7 @@ impl ProxyServer {
     fn update_node(&mut self) -> Vec<Key> {
         let name = &self.node.name;
         let node = LocalNode::new(name, self.nodes.store().get_by_name("", name).map(AsRef::as_ref));
+        let node = LocalNode { host_addresses: self.host_addresses.borrow_and_update().clone(), ..node };
         let mut previous = std::mem::replace(&mut self.node, node);
         self.node.unreachable_nodes.clone_from(&previous.unreachable_nodes);
         let previous_sockets = previous.gateway_sockets.take();
@@ -348,7 +405,7 @@ impl ProxyServer {
                 .unwrap_or_default();
             if let Some(service) = service {
                 for unavailable in
-                    self.load_balancers.serve(service, &service_slices, &self.node, &local_pods)
+                    self.load_balancers.serve(service, &service_slices, &self.node, &self.port_owners)
                 {
                     rules.remove(&unavailable);
                 }
@@ -365,7 +422,8 @@ impl ProxyServer {
         zone.mark_synced();
         self.zone.store(Arc::new(zone));
         updates.extend(pods.into_iter().map(|(namespace, name)| {
-            let rules = local_pods.get_by_name(&namespace, &name).map(|pod| build_host_port_rules(pod));
+            let rules =
+                local_pods.get_by_name(&namespace, &name).map(|pod| self.port_owners.host_port_rules(pod));
             // Cannot collide with the key of a service, which has only one slash.
             (format!("pod/{namespace}/{name}"), rules.unwrap_or_default())
         }));
@@ -390,8 +448,8 @@ fn key<T: Object>(object: &T) -> Key {
 struct ChangeTracker {
     services: BTreeSet<Key>,
     pods: BTreeSet<Key>,
-    /// Whether a pod with host ports has changed.
-    host_ports: bool,
+    /// Whether the users of the gateway's ports have changed.
+    gateway_ports: bool,
     /// Highest resource version of Services and EndpointSlices received so far.
     latest_revision: u64,
     trigger_times: TriggerTimes,
@@ -415,7 +473,6 @@ impl ChangeTracker {
 
     fn pod(&mut self, change: &CacheChange<Pod>) {
         self.pods.extend(affected_objects(change).map(key));
-        self.host_ports |= affected_objects(change).any(|pod| !build_host_port_rules(pod).is_empty());
     }
 
     fn record_revision(&mut self, object: &impl Object) {

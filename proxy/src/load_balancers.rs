@@ -11,12 +11,12 @@ use std::time::Duration;
 use api_typed::object::Object;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
-use client_core::reflector::Indexer;
+use gateway_core::fragment::Source;
 use hostnet::firewall::Transport;
 use hostnet::{netns, port_owner};
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use proxy_core::host_ports;
+use proxy_core::port_owners::PortOwners;
 use proxy_core::services::load_balancer::{
     announceable_address, bound_frontends, health_check_frontend, local_endpoints,
 };
@@ -31,7 +31,7 @@ use crate::health_check::HealthCheckServer;
 /// Time between two attempts to bind a port.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two events about the same port. Events expire after an hour.
-const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Namespace and name of a Service.
 type Key = (String, String);
@@ -111,14 +111,14 @@ impl LoadBalancers {
         }
     }
 
-    /// Binds the ports of a Service, and offers to announce its address. `pods` are those of this node. Returns the
+    /// Binds the ports of a Service, and offers to announce its address. Returns the
     /// frontends that the Service cannot have, because something else has their port.
     pub fn serve(
         &mut self,
         service: &Arc<Service>,
         slices: &[&EndpointSlice],
         node: &LocalNode,
-        pods: &Indexer<Pod>,
+        owners: &PortOwners,
     ) -> Vec<Frontend> {
         let key = (service.namespace().to_owned(), service.name().to_owned());
         let address = announceable_address(service, slices, node);
@@ -126,7 +126,7 @@ impl LoadBalancers {
         let mut unavailable = Vec::new();
         for frontend in needed_ports(service, node) {
             let previous = self.ports.get_mut(&key).and_then(|ports| ports.remove(&frontend));
-            let pod = pods.iter().find(|pod| host_ports::uses_port(pod, frontend)).map(AsRef::as_ref);
+            let pod = owners.pod_with(frontend);
             let port = self.acquire(service, frontend, previous, pod);
             match &port {
                 Port::Bound { .. } => {}
@@ -157,7 +157,7 @@ impl LoadBalancers {
         service: &Arc<Service>,
         frontend: Frontend,
         previous: Option<Port>,
-        pod: Option<&Pod>,
+        pod: Option<&Source>,
     ) -> Port {
         let reported = match previous {
             Some(Port::Unavailable(reported)) => Some(reported),
@@ -165,7 +165,9 @@ impl LoadBalancers {
             _ => None,
         };
         let opened = match pod {
-            Some(pod) => Err(io::Error::other(format!("it is a host port of pod {}", pod.key()))),
+            Some(pod) => {
+                Err(io::Error::other(format!("it is a host port of pod {}/{}", pod.namespace, pod.name)))
+            }
             None => self.bind(service, frontend),
         };
         opened.unwrap_or_else(|error| {
@@ -199,8 +201,8 @@ impl LoadBalancers {
             let why = owner.map_or_else(|| error.to_string(), |owner| format!("it is used by {owner}"));
             let protocol = if transport == Transport::Udp { "UDP" } else { "TCP" };
             let message = format!(
-                "Node {node} cannot serve port {}/{protocol}: {why}; free the port, or choose another one",
-                frontend.port
+                "Node {node} cannot serve port {}/{protocol} on {}: {why}; free the port, or choose another one",
+                frontend.port, frontend.address
             );
             events.event(&*service, EventType::Warning, "PortUnavailable", message);
         });

@@ -1,6 +1,7 @@
 //! Links, addresses, neighbours and routes of one network namespace, over rtnetlink.
 
 mod floating_address;
+mod host_addresses;
 mod used_networks;
 mod vxlan;
 
@@ -20,6 +21,7 @@ use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, Ro
 
 use crate::{Ipv4Net, NetError};
 pub use floating_address::EthernetLink;
+pub use host_addresses::watch_addresses;
 pub use used_networks::UsedNetwork;
 
 /// MAC address.

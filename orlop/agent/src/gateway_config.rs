@@ -2,24 +2,26 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::ObjectKey;
-use client::core::event_correlator::{EventInfo, EventType};
 use client::core::reflector::CacheChange;
 use client::core::writes::PatchType;
 use client::event_recorder::EventRecorder;
 use client::params::Patch;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
+use config::cluster_network::ClusterNetwork;
 use gateway::{ListenError, Progress};
-use gateway_core::fragment::{self, Source};
+use gateway_core::fragment;
 use gateway_core::model::Config;
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Secret};
+use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nodeagent_core::gateway_condition;
 use proxy_core::changes::{BY_SERVICE, service_of};
 use proxy_core::gateway_config::{GatewayInputs, InvalidFragment};
+use proxy_core::port_owners::GatewayPorts;
 use proxy_core::services::LocalNode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +35,22 @@ pub struct NodeGateway {
     node_name: String,
     address: IpAddr,
     settings: gateway::Settings,
-    unreachable_nodes: watch::Receiver<BTreeSet<String>>,
     endpoints: watch::Sender<BTreeSet<SocketAddr>>,
+    surroundings: Surroundings,
+    /// Users of the gateway's ports, for the service proxy.
+    pub ports: watch::Sender<GatewayPorts>,
+    /// Messages of the service proxy about Ingresses and Gateways that do not get their port.
+    pub lost_ports: watch::Sender<Vec<String>>,
+}
+
+/// State of the node and of its peers that the configuration depends on.
+pub struct Surroundings {
+    /// Addresses at which other hosts can reach the node.
+    pub host_addresses: watch::Receiver<BTreeSet<IpAddr>>,
+    /// Nodes whose endpoints the gateway avoids.
+    pub unreachable_nodes: watch::Receiver<BTreeSet<String>>,
+    /// Whether the agent runs the service proxy, and so serves load balancers.
+    pub has_proxy: bool,
 }
 
 /// Informers that feed the [`GatewayInputs`].
@@ -44,25 +60,45 @@ struct Inputs {
     slices: SharedInformer<EndpointSlice>,
     secret_changes: ChangeStream<Secret>,
     slice_changes: ChangeStream<EndpointSlice>,
-    unreachable_nodes: watch::Receiver<BTreeSet<String>>,
+    service_changes: ChangeStream<Service>,
+    surroundings: Surroundings,
     state: GatewayInputs,
+}
+
+// === impl Surroundings ===
+
+impl Surroundings {
+    /// Begins to follow the addresses of the node's network namespace that are outside the networks of the cluster.
+    pub async fn watch(
+        networks: &ClusterNetwork,
+        netns: Option<&Path>,
+        unreachable_nodes: &watch::Receiver<BTreeSet<String>>,
+        has_proxy: bool,
+    ) -> anyhow::Result<Self> {
+        let host_addresses =
+            hostnet::links::watch_addresses(netns, vec![networks.pods()?, networks.services()?]).await?;
+        Ok(Self { host_addresses, unreachable_nodes: unreachable_nodes.clone(), has_proxy })
+    }
 }
 
 // === impl NodeGateway ===
 
 impl NodeGateway {
-    /// Describes the gateway of the node with this name and main address. It avoids endpoints on `unreachable_nodes`.
+    /// Describes the gateway of the node with this name and main address.
     pub fn new(
         node_name: &str,
         address: impl Into<IpAddr>,
         settings: gateway::Settings,
-        unreachable_nodes: watch::Receiver<BTreeSet<String>>,
+        surroundings: Surroundings,
     ) -> Self {
+        let (ports, lost_ports) = (watch::Sender::default(), watch::Sender::default());
         Self {
             node_name: node_name.to_owned(),
             address: address.into(),
             settings,
-            unreachable_nodes,
+            surroundings,
+            ports,
+            lost_ports,
             endpoints: watch::Sender::default(),
         }
     }
@@ -82,18 +118,23 @@ impl NodeGateway {
         sockets: watch::Sender<proxy::GatewaySockets>,
         shutdown: CancellationToken,
     ) {
-        let Self { node_name, address, settings, unreachable_nodes, endpoints } = self;
+        let Self { node_name, address, settings, surroundings, ports, lost_ports, endpoints } = self;
         let events = EventRecorder::new(informers.client(), "gateway", Some(&node_name));
         // Until then, the process of the previous agent goes on with its configuration.
-        let mut inputs = Inputs::synced(node_name.clone(), address, &informers, unreachable_nodes).await;
+        let mut inputs = Inputs::synced(node_name.clone(), address, &informers, surroundings).await;
         let (desired, config) = watch::channel(inputs.build());
         endpoints.send_replace(desired.borrow().endpoints());
         let sources = watch::Sender::new(inputs.state.sources());
+        ports.send_replace(inputs.state.ports());
         let (applied, mut in_effect) = watch::channel(Arc::<Config>::default());
         let (failures, current_failures) = watch::channel(None);
         let report = |error: ListenError| {
             for source in sources.borrow().get(&error.address).into_iter().flatten() {
-                events.record(listen_event(source, format!("node {node_name} {error}")));
+                events.record(proxy::warning_event(
+                    source,
+                    "FailedListen",
+                    format!("node {node_name} {error}"),
+                ));
             }
         };
         let follow = async {
@@ -108,8 +149,10 @@ impl NodeGateway {
                     return;
                 }
                 if inputs.state.is_outdated() {
+                    let (next, users) = (inputs.build(), inputs.state.ports());
                     sources.send_replace(inputs.state.sources());
-                    desired.send_replace(inputs.build());
+                    ports.send_if_modified(|sent| std::mem::replace(sent, users.clone()) != users);
+                    desired.send_replace(next);
                     endpoints.send_replace(desired.borrow().endpoints());
                 }
             }
@@ -117,7 +160,7 @@ impl NodeGateway {
         tokio::select! {
             () = gateway::supervise(settings, config, Progress { applied, sockets, failures }, report, shutdown) => {}
             () = follow => {}
-            () = update_condition(&node_name, &informers, current_failures) => {}
+            () = update_condition(&node_name, &informers, current_failures, lost_ports.subscribe()) => {}
         }
     }
 }
@@ -127,14 +170,16 @@ async fn update_condition(
     node_name: &str,
     informers: &InformerFactory,
     mut failures: watch::Receiver<Option<Vec<ListenError>>>,
+    mut lost_ports: watch::Receiver<Vec<String>>,
 ) {
     let nodes = informers.get::<Node>(ListScope::all());
     let mut changes = nodes.subscribe();
     loop {
         while changes.try_next().is_some() {}
         let errors = failures.borrow_and_update().clone();
+        let lost = lost_ports.borrow_and_update().clone();
         let body = nodes.find(&ObjectKey::cluster(node_name)).zip(errors).and_then(|(node, errors)| {
-            let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            let messages: Vec<String> = errors.iter().map(ToString::to_string).chain(lost).collect();
             gateway_condition::patch(&node, &messages, jiff::Timestamp::now())
         });
         if let Some(body) = body {
@@ -148,26 +193,8 @@ async fn update_condition(
         tokio::select! {
             change = changes.next() => if change.is_none() { return },
             Ok(()) = failures.changed() => {}
+            Ok(()) = lost_ports.changed() => {}
         }
-    }
-}
-
-fn listen_event(source: &Source, message: String) -> EventInfo {
-    let Source { api_version, kind, namespace, name, uid, .. } = source.clone();
-    let regarding = ObjectReference {
-        api_version: Some(api_version),
-        kind: Some(kind),
-        namespace: Some(namespace),
-        name: Some(name),
-        uid: Some(uid),
-        ..ObjectReference::default()
-    };
-    EventInfo {
-        regarding,
-        kind: EventType::Warning,
-        reason: "FailedListen".into(),
-        action: String::new(),
-        message,
     }
 }
 
@@ -179,8 +206,9 @@ impl Inputs {
         node_name: String,
         address: IpAddr,
         informers: &InformerFactory,
-        unreachable_nodes: watch::Receiver<BTreeSet<String>>,
+        surroundings: Surroundings,
     ) -> Self {
+        let services = informers.get::<Service>(ListScope::all());
         let secrets = informers.get::<Secret>(ListScope {
             field_selector: Some(format!("type={}", fragment::SECRET_TYPE)),
             ..ListScope::namespace(fragment::NAMESPACE)
@@ -188,14 +216,15 @@ impl Inputs {
         let (nodes, slices) =
             (informers.get::<Node>(ListScope::all()), informers.get::<EndpointSlice>(ListScope::all()));
         slices.add_index(BY_SERVICE, service_of);
-        tokio::join!(secrets.synced(), nodes.synced(), slices.synced());
+        tokio::join!(secrets.synced(), nodes.synced(), slices.synced(), services.synced());
         let mut inputs = Self {
             node_name,
             secret_changes: secrets.subscribe(),
             slice_changes: slices.subscribe(),
             nodes,
             slices,
-            unreachable_nodes,
+            service_changes: services.subscribe(),
+            surroundings,
             state: GatewayInputs::new(address),
         };
         inputs.apply_waiting();
@@ -207,7 +236,9 @@ impl Inputs {
         tokio::select! {
             change = self.secret_changes.next() => self.apply_secret(change?),
             change = self.slice_changes.next() => self.state.apply_slice(&change?),
-            Ok(()) = self.unreachable_nodes.changed() => self.state.mark_outdated(),
+            change = self.service_changes.next() => self.apply_service(&change?),
+            Ok(()) = self.surroundings.unreachable_nodes.changed() => self.state.mark_outdated(),
+            Ok(()) = self.surroundings.host_addresses.changed() => self.state.mark_outdated(),
         }
         self.apply_waiting();
         Some(())
@@ -220,6 +251,15 @@ impl Inputs {
         while let Some(change) = self.slice_changes.try_next() {
             self.state.apply_slice(&change);
         }
+        while let Some(change) = self.service_changes.try_next() {
+            self.apply_service(&change);
+        }
+    }
+
+    fn apply_service(&mut self, change: &CacheChange<Service>) {
+        if self.surroundings.has_proxy {
+            self.state.apply_service(change);
+        }
     }
 
     fn apply_secret(&mut self, change: CacheChange<Secret>) {
@@ -230,8 +270,13 @@ impl Inputs {
 
     fn build(&mut self) -> Arc<Config> {
         let node = self.nodes.find(&ObjectKey::cluster(self.node_name.as_str()));
-        let unreachable_nodes = self.unreachable_nodes.borrow_and_update().clone();
-        let node = LocalNode { unreachable_nodes, ..LocalNode::new(&self.node_name, node.as_deref()) };
+        let unreachable_nodes = self.surroundings.unreachable_nodes.borrow_and_update().clone();
+        let host_addresses = self.surroundings.host_addresses.borrow_and_update().clone();
+        let node = LocalNode {
+            host_addresses,
+            unreachable_nodes,
+            ..LocalNode::new(&self.node_name, node.as_deref())
+        };
         let slices = self.slices.store();
         Arc::new(self.state.build(&node, |service| slices.by_index(BY_SERVICE, service).cloned().collect()))
     }

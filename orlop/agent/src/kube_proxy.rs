@@ -91,6 +91,8 @@ pub fn config(
         upstream,
         gateway_revision: watch::channel(u64::MAX).1,
         gateway_sockets: watch::channel(None).1,
+        gateway_ports: watch::Sender::default().subscribe(),
+        lost_gateway_ports: watch::Sender::default(),
         unreachable_nodes: watch::Sender::default().subscribe(),
     })
 }

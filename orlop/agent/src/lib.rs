@@ -51,7 +51,7 @@ use tracing::{error, warn};
 pub use agent_config::{AgentConfig, HostAddresses, NodeKind, OwnServer};
 use config::{data_dir, lock_file};
 use dns_sockets::SocketHolder;
-use gateway_config::NodeGateway;
+use gateway_config::{NodeGateway, Surroundings};
 pub use host_args::HostArgs;
 pub use node_args::NodeArgs;
 use server_agent::ServerAgent;
@@ -222,22 +222,22 @@ impl NodeProcess {
         node.spawn("host networks", overlaps);
         let unreachable_nodes = node.spawn_pod_network(name, network, &informers);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
-        let gateway = NodeGateway::new(name, *address, settings, unreachable_nodes.clone());
+        let surroundings =
+            Surroundings::watch(&file.networks, netns.as_deref(), &unreachable_nodes, !flags.disable_proxy);
+        let gateway = NodeGateway::new(name, *address, settings, surroundings.await?);
         let (networks, runtime, endpoints) = (&file.networks, &node.runtime, gateway.endpoints());
         let policies =
             network_policy::enforce(name.clone(), netns.clone(), networks, &informers, runtime, endpoints);
         let policies = policies.await?;
         node.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
-        let (gateway_revision, gateway_sockets) = node.spawn_gateway(gateway, informers.clone());
+        let config =
+            kube_proxy::config(name.clone(), &file.networks, Some(*address), netns.clone(), dns.upstream)?;
+        let config = proxy::ProxyConfig { unreachable_nodes: unreachable_nodes.clone(), ..config };
+        let config = node.spawn_gateway(gateway, informers.clone(), config);
         if flags.disable_proxy {
             dns_sockets::release(cgroup_root);
         } else {
-            let (name, upstream) = (name.clone(), dns.upstream);
-            let config = kube_proxy::config(name, &file.networks, Some(*address), netns.clone(), upstream)?;
-            let unreachable_nodes = unreachable_nodes.clone();
-            let config =
-                proxy::ProxyConfig { gateway_revision, gateway_sockets, unreachable_nodes, ..config };
             node.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
         let mut config = kubelet_config(file, flags, node.spawn_server_list(path, file, &informers))?;
@@ -323,16 +323,23 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Starts the gateway. Returns the resource version of EndpointSlices that is in effect in it, and its sockets.
+    /// Starts the gateway. Returns the configuration of the service proxy with the channels to it.
     fn spawn_gateway(
         &mut self,
         gateway: NodeGateway,
         informers: InformerFactory,
-    ) -> (watch::Receiver<u64>, watch::Receiver<proxy::GatewaySockets>) {
+        config: proxy::ProxyConfig,
+    ) -> proxy::ProxyConfig {
         let (revision, sockets) = (watch::Sender::new(0), watch::Sender::new(None));
-        let receivers = (revision.subscribe(), sockets.subscribe());
+        let config = proxy::ProxyConfig {
+            gateway_revision: revision.subscribe(),
+            gateway_sockets: sockets.subscribe(),
+            gateway_ports: gateway.ports.subscribe(),
+            lost_gateway_ports: gateway.lost_ports.clone(),
+            ..config
+        };
         self.tasks.spawn(gateway.run(informers, revision, sockets, self.shutdown.clone()));
-        receivers
+        config
     }
 
     /// Starts to measure the usage of the node, and returns the measurements.

@@ -1,18 +1,23 @@
 //! Computes the configuration of a node's gateway from the published fragments and the EndpointSlices. The gateway gets
 //! the same backends as the service rules.
 
+mod load_balancers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use api_typed::object::{Object, ObjectKey};
 use client_core::reflector::CacheChange;
-use gateway_core::fragment::{self, Fragment, ServicePort, Source};
+use gateway_core::addresses;
+use gateway_core::fragment::{self, Address, Fragment, ServicePort, Source};
 use gateway_core::model::Config;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
+use self::load_balancers::LoadBalancer;
 use crate::changes::{affected_objects, service_of};
+use crate::port_owners::GatewayPorts;
 use crate::services::{LocalNode, addresses_on, cluster_backends};
 
 /// What the configuration of a node's gateway is made of.
@@ -21,6 +26,11 @@ pub struct GatewayInputs {
     address: IpAddr,
     /// Fragments by the key of their Secret.
     fragments: BTreeMap<ObjectKey, Fragment>,
+    load_balancers: BTreeMap<ObjectKey, LoadBalancer>,
+    /// Fragments for the load balancers, in the last configuration.
+    relays: Vec<Fragment>,
+    /// Further addresses of the node, in the last configuration.
+    other_addresses: BTreeSet<IpAddr>,
     /// Services that the configuration uses, as `NAMESPACE/NAME`.
     services: BTreeSet<Arc<str>>,
     revision: u64,
@@ -40,6 +50,9 @@ impl GatewayInputs {
         Self {
             address,
             fragments: BTreeMap::new(),
+            load_balancers: BTreeMap::new(),
+            relays: Vec::new(),
+            other_addresses: BTreeSet::new(),
             services: BTreeSet::new(),
             revision: 0,
             is_outdated: true,
@@ -79,6 +92,17 @@ impl GatewayInputs {
         Ok(())
     }
 
+    /// Applies a change of a Service.
+    pub fn apply_service(&mut self, change: &CacheChange<Service>) {
+        let (key, new) = match change {
+            CacheChange::Applied { new, .. } => (new.key(), LoadBalancer::of(new)),
+            CacheChange::Deleted { last } => (last.key(), None),
+            CacheChange::Synced | CacheChange::Relisted { .. } => return,
+        };
+        self.is_outdated |= self.load_balancers.remove(&key) != new;
+        self.load_balancers.extend(new.map(|new| (key, new)));
+    }
+
     /// Applies a change of an EndpointSlice.
     pub fn apply_slice(&mut self, change: &CacheChange<EndpointSlice>) {
         for slice in affected_objects(change) {
@@ -90,29 +114,58 @@ impl GatewayInputs {
     /// Returns the configuration. `slices_of` returns the EndpointSlices of a Service, given as `NAMESPACE/NAME`.
     pub fn build(&mut self, node: &LocalNode, slices_of: impl Fn(&str) -> Vec<Arc<EndpointSlice>>) -> Config {
         let key = |port: &ServicePort| format!("{}/{}", port.namespace, port.name);
-        let ports = self.fragments.values().flat_map(|fragment| fragment.services.values());
+        self.other_addresses = node.host_addresses.iter().copied().filter(|it| *it != self.address).collect();
+        let served = || self.load_balancers.values().filter(|_| node.load_balancer_address.is_some());
+        self.relays = served().filter_map(|it| it.relays(&node.host_addresses)).collect();
+        let ports =
+            self.fragments.values().chain(&self.relays).flat_map(|fragment| fragment.services.values());
         self.services = ports.map(|port| key(port).into()).collect();
         self.is_outdated = false;
-        let config = fragment::combine(self.fragments.values(), self.address, |port| {
-            let slices = slices_of(&key(port));
-            let slices: Vec<&EndpointSlice> = slices.iter().map(AsRef::as_ref).collect();
-            let backends = cluster_backends(&port.port_name, &slices, node);
-            backends.iter().map(|backend| SocketAddr::from((backend.address, backend.port))).collect()
+        let mut config =
+            fragment::combine(self.fragments.values().chain(&self.relays), self.address, |port| {
+                let slices = slices_of(&key(port));
+                let slices: Vec<&EndpointSlice> = slices.iter().map(AsRef::as_ref).collect();
+                let backends = cluster_backends(&port.port_name, &slices, node);
+                backends.iter().map(|backend| SocketAddr::from((backend.address, backend.port))).collect()
+            });
+        // The load balancer had the port before the Ingresses, and must also get it after a reboot.
+        config.listeners.retain(|it| {
+            !it.address.ip().is_unspecified() || !served().any(|owner| owner.holds(it.address.port()))
         });
+        addresses::add_listeners(&mut config, &self.other_addresses);
         let slices = self.services.iter().flat_map(|service| slices_of(service));
         let unreachable = slices.flat_map(|slice| addresses_on(&slice, &node.unreachable_nodes));
         Config { unreachable_addresses: unreachable.map(IpAddr::V4).collect(), ..config }
     }
 
-    /// Returns the objects that need each socket.
+    /// Returns the objects that need each socket of the last configuration.
     pub fn sources(&self) -> BTreeMap<SocketAddr, BTreeSet<Source>> {
         let mut sources: BTreeMap<_, BTreeSet<Source>> = BTreeMap::new();
-        for fragment in self.fragments.values() {
-            for host in &fragment.hosts {
-                sources.entry(host.socket(self.address)).or_default().insert(fragment.source.clone());
+        for fragment in self.fragments.values().chain(&self.relays) {
+            let sockets = fragment.hosts.iter().flat_map(|host| {
+                addresses::equivalent_sockets(
+                    host.socket(self.address),
+                    Some(self.address),
+                    &self.other_addresses,
+                )
+            });
+            for socket in sockets {
+                sources.entry(socket).or_default().insert(fragment.source.clone());
             }
         }
         sources
+    }
+
+    /// Returns the Ingresses and Gateways that use each port on the addresses of the node.
+    pub fn ports(&self) -> GatewayPorts {
+        let mut ports = GatewayPorts::new();
+        // Challenges of ACME have no source.
+        for fragment in self.fragments.values().filter(|it| !it.source.uid.is_empty()) {
+            for host in fragment.hosts.iter().filter(|it| !matches!(it.address, Address::Floating(_))) {
+                ports.entry(host.port).or_default().insert(fragment.source.clone());
+            }
+        }
+        ports
     }
 }
 
@@ -164,5 +217,30 @@ mod tests {
         let mut inputs = inputs();
         assert!(inputs.apply_secret(&secret(b"{".to_vec())).is_err());
         assert_eq!((inputs.is_outdated(), inputs.fragments.len()), (false, 1));
+    }
+
+    #[test]
+    fn load_balancer_keeps_its_port_from_ingresses_and_is_relayed_on_ipv6() {
+        use gateway_core::model::{Protocol, VirtualHost};
+
+        use crate::services::tests::{load_balancer, node};
+
+        let host = VirtualHost::new("", Protocol::Http(Vec::new()));
+        let hosts = vec![fragment::Host { id: "web".into(), address: Address::All, port: 80, host }];
+        let mut inputs = inputs();
+        inputs
+            .apply_secret(&secret(serde_json::to_vec(&Fragment { hosts, ..Fragment::default() }).unwrap()))
+            .unwrap();
+        let node = LocalNode { host_addresses: ["2001:db8::1".parse().unwrap()].into(), ..node() };
+        let mut check = |spec: serde_json::Value, expected: &str| {
+            let new = Arc::new(load_balancer("Proxy", spec));
+            inputs.apply_service(&CacheChange::Applied { new, old: None });
+            let listeners = inputs.build(&node, |_| Vec::new()).listeners;
+            let shown = listeners.iter().map(|it| format!("{} {:?};", it.address, it.hosts[0].source_ranges));
+            assert_eq!(shown.collect::<Vec<_>>().concat(), expected);
+        };
+        check(json!({"ports": [{"port": 81}]}), "0.0.0.0:80 None;[::]:80 None;");
+        check(json!({"loadBalancerSourceRanges": ["10.0.0.0/8"]}), "[2001:db8::1]:80 Some([10.0.0.0/8]);");
+        check(json!({"externalTrafficPolicy": "Local"}), "");
     }
 }

@@ -35,13 +35,6 @@ pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
     rules
 }
 
-/// Returns whether a host port of a pod overlaps a frontend.
-pub fn uses_port(pod: &Pod, frontend: Frontend) -> bool {
-    let rules = build_host_port_rules(pod);
-    rules.contains_key(&frontend)
-        || rules.contains_key(&Frontend { address: Ipv4Addr::UNSPECIFIED, ..frontend })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,6 +11,7 @@ pub mod forwarding;
 pub mod gateway_config;
 pub mod host_ports;
 pub mod network_policy;
+pub mod port_owners;
 pub mod ruleset;
 pub mod services;
 pub mod zone;

@@ -3,10 +3,10 @@
 mod backends;
 pub mod load_balancer;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use api_typed::load_balancer::{has_local_policy, is_excluded, node_address};
 use api_typed::object::Object;
@@ -133,8 +133,10 @@ pub struct LocalNode {
     pub name: String,
     /// Zone, for topology hints.
     pub zone: Option<String>,
-    /// Address on which the node serves load balancers. `None` if it serves none.
+    /// Main address on which the node serves load balancers. `None` if it serves none.
     pub load_balancer_address: Option<Ipv4Addr>,
+    /// Addresses at which other hosts can reach the node. It serves load balancers on these too.
+    pub host_addresses: BTreeSet<IpAddr>,
     /// Addresses on which the node's gateway listens. `None` if they are unknown.
     pub gateway_sockets: Option<BTreeSet<SocketAddr>>,
     /// Nodes that have stopped answering the probes of this one. Their endpoints are used only if there is no other.
@@ -148,6 +150,7 @@ impl LocalNode {
             name: name.to_owned(),
             zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
             load_balancer_address: node.filter(|node| !is_excluded(node)).and_then(node_address),
+            host_addresses: BTreeSet::new(),
             gateway_sockets: None,
             unreachable_nodes: BTreeSet::new(),
         }

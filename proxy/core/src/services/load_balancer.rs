@@ -1,7 +1,7 @@
 //! What a node does for a Service of type LoadBalancer: frontends, bound ports, announcements and health checks.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use api_typed::load_balancer::{
     AddressSource, assigned_ports, has_local_policy, ingress, ingress_address, is_gateway, is_load_balancer,
@@ -44,7 +44,7 @@ pub(super) fn rules(
     }
     let (addresses, pool) = match (source, is_gateway(service)) {
         (Some(AddressSource::Nodes), true) => return ServiceRules::new(),
-        (Some(AddressSource::Nodes), false) => (Vec::from_iter(node.load_balancer_address), external.clone()),
+        (Some(AddressSource::Nodes), false) => (own_addresses(node), external.clone()),
         (Some(AddressSource::Pool), true) => {
             // Any user can set the label, and a program that listens on all addresses would get the connections.
             let mut addresses = virtual_addresses(service);
@@ -62,6 +62,16 @@ pub(super) fn rules(
         (Frontend { address, protocol, port }, pool)
     };
     addresses.into_iter().map(rule).collect()
+}
+
+/// Returns the IPv4 addresses on which a node serves the load balancers that have no address of their own.
+fn own_addresses(node: &LocalNode) -> Vec<Ipv4Addr> {
+    let Some(main) = node.load_balancer_address else { return Vec::new() };
+    let others = node.host_addresses.iter().filter_map(|address| match address {
+        IpAddr::V4(address) if *address != main => Some(*address),
+        _ => None,
+    });
+    std::iter::once(main).chain(others).collect()
 }
 
 fn gateway_may_listen(node: &LocalNode, address: Ipv4Addr, port: u16) -> bool {
@@ -96,15 +106,22 @@ fn source_ranges(service: &Service, address: Ipv4Addr, node: &LocalNode) -> Opti
     Some(ranges)
 }
 
-/// Returns the frontends on the node's own address. The node must bind each before it redirects connections, so that
+/// Returns the frontends on the node's own addresses. The node must bind each before it redirects connections, so that
 /// it takes no port from another program.
 pub fn bound_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
+    let ports = ports_on_nodes(service);
+    let on = |address| ports.iter().map(move |&(protocol, port)| Frontend { address, protocol, port });
+    own_addresses(node).into_iter().flat_map(on).collect()
+}
+
+/// Returns the ports that a Service holds on the addresses of the nodes, unless it is that of a Gateway.
+pub(crate) fn ports_on_nodes(service: &Service) -> Vec<(Protocol, u16)> {
     let is_on_nodes = AddressSource::of(service) == Some(AddressSource::Nodes);
-    let address = node
-        .load_balancer_address
-        .filter(|_| is_on_nodes && is_load_balancer(service) && !is_gateway(service));
-    let frontend = |(protocol, port)| Some(Frontend { address: address?, protocol, port });
-    ports(service).filter_map(frontend).collect()
+    if is_on_nodes && is_load_balancer(service) && !is_gateway(service) {
+        ports(service).collect()
+    } else {
+        Vec::new()
+    }
 }
 
 /// Returns the address of the pool that the node may announce. With `externalTrafficPolicy: Local`, it needs a ready

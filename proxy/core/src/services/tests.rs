@@ -6,11 +6,12 @@ use super::load_balancer::{announceable_address, bound_frontends, local_endpoint
 use super::*;
 
 /// The node `a` in the zone `x`, whose gateway listens on 192.0.2.7:80. It cannot reach the node `lost`.
-fn node() -> LocalNode {
+pub(crate) fn node() -> LocalNode {
     LocalNode {
         name: "a".into(),
         zone: Some("x".into()),
         load_balancer_address: Some([10, 0, 0, 1].into()),
+        host_addresses: BTreeSet::new(),
         gateway_sockets: Some([([192, 0, 2, 7], 80).into()].into()),
         unreachable_nodes: ["lost".to_owned()].into(),
     }
@@ -25,7 +26,7 @@ fn service(mut spec: Value) -> Service {
 }
 
 /// Returns a load balancer without a cluster IP, to which Orlop has assigned 192.0.2.7 and the port 80.
-fn load_balancer(ip_mode: &str, mut spec: Value) -> Service {
+pub(crate) fn load_balancer(ip_mode: &str, mut spec: Value) -> Service {
     (spec["type"], spec["clusterIP"]) = (json!("LoadBalancer"), json!(""));
     let ingress = json!({"ip": "192.0.2.7", "ipMode": ip_mode, "ports": [{"port": 80, "protocol": "TCP"}]});
     let condition =
@@ -142,6 +143,17 @@ fn node_serves_only_assigned_ports_on_its_own_address() {
     web.metadata.labels = Some([("orlop.dev/gateway".into(), "web".into())].into());
     check(&web, BOTH, &[]);
     assert_eq!(bound_frontends(&web, &node()), []);
+}
+
+#[test]
+fn load_balancer_is_served_and_restricted_on_each_ipv4_address_of_the_node() {
+    let web = load_balancer("Proxy", json!({"loadBalancerSourceRanges": ["172.16.0.0/12"]}));
+    let host_addresses = ["10.0.0.1", "203.0.113.1", "2001:db8::1"].map(|it| it.parse().unwrap()).into();
+    let node = LocalNode { host_addresses, ..node() };
+    let rules = build_service_rules(&web, &[], &node);
+    assert_eq!(Vec::from_iter(rules.keys().map(|it| it.address.to_string())), ["10.0.0.1", "203.0.113.1"]);
+    assert!(rules.values().all(|pool| pool.source_ranges.is_some()));
+    assert_eq!(bound_frontends(&web, &node), Vec::from_iter(rules.into_keys()));
 }
 
 #[test]

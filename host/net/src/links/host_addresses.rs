@@ -1,0 +1,110 @@
+//! Follows the addresses at which other hosts can reach this one.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+
+use futures::{FutureExt, StreamExt};
+use rtnetlink::MulticastGroup;
+use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
+use tokio::sync::watch;
+
+use super::Netlink;
+use crate::{Ipv4Net, NetError};
+
+/// Maximum number of addresses of each family. A port needs a socket for each.
+const MAX_ADDRESSES: usize = 8;
+/// A single address with at most this lifetime is one of [`Netlink::set_floating_address`].
+const MAX_FLOATING_SECONDS: u32 = 10;
+
+/// Returns the IPv4 and IPv6 addresses of a network namespace (`None`: the current one), and updates them as long as
+/// there is a receiver. Leaves out loopback, link-local, temporary and floating addresses, and those in `excluded`.
+///
+/// # Errors
+/// If the addresses cannot be listed.
+pub async fn watch_addresses(
+    netns: Option<&Path>,
+    excluded: Vec<Ipv4Net>,
+) -> Result<watch::Receiver<BTreeSet<IpAddr>>, NetError> {
+    let runtime = tokio::runtime::Handle::current();
+    let subscribe = || {
+        let _context = runtime.enter();
+        rtnetlink::new_multicast_connection(&[MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr])
+    };
+    let subscribed = crate::netns::run_in(netns, subscribe).flatten();
+    let (connection, handle, mut messages) = subscribed.map_err(NetError::of("open a netlink socket"))?;
+    // A dump on the socket of the notifications could be mixed up with them.
+    let subscription =
+        Netlink { handle, task: tokio::spawn(connection), dumping: tokio::sync::Mutex::default() };
+    let links = Netlink::open(netns)?;
+    let (sender, receiver) = watch::channel(links.host_addresses(&excluded).await?);
+    tokio::spawn(async move {
+        let _subscription = subscription;
+        loop {
+            let next = tokio::select! {
+                next = messages.next() => next,
+                () = sender.closed() => None,
+            };
+            let Some((message, _)) = next else { return };
+            if !is_relevant(&message) {
+                continue;
+            }
+            while let Some(Some(_)) = messages.next().now_or_never() {}
+            // After a failure, the known addresses stay in use until the next change.
+            if let Ok(current) = links.host_addresses(&excluded).await {
+                sender.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
+            }
+        }
+    });
+    Ok(receiver)
+}
+
+/// Returns whether a notification may change the result. Each pod adds a link-local address, and a floating one is
+/// renewed every second.
+fn is_relevant(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {
+    match &message.payload {
+        NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(it)) => lasting_address(it).is_some(),
+        NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(it)) => {
+            it.header.scope == AddressScope::Universe
+        }
+        _ => true,
+    }
+}
+
+fn lasting_address(message: &AddressMessage) -> Option<IpAddr> {
+    let (mut address, mut local, mut is_floating) = (None, None, false);
+    for attribute in &message.attributes {
+        match attribute {
+            AddressAttribute::Address(ip) => address = Some(*ip),
+            AddressAttribute::Local(ip) => local = Some(*ip),
+            AddressAttribute::CacheInfo(lifetime) => {
+                is_floating = message.header.prefix_len == 32 && lifetime.ifa_valid <= MAX_FLOATING_SECONDS;
+            }
+            _ => {}
+        }
+    }
+    // On a point-to-point link, `Address` is that of the peer.
+    let ip = local.or(address)?;
+    // For IPv6, this flag is `IFA_F_TEMPORARY`.
+    let is_temporary = ip.is_ipv6() && message.header.flags.contains(AddressHeaderFlags::Secondary);
+    (message.header.scope == AddressScope::Universe && !ip.is_loopback() && !is_floating && !is_temporary)
+        .then_some(ip)
+}
+
+impl Netlink {
+    async fn host_addresses(&self, excluded: &[Ipv4Net]) -> Result<BTreeSet<IpAddr>, NetError> {
+        let failed = NetError::of::<rtnetlink::Error>("list addresses");
+        let messages: Vec<_> = self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
+        let is_excluded =
+            |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if excluded.iter().any(|it| it.contains(ip)));
+        // The kernel lists the devices in the order of their creation, so those of other software come last.
+        let (ipv4, ipv6): (Vec<IpAddr>, Vec<IpAddr>) = messages
+            .iter()
+            .filter_map(lasting_address)
+            .filter(|ip| !is_excluded(ip))
+            .partition(IpAddr::is_ipv4);
+        Ok([ipv4, ipv6].into_iter().flat_map(|family| family.into_iter().take(MAX_ADDRESSES)).collect())
+    }
+}

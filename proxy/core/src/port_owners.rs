@@ -1,0 +1,229 @@
+//! Decides who keeps a port of a node that host ports, load balancers and the gateway all want.
+//!
+//! A pod keeps its host port only if it is older than all Services, Ingresses and Gateways that use the port. Between a
+//! load balancer and the gateway, the load balancer controller has decided: a Service keeps the ports in its status.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use api_typed::object::{ObjectKey, TypedObject};
+use gateway_core::fragment::Source;
+use k8s_openapi::api::core::v1::{Pod, Service};
+
+use crate::host_ports::build_host_port_rules;
+use crate::services::load_balancer::bound_frontends;
+use crate::services::{Frontend, LocalNode, Protocol, ServiceRules};
+
+/// Maximum number of Ingresses and Gateways that are told of one conflict. The oldest come first.
+const MAX_REPORTED: usize = 20;
+
+/// Ingresses and Gateways by the TCP ports that they use on the addresses of a node.
+pub type GatewayPorts = BTreeMap<u16, BTreeSet<Source>>;
+
+/// Users of the ports of a node.
+#[derive(Debug, Default)]
+pub struct PortOwners {
+    gateway: GatewayPorts,
+    load_balancers: BTreeMap<ObjectKey, User>,
+    pods: BTreeMap<ObjectKey, User>,
+}
+
+/// Object with the frontends that it wants.
+#[derive(Debug, PartialEq, Eq)]
+struct User {
+    source: Source,
+    frontends: Vec<Frontend>,
+}
+
+/// Object that does not get a port. `Display` returns a sentence for both objects.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Conflict {
+    /// Transport.
+    pub protocol: Protocol,
+    /// Port number.
+    pub port: u16,
+    /// Object that keeps the port.
+    pub owner: Source,
+    /// Object that is not served on it.
+    pub refused: Source,
+    /// Whether `refused` is an Ingress or a Gateway.
+    pub affects_gateway: bool,
+}
+
+/// Returns the identity and age of an object.
+pub(crate) fn source_of<K: TypedObject>(object: &K) -> Source {
+    let (kind, api_version) = (K::kind(&()).into_owned(), K::api_version(&()).into_owned());
+    let [namespace, name, uid] = [object.namespace(), object.name(), object.uid()].map(str::to_owned);
+    Source { created: object.creation_timestamp().as_second(), namespace, name, kind, api_version, uid }
+}
+
+/// Replaces or removes a user. Returns whether it has changed.
+fn set(users: &mut BTreeMap<ObjectKey, User>, key: ObjectKey, user: Option<User>) -> bool {
+    let has_changed = users.remove(&key) != user;
+    users.extend(user.map(|user| (key, user)));
+    has_changed
+}
+
+/// Returns whether a host port would take the connections to a frontend.
+fn overlaps(host_port: Frontend, frontend: Frontend) -> bool {
+    (host_port.protocol, host_port.port) == (frontend.protocol, frontend.port)
+        && (host_port.address.is_unspecified() || host_port.address == frontend.address)
+}
+
+// === impl PortOwners ===
+
+impl PortOwners {
+    /// Replaces the ports of the gateway.
+    pub fn set_gateway(&mut self, ports: GatewayPorts) {
+        self.gateway = ports;
+    }
+
+    /// Records a changed or deleted Service. Returns whether its ports have changed.
+    pub fn set_service(&mut self, key: ObjectKey, service: Option<&Service>, node: &LocalNode) -> bool {
+        set(&mut self.load_balancers, key, service.and_then(|it| User::new(it, bound_frontends(it, node))))
+    }
+
+    /// Records a changed or deleted pod of the node. Returns whether its host ports have changed.
+    pub fn set_pod(&mut self, key: ObjectKey, pod: Option<&Pod>) -> bool {
+        let user = pod.and_then(|pod| User::new(pod, build_host_port_rules(pod).into_keys().collect()));
+        set(&mut self.pods, key, user)
+    }
+
+    /// Returns the pods that have host ports.
+    pub fn pods(&self) -> impl Iterator<Item = &ObjectKey> {
+        self.pods.keys()
+    }
+
+    /// Returns the frontends of the host ports that a pod keeps.
+    pub fn host_port_rules(&self, pod: &Pod) -> ServiceRules {
+        let mut rules = build_host_port_rules(pod);
+        rules.retain(|frontend, _| self.older_user(&source_of(pod), *frontend).is_none());
+        rules
+    }
+
+    /// Returns the pod whose host port takes the connections to a frontend.
+    pub fn pod_with(&self, frontend: Frontend) -> Option<&Source> {
+        let mut wanted = self.host_ports().filter(|(_, host_port)| overlaps(*host_port, frontend));
+        wanted.find(|(pod, host_port)| self.older_user(pod, *host_port).is_none()).map(|(pod, _)| pod)
+    }
+
+    /// Returns all conflicts.
+    pub fn conflicts(&self) -> BTreeSet<Conflict> {
+        let mut conflicts = BTreeSet::new();
+        let mut add = |frontend: Frontend, owner: &Source, refused: &Source, affects_gateway: bool| {
+            let Frontend { protocol, port, .. } = frontend;
+            conflicts.insert(Conflict {
+                protocol,
+                port,
+                owner: owner.clone(),
+                refused: refused.clone(),
+                affects_gateway,
+            });
+        };
+        for (pod, frontend) in self.host_ports() {
+            if let Some(owner) = self.older_user(pod, frontend) {
+                add(frontend, owner, pod, false);
+            } else {
+                self.load_balancers_on(frontend).for_each(|it| add(frontend, pod, it, false));
+                self.gateway_users(frontend).for_each(|it| add(frontend, pod, it, true));
+            }
+        }
+        for service in self.load_balancers.values() {
+            for &frontend in &service.frontends {
+                self.gateway_users(frontend).for_each(|it| add(frontend, &service.source, it, true));
+            }
+        }
+        conflicts
+    }
+
+    fn host_ports(&self) -> impl Iterator<Item = (&Source, Frontend)> {
+        self.pods.values().flat_map(|pod| pod.frontends.iter().map(move |frontend| (&pod.source, *frontend)))
+    }
+
+    /// Returns the object to which a pod loses a host port. With equal ages the pod loses, because that affects fewer
+    /// clients.
+    fn older_user(&self, pod: &Source, host_port: Frontend) -> Option<&Source> {
+        let oldest = self.load_balancers_on(host_port).chain(self.gateway_users(host_port)).min();
+        oldest.filter(|oldest| oldest.created <= pod.created)
+    }
+
+    fn load_balancers_on(&self, host_port: Frontend) -> impl Iterator<Item = &Source> {
+        let users = self.load_balancers.values();
+        users
+            .filter(move |user| user.frontends.iter().any(|it| overlaps(host_port, *it)))
+            .map(|user| &user.source)
+    }
+
+    fn gateway_users(&self, frontend: Frontend) -> impl Iterator<Item = &Source> {
+        let can_conflict = frontend.protocol == Protocol::Tcp && !frontend.address.is_loopback();
+        self.gateway.get(&frontend.port).filter(|_| can_conflict).into_iter().flatten().take(MAX_REPORTED)
+    }
+}
+
+// === impl User ===
+
+impl User {
+    fn new<K: TypedObject>(object: &K, frontends: Vec<Frontend>) -> Option<Self> {
+        (!frontends.is_empty()).then(|| Self { source: source_of(object), frontends })
+    }
+}
+
+// === impl Conflict ===
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [owner, refused] =
+            [&self.owner, &self.refused].map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
+        let (port, protocol) = (self.port, format!("{:?}", self.protocol).to_uppercase());
+        write!(f, "port {port}/{protocol} is not served for {refused}, because {owner} had it first")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::services::tests::{load_balancer, node};
+
+    /// Checks the conflicts of a pod with the host port 80, which was created in the second 10.
+    #[track_caller]
+    fn check(mut owners: PortOwners, host_ip: &str, keeps_port: bool, expected: &[&str]) {
+        let ports = json!([{"containerPort": 8080, "hostPort": 80, "hostIP": host_ip}]);
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"name": "p", "creationTimestamp": "1970-01-01T00:00:10Z"},
+            "spec": {"containers": [{"name": "c", "ports": ports}]},
+            "status": {"podIP": "10.244.0.2"},
+        }))
+        .unwrap();
+        assert!(owners.set_pod(ObjectKey::cluster("p"), Some(&pod)));
+        assert_eq!(owners.host_port_rules(&pod).len(), usize::from(keeps_port));
+        let shown =
+            owners.conflicts().into_iter().map(|it| format!("{} > {}", it.owner.kind, it.refused.kind));
+        assert_eq!(shown.collect::<Vec<_>>(), expected);
+    }
+
+    fn with_ingress(created: i64) -> PortOwners {
+        let ingress = Source { created, kind: "Ingress".into(), ..Source::default() };
+        PortOwners { gateway: [(80, [ingress].into())].into(), ..PortOwners::default() }
+    }
+
+    fn with_load_balancer(mut owners: PortOwners, created: i64) -> PortOwners {
+        let mut service = load_balancer("Proxy", json!({}));
+        let time = format!("1970-01-01T00:00:{created:02}Z");
+        service.metadata.creation_timestamp = serde_json::from_value(json!(time)).unwrap();
+        owners.set_service(ObjectKey::cluster("s"), Some(&service), &node());
+        owners
+    }
+
+    #[test]
+    fn oldest_user_keeps_a_port() {
+        check(with_ingress(9), "", false, &["Ingress > Pod"]);
+        check(with_ingress(10), "10.0.0.1", false, &["Ingress > Pod"]);
+        check(with_ingress(11), "", true, &["Pod > Ingress"]);
+        check(with_ingress(9), "127.0.0.1", true, &[]);
+        check(with_load_balancer(PortOwners::default(), 9), "", false, &["Service > Pod"]);
+        check(with_load_balancer(PortOwners::default(), 11), "", true, &["Pod > Service"]);
+        check(with_load_balancer(with_ingress(9), 8), "", false, &["Service > Ingress", "Service > Pod"]);
+    }
+}

@@ -1,0 +1,61 @@
+//! Reports conflicts about the ports of a node: an event at both objects, and a message for the condition of the Node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::event_recorder::EventRecorder;
+use client_core::event_correlator::{EventInfo, EventType};
+use gateway_core::fragment::Source;
+use k8s_openapi::api::core::v1::ObjectReference;
+use proxy_core::port_owners::Conflict;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::load_balancers::REPORT_INTERVAL;
+
+/// Current conflicts, each with the time of its last events.
+pub(crate) struct ConflictReporter {
+    pub(crate) node_name: String,
+    pub(crate) events: EventRecorder,
+    pub(crate) lost_gateway_ports: watch::Sender<Vec<String>>,
+    pub(crate) reported: BTreeMap<Conflict, Instant>,
+}
+
+/// Returns a warning about the object that a fragment was made from, or that wants a port.
+pub fn warning_event(source: &Source, reason: &str, message: String) -> EventInfo {
+    let Source { api_version, kind, namespace, name, uid, .. } = source.clone();
+    let regarding = ObjectReference {
+        api_version: Some(api_version),
+        kind: Some(kind),
+        namespace: Some(namespace),
+        name: Some(name),
+        uid: Some(uid),
+        ..ObjectReference::default()
+    };
+    EventInfo {
+        regarding,
+        kind: EventType::Warning,
+        reason: reason.to_owned(),
+        action: String::new(),
+        message,
+    }
+}
+
+impl ConflictReporter {
+    /// Reports new conflicts, and those whose events would expire.
+    pub(crate) fn report(&mut self, conflicts: BTreeSet<Conflict>) {
+        let lost: Vec<String> =
+            conflicts.iter().filter(|it| it.affects_gateway).map(Conflict::to_string).collect();
+        self.lost_gateway_ports.send_if_modified(|sent| std::mem::replace(sent, lost.clone()) != lost);
+        self.reported.retain(|conflict, at| conflicts.contains(conflict) && at.elapsed() < REPORT_INTERVAL);
+        for conflict in conflicts {
+            if self.reported.contains_key(&conflict) {
+                continue;
+            }
+            let message = format!("On node {}, {conflict}; give one of them another port", self.node_name);
+            for source in [&conflict.owner, &conflict.refused] {
+                self.events.record(warning_event(source, "PortConflict", message.clone()));
+            }
+            self.reported.insert(conflict, Instant::now());
+        }
+    }
+}
