@@ -34,6 +34,8 @@ pub struct KubeletConfig {
     pub disk_check_file: Option<PathBuf>,
     /// IP addresses of the node. The first one is the primary address.
     pub addresses: Vec<IpAddr>,
+    /// Addresses that the node reports as `ExternalIP`.
+    pub external_addresses: Vec<IpAddr>,
     /// Kubelet port on the primary address, for monitoring. `None`: the agent opens no port.
     pub port: Option<u16>,
     /// Network namespace of the node. `None`: that of the agent.
@@ -105,6 +107,7 @@ impl KubeletConfig {
             data_dir: data_dir.into(),
             disk_check_file: None,
             addresses,
+            external_addresses: Vec::new(),
             port: None,
             netns: None,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],

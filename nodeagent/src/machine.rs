@@ -43,6 +43,7 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
         reserved_memory_bytes: config.reserved.memory_bytes.saturating_add_unsigned(threshold),
         reserved_disk_bytes: config.reserved.disk_bytes,
         addresses: config.addresses.clone(),
+        external_addresses: config.external_addresses.clone(),
         port: config.port,
         info: NodeSystemInfo {
             architecture: api::component::platform::go_arch(std::env::consts::ARCH).to_owned(),

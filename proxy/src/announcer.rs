@@ -30,8 +30,8 @@ const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Candidates {
     /// Address of the node. Its network device is used.
     pub node_address: Option<Ipv4Addr>,
-    /// Addresses with their Services.
-    pub services: BTreeMap<Ipv4Addr, Arc<Service>>,
+    /// Addresses with their Services. Several can share one.
+    pub services: BTreeMap<Ipv4Addr, Vec<Arc<Service>>>,
 }
 
 /// Task that announces addresses. It opens no socket while there are none.
@@ -126,8 +126,8 @@ impl AnnouncerTask {
             }
         };
         let event = |kind, reason, message: String| {
-            if let Some(service) = self.candidates.borrow().services.get(&address) {
-                self.events.event(&**service, kind, reason, message);
+            for service in self.candidates.borrow().services.get(&address).into_iter().flatten() {
+                self.events.event(&**service, kind, reason, message.clone());
             }
         };
         match action {

@@ -145,8 +145,13 @@ impl LoadBalancers {
         self.candidates.send_if_modified(|candidates| {
             let before = (candidates.node_address, candidates.services.len());
             candidates.node_address = node.load_balancer_address;
-            candidates.services.retain(|_, service| service.namespace() != key.0 || service.name() != key.1);
-            candidates.services.extend(candidate.map(|(address, service)| (address, service.clone())));
+            candidates.services.retain(|_, services| {
+                services.retain(|service| service.namespace() != key.0 || service.name() != key.1);
+                !services.is_empty()
+            });
+            if let Some((address, service)) = candidate {
+                candidates.services.entry(address).or_default().push(service.clone());
+            }
             candidate.is_some() || before != (candidates.node_address, candidates.services.len())
         });
     }

@@ -8,4 +8,5 @@ pub mod load_balancer;
 pub mod node_ipam;
 
 // What they have in common.
+mod public_addresses;
 mod service_endpoints;

@@ -41,6 +41,8 @@ pub struct MachineInfo {
     pub reserved_disk_bytes: i64,
     /// IP addresses of the node.
     pub addresses: Vec<IpAddr>,
+    /// Addresses at which clients outside the cluster reach the node.
+    pub external_addresses: Vec<IpAddr>,
     /// Kubelet port, if the node has one.
     pub port: Option<u16>,
     /// Kernel, operating system and other information.
@@ -119,6 +121,8 @@ pub fn status(
         .iter()
         .map(|ip| NodeAddress { address: ip.to_string(), type_: "InternalIP".into() })
         .collect();
+    let external = machine.external_addresses.iter();
+    addresses.extend(external.map(|ip| NodeAddress { address: ip.to_string(), type_: "ExternalIP".into() }));
     addresses.push(NodeAddress { address: machine.name.clone(), type_: "Hostname".into() });
     NodeStatus {
         addresses: Some(addresses),

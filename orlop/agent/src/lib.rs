@@ -432,6 +432,7 @@ fn kubelet_config(
     config.cluster_dns = vec![file.networks.cluster_dns.into()];
     config.cluster_domain = file.networks.cluster_domain.clone();
     config.labels = flags.node_label.iter().cloned().collect();
+    config.external_addresses = flags.node_external_ip.clone();
     config.taints = flags.node_taint.clone();
     config.tunnels = tunnels;
     config.gateway_metrics = |state_dir| Box::pin(gateway::metrics(state_dir));

@@ -158,4 +158,16 @@ mod tests {
         }
         assert_eq!(file.servers, ["192.0.2.2:6443", "192.0.2.9:7443"]);
     }
+
+    #[test]
+    fn external_addresses_are_reported() {
+        use clap::{Args as _, FromArgMatches as _};
+
+        let line = ["agent", "--node-external-ip", "203.0.113.5,2001:db8::5"];
+        let matches = NodeArgs::augment_args(clap::Command::new("agent")).get_matches_from(line);
+        let flags = NodeArgs::from_arg_matches(&matches).unwrap();
+        let config =
+            crate::kubelet_config(&node(), &flags, tokio::sync::watch::channel(Vec::new()).1).unwrap();
+        assert_eq!(format!("{:?}", config.external_addresses), "[203.0.113.5, 2001:db8::5]");
+    }
 }

@@ -1,6 +1,6 @@
 //! Flags of a node, which `orlop agent` and `orlop server` both have.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE};
 use api::names;
@@ -21,6 +21,9 @@ pub struct NodeArgs {
     /// IP address of this node. Default: the previous one while the host has it, otherwise that used to reach the servers
     #[arg(long, value_name = "IP")]
     pub node_ip: Option<Ipv4Addr>,
+    /// Public IPv4 or IPv6 address of this node, which Ingresses, Gateways and load balancers report. Can be repeated
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    pub node_external_ip: Vec<IpAddr>,
     /// Label of this node. Can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label, value_delimiter = ',')]
     pub node_label: Vec<(String, String)>,

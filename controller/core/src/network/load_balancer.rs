@@ -4,6 +4,7 @@
 
 mod allocations;
 mod assignment;
+mod sharing;
 #[cfg(test)]
 mod tests;
 
@@ -12,10 +13,9 @@ use std::collections::BTreeSet;
 use api::rbac::{READ, Rule};
 use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::load_balancer::{
-    AddressSource, READY_CONDITION, has_local_policy, ingress, is_excluded, is_gateway, is_load_balancer,
-    node_address, ready_condition,
+    AddressSource, READY_CONDITION, has_local_policy, ingress, is_gateway, is_load_balancer, node_address,
+    ready_condition,
 };
-use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
@@ -34,6 +34,7 @@ use crate::framework::settings::{ControllerSettings, LoadBalancerOptions};
 use crate::framework::time::after;
 use crate::framework::watches::{Change, Watches};
 use crate::network::endpoint_slice::SERVICE_NAME;
+use crate::network::public_addresses;
 
 /// `loadBalancerClass` for the addresses of the nodes.
 const NODES_CLASS: &str = "orlop.dev/nodes";
@@ -66,9 +67,7 @@ impl Controller for LoadBalancerController {
             .maps::<Service>(Self::service_changed)
             .when(is_relevant)
             .maps::<Node>(|_, change| services(&change.cache, is_load_balancer))
-            .when(|change| {
-                change.differs(|node| (is_node_ready(node), is_excluded(node), node_address(node)))
-            })
+            .when(|change| change.differs(|node| (public_addresses::offered(node), node_address(node))))
             .reads::<Ingress>()
             .reads::<IngressClass>()
             .maps::<EndpointSlice>(|_, change| {
@@ -109,6 +108,12 @@ impl Controller for LoadBalancerController {
         };
         let desired = desired_ingress(&assignment, source);
         if ready_condition(service) != Some(&condition) {
+            plan.events.extend(assignment.owners.iter().map(|((protocol, port), owner)| {
+                let message = format!(
+                    "Port {port}/{protocol} is not served for Service {key}, because this object had it first"
+                );
+                EventInfo::warning(owner, "PortConflict", message)
+            }));
             plan.push_sequential(set_status(service, &desired, Some(condition)).on_success(event));
         } else if ingress(service) != desired {
             plan.push_sequential(set_status(service, &desired, Some(condition)));
@@ -139,7 +144,8 @@ impl LoadBalancerController {
         }
     }
 
-    /// Updates the allocations. Returns the waiting Services if an address or port has become free.
+    /// Updates the allocations. Returns the waiting Services if an address or port has become free, and
+    /// those that may share an address with the changed one.
     fn service_changed(&self, change: &Change<Service>) -> Vec<Key> {
         let (key, mut allocations) = (change.key(), self.allocations.lock());
         let claims = change.new.map(|service| Claim::observed(service)).unwrap_or_default();
@@ -149,7 +155,14 @@ impl LoadBalancerController {
         }
         let is_waiting =
             |service: &Service| ready_condition(service).is_some_and(|ready| ready.status != "True");
-        if has_released { services(&change.cache, is_waiting) } else { Vec::new() }
+        let mut keys = if has_released { services(&change.cache, is_waiting) } else { Vec::new() };
+        if change.old.into_iter().chain(change.new).any(|service| sharing::key(service).is_some()) {
+            let shares = |other: &Service| {
+                other.namespace() == change.object.namespace() && sharing::key(other).is_some()
+            };
+            keys.extend(services(&change.cache, shares));
+        }
+        keys
     }
 }
 

@@ -14,8 +14,6 @@ use std::fmt::Display;
 use annotations_core::class::{self, CLASS_ANNOTATION, Class, Dialect, NotServed};
 use annotations_core::reading::Finding;
 use api::rbac::{READ, Rule};
-use api_typed::load_balancer::{is_excluded, node_address};
-use api_typed::node::is_node_ready;
 use api_typed::object::Object as _;
 use api_typed::traefik::{self, Middleware};
 use gateway_core::fragment::{Address, Fragment, Host};
@@ -34,6 +32,7 @@ use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
 use crate::framework::watches::Watches;
+use crate::network::public_addresses;
 
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
@@ -97,7 +96,7 @@ impl Controller for IngressController {
             .maps::<Service>(move |_, change| if_used(&change.cache))
             .when(|change| change.differs(|service| (&service.spec, &service.metadata.annotations)))
             .maps::<Node>(move |_, change| if_used(&change.cache))
-            .when(|change| change.differs(published_address));
+            .when(|change| change.differs(public_addresses::offered));
     }
 
     fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
@@ -106,7 +105,8 @@ impl Controller for IngressController {
 }
 
 fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) {
-    let addresses: Vec<String> = cache.all::<Node>().filter_map(|node| published_address(node)).collect();
+    let addresses = public_addresses::select(cache.all::<Node>().map(AsRef::as_ref));
+    let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let (classes, mut sizes, mut served) = (classes::all(cache), BTreeMap::<&str, Size>::new(), Vec::new());
     for ingress in by_age::<Ingress>(cache) {
         match (dialect(&classes, ingress), &ingress.spec) {
@@ -173,13 +173,6 @@ fn dialect(classes: &[Class], ingress: &Ingress) -> Result<Dialect, NotServed> {
 /// Whether Orlop serves an Ingress.
 pub fn is_served(cache: &Cache, ingress: &Ingress) -> bool {
     dialect(&classes::all(cache), ingress).is_ok() && !ingress.is_terminating()
-}
-
-/// Returns the address of a node that clients should use.
-fn published_address(node: &Node) -> Option<String> {
-    node_address(node)
-        .filter(|_| is_node_ready(node) && !is_excluded(node))
-        .map(|address| address.to_string())
 }
 
 /// Returns the write that sets the addresses in the status, unless it has them.

@@ -14,8 +14,10 @@ pub type Port = (String, i32);
 /// What a Service can hold.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// Address with all its ports.
+    /// Address. Services with the same sharing key can hold it together.
     Address(Ipv4Addr),
+    /// Port on such an address.
+    AddressPort(Ipv4Addr, Port),
     /// Port on the addresses of the nodes.
     Port(Port),
     /// Port of the gateway on the addresses of the nodes. Several Gateways can share it.
@@ -45,8 +47,22 @@ impl Claim {
             Some(AddressSource::Nodes) => assigned_ports(service)
                 .map(|(protocol, number)| Claim::port_of(service, (protocol.to_owned(), number)))
                 .collect(),
-            _ => ingress(service).iter().filter_map(ingress_address).map(Claim::Address).collect(),
+            _ => {
+                let ports: Vec<Port> =
+                    assigned_ports(service).map(|(protocol, port)| (protocol.to_owned(), port)).collect();
+                let addresses = ingress(service).iter().filter_map(ingress_address);
+                addresses.flat_map(|address| Claim::of_address(address, &ports)).collect()
+            }
         }
+    }
+
+    /// Returns the claims for an address of a Service's own, with these ports.
+    pub fn of_address(address: Ipv4Addr, ports: &[Port]) -> BTreeSet<Claim> {
+        ports
+            .iter()
+            .map(|port| Claim::AddressPort(address, port.clone()))
+            .chain([Claim::Address(address)])
+            .collect()
     }
 }
 
@@ -91,13 +107,18 @@ impl Allocations {
         self.observed.get(key).into_iter().chain(self.reserved.get(key)).flatten().cloned().collect()
     }
 
+    /// Returns the Services that hold a claim.
+    pub fn holders(&self, claim: &Claim) -> impl Iterator<Item = &Key> + use<'_> {
+        self.holders.get(claim).into_iter().flatten()
+    }
+
     /// Returns another Service because of which the Service `key` cannot have a claim.
     ///
     /// If several hold it, for example after somebody has edited a status, the first one keeps it.
     pub fn conflict(&self, key: &Key, claim: &Claim) -> Option<&Key> {
         let other_holder = |claim: &Claim| self.holders.get(claim)?.first().filter(|first| *first != key);
         match claim {
-            Claim::Address(_) => other_holder(claim),
+            Claim::Address(_) | Claim::AddressPort(..) => other_holder(claim),
             Claim::Port(port) => {
                 let mut gateways = self.holders.get(&Claim::GatewayPort(port.clone())).into_iter().flatten();
                 other_holder(claim).or(gateways.find(|gateway| *gateway != key))

@@ -1,23 +1,23 @@
 //! Decides which addresses and ports a load balancer gets.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
-use api_typed::load_balancer::{
-    AddressSource, has_local_policy, ingress, ingress_address, is_excluded, is_gateway, node_address,
-};
-use api_typed::node::is_node_ready;
+use api_typed::load_balancer::{AddressSource, has_local_policy, ingress, is_gateway, node_address};
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
 
 use super::allocations::{Allocations, Claim, Port};
+use super::sharing;
 use crate::framework::cache::{Cache, Key};
+use crate::framework::plan::InvolvedObject;
 use crate::framework::settings::address_pool::AddressRange;
 use crate::network::endpoint_slice::SERVICE_NAME;
 use crate::network::gateway::ingress::{PORTS as INGRESS_PORTS, is_served};
+use crate::network::public_addresses;
 
 /// Ports of the nodes that no Service gets, even while nothing listens on them.
 const RESERVED_PORTS: [(i32, &str); 6] = [
@@ -41,13 +41,15 @@ const PORT_ADVICE: &str = "choose another port, or use an address pool";
 #[derive(Debug, Default)]
 pub struct Assignment {
     /// Addresses; empty if the Service has to wait.
-    pub addresses: Vec<Ipv4Addr>,
+    pub addresses: Vec<IpAddr>,
     /// Ports that are served on these addresses.
     pub ports: Vec<Port>,
     /// What the Service must hold for this.
     pub claims: BTreeSet<Claim>,
     /// Why it has no address or lacks ports, and what to do.
     pub problems: Vec<String>,
+    /// Objects that keep a port which the Service wants.
+    pub owners: Vec<(Port, InvolvedObject)>,
 }
 
 /// Input of an [`Assignment`].
@@ -70,7 +72,10 @@ enum AddressError {
     NoPool,
     #[error("loadBalancerIP is not in the address pool; choose another one")]
     OutsidePool,
-    #[error("address {address} is used by Service {holder}; choose another one")]
+    #[error(
+        "address {address} is used by Service {holder}; choose another one. Services of a namespace can share it if they \
+         have the same annotation metallb.io/allow-shared-ip and traffic policy, and with the policy Local the same selector"
+    )]
     InUse { address: Ipv4Addr, holder: String },
     #[error("all addresses of the pool are in use; extend it with --load-balancer-pool")]
     PoolExhausted,
@@ -88,7 +93,9 @@ enum PortError {
     #[error("exceeds the limit of {MAX_PORTS} ports; {PORT_ADVICE}")]
     TooMany,
     #[error("is used by Service {0}; {PORT_ADVICE}")]
-    InUse(String),
+    InUse(Key),
+    #[error("is used by Service {0} on the shared address; choose another port")]
+    Shared(Key),
     #[error("is used by Ingresses; {PORT_ADVICE}")]
     Ingresses,
 }
@@ -98,7 +105,7 @@ impl Request<'_> {
     pub fn assign(&self, source: AddressSource) -> Assignment {
         let addresses = match source {
             AddressSource::Nodes => self.node_addresses(),
-            AddressSource::Pool => self.pool_address().map(|address| vec![address]),
+            AddressSource::Pool => self.pool_address().map(|address| vec![address.into()]),
         };
         let mut assignment = match addresses {
             Ok(addresses) => Assignment { addresses, ..Assignment::default() },
@@ -106,22 +113,83 @@ impl Request<'_> {
                 return Assignment { problems: vec![problem.to_string()], ..Assignment::default() };
             }
         };
-        for port in self.service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()) {
-            let port = (port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), port.port);
-            match self.check_port(source, &port, assignment.ports.len()) {
+        let own_address = match assignment.addresses.first() {
+            Some(IpAddr::V4(address)) if source == AddressSource::Pool => Some(*address),
+            _ => None,
+        };
+        for port in self.ports() {
+            let sharer = own_address.and_then(|address| self.port_holder(address, port.clone()));
+            let shared = sharer.map_or(Ok(()), |holder| Err(PortError::Shared(holder.clone())));
+            match shared.and_then(|()| self.check_port(source, &port, assignment.ports.len())) {
                 Ok(()) => assignment.ports.push(port),
-                Err(why) => assignment.problems.push(format!("port {}/{} {why}", port.1, port.0)),
+                Err(why) => {
+                    assignment.problems.push(format!("port {}/{} {why}", port.1, port.0));
+                    assignment.owners.extend(self.owner(&why).map(|owner| (port, owner)));
+                }
             }
         }
         if assignment.ports.is_empty() {
             assignment.addresses.clear();
+            return assignment;
         }
         let port_claim = |port: &Port| Claim::port_of(self.service, port.clone());
-        assignment.claims = match source {
-            AddressSource::Nodes => assignment.ports.iter().map(port_claim).collect(),
-            AddressSource::Pool => assignment.addresses.iter().copied().map(Claim::Address).collect(),
+        assignment.claims = match own_address {
+            Some(address) => Claim::of_address(address, &assignment.ports),
+            None => assignment.ports.iter().map(port_claim).collect(),
         };
         assignment
+    }
+
+    /// Returns the Service, or the oldest Ingress, because of which a port is refused.
+    fn owner(&self, error: &PortError) -> Option<InvolvedObject> {
+        match error {
+            PortError::InUse(key) | PortError::Shared(key) => {
+                self.cache.get::<Service>(key).map(|it| InvolvedObject::of::<Service>(it))
+            }
+            PortError::Ingresses => {
+                let served = self.cache.all::<Ingress>().filter(|it| is_served(self.cache, it));
+                served.min_by_key(|it| it.creation_timestamp()).map(|it| InvolvedObject::of::<Ingress>(it))
+            }
+            _ => None,
+        }
+    }
+
+    fn port_holder(&self, address: Ipv4Addr, port: Port) -> Option<&Key> {
+        self.allocations.conflict(self.key, &Claim::AddressPort(address, port))
+    }
+
+    /// Returns a Service that keeps this one from having an address. If both have it and may no longer share it, the older
+    /// one keeps it.
+    fn address_holder(&self, address: Ipv4Addr) -> Option<&Key> {
+        let claim = Claim::Address(address);
+        let has_it = self.allocations.holders(&claim).any(|key| key == self.key);
+        self.allocations.holders(&claim).filter(|key| *key != self.key).find(|key| {
+            self.cache.get::<Service>(key).is_none_or(|other| {
+                let is_older =
+                    (other.creation_timestamp(), *key) < (self.service.creation_timestamp(), self.key);
+                !sharing::may_share(self.service, other) && (is_older || !has_it)
+            })
+        })
+    }
+
+    /// Returns the addresses of the Services that this one may share with, if its ports are free there.
+    fn shareable_addresses(&self) -> Vec<Ipv4Addr> {
+        let others = self.cache.in_namespace::<Service>(&self.key.namespace);
+        let others = others.filter(|other| sharing::may_share(self.service, other));
+        let addresses = others.flat_map(|other| self.held_addresses(&Key::of_meta(&other.metadata)));
+        addresses
+            .filter(|address| self.ports().all(|port| self.port_holder(*address, port).is_none()))
+            .collect()
+    }
+
+    fn held_addresses(&self, key: &Key) -> Vec<Ipv4Addr> {
+        let address = |claim| if let Claim::Address(address) = claim { Some(address) } else { None };
+        self.allocations.held_by(key).into_iter().filter_map(address).collect()
+    }
+
+    fn ports(&self) -> impl Iterator<Item = Port> {
+        let ports = self.service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+        ports.map(|port| (port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), port.port))
     }
 
     fn requested_address(&self) -> Option<&str> {
@@ -130,23 +198,28 @@ impl Request<'_> {
 
     /// Returns the addresses of the ready nodes. With `externalTrafficPolicy: Local`, those with endpoints come first,
     /// and hide the others.
-    fn node_addresses(&self) -> Result<Vec<Ipv4Addr>, AddressError> {
+    fn node_addresses(&self) -> Result<Vec<IpAddr>, AddressError> {
         if self.requested_address().is_some() {
             return Err(AddressError::RequestWithoutPool);
         }
-        let nodes = self.cache.all::<Node>().filter(|node| is_node_ready(node) && !is_excluded(node));
-        let mut nodes: Vec<_> = nodes.filter_map(|node| Some((node.name(), node_address(node)?))).collect();
+        let nodes = self.cache.all::<Node>().filter(|node| !public_addresses::offered(node).is_empty());
+        let mut nodes: Vec<&Node> = nodes.map(AsRef::as_ref).collect();
         if has_local_policy(self.service) {
             let with_endpoints = self.nodes_with_endpoints();
-            if nodes.iter().any(|(name, _)| with_endpoints.contains(name)) {
-                nodes.retain(|(name, _)| with_endpoints.contains(name));
+            if nodes.iter().any(|node| with_endpoints.contains(node.name())) {
+                nodes.retain(|node| with_endpoints.contains(node.name()));
             }
         }
-        let mut addresses: Vec<_> =
-            nodes.iter().take(MAX_NODE_ADDRESSES).map(|(_, address)| *address).collect();
+        let mut addresses = public_addresses::select(nodes.into_iter());
+        // On IPv6, nodes relay only TCP, and cannot keep the address of the client.
+        let serves_ipv6 =
+            !has_local_policy(self.service) && self.ports().all(|(protocol, _)| protocol == "TCP");
+        addresses.retain(|address| address.is_ipv4() || serves_ipv6);
+        addresses.truncate(MAX_NODE_ADDRESSES);
         // The ports are stored with the addresses, and must not go to another Service while all nodes restart.
         if addresses.is_empty() && AddressSource::of(self.service) == Some(AddressSource::Nodes) {
-            addresses.extend(ingress(self.service).iter().filter_map(ingress_address));
+            addresses
+                .extend(ingress(self.service).iter().filter_map(|it| it.ip.as_ref()?.parse::<IpAddr>().ok()));
         }
         if addresses.is_empty() { Err(AddressError::NoReadyNode) } else { Ok(addresses) }
     }
@@ -162,15 +235,15 @@ impl Request<'_> {
             .collect()
     }
 
-    /// Returns the address of `loadBalancerIP`, otherwise the one that the Service has, otherwise the first free one.
+    /// Returns the address of `loadBalancerIP`, otherwise the one that the Service has, otherwise one to share or a free one.
     fn pool_address(&self) -> Result<Ipv4Addr, AddressError> {
         if self.pool.is_empty() {
             return Err(AddressError::NoPool);
         }
         let nodes: BTreeSet<_> = self.cache.all::<Node>().filter_map(|node| node_address(node)).collect();
         let in_pool = |address: &Ipv4Addr| self.pool.iter().any(|range| range.contains(*address));
-        let holder = |address: &Ipv4Addr| self.allocations.conflict(self.key, &Claim::Address(*address));
-        if let Some(text) = self.requested_address() {
+        let holder = |address: &Ipv4Addr| self.address_holder(*address);
+        if let Some(text) = self.requested_address().or_else(|| sharing::annotated_address(self.service)) {
             let address = text.parse().ok().filter(|address| in_pool(address) && !nodes.contains(address));
             let address = address.ok_or(AddressError::OutsidePool)?;
             return match holder(&address) {
@@ -178,12 +251,11 @@ impl Request<'_> {
                 None => Ok(address),
             };
         }
-        let held = self.allocations.held_by(self.key).into_iter().filter_map(|claim| match claim {
-            Claim::Address(address) => Some(address),
-            _ => None,
-        });
+        let held = self.held_addresses(self.key).into_iter().chain(self.shareable_addresses());
         let unused = self.pool.iter().flat_map(|range| range.addresses());
-        let unused = unused.filter(|address| !nodes.contains(address));
+        let unused = unused.filter(|address| {
+            !nodes.contains(address) && self.allocations.holders(&Claim::Address(*address)).next().is_none()
+        });
         let address = held.filter(in_pool).chain(unused).find(|address| holder(address).is_none());
         address.ok_or(AddressError::PoolExhausted)
     }
@@ -209,7 +281,7 @@ impl Request<'_> {
         } else if assigned >= MAX_PORTS {
             Err(PortError::TooMany)
         } else if let Some(holder) = self.allocations.conflict(self.key, &claim) {
-            Err(PortError::InUse(holder.to_string()))
+            Err(PortError::InUse(holder.clone()))
         } else if self.is_used_by_ingresses(port) && !self.allocations.held_by(self.key).contains(&claim) {
             Err(PortError::Ingresses)
         } else {

@@ -192,3 +192,45 @@ fn ports_of_ingresses_are_not_assigned() {
     cluster.restart();
     check(&mut cluster, "earlier", "10.0.0.1 10.0.0.2 :80", "");
 }
+
+#[test]
+fn public_addresses_replace_the_private_ones() {
+    let mut cluster = cluster(&[], false);
+    add(&mut cluster, service("web", &[80], json!({})));
+    let addresses =
+        [("InternalIP", "10.0.0.1"), ("ExternalIP", "2001:db8::1"), ("ExternalIP", "203.0.113.1")];
+    let addresses = addresses.map(|(kind, address)| json!({"type": kind, "address": address}));
+    cluster.patch("nodes", "n1", json!({"status": {"addresses": addresses}}));
+    check(&mut cluster, "web", "203.0.113.1 2001:db8::1 :80", "");
+    cluster.patch("services", "web", json!({"spec": {"externalTrafficPolicy": "Local"}}));
+    check(&mut cluster, "web", "203.0.113.1 :80", "");
+}
+
+#[test]
+fn services_with_the_same_key_share_an_address_but_no_port() {
+    let mut cluster = cluster(&["192.0.2.1-192.0.2.9"], false);
+    let requested = json!({"loadBalancerIP": "192.0.2.5"});
+    for (name, port, key, spec) in [
+        ("tcp", 53, "dns", requested.clone()),
+        ("api", 80, "dns", requested.clone()),
+        ("any", 81, "dns", json!({})),
+        ("same", 53, "dns", requested.clone()),
+        ("other", 82, "web", requested),
+        ("local", 83, "dns", json!({"externalTrafficPolicy": "Local"})),
+    ] {
+        let mut service = service(name, &[port], spec);
+        service["metadata"]["annotations"] = json!({"metallb.universe.tf/allow-shared-ip": key});
+        cluster.advance(1);
+        add(&mut cluster, service);
+    }
+    cluster.restart();
+    check(&mut cluster, "api", "192.0.2.5 :80", "");
+    check(&mut cluster, "any", "192.0.2.5 :81", "");
+    check(&mut cluster, "same", "", "used by Service default/tcp on the shared address");
+    check(&mut cluster, "other", "", "can share it");
+    check(&mut cluster, "local", "192.0.2.1 :83", "");
+    assert!(cluster.events.iter().any(|event| event.starts_with("PortConflict: Port 53/TCP")));
+    cluster.patch("services", "tcp", json!({"metadata": {"annotations": null}}));
+    check(&mut cluster, "tcp", "192.0.2.5 :53", "");
+    check(&mut cluster, "api", "", "used by Service default/tcp");
+}

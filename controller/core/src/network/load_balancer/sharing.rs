@@ -1,0 +1,36 @@
+//! Rules by which Services share an address of the pool, with the annotations of MetalLB.
+//! <https://metallb.io/usage/#ip-address-sharing>
+
+use api_typed::load_balancer::{has_local_policy, is_gateway};
+use api_typed::object::Object as _;
+use k8s_openapi::api::core::v1::Service;
+
+/// Returns an annotation with the current or the earlier prefix of MetalLB.
+fn annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
+    let value = ["metallb.io", "metallb.universe.tf"]
+        .iter()
+        .find_map(|it| service.annotation(&format!("{it}/{name}")));
+    value.filter(|value| !value.is_empty())
+}
+
+/// Returns the sharing key of a Service. A Gateway shares its address with nothing.
+pub fn key(service: &Service) -> Option<&str> {
+    annotation(service, "allow-shared-ip").filter(|_| !is_gateway(service))
+}
+
+/// Returns the address in the annotation that replaces `loadBalancerIP`. Of two, it is the IPv4 one.
+pub fn annotated_address(service: &Service) -> Option<&str> {
+    let addresses = annotation(service, "loadBalancerIPs")?.split(',').map(str::trim);
+    addresses.min_by_key(|address| address.contains(':'))
+}
+
+/// Returns whether two Services may have the same address. Unlike in MetalLB they must be in one namespace, because a key
+/// can be guessed. With the policy `Local` they need the same pods, because one node announces the address for both.
+pub fn may_share(one: &Service, other: &Service) -> bool {
+    let local_pods = |service: &Service| {
+        has_local_policy(service).then(|| service.spec.as_ref().and_then(|spec| spec.selector.clone()))
+    };
+    key(one).is_some()
+        && (key(one), one.namespace()) == (key(other), other.namespace())
+        && local_pods(one) == local_pods(other)
+}
