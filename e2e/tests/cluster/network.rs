@@ -109,6 +109,10 @@ fn from_pods(ctx: &TestContext) -> Result<()> {
     let address = ctx.kubectl.path("service/echo", "{.spec.clusterIP}")?;
     let full = format!("echo.{namespace}.svc.cluster.local");
     ensure!(run_in_client(ctx, &["resolve", "echo"])?.trim() == address);
+    eventually("the cluster DNS has its own name", || {
+        ensure!(run_in_client(ctx, &["resolve", "kube-dns.kube-system.svc"])?.trim() == "10.96.0.10");
+        Ok(())
+    })?;
     for host in [&address, "echo", &format!("echo.{namespace}"), &format!("echo.{namespace}.svc"), &full] {
         let url = format!("http://{host}/");
         wait_for_all_servers(&format!("requests to {url} reach all servers"), &servers(ctx)?, || {
