@@ -9,6 +9,7 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a target fails by a panic")]
 
+mod gateway;
 mod server;
 mod targets;
 
@@ -30,6 +31,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "cel", run: targets::cel },
     Target { name: "protobuf", run: targets::protobuf },
     Target { name: "spdy", run: targets::spdy },
+    Target { name: "request", run: gateway::request },
+    Target { name: "route", run: gateway::route },
+    Target { name: "proxy_header", run: gateway::proxy_header },
 ];
 
 /// Runs one input with the target `name`.
