@@ -10,6 +10,8 @@ mod backend;
 mod disruptions;
 #[path = "under_load/load.rs"]
 mod load;
+#[path = "under_load/nginx.rs"]
+mod nginx;
 #[path = "under_load/protocol.rs"]
 mod protocol;
 #[path = "under_load/workload.rs"]
@@ -19,7 +21,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use e2e::harness::{self, Threads};
-use preconditions::KUBECTL;
+use preconditions::{KUBECTL, NGINX, OPENSSL, PYTHON};
 
 use disruptions::Counts;
 
@@ -45,6 +47,7 @@ fn run_tests() -> ExitCode {
             disruptions::through_service(1000)
         }),
         harness::test("replicas_settle_after_a_load_step", &[KUBECTL], autoscaling::load_step),
+        harness::test("annotations_agree_with_nginx", &[NGINX, OPENSSL, PYTHON], nginx::compare),
     ];
     harness::run(Threads::One, tests.map(|test| test.ignored("long tier: cargo xtask nightly --only load")))
 }

@@ -123,6 +123,8 @@ needs! {
     MAKE = "make", programs::is_installed, "apt-get install make";
     /// OpenBSD's netcat.
     NETCAT = "nc.openbsd", programs::is_installed, "apt-get install netcat-openbsd";
+    /// Web server and proxy.
+    NGINX = "nginx", programs::is_installed, "apt-get install nginx";
     /// Python.
     PYTHON = "python3", programs::is_installed, "apt-get install python3";
     /// Emulator of the virtual machine.

@@ -1,5 +1,7 @@
 //! Tests of the Ingress controller.
 
+mod annotations;
+
 use gateway_core::model::{Filter, Redirect};
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;

@@ -1,0 +1,187 @@
+//! Requests to the router of a node, for the Ingresses in `annotations.txt`.
+
+use gateway_core::forwarded::TrustedProxies;
+use gateway_core::model::{BackendProtocol, Config, Filter, Protocol, Route};
+use gateway_core::plan::{Action, Connection, Context, plan_request};
+use gateway_core::router::Router;
+use k8s_openapi::ByteString;
+use serde_json::{Map, Value, json};
+
+use super::{backend, cluster};
+use crate::fake_cluster::FakeCluster;
+use crate::network::gateway::test_cluster::{config, put_certificate, put_service};
+
+/// Password `password` of the user `admin`.
+const HTPASSWD: &str = "admin:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=";
+
+fn put_secret(cluster: &mut FakeCluster, name: &str, key: &str, value: &str) {
+    cluster.put("secrets", json!({"metadata": {"name": name}, "data": {key: ByteString(value.into())}}));
+}
+
+fn prepared_cluster() -> FakeCluster {
+    let mut cluster = cluster();
+    for name in ["admin", "auth", "next"] {
+        put_service(&mut cluster, "default", name);
+    }
+    let ca = put_certificate(&mut cluster, "default", "tls");
+    put_secret(&mut cluster, "ca", "ca.crt", &ca);
+    put_secret(&mut cluster, "users", "auth", HTPASSWD);
+    cluster
+}
+
+/// Creates an Ingress for `a.example` from `NAME CLASS [tls] PATH>SERVICE… | KEY=VALUE…`.
+fn put_ingress(cluster: &mut FakeCluster, text: &str) {
+    let mut parts = text.split(" | ");
+    let words: Vec<&str> = parts.next().unwrap().split(' ').collect();
+    let paths = words.iter().filter_map(|word| word.rsplit_once('>')).map(|(path, service)| {
+        let (kind, path) =
+            path.strip_prefix('~').map_or(("Prefix", path), |it| ("ImplementationSpecific", it));
+        json!({"pathType": kind, "path": path, "backend": backend(service)})
+    });
+    let annotation = |pair: &str| {
+        let (key, value) = pair.split_once('=').unwrap();
+        let key =
+            key.replace("N/", "nginx.ingress.kubernetes.io/").replace("T/", "traefik.ingress.kubernetes.io/");
+        (key, json!(value))
+    };
+    let annotations: Map<String, Value> = parts.map(annotation).collect();
+    let rule = json!({"host": "a.example", "http": {"paths": paths.collect::<Vec<_>>()}});
+    let tls = words.contains(&"tls").then(|| json!([{"hosts": ["a.example"], "secretName": "tls"}]));
+    let spec = json!({"ingressClassName": words[1], "rules": [rule], "tls": tls});
+    cluster.advance(1);
+    cluster
+        .put("ingresses", json!({"metadata": {"name": words[0], "annotations": annotations}, "spec": spec}));
+}
+
+/// Sends `METHOD TARGET | HEADER…` from 192.0.2.9 to port 80. Returns `SERVICE TARGET`, or `STATUS [LOCATION]`.
+fn send(config: &Config, text: &str) -> String {
+    let mut parts = text.split(" | ");
+    let (method, target) = parts.next().unwrap().split_once(' ').unwrap();
+    let mut request = http::Request::builder().method(method).uri(target);
+    for (name, value) in parts.map(|header| header.split_once(": ").unwrap()) {
+        request = request.header(name, value);
+    }
+    let (mut request, ()) = request.body(()).unwrap().into_parts();
+    request.headers.entry("host").or_insert(http::HeaderValue::from_static("a.example"));
+    let (router, trusted_proxies) = (Router::new(config), TrustedProxies::default());
+    assert!(router.problems.is_empty(), "{:?}", router.problems);
+    let context = Context { router: &router, acme: &config.acme, trusted_proxies: &trusted_proxies };
+    let peer = std::net::IpAddr::from([192, 0, 2, 9]).into();
+    let connection = Connection { listener: "0.0.0.0:80".parse().unwrap(), peer, tls: None };
+    let response = match plan_request(context, &connection, &mut request, &mut || 0).action {
+        Ok(Action::Forward(service, ..)) => {
+            let name = service.split(['/', ':']).nth(1).unwrap();
+            return format!("{name} {}", request.uri.path_and_query().unwrap());
+        }
+        Ok(Action::Respond(response)) => response,
+        Err(failure) => failure.response(false),
+    };
+    let location = response.headers().get("location").map(|it| format!(" {}", it.to_str().unwrap()));
+    format!("{}{}", response.status().as_str(), location.unwrap_or_default())
+}
+
+#[test]
+fn requests_have_the_outcome_that_the_annotations_ask_for() {
+    let mut failures = Vec::new();
+    for case in include_str!("annotations.txt").split("\n\n") {
+        let mut cluster = prepared_cluster();
+        for line in case.lines().filter(|line| !line.starts_with('#')) {
+            match line.split_once(' ').unwrap() {
+                ("ingress", text) => put_ingress(&mut cluster, text),
+                ("middleware", text) => {
+                    let (name, spec) = text.split_once(' ').unwrap();
+                    let spec: Value = serde_json::from_str(spec).unwrap();
+                    cluster.put("middlewares", json!({"metadata": {"name": name}, "spec": spec}));
+                }
+                ("event", text) => {
+                    cluster.settle();
+                    let is_found = cluster.log.iter().any(|event| event.contains(text));
+                    if !(is_found || (text == "none" && cluster.log.is_empty())) {
+                        failures.push(format!("{line}: {:?}", cluster.log));
+                    }
+                }
+                _ => {
+                    let (request, expected) = line.split_once(" -> ").unwrap();
+                    let actual = send(&config(&mut cluster), request);
+                    failures
+                        .extend((actual != expected).then(|| format!("{line}: {actual}; {:?}", cluster.log)));
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+fn first_route(cluster: &mut FakeCluster) -> Route {
+    config(cluster).route_tables["ingress:80"][0].clone()
+}
+
+#[test]
+fn basic_auth_follows_its_secret() {
+    let mut cluster = prepared_cluster();
+    put_ingress(&mut cluster, "app orlop />web | N/auth-type=basic | N/auth-secret=late");
+    for _round in 0..2 {
+        assert!(matches!(first_route(&mut cluster).filters[..], [Filter::Unavailable(_)]));
+        put_secret(&mut cluster, "late", "auth", HTPASSWD);
+        let route = first_route(&mut cluster);
+        assert!(matches!(&route.filters[..], [Filter::BasicAuth(auth)] if auth.htpasswd == HTPASSWD));
+        cluster.delete("secrets", "late");
+    }
+}
+
+#[test]
+fn auth_url_names_a_service_and_sign_in_gets_the_url() {
+    let mut cluster = prepared_cluster();
+    let url = "N/auth-url=http://auth.default.svc.cluster.local/check";
+    put_ingress(&mut cluster, &format!("app nginx />web | {url} | N/auth-signin=https://$host/start"));
+    let route = first_route(&mut cluster);
+    let [Filter::ForwardAuth(auth)] = &route.filters[..] else { panic!("{route:?}") };
+    assert_eq!(auth.service.as_deref(), Some("default/auth:http"));
+    assert_eq!(auth.sign_in, Some("https://$host/start?rd=$scheme://$http_host$escaped_request_uri".into()));
+    assert_eq!(route.timeouts.read, Some(std::time::Duration::from_secs(60)));
+}
+
+#[test]
+fn backend_protocol_does_not_affect_other_users_of_the_service() {
+    let mut cluster = prepared_cluster();
+    put_ingress(&mut cluster, "plain nginx />web");
+    put_ingress(&mut cluster, "grpc nginx /api>web | N/backend-protocol=GRPCS");
+    let services = config(&mut cluster).services.into_values();
+    let found: Vec<_> = services.map(|it| (it.protocol, it.tls.map(|tls| tls.skip_verification))).collect();
+    assert_eq!(found, [(BackendProtocol::Http1, None), (BackendProtocol::Http2, Some(true))]);
+}
+
+#[test]
+fn passthrough_and_client_certificates_apply_to_the_whole_hostname() {
+    let https = |cluster: &mut FakeCluster| config(cluster).listeners.remove(1).hosts.remove(0).protocol;
+    let mut cluster = prepared_cluster();
+    put_ingress(&mut cluster, "older nginx tls /other>web");
+    put_ingress(&mut cluster, "argo nginx />web | N/ssl-passthrough=true");
+    assert!(matches!(https(&mut cluster), Protocol::TlsPassthrough(routes) if routes.len() == 1));
+
+    // Passthrough would bypass the validation.
+    put_ingress(&mut cluster, "admin nginx /admin>admin | N/auth-tls-secret=default/ca");
+    let Protocol::Https(tls, _) = https(&mut cluster) else { panic!("TLS is not terminated") };
+    assert!(tls.client_validation.is_some() && tls.certificates == ["default/tls"]);
+}
+
+#[test]
+fn restricted_ingress_beyond_a_limit_does_not_fall_through() {
+    for (count, length) in [(101, 1), (50, 30_000)] {
+        let mut cluster = prepared_cluster();
+        put_ingress(&mut cluster, "open orlop />web");
+        let paths: Vec<_> = (0..count).map(|number| format!("/admin/{number}>admin")).collect();
+        let page = format!("orlop.dev/unavailable-page={}", "x".repeat(length));
+        put_ingress(
+            &mut cluster,
+            &format!("large orlop {} | N/denylist-source-range=::1 | {page}", paths.join(" ")),
+        );
+        if count > 100 {
+            let mut rules = cluster.get("ingresses", "large")["spec"]["rules"].clone();
+            let without_host = json!({"http": rules[0]["http"]});
+            rules.as_array_mut().unwrap().push(without_host);
+            cluster.patch("ingresses", "large", json!({"spec": {"rules": rules}}));
+        }
+        assert_eq!(send(&config(&mut cluster), "GET /admin/1"), "503");
+    }
+}
