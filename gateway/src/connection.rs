@@ -132,6 +132,7 @@ async fn establish(
         guard.state.metrics.refused_connections.add(1);
         return Ok(None);
     }
+    let ends = (connection.peer.address, destination);
     let snapshot = guard.state.snapshot.load_full();
     let listener = snapshot.router.listener(address).ok_or("the listener was removed")?;
     if !listener.admits(connection.peer.address) {
@@ -139,7 +140,7 @@ async fn establish(
     }
     if !listener.uses_tls {
         let host = listener.host("").filter(|host| !host.is_http);
-        let relay = host.map(|host| Relay::new(&snapshot, host, "", Vec::new(), destination)).transpose()?;
+        let relay = host.map(|host| Relay::new(&snapshot, host, "", Vec::new(), ends)).transpose()?;
         return Ok(Some(Established { stream: Box::new(stream), connection, relay }));
     }
 
@@ -157,19 +158,19 @@ async fn establish(
         return Ok(None);
     }
     let Some(index) = host.tls else {
-        let relay = Some(Relay::new(&snapshot, host, &name, consumed, destination)?);
+        let relay = Some(Relay::new(&snapshot, host, &name, consumed, ends)?);
         return Ok(Some(Established { stream: Box::new(stream), connection, relay }));
     };
     let terminator = snapshot.terminator(index).ok_or("the TLS settings of the listener are invalid")?;
     let (config, relay) = match host.is_http {
         true => (terminator.http.clone(), None),
-        false => {
-            (terminator.stream.clone(), Some(Relay::new(&snapshot, host, &name, Vec::new(), destination)?))
-        }
+        false => (terminator.stream.clone(), Some(Relay::new(&snapshot, host, &name, Vec::new(), ends)?)),
     };
     let client_validation = terminator.client_validation.clone();
-    connection.tls = Some(Handshake { hostname: host.hostname.clone(), client_validation });
     let stream = StartHandshake::from_parts(accepted, stream).into_stream(config).await?;
+    let certificate =
+        terminator.verifier.as_ref().and_then(|it| it.verify(stream.get_ref().1.peer_certificates()?));
+    connection.tls = Some(Handshake { hostname: host.hostname.clone(), client_validation, certificate });
     Ok(Some(Established { stream: Box::new(stream), connection, relay }))
 }
 
@@ -260,10 +261,14 @@ impl Relay {
         host: &VirtualHost,
         server_name: &str,
         consumed: Vec<u8>,
-        destination: SocketAddr,
+        (client, destination): (IpAddr, SocketAddr),
     ) -> Result<Relay, BoxError> {
         let route = host.stream_route(server_name).ok_or("no route matches the connection")?;
-        let service = route.backend(rand::random()).and_then(|backend| backend.service.clone());
+        let backend = route.backend(rand::random());
+        if !host.admits_connection(client) || backend.is_some_and(|it| !it.admits_connection(client)) {
+            return Err("the route does not allow the client".into());
+        }
+        let service = backend.and_then(|backend| backend.service.clone());
         let service = service.ok_or("the route has no valid backend")?;
         Ok(Relay {
             service,

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use gateway_core::message::Failure;
@@ -14,7 +15,9 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep};
 
 use crate::access_log::{Entry, RequestLine};
+use crate::gzip::{Gzip, Polled};
 use crate::metrics::RouteMetrics;
+use crate::rate_limits::InFlight;
 use crate::state::Client;
 use crate::upstream::Lease;
 use crate::{BoxError, error_chain};
@@ -34,6 +37,8 @@ pub(crate) struct Exchange {
     pub(crate) endpoint: Option<SocketAddr>,
     /// Why the last attempt, or the request, has failed.
     pub(crate) error: Option<String>,
+    /// Limits towards which the request counts.
+    pub(crate) in_flight: Vec<InFlight>,
     status: u16,
     response_bytes: u64,
     /// Whether a part of the response waits for the client.
@@ -43,6 +48,7 @@ pub(crate) struct Exchange {
 /// Body of a response to a client.
 pub(crate) struct ResponseBody {
     source: Source,
+    gzip: Option<Box<Gzip>>,
     exchange: Exchange,
 }
 
@@ -54,7 +60,15 @@ pub(crate) enum Source {
         _lease: Lease,
         /// Timeout of the route.
         timeout: Option<Pin<Box<Sleep>>>,
+        read_timeout: Option<Box<ReadTimeout>>,
     },
+}
+
+/// Limit for each wait for the next part of a body.
+pub(crate) struct ReadTimeout {
+    limit: Duration,
+    /// Runs while the gateway waits for the backend, and not for the client.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 // === impl Exchange ===
@@ -69,6 +83,7 @@ impl Exchange {
             route: None,
             endpoint: None,
             error: None,
+            in_flight: Vec::new(),
             status: CLIENT_CLOSED_REQUEST,
             response_bytes: 0,
             is_writing: false,
@@ -77,10 +92,14 @@ impl Exchange {
     }
 
     /// Returns the response for the client, whose body owns this exchange.
-    pub(crate) fn respond(mut self, response: Response<Source>) -> Response<ResponseBody> {
+    pub(crate) fn respond(
+        mut self,
+        response: Response<Source>,
+        gzip: Option<Box<Gzip>>,
+    ) -> Response<ResponseBody> {
         self.status = response.status().as_u16();
         self.set_writing(true);
-        response.map(|source| ResponseBody { source, exchange: self })
+        response.map(|source| ResponseBody { source, gzip, exchange: self })
     }
 
     fn set_writing(&mut self, is_writing: bool) {
@@ -120,6 +139,47 @@ impl Drop for Exchange {
     }
 }
 
+// === impl Source ===
+
+impl Source {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
+        let timed_out = || Poll::Ready(Some(Err(Failure::Timeout.into())));
+        match self {
+            Source::Gateway(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
+            Source::Backend { body, timeout, read_timeout, .. } => {
+                if timeout.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
+                    return timed_out();
+                }
+                let frame = Pin::new(body).poll_frame(cx).map_err(BoxError::from);
+                if read_timeout.as_mut().is_some_and(|it| it.has_expired(frame.is_pending(), cx)) {
+                    return timed_out();
+                }
+                frame
+            }
+        }
+    }
+}
+
+// === impl ReadTimeout ===
+
+impl ReadTimeout {
+    pub(crate) fn new(limit: Duration) -> Box<ReadTimeout> {
+        Box::new(ReadTimeout { limit, timer: None })
+    }
+
+    fn has_expired(&mut self, is_waiting: bool, cx: &mut Context<'_>) -> bool {
+        if !is_waiting {
+            self.timer = None;
+            return false;
+        }
+        self.timer
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.limit)))
+            .as_mut()
+            .poll(cx)
+            .is_ready()
+    }
+}
+
 // === impl ResponseBody ===
 
 impl Body for ResponseBody {
@@ -131,12 +191,10 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         self.exchange.set_writing(false);
-        let frame = ready!(match &mut self.source {
-            Source::Gateway(body) => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
-            Source::Backend { body, timeout, .. } => match timeout.as_mut().map(|it| it.as_mut().poll(cx)) {
-                Some(Poll::Ready(())) => Poll::Ready(Some(Err(Failure::Timeout.into()))),
-                _ => Pin::new(body).poll_frame(cx).map_err(BoxError::from),
-            },
+        let ResponseBody { source, gzip, .. } = &mut *self;
+        let frame = ready!(match gzip {
+            Some(gzip) => gzip.poll_frame(|| source.poll_frame(cx)),
+            None => source.poll_frame(cx),
         });
         match &frame {
             Some(Ok(frame)) => self.exchange.response_bytes += frame.data_ref().map_or(0, Bytes::len) as u64,
@@ -149,6 +207,7 @@ impl Body for ResponseBody {
 
     fn is_end_stream(&self) -> bool {
         match &self.source {
+            _ if self.gzip.is_some() => false,
             Source::Gateway(body) => body.is_end_stream(),
             Source::Backend { body, .. } => body.is_end_stream(),
         }
@@ -156,6 +215,7 @@ impl Body for ResponseBody {
 
     fn size_hint(&self) -> SizeHint {
         match &self.source {
+            _ if self.gzip.is_some() => SizeHint::default(),
             Source::Gateway(body) => body.size_hint(),
             Source::Backend { body, .. } => body.size_hint(),
         }

@@ -1,14 +1,17 @@
 //! Executes the plan for one HTTP request: responds, or forwards it with retries, timeouts and mirrors.
 
+mod checks;
+
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use gateway_core::filter::Effects;
 use gateway_core::message::{self, Failure};
-use gateway_core::model::BackendProtocol;
+use gateway_core::model::{BackendProtocol, Retry, Timeouts};
 use gateway_core::plan::{Action, Context, Plan, plan_request};
 use gateway_core::retry::{Outcome, Retries};
-use gateway_core::router::Route;
 use gateway_core::upgrade;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
@@ -19,7 +22,9 @@ use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, Sleep};
 use tracing::debug;
 
-use crate::exchange::{Exchange, ResponseBody, Source};
+use self::checks::Checks;
+use crate::exchange::{Exchange, ReadTimeout, ResponseBody, Source};
+use crate::gzip::Gzip;
 use crate::request_body::{BackendBody, RequestBody};
 use crate::snapshot::Snapshot;
 use crate::state::Client;
@@ -35,18 +40,19 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     let upgrade = head.extensions.remove::<OnUpgrade>();
     let (is_grpc, is_http1) = (message::is_grpc(&head), head.version < Version::HTTP_2);
     let mut exchange = Exchange::begin(client.clone(), &head);
-    let state = &client.guard.state;
-    let snapshot = state.snapshot.load_full();
-    let context = Context {
-        router: &snapshot.router,
-        acme: &snapshot.config.acme,
-        trusted_proxies: &state.trusted_proxies,
-    };
-    let Plan { client: address, route, mut effects, action } =
-        plan_request(context, &client.connection, &mut head, &mut rand::random::<u64>);
-    exchange.client_address = address;
-    exchange.route = route.map(|route| snapshot.metrics_of(route).clone());
-
+    let snapshot = client.guard.state.snapshot.load_full();
+    let mut plan =
+        plan_request(context(&client, &snapshot), &client.connection, &mut head, &mut rand::random::<u64>);
+    exchange.client_address = plan.client;
+    exchange.route = plan.route.map(|route| snapshot.metrics_of(route).clone());
+    let mut relayed = None;
+    if matches!(plan.action, Ok(Action::Check(_))) {
+        let checks =
+            Checks { client: &client, snapshot: &snapshot, head: &mut head, exchange: &mut exchange };
+        // On the heap, so that the future of other requests does not grow.
+        relayed = Box::pin(checks.run(&mut plan)).await;
+    }
+    let Plan { route, mut effects, action, .. } = plan;
     let upstream = match &action {
         Ok(Action::Forward(service, _)) => snapshot.upstream(service),
         _ => None,
@@ -56,33 +62,50 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     // With HTTP/2, hyper would send a body even in the response to a HEAD request.
     let local =
         |body| Source::Gateway(if head.method == Method::HEAD { Full::default() } else { Full::new(body) });
+    let is_relayed = relayed.is_some();
     let result = match (action, upstream) {
         (Ok(Action::Forward(service, route)), Some(upstream)) => {
             for (service, head) in effects.mirrors.drain(..) {
                 start_mirror(&client, &snapshot, service, head, &body);
             }
-            let forward = Forward { client: &client, service, upstream, route, head: &head, body: &body };
-            forward.run(upgrade, &mut exchange).await
+            let (preferred_endpoint, timeouts, retry) =
+                (effects.preferred_endpoint, &route.timeouts, route.retry.as_ref());
+            let (client, head, body) = (&client, &head, &body);
+            let forward =
+                Forward { client, service, upstream, preferred_endpoint, timeouts, retry, head, body };
+            forward.run(upgrade, &effects, &mut exchange).await
         }
         (Ok(Action::Forward(..)), None) => Err(Failure::NoEndpoints),
         (Ok(Action::Respond(response)), _) => Ok(response.map(local)),
-        (Err(failure), _) => Err(failure),
+        (Ok(Action::Check(_)), _) => Err(Failure::InvalidRoute),
+        (Err(failure), _) => relayed.map(|response| *response).ok_or(failure),
     };
     let must_close = matches!(result, Err(Failure::BadRequest(_) | Failure::Misdirected | Failure::Connect));
     let mut response = result.unwrap_or_else(|failure| {
         exchange.error.get_or_insert_with(|| failure.to_string());
-        failure.response(is_grpc).map(local)
+        effects.failure_response(failure, is_grpc).map(local)
     });
     effects.apply_to_response(response.headers_mut());
     if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         if must_close || client.draining.is_cancelled() {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        if matches!(response.body(), Source::Gateway(_)) {
+        if is_relayed || matches!(response.body(), Source::Gateway(_)) {
             body.discard();
         }
     }
-    exchange.respond(response)
+    let gzip = effects.compress(response.status(), response.headers_mut(), Gzip::new);
+    exchange.respond(response, gzip)
+}
+
+fn context<'a>(client: &'a Client, snapshot: &'a Snapshot) -> Context<'a> {
+    Context {
+        router: &snapshot.router,
+        acme: &snapshot.config.acme,
+        trusted_proxies: &client.guard.state.trusted_proxies,
+        services: &snapshot.config.services,
+        unix_time: || jiff::Timestamp::now().as_second().try_into().unwrap_or(0),
+    }
 }
 
 /// Sends a copy of a request in the background. Does nothing if the service has no endpoint, or the budget is used up.
@@ -109,7 +132,10 @@ struct Forward<'a> {
     service: &'a str,
     /// The service, in the configuration with which the request was planned.
     upstream: &'a Upstream,
-    route: &'a Route,
+    /// Endpoint for the first attempt.
+    preferred_endpoint: Option<SocketAddr>,
+    timeouts: &'a Timeouts,
+    retry: Option<&'a Retry>,
     head: &'a Parts,
     body: &'a RequestBody,
 }
@@ -128,9 +154,10 @@ impl Forward<'_> {
     async fn run(
         &self,
         upgrade: Option<OnUpgrade>,
+        effects: &Effects<'_>,
         exchange: &mut Exchange,
     ) -> Result<Response<Source>, Failure> {
-        let deadline = self.route.timeouts.request.and_then(|timeout| exchange.started.checked_add(timeout));
+        let deadline = self.timeouts.request.and_then(|timeout| exchange.started.checked_add(timeout));
         let send = async {
             self.body.prefetch().await?;
             self.send_with_retries(exchange).await
@@ -143,6 +170,9 @@ impl Forward<'_> {
         let Received { mut response, lease, deadline: attempt_deadline } = received;
         let protocol = upgrade::accepted(&self.head.headers, response.headers());
         message::remove_hop_by_hop(response.headers_mut());
+        if let Some(endpoint) = exchange.endpoint {
+            effects.persist_session(self.service, endpoint, response.headers_mut());
+        }
         // The version of the backend must not decide whether the connection of the client stays open.
         *response.version_mut() = Version::HTTP_11;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -152,17 +182,27 @@ impl Forward<'_> {
             tokio::spawn(relay_upgraded(self.client.clone(), upgrades));
         }
         let timeout = deadline.into_iter().chain(attempt_deadline).min().map(timer);
-        Ok(response.map(|body| Source::Backend { body, _lease: lease, timeout }))
+        let read_timeout = self.timeouts.read.map(ReadTimeout::new);
+        Ok(response.map(|body| Source::Backend { body, _lease: lease, timeout, read_timeout }))
+    }
+
+    /// Returns when the backend has exceeded the read timeout, or never.
+    async fn stalled(&self) {
+        match self.timeouts.read {
+            Some(timeout) => Box::pin(self.body.stalled(timeout)).await,
+            None => std::future::pending().await,
+        }
     }
 
     async fn send_with_retries(&self, exchange: &mut Exchange) -> Result<Received, Failure> {
-        let mut retries = Retries::new(self.route.retry.as_ref(), &self.head.method);
-        let mut endpoint = self.upstream.pick(None).ok_or(Failure::NoEndpoints)?;
+        let mut retries = Retries::new(self.retry, &self.head.method);
+        let preferred = self.preferred_endpoint.and_then(|address| self.upstream.find(address));
+        let mut endpoint = preferred.or_else(|| self.upstream.pick(None)).ok_or(Failure::NoEndpoints)?;
         let mut body = self.body.next_attempt().ok_or(Failure::BackendUnavailable)?;
         let mut may_reuse = true;
         loop {
             exchange.endpoint = Some(endpoint.address);
-            let deadline = self.route.timeouts.backend_request.and_then(|it| Instant::now().checked_add(it));
+            let deadline = self.timeouts.backend_request.and_then(|it| Instant::now().checked_add(it));
             let worker = self.client.guard.worker;
             // Any other request keeps waiting, because the node may return.
             let may_repeat = retries.allows_lost_connection() && matches!(body, BackendBody::Empty);
@@ -171,6 +211,7 @@ impl Forward<'_> {
                 result = endpoint.send(worker, self.head.clone(), body, may_reuse) => result,
                 error = endpoint.abandoned(worker), if may_repeat => Err(error),
                 () = expired(deadline) => Err(SendError::timeout()),
+                () = self.stalled() => Err(SendError::timeout()),
             };
             exchange.error = result.as_ref().err().map(|error| error_chain(&*error.cause));
             let outcome = match &result {

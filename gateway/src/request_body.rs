@@ -32,6 +32,7 @@ const MIRROR_BUDGET: usize = 32 << 20;
 const MIRROR_MIN_COST: usize = 16 << 10;
 
 /// Body as it arrives from the client. `None` if it is empty.
+#[derive(Default)]
 pub(crate) struct RequestBody(Option<Arc<Mutex<Reader>>>);
 
 /// Reads the body for the current attempt, and copies it to the mirrors.
@@ -53,6 +54,8 @@ pub(crate) struct Reader {
     /// Whether the client may pause for any time, as in a streaming call of gRPC.
     may_pause: bool,
     idle_timeout: Option<Pin<Box<Sleep>>>,
+    /// Time at which the last part was read. `None` while the gateway waits for the client.
+    last_read: Option<Instant>,
     failure: Option<Failure>,
     mirrors: Vec<Mirror>,
 }
@@ -99,6 +102,7 @@ impl RequestBody {
             remaining: limit.unwrap_or(u64::MAX),
             may_pause,
             idle_timeout: None,
+            last_read: Some(Instant::now()),
             failure: None,
             mirrors: Vec::new(),
         }))))
@@ -147,6 +151,17 @@ impl RequestBody {
         BackendBody::Mirror(receiver)
     }
 
+    /// Returns when the backend has not taken a part of the body for `timeout`, although the client does not delay it.
+    pub(crate) async fn stalled(&self, timeout: Duration) {
+        let mut delay = timeout;
+        while !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+            let Some(reader) = &self.0 else { return };
+            delay =
+                timeout.saturating_sub(reader.lock().last_read.map(|it| it.elapsed()).unwrap_or_default());
+        }
+    }
+
     /// Returns the mistake of the client, if the body could not be read.
     pub(crate) fn failure(&self) -> Option<Failure> {
         self.0.as_ref()?.lock().failure
@@ -185,7 +200,7 @@ impl Reader {
             return Poll::Ready(Ok(None));
         }
         let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(cx) else {
-            self.waker = Some(cx.waker().clone());
+            (self.waker, self.last_read) = (Some(cx.waker().clone()), None);
             if self.may_pause {
                 return Poll::Pending;
             }
@@ -193,6 +208,7 @@ impl Reader {
                 self.idle_timeout.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.allowance)));
             return timeout.as_mut().poll(cx).map(|()| Err(Failure::BodyTimeout));
         };
+        self.last_read = Some(Instant::now());
         if let Some(timeout) = self.idle_timeout.take() {
             self.allowance = timeout.deadline().saturating_duration_since(Instant::now());
         }

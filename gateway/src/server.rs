@@ -144,7 +144,10 @@ impl Server {
                     Ok((stream, _)) => drop(tokio::spawn(self.clone().execute_commands(Channel(stream)))),
                     Err(_) => tokio::time::sleep(ACCEPT_ERROR_DELAY).await,
                 },
-                _ = sweeps.tick() => self.state.snapshot.load().sweep(),
+                _ = sweeps.tick() => {
+                    self.state.snapshot.load().sweep();
+                    self.state.rate_limits.sweep();
+                }
                 () = self.state.draining.cancelled() => break,
             }
         }

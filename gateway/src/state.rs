@@ -12,6 +12,8 @@ use tokio_util::sync::CancellationToken;
 use crate::access_log::AccessLog;
 use crate::clients::{Clients, ConnectionId, Usage};
 use crate::metrics::Metrics;
+use crate::passwords::Passwords;
+use crate::rate_limits::RateLimits;
 use crate::request_body::MirrorBudget;
 use crate::snapshot::Snapshot;
 
@@ -23,6 +25,8 @@ pub(crate) struct State {
     pub(crate) metrics: Metrics,
     pub(crate) access_log: Option<AccessLog>,
     pub(crate) mirror_budget: MirrorBudget,
+    pub(crate) passwords: Passwords,
+    pub(crate) rate_limits: RateLimits,
     /// Cancelled when the process accepts no more connections.
     pub(crate) draining: CancellationToken,
 }
@@ -61,6 +65,8 @@ impl State {
             metrics: Metrics::default(),
             access_log,
             mirror_budget: MirrorBudget::default(),
+            passwords: Passwords::default(),
+            rate_limits: RateLimits::default(),
             draining: CancellationToken::new(),
         }
     }

@@ -1,6 +1,7 @@
 //! TLS towards clients and backends: certificates and keys from PEM.
 
 pub(crate) mod backend;
+pub(crate) mod client_certificate;
 pub(crate) mod frontend;
 
 use std::sync::{Arc, LazyLock};

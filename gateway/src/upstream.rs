@@ -147,6 +147,14 @@ impl Upstream {
         reachable.or_else(|| others.next()).or(after.first()).cloned()
     }
 
+    /// Returns the endpoint with this address, unless it was recently unreachable.
+    pub(crate) fn find(&self, address: SocketAddr) -> Option<Arc<Endpoint>> {
+        self.endpoints
+            .iter()
+            .find(|it| it.address == address && it.avoided.load(Ordering::Relaxed) == 0)
+            .cloned()
+    }
+
     /// Abandons the endpoints that have one of the `unreachable` addresses, unless `successor` still uses them.
     pub(crate) fn abandon(&self, unreachable: &BTreeSet<IpAddr>, successor: &Upstream) {
         for endpoint in self.endpoints.iter().filter(|it| unreachable.contains(&it.address.ip())) {

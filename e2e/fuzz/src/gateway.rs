@@ -8,7 +8,7 @@ use gateway_core::model::{
     AcmeChallenges, Backend, Config, Filter, HeaderModifier, Listener, Match, PathMatch, Protocol, Route,
     VirtualHost,
 };
-use gateway_core::plan::{Action, Connection, Context, plan_request};
+use gateway_core::plan::{Action, Check, Connection, Context, plan_request};
 use gateway_core::proxy_protocol::{self, Parsed};
 use gateway_core::router::Router;
 use http::Request;
@@ -89,7 +89,15 @@ fn parse_request(input: &[u8]) -> Option<Parts> {
 fn plan(router: &Router, request: &mut Parts) -> Option<String> {
     let (acme, trusted_proxies) = (&AcmeChallenges::default(), &TrustedProxies::default());
     let connection = Connection { listener: LISTENER, peer: IpAddr::from([192, 0, 2, 1]).into(), tls: None };
-    let plan = plan_request(Context { router, acme, trusted_proxies }, &connection, request, &mut || 0);
+    let context = Context { router, acme, trusted_proxies, services: &Default::default(), unix_time: || 0 };
+    let mut plan = plan_request(context, &connection, request, &mut || 0);
+    // All checks pass, so that the filters after them run too.
+    while let Some(pending) = plan.take_pending() {
+        if let Check::ForwardAuth(server) = pending.check {
+            pending.auth_request(server, request, &mut || 0).ok()?;
+        }
+        plan.resume(*pending, request, &mut || 0);
+    }
     plan.effects.apply_to_response(&mut http::HeaderMap::new());
     match plan.action {
         Ok(Action::Forward(service, ..)) => Some(service.to_owned()),

@@ -34,10 +34,16 @@ impl ClientKey {
         if proxies.sends_headers(address) || proxies.sends_proxy_protocol(address) {
             return None;
         }
-        Some(ClientKey(match address {
-            IpAddr::V4(_) => address,
+        Some(address.into())
+    }
+}
+
+impl From<IpAddr> for ClientKey {
+    fn from(address: IpAddr) -> ClientKey {
+        ClientKey(match address.to_canonical() {
+            IpAddr::V4(address) => address.into(),
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        }))
+        })
     }
 }
 

@@ -17,6 +17,8 @@ pub(crate) struct CorsPolicy {
     headers: Option<HeaderValue>,
     expose_headers: Option<HeaderValue>,
     max_age: HeaderValue,
+    /// Whether it has the meaning of [`LiteralCors`](crate::model::Filter::LiteralCors).
+    is_literal: bool,
 }
 
 impl CorsPolicy {
@@ -34,18 +36,39 @@ impl CorsPolicy {
             headers: list(&cors.allow_headers)?,
             expose_headers: list(&cors.expose_headers)?,
             max_age: cors.max_age_seconds.into(),
+            is_literal: false,
         })
+    }
+
+    /// Compiles a policy with the meaning that ingress-nginx gives to it.
+    pub(crate) fn literal(cors: &Cors) -> Result<CorsPolicy, RouteError> {
+        Ok(CorsPolicy { is_literal: true, ..CorsPolicy::new(cors)? })
     }
 
     /// Returns the `Origin` header of a request, if this origin is allowed.
     pub(crate) fn allowed_origin(&self, request: &Parts) -> Option<HeaderValue> {
+        if self.is_literal && self.origins.iter().any(|pattern| pattern == "*") {
+            return Some(HeaderValue::from_static("*"));
+        }
         let value = request.headers.get(header::ORIGIN)?;
         let origin = value.to_str().ok()?;
-        self.origins.iter().any(|pattern| matches_origin(pattern, origin)).then(|| value.clone())
+        // In ingress-nginx, a wildcard stands for one label.
+        let has_labels =
+            |pattern: &str| !self.is_literal || pattern.matches('.').count() == origin.matches('.').count();
+        self.origins
+            .iter()
+            .any(|pattern| matches_origin(pattern, origin) && has_labels(pattern))
+            .then(|| value.clone())
     }
 
     /// Returns the headers that only the response to a preflight request has. `None` for other requests.
     pub(crate) fn preflight_headers(&self, request: &Parts) -> Option<HeaderMap> {
+        if self.is_literal {
+            return self
+                .allowed_origin(request)
+                .filter(|_| request.method == Method::OPTIONS)
+                .map(|_| HeaderMap::new());
+        }
         let method = request.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD)?;
         if request.method != Method::OPTIONS || !request.headers.contains_key(header::ORIGIN) {
             return None;
@@ -75,8 +98,17 @@ impl CorsPolicy {
         });
         headers.append(header::VARY, HeaderValue::from_static("Origin"));
         let Some(origin) = origin else { return };
+        if self.is_literal {
+            for (name, value) in [
+                (header::ACCESS_CONTROL_ALLOW_METHODS, self.methods.as_ref()),
+                (header::ACCESS_CONTROL_ALLOW_HEADERS, self.headers.as_ref()),
+                (header::ACCESS_CONTROL_MAX_AGE, Some(&self.max_age)),
+            ] {
+                headers.extend(value.map(|value| (name, value.clone())));
+            }
+        }
         let exposed = match &self.expose_headers {
-            Some(all) if all == "*" && self.allow_credentials => {
+            Some(all) if all == "*" && self.allow_credentials && !self.is_literal => {
                 let names: Vec<&str> = headers.keys().map(|name| name.as_str()).collect();
                 HeaderValue::try_from(names.join(", ")).ok()
             }

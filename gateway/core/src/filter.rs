@@ -1,16 +1,41 @@
 //! Filters of routes and backends, compiled, and their effect on requests and responses.
 
-use bytes::Bytes;
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::request::Parts;
-use http::{Response, StatusCode, Uri};
+mod basic_auth;
+mod canary;
+mod client_certificate;
+mod compression;
+mod effects;
+mod forward_auth;
+mod headers;
+mod matched;
+mod rewrite;
+mod session;
+mod template;
 
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use http::header::{self, HeaderValue};
+use http::{Response, StatusCode};
+use ipnet::IpNet;
+
+use self::basic_auth::BasicAuth;
+pub use self::basic_auth::Password;
+pub(crate) use self::canary::Canary;
+use self::client_certificate::ClientCertificate;
+pub use self::client_certificate::PeerCertificate;
+pub use self::effects::Effects;
+pub(crate) use self::effects::Stop;
+pub(crate) use self::forward_auth::ForwardAuth;
+pub use self::forward_auth::Verdict;
+use self::headers::{ComputedHeaders, HeaderChanges, header_value};
+pub(crate) use self::matched::Matched;
+use self::rewrite::{RedirectTo, RegexRewrite};
+use self::session::SessionPolicy;
+use self::template::Template;
 use crate::cors::CorsPolicy;
-use crate::message::{
-    CDN_LOOP, Failure, empty_response, is_hop_by_hop, remove_spellings, text_response, with_path,
-};
-use crate::model::{self, HeaderModifier, Mirror, PathModifier, Redirect};
-use crate::path::has_parent_segment;
+use crate::message::empty_response;
+use crate::model::{self, Compression, Limit, Mirror, PathModifier, Redirect, SourceRanges};
 use crate::route_error::RouteError;
 
 /// Compiled [`model::Filter`].
@@ -18,48 +43,33 @@ use crate::route_error::RouteError;
 pub(crate) enum Filter {
     RequestHeaders(HeaderChanges),
     ResponseHeaders(HeaderChanges),
+    ComputedHeaders(ComputedHeaders),
     Redirect(Redirect),
+    RedirectTo(Box<RedirectTo>),
     Rewrite { host: Option<HeaderValue>, path: Option<PathModifier> },
+    RegexRewrite(RegexRewrite),
+    StripPrefix(Vec<String>),
     Mirror(Mirror),
     Cors(Box<CorsPolicy>),
-    Unavailable(String),
+    SourceRanges(SourceRanges),
+    BasicAuth(Box<BasicAuth>),
+    ForwardAuth(Box<ForwardAuth>),
+    ClientCertificate(Box<ClientCertificate>),
+    Limit(Limit),
+    Respond(Page),
+    UnavailablePage(Page),
+    FallbackService(String),
+    Session(SessionPolicy),
+    HashBy(Template),
+    Compress(Compression),
 }
 
-/// Compiled [`HeaderModifier`].
+/// Compiled [`model::Page`].
 #[derive(Debug)]
-pub(crate) struct HeaderChanges {
-    set: Vec<(HeaderName, HeaderValue)>,
-    add: Vec<(HeaderName, HeaderValue)>,
-    remove: Vec<HeaderName>,
-}
-
-/// Request as it was matched, before any filter has changed it.
-pub(crate) struct Matched<'a> {
-    pub(crate) scheme: &'static str,
-    pub(crate) host_name: &'a str,
-    /// Port of the listener.
-    pub(crate) port: u16,
-    /// Normal form of the path, with the query.
-    pub(crate) uri: Uri,
-    /// Path and query as the client has sent them, unless only the normal form is unambiguous.
-    pub(crate) sent: Uri,
-    /// Number of bytes of the path that a prefix has matched. `None` after other kinds of matches.
-    pub(crate) prefix_length: Option<usize>,
-}
-
-/// What the filters of a request leave to do.
-#[derive(Debug, Default)]
-pub struct Effects<'a> {
-    /// Services that get a copy of the request, each with the head as it was at its filter.
-    pub mirrors: Vec<(&'a str, Parts)>,
-    response_changes: Vec<ResponseChange<'a>>,
-}
-
-#[derive(Debug)]
-enum ResponseChange<'a> {
-    Headers(&'a HeaderChanges),
-    /// Policy, and the origin of the request if it is allowed.
-    Cors(&'a CorsPolicy, Option<HeaderValue>),
+pub(crate) struct Page {
+    status: StatusCode,
+    content_type: HeaderValue,
+    body: Bytes,
 }
 
 // === impl Filter ===
@@ -75,173 +85,101 @@ impl model::Filter {
 }
 
 impl Filter {
-    /// Compiles a filter.
-    pub(crate) fn new(filter: &model::Filter) -> Result<Filter, RouteError> {
+    /// Compiles a list of filters. One that makes the route unavailable replaces all others.
+    pub(crate) fn compile(filters: &[model::Filter]) -> Result<Vec<Filter>, RouteError> {
+        let blocks =
+            |it: &&model::Filter| matches!(it, model::Filter::Unavailable(_) | model::Filter::Unknown(_));
+        filters.iter().find(blocks).map_or(filters, std::slice::from_ref).iter().map(Filter::new).collect()
+    }
+
+    /// Returns the filter that responds with status 503 and this reason.
+    pub(crate) fn unavailable(reason: &str) -> Filter {
+        Filter::Respond(Page {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            content_type: HeaderValue::from_static("text/plain; charset=utf-8"),
+            body: format!("{reason}\n").into(),
+        })
+    }
+
+    fn new(filter: &model::Filter) -> Result<Filter, RouteError> {
         Ok(match filter {
             model::Filter::RequestHeaders(changes) => Filter::RequestHeaders(HeaderChanges::new(changes)?),
             model::Filter::ResponseHeaders(changes) => Filter::ResponseHeaders(HeaderChanges::new(changes)?),
+            model::Filter::ComputedHeaders(headers) => {
+                Filter::ComputedHeaders(ComputedHeaders::new(headers)?)
+            }
             model::Filter::Redirect(redirect) => Filter::Redirect(redirect.clone()),
+            model::Filter::RedirectTo(redirect) => Filter::RedirectTo(Box::new(RedirectTo::new(redirect)?)),
             model::Filter::Rewrite(rewrite) => Filter::Rewrite {
                 host: rewrite.hostname.as_deref().map(header_value).transpose()?,
                 path: rewrite.path.clone(),
             },
+            model::Filter::RegexRewrite(rewrite) => Filter::RegexRewrite(RegexRewrite::new(rewrite)?),
+            model::Filter::StripPrefix(prefixes) => Filter::StripPrefix(prefixes.clone()),
             model::Filter::Mirror(mirror) => Filter::Mirror(mirror.clone()),
             model::Filter::Cors(cors) => Filter::Cors(Box::new(CorsPolicy::new(cors)?)),
-            model::Filter::Unavailable(reason) => Filter::Unavailable(reason.clone()),
-            _ => Filter::Unavailable("this node cannot apply a filter of the route; upgrade it".to_owned()),
+            model::Filter::LiteralCors(cors) => Filter::Cors(Box::new(CorsPolicy::literal(cors)?)),
+            model::Filter::SourceRanges(ranges) => Filter::SourceRanges(ranges.clone()),
+            model::Filter::BasicAuth(auth) => Filter::BasicAuth(Box::new(BasicAuth::new(auth)?)),
+            model::Filter::ForwardAuth(auth) => Filter::ForwardAuth(Box::new(ForwardAuth::new(auth)?)),
+            model::Filter::ClientCertificate(policy) => {
+                Filter::ClientCertificate(Box::new(ClientCertificate::new(policy)?))
+            }
+            model::Filter::Limit(limit) => Filter::Limit(limit.clone()),
+            model::Filter::Respond(page) => Filter::Respond(Page::new(page)?),
+            model::Filter::UnavailablePage(page) => Filter::UnavailablePage(Page::new(page)?),
+            model::Filter::FallbackService(service) => Filter::FallbackService(service.clone()),
+            model::Filter::Session(session) => Filter::Session(SessionPolicy::new(session)?),
+            model::Filter::HashBy(value) => Filter::HashBy(Template::new(value)?),
+            model::Filter::Compress(settings) => Filter::Compress(settings.clone()),
+            model::Filter::Unavailable(reason) => Filter::unavailable(reason),
+            model::Filter::Unknown(_) => {
+                Filter::unavailable("this node cannot apply a filter of the route; upgrade it")
+            }
         })
     }
-}
 
-fn header_value(text: &str) -> Result<HeaderValue, RouteError> {
-    text.parse().map_err(|_| RouteError::HeaderValue(text.to_owned()))
-}
-
-// === impl HeaderChanges ===
-
-impl HeaderChanges {
-    /// Omits changes of the headers that delimit messages: with them, a route could make one message look like two.
-    /// The header that detects loops cannot be changed either.
-    fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, RouteError> {
-        let name = |text: &String| {
-            let name: HeaderName = text.parse().map_err(|_| RouteError::HeaderName(text.to_owned()))?;
-            let is_fixed = name == header::CONTENT_LENGTH || name == CDN_LOOP || is_hop_by_hop(name.as_str());
-            Ok::<_, RouteError>((!is_fixed).then_some(name))
-        };
-        let headers = |pairs: &[(String, String)]| {
-            let mut headers = Vec::new();
-            for (key, value) in pairs {
-                headers.extend(name(key)?.zip(Some(header_value(value)?)));
-            }
-            Ok::<_, RouteError>(headers)
-        };
-        let remove =
-            modifier.remove.iter().filter_map(|key| name(key).transpose()).collect::<Result<_, _>>()?;
-        Ok(HeaderChanges { set: headers(&modifier.set)?, add: headers(&modifier.add)?, remove })
-    }
-
-    /// Also removes the other spellings of the headers that are set or removed.
-    fn apply_to_request(&self, headers: &mut HeaderMap) {
-        for name in self.set.iter().map(|(name, _)| name).chain(&self.remove) {
-            remove_spellings(headers, name);
-        }
-        self.apply(headers);
-    }
-
-    fn apply(&self, headers: &mut HeaderMap) {
-        for (name, value) in &self.set {
-            headers.insert(name, value.clone());
-        }
-        for (name, value) in &self.add {
-            headers.append(name, value.clone());
-        }
-        for name in &self.remove {
-            headers.remove(name);
+    /// Whether a connection of a client may be relayed as a whole. Filters that must see requests to protect a backend
+    /// allow none.
+    pub(crate) fn admits_connection(&self, client: IpAddr) -> bool {
+        match self {
+            Filter::SourceRanges(ranges) => ranges.contains(client),
+            Filter::BasicAuth(_)
+            | Filter::ForwardAuth(_)
+            | Filter::ClientCertificate(_)
+            | Filter::Limit(_)
+            | Filter::Respond(_) => false,
+            _ => true,
         }
     }
 }
 
-// === impl Effects ===
+// === impl SourceRanges ===
 
-impl<'a> Effects<'a> {
-    /// Applies filters to a request, until one of them responds.
-    pub(crate) fn run(
-        &mut self,
-        filters: &'a [Filter],
-        matched: &Matched<'_>,
-        request: &mut Parts,
-        random: &mut impl FnMut() -> u64,
-    ) -> Result<Option<Response<Bytes>>, Failure> {
-        // Independent of the position of their filters, so that they also apply to redirects.
-        self.response_changes.extend(filters.iter().filter_map(|filter| match filter {
-            Filter::ResponseHeaders(changes) => Some(ResponseChange::Headers(changes)),
-            Filter::Cors(policy) => Some(ResponseChange::Cors(policy, policy.allowed_origin(request))),
-            _ => None,
-        }));
-        for filter in filters {
-            match filter {
-                Filter::RequestHeaders(changes) => changes.apply_to_request(&mut request.headers),
-                Filter::ResponseHeaders(_) => {}
-                Filter::Unavailable(reason) => {
-                    return Ok(Some(text_response(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))));
-                }
-                Filter::Redirect(redirect) => return matched.redirect(redirect).map(Some),
-                Filter::Rewrite { host, path } => {
-                    if let Some(host) = host {
-                        request.headers.insert(header::HOST, host.clone());
-                    }
-                    if let Some(path) = path {
-                        request.uri = matched.modified_uri(path)?;
-                    }
-                }
-                Filter::Mirror(Mirror { service, numerator, denominator }) => {
-                    if random().checked_rem((*denominator).into()).is_some_and(|n| n < u64::from(*numerator))
-                    {
-                        self.mirrors.push((service, request.clone()));
-                    }
-                }
-                Filter::Cors(policy) => {
-                    if let Some(headers) = policy.preflight_headers(request) {
-                        let mut response = empty_response(StatusCode::NO_CONTENT);
-                        *response.headers_mut() = headers;
-                        return Ok(Some(response));
-                    }
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    /// Changes the headers of the response, whether it is from a backend or from the gateway.
-    pub fn apply_to_response(&self, headers: &mut HeaderMap) {
-        for change in &self.response_changes {
-            match change {
-                ResponseChange::Headers(changes) => changes.apply(headers),
-                ResponseChange::Cors(policy, origin) => policy.apply(origin.as_ref(), headers),
-            }
-        }
+impl SourceRanges {
+    /// Returns whether a client is allowed.
+    fn contains(&self, client: IpAddr) -> bool {
+        let contains = |networks: &Vec<IpNet>| networks.iter().any(|it| it.contains(&client.to_canonical()));
+        self.allow.as_ref().is_none_or(contains) && !contains(&self.deny)
     }
 }
 
-// === impl Matched ===
+// === impl Page ===
 
-impl Matched<'_> {
-    /// Returns what follows the first `length` bytes of the normal path, if possible as the client has spelled it.
-    fn path_after(&self, length: usize) -> &str {
-        let (prefix, normal) = self.uri.path().split_at(length);
-        let sent = self.sent.path().strip_prefix(prefix);
-        sent.filter(|rest| rest.starts_with('/') && !has_parent_segment(rest)).unwrap_or(normal)
+impl Page {
+    fn new(page: &model::Page) -> Result<Page, RouteError> {
+        let status = StatusCode::from_u16(page.status).ok().filter(|status| !status.is_informational());
+        Ok(Page {
+            status: status.ok_or(RouteError::Status(page.status))?,
+            content_type: header_value(&page.content_type)?,
+            body: page.body.clone().into(),
+        })
     }
 
-    fn modified_uri(&self, modifier: &PathModifier) -> Result<Uri, Failure> {
-        let mut path = match (modifier, self.prefix_length) {
-            (PathModifier::ReplacePrefix(prefix), Some(length)) => match self.path_after(length) {
-                "" => prefix.trim_end_matches('/').to_owned(),
-                rest => [prefix.trim_end_matches('/'), rest].concat(),
-            },
-            (PathModifier::ReplaceFull(path) | PathModifier::ReplacePrefix(path), _) => path.clone(),
-        };
-        if !path.starts_with('/') {
-            path.insert(0, '/');
-        }
-        with_path(&self.uri, path).ok_or(Failure::InvalidRoute)
-    }
-
-    fn redirect(&self, redirect: &Redirect) -> Result<Response<Bytes>, Failure> {
-        let scheme = redirect.scheme.as_deref().unwrap_or(self.scheme);
-        let default_port = if scheme == "https" { 443 } else { 80 };
-        let port = redirect.port.unwrap_or(if redirect.scheme.is_some() { default_port } else { self.port });
-        let port = if port == default_port { String::new() } else { format!(":{port}") };
-        let host = redirect.hostname.as_deref().unwrap_or(self.host_name);
-        if host.is_empty() {
-            return Err(Failure::BadRequest("it must name exactly one host"));
-        }
-        let uri =
-            redirect.path.as_ref().map_or_else(|| Ok(self.sent.clone()), |path| self.modified_uri(path))?;
-        let location =
-            format!("{scheme}://{host}{port}{uri}").try_into().map_err(|_| Failure::InvalidRoute)?;
-        let mut response = empty_response(redirect.status.try_into().map_err(|_| Failure::InvalidRoute)?);
-        response.headers_mut().insert(header::LOCATION, location);
-        Ok(response)
+    fn response(&self) -> Response<Bytes> {
+        let mut response = empty_response(self.status).map(|_| self.body.clone());
+        response.headers_mut().insert(header::CONTENT_TYPE, self.content_type.clone());
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
     }
 }

@@ -2,15 +2,12 @@
 
 use http::request::Parts;
 use http::{HeaderName, Method};
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::Regex;
 
 use crate::message::join_values;
 use crate::model::{Match, PathMatch, ValueMatch};
 use crate::path;
 use crate::route_error::RouteError;
-
-/// Maximum size of a compiled regular expression, and of its cache in each thread, in bytes.
-const REGEX_SIZE_LIMIT: usize = 256 << 10;
 
 /// Compiled [`Match`].
 #[derive(Debug)]
@@ -119,6 +116,15 @@ impl Matcher {
         }
     }
 
+    /// Whether the path `/` meets the condition for the path.
+    pub(crate) fn matches_root(&self) -> bool {
+        match &self.path {
+            PathMatcher::Whole(value) | PathMatcher::Start(value, _) => value.matches(b"/"),
+            PathMatcher::Prefix(prefix) => prefix.is_empty(),
+            PathMatcher::GrpcMethod(_) => false,
+        }
+    }
+
     /// Whether the literal path has a character that only some backends take for a separator.
     pub(crate) fn names_separator(&self) -> bool {
         let (PathMatcher::Whole(ValueMatcher::Exact(text)) | PathMatcher::Prefix(text)) = &self.path else {
@@ -162,11 +168,8 @@ impl ValueMatcher {
     }
 
     fn regex(pattern: &str) -> Result<ValueMatcher, RouteError> {
-        // Paths are ASCII. With Unicode, a few `\w` would exceed the size limit.
-        let mut builder = RegexBuilder::new(&format!("^(?:{pattern})$"));
-        builder.unicode(false).size_limit(REGEX_SIZE_LIMIT).dfa_size_limit(REGEX_SIZE_LIMIT);
-        let regex = builder.build().map_err(|_| RouteError::Regex(pattern.to_owned()))?;
-        Ok(ValueMatcher::Regex(regex))
+        let regex = crate::pattern::compile(&format!("^(?:{pattern})$"));
+        regex.map(ValueMatcher::Regex).map_err(|_| RouteError::Regex(pattern.to_owned()))
     }
 
     fn matches(&self, value: &[u8]) -> bool {

@@ -59,6 +59,12 @@ pub enum Failure {
     /// A timeout of the route has expired.
     #[error("the backend did not respond in time")]
     Timeout,
+    /// The authentication server of the route cannot be asked, for this reason.
+    #[error("cannot ask the authentication server: {0}")]
+    AuthUnavailable(&'static str),
+    /// The request has waited too long for the verification of its password.
+    #[error("too many passwords are being verified; try again later")]
+    TooManyPasswords,
 }
 
 // === impl Failure ===
@@ -77,7 +83,10 @@ impl Failure {
             Failure::InvalidRoute => (StatusCode::INTERNAL_SERVER_ERROR, 14),
             Failure::Loop => (StatusCode::LOOP_DETECTED, 13),
             Failure::InvalidResponse => (StatusCode::BAD_GATEWAY, 14),
-            Failure::NoEndpoints | Failure::BackendUnavailable => (StatusCode::SERVICE_UNAVAILABLE, 14),
+            Failure::NoEndpoints
+            | Failure::BackendUnavailable
+            | Failure::AuthUnavailable(_)
+            | Failure::TooManyPasswords => (StatusCode::SERVICE_UNAVAILABLE, 14),
             Failure::Timeout => (StatusCode::GATEWAY_TIMEOUT, 4),
         };
         if !is_grpc {

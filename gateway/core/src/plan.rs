@@ -1,22 +1,28 @@
 //! Decides what happens to a request: the gateway responds, or forwards it to a service.
 
+mod pending;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::iter::Chain;
 use std::net::{IpAddr, SocketAddr};
+use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Response, StatusCode, header};
 
-use crate::filter::{Effects, Matched};
+pub use self::pending::{AuthServer, Check, Pending};
+use crate::filter::{Effects, Filter, Matched, PeerCertificate, Stop};
 use crate::forwarded::{Peer, TrustedProxies};
 use crate::https_redirect;
 use crate::message::{self, Failure};
-use crate::model::{AcmeChallenges, ClientValidation};
+use crate::model::{AcmeChallenges, ClientValidation, Service};
 use crate::path;
-use crate::router::{Route, Router, VirtualHost};
+use crate::router::{Backend, Candidate, Route, Router, VirtualHost};
 use crate::spelling::Selection;
 
 /// Path of the responses to HTTP-01 challenges (RFC 8555, section 8.3).
@@ -31,6 +37,10 @@ pub struct Context<'a> {
     pub acme: &'a AcmeChallenges,
     /// Proxies that may name the address of the client.
     pub trusted_proxies: &'a TrustedProxies,
+    /// Value of [`Config::services`](crate::model::Config::services).
+    pub services: &'a BTreeMap<String, Service>,
+    /// Returns the seconds since 1970. Only routes with sessions call it.
+    pub unix_time: fn() -> u64,
 }
 
 /// Connection of a client. It can be older than the current configuration.
@@ -51,6 +61,8 @@ pub struct Handshake {
     pub hostname: Arc<str>,
     /// Validation that the client has passed.
     pub client_validation: Option<Arc<ClientValidation>>,
+    /// Certificate of the client, if that validation has a policy.
+    pub certificate: Option<Arc<PeerCertificate>>,
 }
 
 /// Decision about a request.
@@ -73,6 +85,20 @@ pub enum Action<'a> {
     Respond(Response<Bytes>),
     /// The request goes to the service with this name, with the policies of this route.
     Forward(&'a str, &'a Route),
+    /// The request must pass a check. See [`Plan::take_pending`].
+    Check(Box<Pending<'a>>),
+}
+
+/// Position of a request among the filters of its virtual host, route and backend.
+#[derive(Debug)]
+struct Cursor<'a> {
+    context: Context<'a>,
+    listener: SocketAddr,
+    candidate: &'a Candidate,
+    /// Backend, once the filters of the route have run.
+    backend: Option<&'a Backend>,
+    /// Filters that have not run yet.
+    filters: Chain<slice::Iter<'a, Filter>, slice::Iter<'a, Filter>>,
 }
 
 /// Decides about a request, and changes its head to the one that the backend gets. `random` returns uniformly
@@ -83,13 +109,34 @@ pub fn plan_request<'a>(
     request: &mut Parts,
     random: &mut impl FnMut() -> u64,
 ) -> Plan<'a> {
-    let (client, effects) = (connection.peer.address, Effects::default());
-    let mut plan = Plan { client, route: None, effects, action: Err(Failure::NoRoute) };
+    let mut plan = Plan::new(connection.peer.address);
     plan.action = plan.decide(context, connection, request, random);
     plan
 }
 
+// === impl Plan ===
+
 impl<'a> Plan<'a> {
+    fn new(client: IpAddr) -> Plan<'a> {
+        Plan { client, route: None, effects: Effects::default(), action: Err(Failure::NoRoute) }
+    }
+
+    /// Takes the check that the request waits for. Until [`Self::resume`] is called, the action is a failure.
+    pub fn take_pending(&mut self) -> Option<Box<Pending<'a>>> {
+        match std::mem::replace(&mut self.action, Err(Failure::InvalidRoute)) {
+            Ok(Action::Check(pending)) => Some(pending),
+            action => {
+                self.action = action;
+                None
+            }
+        }
+    }
+
+    /// Runs the remaining filters of a request that has passed its check.
+    pub fn resume(&mut self, pending: Pending<'a>, request: &mut Parts, random: &mut impl FnMut() -> u64) {
+        self.action = self.run(pending.cursor, pending.matched, request, random);
+    }
+
     fn decide(
         &mut self,
         context: Context<'a>,
@@ -111,18 +158,11 @@ impl<'a> Plan<'a> {
         }
         let virtual_host = virtual_host(context.router, connection, &host_name)?;
         let candidate = virtual_host.find(&host_name, request).ok_or(Failure::NoRoute)?;
-        let route = *self.route.insert(&candidate.route);
+        let route: &'a Route = &candidate.route;
+        self.route = Some(route);
         let selection = Selection { host: virtual_host, host_name: &host_name, request, candidate };
         let sent = selection.uri_to_forward(&sent)?;
         let uri = std::mem::replace(&mut request.uri, sent.clone());
-        let matched = Matched {
-            scheme,
-            host_name: &host_name,
-            port,
-            uri,
-            sent,
-            prefix_length: candidate.matcher.prefix_length(),
-        };
         let filters = https_redirect::filters(
             route,
             context.router,
@@ -130,26 +170,100 @@ impl<'a> Plan<'a> {
             &host_name,
             is_forwarded_https,
         );
-        if let Some(response) = self.effects.run(filters, &matched, request, random)? {
-            return Ok(Action::Respond(response));
-        }
-        if route
-            .max_body_bytes
-            .is_some_and(|limit| content_length(request).is_some_and(|length| length > limit))
-        {
-            return Err(Failure::BodyTooLarge);
-        }
-        let backend = route.backend(random()).ok_or(Failure::InvalidRoute)?;
-        match self.effects.run(&backend.filters, &matched, request, random)? {
-            Some(response) => Ok(Action::Respond(response)),
-            // A rewrite can make `..` of a part of a segment: `/static../x` may become `/files/../x`.
-            None if request.uri.path() != matched.sent.path()
-                && path::has_parent_segment(request.uri.path()) =>
-            {
-                Err(Failure::BadRequest("the rewritten path leads to a parent directory"))
+        let matched = Matched {
+            scheme,
+            forwarded_scheme: is_forwarded_https.map(|is_https| if is_https { "https" } else { "http" }),
+            host: Cow::Borrowed(&host),
+            host_name,
+            port,
+            uri,
+            sent,
+            prefix_length: candidate.matcher.prefix_length(),
+            client: self.client,
+            certificate: connection.tls.as_ref().and_then(|handshake| handshake.certificate.clone()),
+        };
+        self.effects.prepare(filters, request);
+        let filters = virtual_host.filters.iter().chain(filters);
+        let cursor = Cursor { context, listener: connection.listener, candidate, backend: None, filters };
+        self.run(cursor, matched, request, random)
+    }
+
+    /// Runs filters, until one of them responds or needs a check.
+    fn run(
+        &mut self,
+        mut cursor: Cursor<'a>,
+        matched: Matched<'_>,
+        request: &mut Parts,
+        random: &mut impl FnMut() -> u64,
+    ) -> Result<Action<'a>, Failure> {
+        let (context, candidate) = (cursor.context, cursor.candidate);
+        let route: &'a Route = &candidate.route;
+        let backend = loop {
+            if let Some(filter) = cursor.filters.next() {
+                let check = match self.effects.run(filter, &matched, request, random)? {
+                    None => continue,
+                    Some(Stop::Respond(response)) => return Ok(Action::Respond(response)),
+                    Some(Stop::Limit(limit)) => Check::Limit(limit),
+                    Some(Stop::Password(password)) => Check::Password(password),
+                    Some(Stop::ForwardAuth(auth)) => Check::ForwardAuth(AuthServer(auth)),
+                };
+                return Ok(Action::Check(Box::new(Pending { check, cursor, matched: matched.into_owned() })));
             }
-            None => Ok(Action::Forward(backend.service.as_deref().ok_or(Failure::InvalidRoute)?, route)),
+            if let Some(backend) = cursor.backend {
+                break backend;
+            }
+            if route.max_body_bytes.is_some_and(|limit| content_length(request).is_some_and(|it| it > limit))
+            {
+                return Err(Failure::BodyTooLarge);
+            }
+            if let Some(policy) = self.effects.session_policy {
+                let session =
+                    policy.session(request, matched.client_scheme() == "https", (context.unix_time)());
+                self.effects.session = Some(Box::new(session));
+            }
+            let backend =
+                self.select_backend(context, route, request, random).ok_or(Failure::InvalidRoute)?;
+            self.effects.prepare(&backend.filters, request);
+            (cursor.backend, cursor.filters) =
+                (Some(backend), backend.filters.iter().chain(slice::Iter::default()));
+        };
+        // A rewrite can make `..` of a part of a segment: `/static../x` may become `/files/../x`.
+        if request.uri.path() != matched.sent.path() && path::has_parent_segment(request.uri.path()) {
+            return Err(Failure::BadRequest("the rewritten path leads to a parent directory"));
         }
+        let service = backend.service.as_deref().ok_or(Failure::InvalidRoute)?;
+        let fallback = self.effects.fallback_service.filter(|_| context.endpoints(service).is_empty());
+        let service = fallback.unwrap_or(service);
+        self.effects.select_endpoint(service, || context.endpoints(service));
+        Ok(Action::Forward(service, route))
+    }
+
+    /// Selects the backend of the session, or else the canary, or else one by weight. The first two must have endpoints.
+    fn select_backend(
+        &self,
+        context: Context<'a>,
+        route: &'a Route,
+        request: &Parts,
+        random: &mut impl FnMut() -> u64,
+    ) -> Option<&'a Backend> {
+        let by_session = self.effects.session.as_ref().and_then(|session| {
+            let has_endpoint = |name: &str| session.endpoint(name, context.endpoints(name)).is_some();
+            route.backends.iter().find(|backend| backend.service.as_deref().is_some_and(has_endpoint))
+        });
+        let is_ready = |backend: &&Backend| {
+            backend.service.as_deref().is_some_and(|it| !context.endpoints(it).is_empty())
+        };
+        by_session
+            .or_else(|| route.canary_backend(request, random).filter(is_ready))
+            .or_else(|| route.backend(random()))
+    }
+}
+
+// === impl Context ===
+
+impl<'a> Context<'a> {
+    fn endpoints(&self, service: &str) -> &'a [SocketAddr] {
+        self.services.get(service).map(|service| service.endpoints.as_slice()).unwrap_or_default()
     }
 }
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use http::request::Parts;
 
-use crate::filter::Filter;
+use crate::filter::{Canary, Filter};
 use crate::hostname::HostnameMap;
 use crate::hostname_users::HostnameUsers;
 use crate::matcher::Matcher;
-use crate::model::{self, Match, Protocol, Retry, ServerTls, Timeouts};
+use crate::model::{self, Match, PathMatch, Protocol, Retry, ServerTls, Timeouts};
 use crate::route_error::RouteError;
 
 /// All listeners of a configuration.
@@ -47,6 +47,8 @@ pub struct VirtualHost {
     pub tls: Option<usize>,
     /// Whether routes are selected for requests, and not for whole connections.
     pub is_http: bool,
+    /// Filters that run before those of each route.
+    pub(crate) filters: Vec<Filter>,
     candidates: Arc<RouteTable>,
     source_ranges: Option<Vec<model::IpNet>>,
     /// Value of [`model::VirtualHost::users`].
@@ -67,6 +69,8 @@ pub(crate) struct Candidate {
     pub(crate) lenient_matcher: Option<Arc<Matcher>>,
     pub(crate) route: Arc<Route>,
     single_label_wildcard: bool,
+    /// Whether the route has hostnames, none of which is a wildcard.
+    pub(crate) has_exact_hostname: bool,
     /// Namespace of the route, if it has no exact hostname.
     namespace: Option<Arc<str>>,
 }
@@ -85,7 +89,9 @@ pub struct Route {
     pub(crate) filters: Vec<Filter>,
     /// Filters of the route and its backends that clients must not avoid.
     pub(crate) protections: Vec<model::Filter>,
-    backends: Vec<Backend>,
+    pub(crate) backends: Vec<Backend>,
+    /// Conditions for the last backend, which then has no weight.
+    canary: Option<Box<Canary>>,
 }
 
 /// Compiled [`model::Backend`].
@@ -133,10 +139,14 @@ impl Router {
 
     fn compile_table(&mut self, routes: &[model::Route]) -> Arc<RouteTable> {
         let mut table = RouteTable::default();
-        routes
-            .iter()
-            .filter(|route| route.canary.is_none())
-            .for_each(|route| self.add_route(route, &mut table));
+        let mut canaries = BTreeMap::new();
+        for route in routes.iter().filter(|route| route.canary.is_some()) {
+            canaries.entry(canary_key(route)).or_insert(route);
+        }
+        for route in routes.iter().filter(|route| route.canary.is_none()) {
+            let canary = if canaries.is_empty() { None } else { canaries.get(&canary_key(route)).copied() };
+            self.add_route(route, canary, &mut table);
+        }
         for candidates in table.values_mut() {
             // Stable, so the order of the routes decides last.
             candidates.sort_by_key(|candidate| Reverse(candidate.matcher.precedence()));
@@ -157,15 +167,20 @@ impl Router {
                 (false, self.compile_table(&Vec::from_iter(routes)))
             }
         };
-        let mut tls = None;
+        let (mut tls, mut filters) = (None, Vec::new());
         if let Protocol::Https(settings, _) | Protocol::TlsTerminate(settings, _) = &host.protocol {
             tls = Some(self.server_tls.len());
             self.server_tls.push(settings.clone());
+            if let Some(policy) = settings.client_validation.as_ref().and_then(|it| it.policy.clone()) {
+                filters = Filter::compile(&[model::Filter::ClientCertificate(policy)])
+                    .unwrap_or_else(|error| vec![Filter::unavailable(&error.to_string())]);
+            }
         }
         VirtualHost {
             hostname: host.hostname.as_str().into(),
             tls,
             is_http,
+            filters,
             candidates,
             source_ranges: host.source_ranges.clone(),
             users: host.users.clone(),
@@ -174,10 +189,19 @@ impl Router {
         }
     }
 
-    fn add_route(&mut self, route: &model::Route, candidates: &mut RouteTable) {
-        let compiled = Arc::new(self.compile_route(route));
+    fn add_route(
+        &mut self,
+        route: &model::Route,
+        canary: Option<&model::Route>,
+        candidates: &mut RouteTable,
+    ) {
+        let mut compiled = self.compile_route(route);
+        if let Some(canary) = canary {
+            self.add_canary(&mut compiled, canary);
+        }
+        let compiled = Arc::new(compiled);
         let is_exact = !route.hostnames.is_empty() && !route.hostnames.iter().any(|it| it.starts_with('*'));
-        let namespace: Option<Arc<str>> = route.name.split('/').nth(1).filter(|_| !is_exact).map(Arc::from);
+        let namespace: Option<Arc<str>> = namespace_in(&route.name).filter(|_| !is_exact).map(Arc::from);
         let (all_requests, all_hosts) = ([Match::default()], [String::new()]);
         for conditions in if route.matches.is_empty() { &all_requests[..] } else { &route.matches } {
             let Some(matcher) = self.check(route, Matcher::new(conditions)) else { continue };
@@ -189,6 +213,7 @@ impl Router {
                 lenient_matcher: lenient.flatten().map(Arc::new),
                 route: compiled.clone(),
                 single_label_wildcard,
+                has_exact_hostname: is_exact,
                 namespace: namespace.clone(),
             };
             for hostname in if route.hostnames.is_empty() { &all_hosts[..] } else { &route.hostnames } {
@@ -198,14 +223,12 @@ impl Router {
     }
 
     fn compile_route(&mut self, route: &model::Route) -> Route {
-        let compile =
-            |filters: &[model::Filter]| filters.iter().map(Filter::new).collect::<Result<Vec<_>, _>>();
-        let filters = self.check(route, compile(&route.filters));
+        let filters = self.check(route, Filter::compile(&route.filters));
         let (mut backends, mut cumulative_weight) = (Vec::new(), 0);
         // A filter may protect a backend, so no request is forwarded without it.
         for backend in route.backends.iter().filter(|_| filters.is_some()) {
             cumulative_weight += u64::from(backend.weight);
-            let filters = self.check(route, compile(&backend.filters));
+            let filters = self.check(route, Filter::compile(&backend.filters));
             let service = filters.as_ref().and(backend.service.clone());
             backends.push(Backend { service, cumulative_weight, filters: filters.unwrap_or_default() });
         }
@@ -223,7 +246,30 @@ impl Router {
             filters: filters.unwrap_or_default(),
             protections: all_filters.filter(|filter| filter.is_protection()).cloned().collect(),
             backends,
+            canary: None,
         }
+    }
+
+    /// Adds the backend of a canary, unless the primary route is invalid, or has filters that this would avoid.
+    fn add_canary(&mut self, primary: &mut Route, canary: &model::Route) {
+        let Some((conditions, backend)) = canary.canary.as_ref().zip(canary.backends.first()) else { return };
+        let Some(cumulative_weight) = primary.backends.last().map(|it| it.cumulative_weight) else { return };
+        if primary.forwards()
+            && primary.backends.iter().all(|it| it.filters.is_empty())
+            && let Some(conditions) = self.check(canary, Canary::new(conditions))
+        {
+            primary.backends.push(Backend {
+                service: backend.service.clone(),
+                cumulative_weight,
+                filters: Vec::new(),
+            });
+            primary.canary = Some(Box::new(conditions));
+        }
+    }
+
+    /// Returns the namespace of the object that a route was translated from.
+    pub(crate) fn namespace_of(&self, route: &Route) -> Option<&str> {
+        namespace_in(self.route_names.get(route.index)?)
     }
 
     /// Records the error of a result as a problem of `route`.
@@ -234,6 +280,25 @@ impl Router {
 
 fn is_in(ranges: Option<&[model::IpNet]>, client: IpAddr) -> bool {
     ranges.is_none_or(|ranges| ranges.iter().any(|range| range.contains(&client.to_canonical())))
+}
+
+/// Returns the namespace in the name of a route, which is `KIND/NAMESPACE/NAME`.
+fn namespace_in(name: &str) -> Option<&str> {
+    name.split('/').nth(1)
+}
+
+/// Returns what a canary and its primary route have in common. Only the latter says whether a path is an expression.
+fn canary_key(route: &model::Route) -> impl Ord + use<'_> {
+    let paths = route.matches.iter().map(|conditions| match &conditions.path {
+        PathMatch::Exact(text) => (true, text),
+        PathMatch::Prefix(text)
+        | PathMatch::StartsWith(text)
+        | PathMatch::Regex(text)
+        | PathMatch::RegexPrefix(text)
+        | PathMatch::GrpcMethod(text) => (false, text),
+    });
+    // Kind and namespace.
+    (route.name.rsplit_once('/').map(|(owner, _)| owner), &route.hostnames, paths.collect::<Vec<_>>())
 }
 
 // === impl Listener ===
@@ -263,6 +328,11 @@ impl VirtualHost {
         *self.hostname == *name
             || self.users.is_empty()
             || self.users.iter().any(|user| self.hostname_users.allows(name, user))
+    }
+
+    /// Returns whether its own filters allow relaying a whole connection of a client.
+    pub fn admits_connection(&self, client: IpAddr) -> bool {
+        self.filters.iter().all(|filter| filter.admits_connection(client))
     }
 
     /// Returns the route of a whole connection with this server name, which can be empty.
@@ -314,9 +384,27 @@ impl Route {
         !self.backends.is_empty() && !self.forwards()
     }
 
+    /// Returns the backend of the canary, if that gets a request.
+    pub(crate) fn canary_backend(
+        &self,
+        request: &Parts,
+        random: &mut impl FnMut() -> u64,
+    ) -> Option<&Backend> {
+        self.canary.as_ref().filter(|canary| canary.selects(request, random())).and(self.backends.last())
+    }
+
     /// Selects a backend by weight. `None` if none has a weight.
     pub fn backend(&self, random: u64) -> Option<&Backend> {
         let point = random.checked_rem(self.backends.last()?.cumulative_weight)?;
         self.backends.iter().find(|backend| point < backend.cumulative_weight)
+    }
+}
+
+// === impl Backend ===
+
+impl Backend {
+    /// Returns whether the filters allow relaying a whole connection of a client.
+    pub fn admits_connection(&self, client: IpAddr) -> bool {
+        self.filters.iter().all(|filter| filter.admits_connection(client))
     }
 }

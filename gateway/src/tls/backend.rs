@@ -1,6 +1,7 @@
 //! TLS connections to backends, and the validation of their certificates.
 
 use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use gateway_core::model::BackendTls;
@@ -24,7 +25,8 @@ pub(crate) struct Connector(Result<(TlsConnector, ServerName<'static>), BoxError
 
 #[derive(Debug)]
 struct Verifier {
-    roots: Arc<RootCertStore>,
+    /// `None`: any certificate is accepted.
+    roots: Option<Arc<RootCertStore>>,
     /// DNS names and URIs that replace the server name in the validation.
     subject_alt_names: Vec<String>,
 }
@@ -35,7 +37,7 @@ impl Connector {
     /// `key` is that of the client certificate, if the settings name a valid one.
     pub(crate) fn new(settings: &BackendTls, key: Option<Arc<CertifiedKey>>) -> Connector {
         let compile = || {
-            let roots = load_roots(&settings.ca_pem)?;
+            let roots = if settings.skip_verification { None } else { Some(load_roots(&settings.ca_pem)?) };
             let verifier = Verifier { roots, subject_alt_names: settings.subject_alt_names.clone() };
             let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
                 .with_safe_default_protocol_versions()?
@@ -48,7 +50,13 @@ impl Connector {
             };
             // Sessions are stored by server name, which all endpoints have in common.
             config.resumption = Resumption::disabled();
-            Ok((TlsConnector::from(Arc::new(config)), ServerName::try_from(settings.server_name.clone())?))
+            // rustls sends no server name for an address.
+            let name = if settings.skip_verification && settings.server_name.is_empty() {
+                ServerName::from(IpAddr::from(Ipv4Addr::UNSPECIFIED))
+            } else {
+                ServerName::try_from(settings.server_name.clone())?
+            };
+            Ok((TlsConnector::from(Arc::new(config)), name))
         };
         Connector(compile())
     }
@@ -80,9 +88,10 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let algorithms = PROVIDER.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
         let has_name = |name: &String| {
             ServerName::try_from(name.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
                 || has_literal_name(end_entity, name)

@@ -15,6 +15,7 @@ use rustls::server::{
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 
+use super::client_certificate::Verifier;
 use super::{PROVIDER, load_certificate, load_roots};
 use crate::BoxError;
 
@@ -25,6 +26,8 @@ pub(crate) struct Terminator {
     /// Settings without an application protocol.
     pub(crate) stream: Arc<ServerConfig>,
     pub(crate) client_validation: Option<Arc<ClientValidation>>,
+    /// Verifier for after the handshake, if that validation has a policy.
+    pub(crate) verifier: Option<Verifier>,
 }
 
 /// Certificates of a virtual host, in the order of preference.
@@ -48,7 +51,14 @@ impl Terminator {
         let mut http = stream.clone();
         http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         let client_validation = validation.cloned().map(Arc::new);
-        Ok(Terminator { http: Arc::new(http), stream: Arc::new(stream), client_validation })
+        let verifier =
+            client_validation.as_ref().and_then(|it| Some(Verifier::new(it.clone(), it.policy.as_ref()?)));
+        Ok(Terminator {
+            http: Arc::new(http),
+            stream: Arc::new(stream),
+            verifier: verifier.transpose()?,
+            client_validation,
+        })
     }
 }
 
@@ -64,7 +74,7 @@ fn server_config(
     validation: Option<&ClientValidation>,
 ) -> Result<ServerConfig, BoxError> {
     let verifier: Arc<dyn ClientCertVerifier> = match validation {
-        Some(validation) if validation.insecure_fallback => {
+        Some(validation) if validation.insecure_fallback || validation.policy.is_some() => {
             Arc::new(InsecureFallback(load_roots(&validation.ca_pem)?.subjects()))
         }
         Some(validation) => {

@@ -113,9 +113,6 @@ pub enum Filter {
     Unavailable(String),
     /// Responds with status 403 to clients outside the ranges.
     SourceRanges(SourceRanges),
-    /// Lets clients within the ranges skip the following [`Filter::BasicAuth`] and [`Filter::ForwardAuth`], like
-    /// `satisfy any` in nginx. Without such a filter, other clients get status 403.
-    SkipAuth(SourceRanges),
     /// Requires a user name and a password.
     BasicAuth(BasicAuth),
     /// Asks another server whether the request is allowed.

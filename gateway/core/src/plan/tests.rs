@@ -1,11 +1,14 @@
 //! Requests against small configurations.
 
+mod access;
 mod spelling;
+mod traffic;
 
 use http::{HeaderMap, Request, Version};
 
 use super::*;
-use crate::model::{self, *};
+use crate::filter::Verdict;
+use crate::model::{self, Backend, Filter, *};
 
 /// Gateway with one listener, and a connection to it.
 struct Fixture {
@@ -14,6 +17,9 @@ struct Fixture {
     trusted_proxies: TrustedProxies,
     connection: Connection,
     random: u64,
+    services: BTreeMap<String, Service>,
+    /// Status and headers of the response of each authentication server.
+    auth_response: (u16, &'static str),
 }
 
 /// Result of a request.
@@ -24,6 +30,9 @@ struct Handled {
     request: Parts,
     response: HeaderMap,
     mirrors: Vec<String>,
+    /// Service and head of the last request to an authentication server.
+    auth_request: Option<(String, Parts)>,
+    endpoint: Option<SocketAddr>,
 }
 
 impl Fixture {
@@ -37,6 +46,8 @@ impl Fixture {
             trusted_proxies: TrustedProxies::default(),
             connection: Connection { listener: address, peer: IpAddr::from([10, 0, 0, 1]).into(), tls: None },
             random: 0,
+            services: BTreeMap::new(),
+            auth_response: (200, ""),
         }
     }
 
@@ -57,20 +68,63 @@ impl Fixture {
             builder = builder.header("host", "a.com");
         }
         let (mut request, ()) = builder.body(()).unwrap().into_parts();
-        let context =
-            Context { router: &self.router, acme: &self.acme, trusted_proxies: &self.trusted_proxies };
-        let plan = plan_request(context, &self.connection, &mut request, &mut || self.random);
+        let context = Context {
+            router: &self.router,
+            acme: &self.acme,
+            trusted_proxies: &self.trusted_proxies,
+            services: &self.services,
+            unix_time: || 1000,
+        };
+        let mut plan = plan_request(context, &self.connection, &mut request, &mut || self.random);
+        let auth_request = self.make_checks(&mut plan, &mut request);
         let local =
             |response: Response<Bytes>| (response.status().as_str().to_owned(), response.headers().clone());
+        let endpoint = plan.effects.preferred_endpoint;
         let (outcome, mut response) = match plan.action {
-            Ok(Action::Forward(service, _)) => (service.to_owned(), HeaderMap::new()),
+            Ok(Action::Forward(service, _)) => {
+                let mut headers = HeaderMap::new();
+                if let Some(endpoint) = endpoint.or(context.endpoints(service).first().copied()) {
+                    plan.effects.persist_session(service, endpoint, &mut headers);
+                }
+                (service.to_owned(), headers)
+            }
+            Ok(Action::Check(_)) => panic!("a check remains"),
             Ok(Action::Respond(response)) => local(response),
-            Err(failure) => local(failure.response(message::is_grpc(&request))),
+            Err(failure) => local(plan.effects.failure_response(failure, message::is_grpc(&request))),
         };
         plan.effects.apply_to_response(&mut response);
         let mirrors =
             plan.effects.mirrors.iter().map(|(name, head)| format!("{name} {}", head.uri)).collect();
-        Handled { outcome, request, response, mirrors }
+        Handled { outcome, request, response, mirrors, auth_request, endpoint }
+    }
+
+    /// Makes the checks of a plan, in which all limits are exceeded. A relayed response has the status 299.
+    fn make_checks(&self, plan: &mut Plan<'_>, request: &mut Parts) -> Option<(String, Parts)> {
+        let mut auth_request = None;
+        while let Some(pending) = plan.take_pending() {
+            let verdict = match &pending.check {
+                Check::Limit(limit) => Verdict::Respond(limit.refusal()),
+                Check::Password(it) if it.has_user && it.hash.verify(&it.password) => Verdict::Allow,
+                Check::Password(it) => Verdict::Respond(it.refusal()),
+                Check::ForwardAuth(server) => match pending.auth_request(*server, request, &mut || 0) {
+                    Ok((service, head)) => {
+                        auth_request = Some((service.to_owned(), head));
+                        let (status, headers) =
+                            (self.auth_response.0.try_into().unwrap(), headers(self.auth_response.1));
+                        pending.auth_verdict(*server, (status, &headers), request, &mut plan.effects)
+                    }
+                    Err(failure) => Verdict::Respond(failure.response(false)),
+                },
+            };
+            match verdict {
+                Verdict::Allow => plan.resume(*pending, request, &mut || self.random),
+                Verdict::Respond(response) => plan.action = Ok(Action::Respond(response)),
+                Verdict::Relay => {
+                    plan.action = Ok(Action::Respond(message::empty_response(299_u16.try_into().unwrap())))
+                }
+            }
+        }
+        auth_request
     }
 
     #[track_caller]
@@ -79,6 +133,12 @@ impl Fixture {
             assert_eq!(self.send(request).outcome, *expected, "{request}");
         }
     }
+}
+
+/// Parses headers in the form of [`Fixture::send`].
+fn headers(text: &str) -> HeaderMap {
+    let pairs = text.split(" | ").filter_map(|line| line.split_once(": "));
+    pairs.map(|(name, value)| (name.parse::<http::HeaderName>().unwrap(), value.parse().unwrap())).collect()
 }
 
 /// Returns the sorted headers, in the form of [`Fixture::send`].
@@ -267,7 +327,8 @@ fn tls_connection_serves_only_the_virtual_host_of_its_handshake() {
         ("admin.a.com", https(Some(ClientValidation::default()), "admin")),
         ("raw.a.com", Protocol::TlsPassthrough(Vec::new())),
     ]);
-    gateway.connection.tls = Some(Handshake { hostname: "*.a.com".into(), client_validation: None });
+    gateway.connection.tls =
+        Some(Handshake { hostname: "*.a.com".into(), client_validation: None, certificate: None });
     gateway.check(&[
         ("GET / | host: x.a.com", "public"),
         ("GET / | host: admin.a.com", "421"),
@@ -275,7 +336,8 @@ fn tls_connection_serves_only_the_virtual_host_of_its_handshake() {
         ("GET / | host: b.com", "404"),
     ]);
     // A connection from before the validation was configured.
-    gateway.connection.tls = Some(Handshake { hostname: "admin.a.com".into(), client_validation: None });
+    gateway.connection.tls =
+        Some(Handshake { hostname: "admin.a.com".into(), client_validation: None, certificate: None });
     gateway.check(&[("GET / | host: admin.a.com", "421")]);
     gateway.connection.tls.as_mut().unwrap().client_validation = Some(Arc::default());
     gateway.check(&[("GET / | host: admin.a.com", "admin")]);

@@ -71,7 +71,11 @@ fn request(cluster: &mut FakeCluster, url: &str, forwarded: Option<&str>) -> Str
         (Router::new(&config), url.host().unwrap(), url.scheme_str() == Some("https"));
     let listener = SocketAddr::new(NODE.parse().unwrap(), if is_tls { 443 } else { 80 });
     let Some(host) = router.listener(listener).and_then(|it| it.host(name)) else { return "none".into() };
-    let tls = is_tls.then(|| Handshake { hostname: host.hostname.clone(), client_validation: None });
+    let tls = is_tls.then(|| Handshake {
+        hostname: host.hostname.clone(),
+        client_validation: None,
+        certificate: None,
+    });
     let connection = Connection { listener, peer: IpAddr::from([10, 0, 0, 1]).into(), tls };
     let mut request = http::Request::get(url.path()).header("host", name);
     if let Some(scheme) = forwarded {
@@ -81,7 +85,13 @@ fn request(cluster: &mut FakeCluster, url: &str, forwarded: Option<&str>) -> Str
         forwarded_headers: vec!["10.0.0.0/8".parse().unwrap()],
         ..TrustedProxies::default()
     };
-    let context = Context { router: &router, acme: &config.acme, trusted_proxies: &proxies };
+    let context = Context {
+        router: &router,
+        acme: &config.acme,
+        trusted_proxies: &proxies,
+        services: &config.services,
+        unix_time: || 1000,
+    };
     let (mut head, ()) = request.body(()).unwrap().into_parts();
     match plan_request(context, &connection, &mut head, &mut || 0).action {
         Ok(Action::Forward(service, ..)) => service.split('/').next().unwrap().to_owned(),

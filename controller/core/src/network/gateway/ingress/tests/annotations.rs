@@ -2,7 +2,7 @@
 
 use gateway_core::forwarded::TrustedProxies;
 use gateway_core::model::{BackendProtocol, Config, Filter, Protocol, Route};
-use gateway_core::plan::{Action, Connection, Context, plan_request};
+use gateway_core::plan::{Action, Check, Connection, Context, plan_request};
 use gateway_core::router::Router;
 use k8s_openapi::ByteString;
 use serde_json::{Map, Value, json};
@@ -53,7 +53,8 @@ fn put_ingress(cluster: &mut FakeCluster, text: &str) {
         .put("ingresses", json!({"metadata": {"name": words[0], "annotations": annotations}, "spec": spec}));
 }
 
-/// Sends `METHOD TARGET | HEADER…` from 192.0.2.9 to port 80. Returns `SERVICE TARGET`, or `STATUS [LOCATION]`.
+/// Sends `METHOD TARGET | HEADER…` from 192.0.2.9 to port 80. Returns `SERVICE TARGET`, `auth SERVICE TARGET` for
+/// the request to an authentication server, or `STATUS [LOCATION]`.
 fn send(config: &Config, text: &str) -> String {
     let mut parts = text.split(" | ");
     let (method, target) = parts.next().unwrap().split_once(' ').unwrap();
@@ -65,15 +66,36 @@ fn send(config: &Config, text: &str) -> String {
     request.headers.entry("host").or_insert(http::HeaderValue::from_static("a.example"));
     let (router, trusted_proxies) = (Router::new(config), TrustedProxies::default());
     assert!(router.problems.is_empty(), "{:?}", router.problems);
-    let context = Context { router: &router, acme: &config.acme, trusted_proxies: &trusted_proxies };
+    let context = Context {
+        router: &router,
+        acme: &config.acme,
+        trusted_proxies: &trusted_proxies,
+        services: &config.services,
+        unix_time: || 0,
+    };
     let peer = std::net::IpAddr::from([192, 0, 2, 9]).into();
     let connection = Connection { listener: "0.0.0.0:80".parse().unwrap(), peer, tls: None };
-    let response = match plan_request(context, &connection, &mut request, &mut || 0).action {
+    let mut plan = plan_request(context, &connection, &mut request, &mut || 0);
+    while let Some(pending) = plan.take_pending() {
+        match &pending.check {
+            Check::Limit(_) => {}
+            Check::Password(it) if it.has_user && it.hash.verify(&it.password) => {}
+            Check::Password(_) => return "401".to_owned(),
+            Check::ForwardAuth(server) => {
+                let asked = pending.auth_request(*server, &request, &mut || 0);
+                return asked
+                    .map_or("503".to_owned(), |(service, head)| format!("auth {service} {}", head.uri));
+            }
+        }
+        plan.resume(*pending, &mut request, &mut || 0);
+    }
+    let response = match plan.action {
         Ok(Action::Forward(service, ..)) => {
             let name = service.split(['/', ':']).nth(1).unwrap();
             return format!("{name} {}", request.uri.path_and_query().unwrap());
         }
         Ok(Action::Respond(response)) => response,
+        Ok(Action::Check(_)) => panic!("a check remains"),
         Err(failure) => failure.response(false),
     };
     let location = response.headers().get("location").map(|it| format!(" {}", it.to_str().unwrap()));

@@ -1,0 +1,113 @@
+//! Basic authentication (RFC 7617).
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+
+use super::headers::{header_name, header_value, is_fixed, set_header};
+use crate::htpasswd::{self, PasswordHash};
+use crate::message::text_response;
+use crate::model;
+use crate::route_error::RouteError;
+
+/// Compiled [`model::BasicAuth`].
+#[derive(Debug)]
+pub(crate) struct BasicAuth {
+    users: BTreeMap<Vec<u8>, PasswordHash>,
+    /// Value of `WWW-Authenticate`.
+    challenge: HeaderValue,
+    remove_authorization: bool,
+    user_header: Option<HeaderName>,
+}
+
+/// Password that must be verified before a request continues.
+pub struct Password<'a> {
+    /// Password from the client.
+    pub password: Vec<u8>,
+    /// Hash to compare it with.
+    pub hash: &'a PasswordHash,
+    /// Whether the user exists. If not, the password is refused after it was compared with the hash of another user, so
+    /// that the time of the response does not reveal the names.
+    pub has_user: bool,
+    filter: &'a BasicAuth,
+}
+
+impl model::BasicAuth {
+    /// Returns the users who cannot sign in, because their hash has an unsupported format or is too expensive.
+    pub fn unusable_users(&self) -> Vec<&str> {
+        let users = htpasswd::parse(&self.htpasswd).into_iter();
+        users.filter_map(|(user, hash)| hash.is_none().then_some(user)).collect()
+    }
+}
+
+// === impl BasicAuth ===
+
+impl BasicAuth {
+    pub(super) fn new(auth: &model::BasicAuth) -> Result<BasicAuth, RouteError> {
+        let users = htpasswd::parse(&auth.htpasswd).into_iter();
+        let users: BTreeMap<_, _> =
+            users.filter_map(|(user, hash)| Some((user.as_bytes().to_vec(), hash?))).collect();
+        if users.is_empty() {
+            return Err(RouteError::NoUsers);
+        }
+        let realm = auth.realm.replace('\\', "\\\\").replace('"', "\\\"");
+        Ok(BasicAuth {
+            users,
+            challenge: header_value(&format!("Basic realm=\"{realm}\""))?,
+            remove_authorization: auth.remove_authorization,
+            user_header: auth.user_header.as_deref().map(header_name).transpose()?.filter(|it| !is_fixed(it)),
+        })
+    }
+
+    /// Returns the password of a request, and gives the request the headers that it has if the password is correct.
+    pub(super) fn take_password(&self, request: &mut Parts) -> Option<Password<'_>> {
+        let credentials = credentials(request)?;
+        let (user, password) = credentials.split_at(credentials.iter().position(|byte| *byte == b':')?);
+        let known = self.users.get(user);
+        let hash = known.or_else(|| self.users.values().next())?;
+        if self.remove_authorization {
+            request.headers.remove(header::AUTHORIZATION);
+        }
+        if let Some(name) = &self.user_header {
+            set_header(&mut request.headers, name, HeaderValue::from_bytes(user).ok());
+        }
+        Some(Password { password: password[1..].to_vec(), hash, has_user: known.is_some(), filter: self })
+    }
+
+    pub(super) fn refusal(&self) -> Response<Bytes> {
+        let text = "this route requires a valid user name and password\n".to_owned();
+        let mut response = text_response(StatusCode::UNAUTHORIZED, text);
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, self.challenge.clone());
+        response
+    }
+}
+
+/// Returns `USER:PASSWORD`. `None` also if there are several headers, of which a backend might believe another one.
+fn credentials(request: &Parts) -> Option<Vec<u8>> {
+    let mut values = request.headers.get_all(header::AUTHORIZATION).iter();
+    let (Some(value), None) = (values.next(), values.next()) else { return None };
+    let (_, encoded) =
+        value.to_str().ok()?.split_once(' ').filter(|(it, _)| it.eq_ignore_ascii_case("basic"))?;
+    STANDARD_NO_PAD.decode(encoded.trim().trim_end_matches('=')).ok()
+}
+
+// === impl Password ===
+
+impl Password<'_> {
+    /// Returns the response to a wrong password.
+    pub fn refusal(&self) -> Response<Bytes> {
+        self.filter.refusal()
+    }
+}
+
+impl fmt::Debug for Password<'_> {
+    /// Omits the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Password").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,199 @@
+//! Runs the filters of a request, and keeps what they leave to do for its response.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderValue};
+use http::request::Parts;
+use http::{Response, StatusCode};
+
+use super::basic_auth::Password;
+use super::forward_auth::ForwardAuth;
+use super::headers::HeaderChanges;
+use super::matched::Matched;
+use super::session::{self, Session, SessionPolicy};
+use super::{Filter, Page, compression, rewrite};
+use crate::cors::CorsPolicy;
+use crate::message::{Failure, empty_response, text_response};
+use crate::model::{Compression, Limit, Mirror};
+
+/// What the filters of a request leave to do.
+#[derive(Debug, Default)]
+pub struct Effects<'a> {
+    /// Services that get a copy of the request, each with the head as it was at its filter.
+    pub mirrors: Vec<(&'a str, Parts)>,
+    /// Endpoint that gets the request, unless it is unreachable.
+    pub preferred_endpoint: Option<SocketAddr>,
+    /// Cookies for the client from authentication servers.
+    pub(crate) cookies: Vec<HeaderValue>,
+    pub(crate) session_policy: Option<&'a SessionPolicy>,
+    pub(crate) session: Option<Box<Session<'a>>>,
+    pub(crate) fallback_service: Option<&'a str>,
+    response_changes: Vec<ResponseChange<'a>>,
+    unavailable_page: Option<&'a Page>,
+    /// Settings, and whether the client accepts gzip.
+    compression: Option<(&'a Compression, bool)>,
+    /// Hash that selects the endpoint.
+    hash: Option<u64>,
+}
+
+#[derive(Debug)]
+enum ResponseChange<'a> {
+    Headers(&'a HeaderChanges),
+    /// Policy, and the origin of the request if it is allowed.
+    Cors(&'a CorsPolicy, Option<HeaderValue>),
+}
+
+/// Reason why the filters that follow one do not run, or not yet.
+#[derive(Debug)]
+pub(crate) enum Stop<'a> {
+    Respond(Response<Bytes>),
+    Limit(&'a Limit),
+    Password(Password<'a>),
+    ForwardAuth(&'a ForwardAuth),
+}
+
+impl<'a> Effects<'a> {
+    /// Records the filters whose position does not matter, so that they also apply to redirects and refusals.
+    pub(crate) fn prepare(&mut self, filters: &'a [Filter], request: &Parts) {
+        for filter in filters {
+            match filter {
+                Filter::ResponseHeaders(changes) => {
+                    self.response_changes.push(ResponseChange::Headers(changes))
+                }
+                Filter::Cors(policy) => {
+                    self.response_changes.push(ResponseChange::Cors(policy, policy.allowed_origin(request)));
+                }
+                Filter::UnavailablePage(page) => self.unavailable_page = Some(page),
+                Filter::FallbackService(service) => self.fallback_service = Some(service),
+                Filter::Session(policy) => self.session_policy = Some(policy),
+                Filter::Compress(settings) => {
+                    self.compression = Some((settings, compression::is_accepted(request)))
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Applies a filter to a request.
+    pub(crate) fn run(
+        &mut self,
+        filter: &'a Filter,
+        matched: &Matched<'_>,
+        request: &mut Parts,
+        random: &mut impl FnMut() -> u64,
+    ) -> Result<Option<Stop<'a>>, Failure> {
+        match filter {
+            Filter::RequestHeaders(changes) => changes.apply_to_request(&mut request.headers),
+            Filter::ComputedHeaders(headers) => {
+                headers.apply(matched, &request.clone(), &mut request.headers)
+            }
+            Filter::Redirect(redirect) => return Ok(Some(Stop::Respond(matched.redirect(redirect)?))),
+            Filter::RedirectTo(redirect) => {
+                return Ok(redirect.respond(matched, request)?.map(Stop::Respond));
+            }
+            Filter::Respond(page) => return Ok(Some(Stop::Respond(page.response()))),
+            Filter::Rewrite { host, path } => {
+                if let Some(host) = host {
+                    request.headers.insert(header::HOST, host.clone());
+                }
+                if let Some(path) = path {
+                    request.uri = matched.modified_uri(path)?;
+                }
+            }
+            Filter::RegexRewrite(rewrite) => rewrite.apply(matched, request)?,
+            Filter::StripPrefix(prefixes) => rewrite::strip_prefix(prefixes, matched, request)?,
+            Filter::Mirror(Mirror { service, numerator, denominator }) => {
+                if random().checked_rem((*denominator).into()).is_some_and(|n| n < u64::from(*numerator)) {
+                    self.mirrors.push((service, request.clone()));
+                }
+            }
+            Filter::Cors(policy) => {
+                if let Some(headers) = policy.preflight_headers(request) {
+                    let mut response = empty_response(StatusCode::NO_CONTENT);
+                    *response.headers_mut() = headers;
+                    return Ok(Some(Stop::Respond(response)));
+                }
+            }
+            Filter::HashBy(value) => {
+                let value = value.expand(matched, request, None);
+                self.hash = (!value.is_empty()).then(|| session::hash(0, &value));
+            }
+            Filter::SourceRanges(ranges) if ranges.contains(matched.client) => {}
+            Filter::SourceRanges(_) => {
+                let text = "this route does not allow requests from your address\n".to_owned();
+                return Ok(Some(Stop::Respond(text_response(StatusCode::FORBIDDEN, text))));
+            }
+            Filter::BasicAuth(auth) => {
+                let password = auth.take_password(request);
+                return Ok(Some(password.map_or_else(|| Stop::Respond(auth.refusal()), Stop::Password)));
+            }
+            Filter::ForwardAuth(auth) => return Ok(Some(Stop::ForwardAuth(auth))),
+            Filter::ClientCertificate(policy) => {
+                return Ok(policy.apply(matched, request)?.map(Stop::Respond));
+            }
+            Filter::Limit(limit)
+                if limit.exempt.iter().any(|it| it.contains(&matched.client.to_canonical())) => {}
+            Filter::Limit(limit) => return Ok(Some(Stop::Limit(limit))),
+            Filter::ResponseHeaders(_)
+            | Filter::UnavailablePage(_)
+            | Filter::FallbackService(_)
+            | Filter::Session(_)
+            | Filter::Compress(_) => {}
+        }
+        Ok(None)
+    }
+
+    /// Sets the preferred endpoint, if a session or a hash selects one.
+    pub(crate) fn select_endpoint<'e>(&mut self, service: &str, endpoints: impl Fn() -> &'e [SocketAddr]) {
+        let by_session = self.session.as_ref().and_then(|session| session.endpoint(service, endpoints()));
+        self.preferred_endpoint = by_session.or_else(|| {
+            let hash = self.hash?;
+            endpoints().iter().copied().max_by_key(|endpoint| session::endpoint_hash(hash, *endpoint))
+        });
+    }
+
+    /// Binds the session of the client to the endpoint that has responded.
+    pub fn persist_session(&self, service: &str, endpoint: SocketAddr, headers: &mut HeaderMap) {
+        if let Some(session) = &self.session {
+            session.persist(service, endpoint, headers);
+        }
+    }
+
+    /// Returns the response to a failure: the page of the route if it is one of the backend.
+    pub fn failure_response(&self, failure: Failure, is_grpc: bool) -> Response<Bytes> {
+        let is_unavailable =
+            matches!(failure, Failure::NoEndpoints | Failure::BackendUnavailable | Failure::Timeout);
+        let page = self.unavailable_page.filter(|_| is_unavailable && !is_grpc);
+        page.map_or_else(|| failure.response(is_grpc), Page::response)
+    }
+
+    /// Changes the headers of the response, whether it is from a backend or from the gateway.
+    pub fn apply_to_response(&self, headers: &mut HeaderMap) {
+        for cookie in &self.cookies {
+            headers.append(header::SET_COOKIE, cookie.clone());
+        }
+        for change in &self.response_changes {
+            match change {
+                ResponseChange::Headers(changes) => changes.apply(headers),
+                ResponseChange::Cors(policy, origin) => policy.apply(origin.as_ref(), headers),
+            }
+        }
+    }
+
+    /// Changes the headers of a response for compression with gzip. If the body must be compressed, returns the result of
+    /// `compressor`; if that is `None`, the body stays as it is.
+    pub fn compress<T>(
+        &self,
+        status: StatusCode,
+        headers: &mut HeaderMap,
+        compressor: impl FnOnce() -> Option<T>,
+    ) -> Option<T> {
+        let (_, is_accepted) =
+            self.compression.filter(|(it, _)| compression::applies(it, status, headers))?;
+        headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+        let compressor = is_accepted.then(compressor)??;
+        compression::set_headers(headers);
+        Some(compressor)
+    }
+}

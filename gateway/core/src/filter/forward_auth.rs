@@ -1,0 +1,200 @@
+//! Forward authentication: the request to the authentication server, and the meaning of its response.
+
+use bytes::Bytes;
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Method, Response, StatusCode, Uri};
+
+use super::headers::{ComputedHeaders, header_name, header_value, is_fixed};
+use super::matched::{Matched, redirect_response};
+use super::template::Template;
+use crate::message::{CDN_LOOP, is_spelling_of, remove_matching, remove_spellings, text_response};
+use crate::model::{self, AuthDialect};
+use crate::path::has_parent_segment;
+use crate::route_error::RouteError;
+
+/// Headers from which authentication servers learn what was requested. Many accept those of several dialects, so a client
+/// must not be able to send any.
+const DESCRIBING_HEADERS: [&str; 6] = [
+    "x-original-url",
+    "x-original-uri",
+    "x-original-method",
+    "x-auth-request-redirect",
+    "x-forwarded-uri",
+    "x-forwarded-method",
+];
+
+/// Compiled [`model::ForwardAuth`].
+#[derive(Debug)]
+pub(crate) struct ForwardAuth {
+    pub(crate) service: Option<String>,
+    dialect: AuthDialect,
+    url: Template,
+    method: Option<Method>,
+    request_headers: Option<Vec<HeaderName>>,
+    set_headers: ComputedHeaders,
+    /// In lower case.
+    response_headers: Vec<String>,
+    sign_in: Option<Template>,
+    cookies: Vec<String>,
+}
+
+/// Meaning of the response of an authentication server.
+#[derive(Debug)]
+pub enum Verdict {
+    /// The request continues.
+    Allow,
+    /// The client gets this response.
+    Respond(Response<Bytes>),
+    /// The client gets the response of the server.
+    Relay,
+}
+
+impl ForwardAuth {
+    pub(super) fn new(auth: &model::ForwardAuth) -> Result<ForwardAuth, RouteError> {
+        if !auth.url.0.contains("://") || auth.url.0.contains(char::is_whitespace) {
+            return Err(RouteError::Url(auth.url.0.clone()));
+        }
+        let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.clone()));
+        let names =
+            |names: &Vec<String>| names.iter().map(|it| header_name(it)).collect::<Result<Vec<_>, _>>();
+        names(&auth.response_headers)?;
+        auth.sign_in.as_ref().map(|location| header_value(&location.0)).transpose()?;
+        Ok(ForwardAuth {
+            service: auth.service.clone(),
+            dialect: auth.dialect,
+            url: Template::new(&auth.url)?,
+            method: auth.method.as_ref().map(method).transpose()?,
+            request_headers: auth.request_headers.as_ref().map(names).transpose()?,
+            set_headers: ComputedHeaders::new(&auth.set_headers)?,
+            response_headers: auth.response_headers.iter().map(|name| name.to_ascii_lowercase()).collect(),
+            sign_in: auth.sign_in.as_ref().map(Template::new).transpose()?,
+            cookies: auth.cookies.clone(),
+        })
+    }
+
+    /// Whether no request can influence the host in the URL.
+    pub(crate) fn has_fixed_host(&self) -> bool {
+        let literal = self.url.literal_start().split_once("://");
+        literal.is_some_and(|(_, rest)| rest.contains(['/', '?'])) || self.url.is_literal()
+    }
+
+    /// Returns the URL of the server, and the head of the request to it. `None` if the URL is invalid.
+    pub(crate) fn request(&self, matched: &Matched<'_>, original: &Parts) -> Option<(Uri, Parts)> {
+        let url = Uri::try_from(self.url.expand(matched, original, None)).ok()?;
+        let mut request = original.clone();
+        let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+        request.uri =
+            format!("{}{query}", url.path()).parse().ok().filter(|_| !has_parent_segment(url.path()))?;
+        remove_matching(&mut request.headers, |name| !self.sends(name));
+        request.headers.insert(header::HOST, url.authority()?.as_str().parse().ok()?);
+        let (method, uri) = (original.method.as_str().as_bytes(), matched.request_uri().as_bytes());
+        let original_url = matched.url();
+        let described: Vec<(&'static str, &[u8])> = match self.dialect {
+            AuthDialect::Nginx => vec![
+                ("x-original-url", original_url.as_slice()),
+                ("x-original-method", method),
+                ("x-auth-request-redirect", uri),
+                ("x-sent-from", "nginx-ingress-controller".as_bytes()),
+            ],
+            AuthDialect::Traefik => vec![("x-forwarded-method", method), ("x-forwarded-uri", uri)],
+            AuthDialect::GatewayApi => vec![("content-length", "0".as_bytes())],
+        };
+        for (name, value) in described {
+            request.headers.insert(name, HeaderValue::from_bytes(value).ok()?);
+        }
+        self.set_headers.apply(matched, original, &mut request.headers);
+        if self.dialect != AuthDialect::GatewayApi || self.method.is_some() {
+            request.method = self.method.clone().unwrap_or(Method::GET);
+        }
+        Some((url, request))
+    }
+
+    /// Whether the server gets a header of the request.
+    fn sends(&self, name: &str) -> bool {
+        if matches!(name, "content-length" | "connection" | "upgrade" | "te")
+            || DESCRIBING_HEADERS.iter().any(|it| is_spelling_of(name, it))
+        {
+            return false;
+        }
+        self.request_headers.as_ref().is_none_or(|names| names.iter().any(|it| it.as_str() == name))
+            || name.starts_with("x-forwarded-")
+            || name == CDN_LOOP.as_str()
+            || (name == "authorization" && self.dialect == AuthDialect::GatewayApi)
+    }
+
+    /// Removes the headers that the backend must get only from the server. A bare `*` names none in particular.
+    fn remove_identity(&self, headers: &mut HeaderMap) {
+        let patterns = || self.response_headers.iter().filter(|pattern| *pattern != "*");
+        remove_matching(headers, |name| name != "host" && patterns().any(|it| names_header(it, name)));
+    }
+
+    /// Decides about a request. If it is allowed, it gets headers from the response, and `cookies` those for the client.
+    pub(crate) fn conclude(
+        &self,
+        (status, headers): (StatusCode, &HeaderMap),
+        matched: &Matched<'_>,
+        request: &mut Parts,
+        cookies: &mut Vec<HeaderValue>,
+    ) -> Verdict {
+        let is_allowed = if self.dialect == AuthDialect::GatewayApi {
+            status == StatusCode::OK
+        } else {
+            status.is_success()
+        };
+        let is_relayed = self.dialect != AuthDialect::Nginx && !status.is_informational();
+        let sign_in = self.sign_in.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED);
+        if !is_allowed && is_relayed && sign_in.is_none() {
+            return Verdict::Relay;
+        }
+        let set_cookies = headers.get_all(header::SET_COOKIE).iter();
+        cookies.extend(set_cookies.filter(|it| !is_allowed || self.passes_cookie(it)).cloned());
+        if is_allowed {
+            self.copy_identity(headers, &mut request.headers);
+            return Verdict::Allow;
+        }
+        if let Some(location) = sign_in {
+            let redirect = redirect_response(302, &location.expand(matched, request, None));
+            return Verdict::Respond(redirect.unwrap_or_else(|failure| failure.response(false)));
+        }
+        let is_refusal = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        let mut response = text_response(
+            if is_refusal { status } else { StatusCode::INTERNAL_SERVER_ERROR },
+            format!("the authentication server has responded with status {}\n", status.as_u16()),
+        );
+        for challenge in headers.get_all(header::WWW_AUTHENTICATE) {
+            response.headers_mut().append(header::WWW_AUTHENTICATE, challenge.clone());
+        }
+        Verdict::Respond(response)
+    }
+
+    fn copy_identity(&self, response: &HeaderMap, request: &mut HeaderMap) {
+        self.remove_identity(request);
+        // These describe the response itself.
+        let is_own =
+            |name: &str| matches!(name, "host" | "date" | "set-cookie") || name.starts_with("content-");
+        let is_copied = |name: &&HeaderName| {
+            let is_named = self.response_headers.iter().any(|it| names_header(it, name.as_str()));
+            is_named && !is_fixed(name) && !is_own(name.as_str())
+        };
+        for name in response.keys().filter(is_copied) {
+            remove_spellings(request, name);
+            for value in response.get_all(name) {
+                request.append(name, value.clone());
+            }
+        }
+    }
+
+    fn passes_cookie(&self, set_cookie: &HeaderValue) -> bool {
+        let name = set_cookie.as_bytes().split(|byte| *byte == b'=').next();
+        self.cookies.iter().any(|it| it == "*" || Some(it.as_bytes()) == name)
+    }
+}
+
+/// Whether a name, which can end with `*`, stands for a header in any spelling.
+fn names_header(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(start) => name.get(..start.len()).is_some_and(|name| is_spelling_of(name, start)),
+        None => is_spelling_of(name, pattern),
+    }
+}

@@ -1,0 +1,106 @@
+//! Changes of the headers of requests and responses.
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+
+use super::matched::Matched;
+use super::template::Template;
+use crate::message::{CDN_LOOP, is_hop_by_hop, remove_spellings};
+use crate::model::{self, HeaderModifier};
+use crate::route_error::RouteError;
+
+/// Compiled [`HeaderModifier`].
+#[derive(Debug)]
+pub(crate) struct HeaderChanges {
+    set: Vec<(HeaderName, HeaderValue)>,
+    add: Vec<(HeaderName, HeaderValue)>,
+    remove: Vec<HeaderName>,
+}
+
+/// Headers whose values depend on the request.
+#[derive(Debug)]
+pub(crate) struct ComputedHeaders(Vec<(HeaderName, Template)>);
+
+pub(super) fn header_name(text: &str) -> Result<HeaderName, RouteError> {
+    text.parse().map_err(|_| RouteError::HeaderName(text.to_owned()))
+}
+
+pub(super) fn header_value(text: &str) -> Result<HeaderValue, RouteError> {
+    text.parse().map_err(|_| RouteError::HeaderValue(text.to_owned()))
+}
+
+/// Whether filters must leave a header alone. With those that delimit messages, a route could make one message look like
+/// two; with the one that detects loops, it could keep a request circulating.
+pub(super) fn is_fixed(name: &HeaderName) -> bool {
+    *name == header::CONTENT_LENGTH || *name == CDN_LOOP || is_hop_by_hop(name.as_str())
+}
+
+/// Removes a header of a request in all spellings, and sets it if there is a value.
+pub(super) fn set_header(headers: &mut HeaderMap, name: &HeaderName, value: Option<HeaderValue>) {
+    remove_spellings(headers, name);
+    if let Some(value) = value {
+        headers.insert(name, value);
+    }
+}
+
+// === impl ComputedHeaders ===
+
+impl ComputedHeaders {
+    /// Omits the [fixed](is_fixed) headers.
+    pub(super) fn new(headers: &[(String, model::Template)]) -> Result<ComputedHeaders, RouteError> {
+        let mut compiled = Vec::new();
+        for (name, value) in headers {
+            header_value(&value.0)?;
+            compiled.push((header_name(name)?, Template::new(value)?));
+        }
+        compiled.retain(|(name, _)| !is_fixed(name));
+        Ok(ComputedHeaders(compiled))
+    }
+
+    /// Sets `headers` to their values for `request`.
+    pub(super) fn apply(&self, matched: &Matched<'_>, request: &Parts, headers: &mut HeaderMap) {
+        for (name, value) in &self.0 {
+            let value = HeaderValue::try_from(value.expand(matched, request, None)).ok();
+            set_header(headers, name, value.filter(|value| !value.is_empty()));
+        }
+    }
+}
+
+// === impl HeaderChanges ===
+
+impl HeaderChanges {
+    /// Omits changes of the [fixed](is_fixed) headers.
+    pub(super) fn new(modifier: &HeaderModifier) -> Result<HeaderChanges, RouteError> {
+        let name = |text: &String| header_name(text).map(|name| Some(name).filter(|name| !is_fixed(name)));
+        let headers = |pairs: &[(String, String)]| {
+            let mut headers = Vec::new();
+            for (key, value) in pairs {
+                headers.extend(name(key)?.zip(Some(header_value(value)?)));
+            }
+            Ok::<_, RouteError>(headers)
+        };
+        let remove =
+            modifier.remove.iter().filter_map(|key| name(key).transpose()).collect::<Result<_, _>>()?;
+        Ok(HeaderChanges { set: headers(&modifier.set)?, add: headers(&modifier.add)?, remove })
+    }
+
+    /// Also removes the other spellings of the headers that are set or removed.
+    pub(super) fn apply_to_request(&self, headers: &mut HeaderMap) {
+        for name in self.set.iter().map(|(name, _)| name).chain(&self.remove) {
+            remove_spellings(headers, name);
+        }
+        self.apply(headers);
+    }
+
+    pub(super) fn apply(&self, headers: &mut HeaderMap) {
+        for (name, value) in &self.set {
+            headers.insert(name, value.clone());
+        }
+        for (name, value) in &self.add {
+            headers.append(name, value.clone());
+        }
+        for name in &self.remove {
+            headers.remove(name);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! A request as it was matched, and the URLs that filters derive from it.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderValue, Response, Uri, header};
+
+use super::client_certificate::PeerCertificate;
+use crate::message::{Failure, empty_response, with_path};
+use crate::model::{PathModifier, Redirect};
+use crate::path::has_parent_segment;
+
+/// Request as it was matched, before any filter has changed it.
+#[derive(Debug)]
+pub(crate) struct Matched<'a> {
+    /// Scheme of the connection.
+    pub(crate) scheme: &'static str,
+    /// Scheme that a trusted proxy has named.
+    pub(crate) forwarded_scheme: Option<&'static str>,
+    /// Value of the `Host` header.
+    pub(crate) host: Cow<'a, HeaderValue>,
+    pub(crate) host_name: Cow<'a, str>,
+    /// Port of the listener.
+    pub(crate) port: u16,
+    /// Normal form of the path, with the query.
+    pub(crate) uri: Uri,
+    /// Path and query as the client has sent them, unless only the normal form is unambiguous.
+    pub(crate) sent: Uri,
+    /// Number of bytes of the path that a prefix has matched. `None` after other kinds of matches.
+    pub(crate) prefix_length: Option<usize>,
+    pub(crate) client: IpAddr,
+    pub(crate) certificate: Option<Arc<PeerCertificate>>,
+}
+
+/// Returns the value of the first cookie with this name.
+pub(super) fn cookie<'a>(request: &'a Parts, name: &str) -> Option<&'a [u8]> {
+    let mut cookies = request.headers.get(header::COOKIE)?.as_bytes().split(|byte| *byte == b';');
+    cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+}
+
+/// Returns a redirect.
+pub(super) fn redirect_response(status: u16, location: &[u8]) -> Result<Response<Bytes>, Failure> {
+    let location = HeaderValue::from_bytes(location).map_err(|_| Failure::InvalidRoute)?;
+    let mut response = empty_response(status.try_into().map_err(|_| Failure::InvalidRoute)?);
+    response.headers_mut().insert(header::LOCATION, location);
+    Ok(response)
+}
+
+// === impl Matched ===
+
+impl Matched<'_> {
+    pub(crate) fn into_owned(self) -> Matched<'static> {
+        Matched {
+            scheme: self.scheme,
+            forwarded_scheme: self.forwarded_scheme,
+            host: Cow::Owned(self.host.into_owned()),
+            host_name: Cow::Owned(self.host_name.into_owned()),
+            port: self.port,
+            uri: self.uri,
+            sent: self.sent,
+            prefix_length: self.prefix_length,
+            client: self.client,
+            certificate: self.certificate,
+        }
+    }
+
+    /// Returns the scheme that the client has used.
+    pub(crate) fn client_scheme(&self) -> &'static str {
+        self.forwarded_scheme.unwrap_or(self.scheme)
+    }
+
+    /// Returns path and query for others to decide about. They must not take `/public/../admin` for a public path.
+    pub(super) fn request_uri(&self) -> &str {
+        let uri = if has_parent_segment(self.sent.path()) { &self.uri } else { &self.sent };
+        uri.path_and_query().map_or("/", |it| it.as_str())
+    }
+
+    /// Returns the URL that the client has requested.
+    pub(super) fn url(&self) -> Vec<u8> {
+        [self.client_scheme().as_bytes(), b"://", self.host.as_bytes(), self.request_uri().as_bytes()]
+            .concat()
+    }
+
+    /// Returns the path as earlier filters have left it, or else its normal form.
+    pub(super) fn current_path<'a>(&'a self, request: &'a Parts) -> &'a str {
+        if request.uri.path() == self.sent.path() { self.uri.path() } else { request.uri.path() }
+    }
+
+    /// Returns what follows the first `length` bytes of the normal path, if possible as the client has spelled it.
+    pub(super) fn path_after(&self, length: usize) -> &str {
+        let (prefix, normal) = self.uri.path().split_at(length);
+        let sent = self.sent.path().strip_prefix(prefix);
+        sent.filter(|rest| rest.starts_with('/') && !has_parent_segment(rest)).unwrap_or(normal)
+    }
+
+    pub(super) fn modified_uri(&self, modifier: &PathModifier) -> Result<Uri, Failure> {
+        let mut path = match (modifier, self.prefix_length) {
+            (PathModifier::ReplacePrefix(prefix), Some(length)) => match self.path_after(length) {
+                "" => prefix.trim_end_matches('/').to_owned(),
+                rest => [prefix.trim_end_matches('/'), rest].concat(),
+            },
+            (PathModifier::ReplaceFull(path) | PathModifier::ReplacePrefix(path), _) => path.clone(),
+        };
+        if !path.starts_with('/') {
+            path.insert(0, '/');
+        }
+        with_path(&self.uri, path).ok_or(Failure::InvalidRoute)
+    }
+
+    pub(super) fn redirect(&self, redirect: &Redirect) -> Result<Response<Bytes>, Failure> {
+        let scheme = redirect.scheme.as_deref().unwrap_or(self.scheme);
+        let default_port = if scheme == "https" { 443 } else { 80 };
+        let port = redirect.port.unwrap_or(if redirect.scheme.is_some() { default_port } else { self.port });
+        let port = if port == default_port { String::new() } else { format!(":{port}") };
+        let host = redirect.hostname.as_deref().unwrap_or(&self.host_name);
+        if host.is_empty() {
+            return Err(Failure::BadRequest("it must name exactly one host"));
+        }
+        let uri =
+            redirect.path.as_ref().map_or_else(|| Ok(self.sent.clone()), |path| self.modified_uri(path))?;
+        redirect_response(redirect.status, format!("{scheme}://{host}{port}{uri}").as_bytes())
+    }
+}

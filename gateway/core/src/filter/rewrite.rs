@@ -1,0 +1,153 @@
+//! Rewrites and redirects with regular expressions and variables.
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderName, Method, Response};
+use regex::bytes::{Captures, Regex};
+
+use super::headers::{header_value, set_header};
+use super::matched::{Matched, redirect_response};
+use super::template::Template;
+use crate::message::{Failure, with_path};
+use crate::model::{self, RedirectCondition};
+use crate::pattern;
+use crate::route_error::RouteError;
+
+/// Maximum number of matches that are replaced. Each replacement can be as long as the head of the request.
+const MAX_REPLACEMENTS: usize = 32;
+const INVALID_PATH: Failure = Failure::BadRequest("the rewritten path is malformed");
+
+/// Compiled [`model::RegexRewrite`].
+#[derive(Debug)]
+pub(crate) struct RegexRewrite {
+    pattern: Regex,
+    replacement: Template,
+    replaces_matches: bool,
+}
+
+/// Compiled [`model::RedirectTo`].
+#[derive(Debug)]
+pub(crate) struct RedirectTo {
+    condition: Condition,
+    location: Template,
+    status: u16,
+    preserves_method: bool,
+}
+
+#[derive(Debug)]
+enum Condition {
+    Always,
+    Path(Regex),
+    Url(Regex),
+    SchemeIsNot(String),
+}
+
+/// Removes the first of the `prefixes` that the path begins with, and names it in `X-Forwarded-Prefix`.
+pub(super) fn strip_prefix(
+    prefixes: &[String],
+    matched: &Matched<'_>,
+    request: &mut Parts,
+) -> Result<(), Failure> {
+    let path = matched.current_path(request);
+    let Some((prefix, mut rest)) = prefixes.iter().find_map(|it| Some((it, path.strip_prefix(it.as_str())?)))
+    else {
+        return Ok(());
+    };
+    if path == matched.uri.path() {
+        rest = matched.path_after(prefix.len());
+    }
+    let path = if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") };
+    request.uri = with_path(&request.uri, path).ok_or(INVALID_PATH)?;
+    let prefix = header_value(prefix).map_err(|_| Failure::InvalidRoute)?;
+    set_header(&mut request.headers, &HeaderName::from_static("x-forwarded-prefix"), Some(prefix));
+    Ok(())
+}
+
+fn replace(pattern: &Regex, text: &[u8], expand: impl Fn(&Captures<'_>) -> Vec<u8>) -> Vec<u8> {
+    pattern.replacen(text, MAX_REPLACEMENTS, expand).into_owned()
+}
+
+// === impl RegexRewrite ===
+
+impl RegexRewrite {
+    pub(super) fn new(rewrite: &model::RegexRewrite) -> Result<RegexRewrite, RouteError> {
+        Ok(RegexRewrite {
+            pattern: pattern::compile(&rewrite.pattern)?,
+            replacement: Template::new(&rewrite.replacement)?,
+            replaces_matches: rewrite.replaces_matches,
+        })
+    }
+
+    pub(super) fn apply(&self, matched: &Matched<'_>, request: &mut Parts) -> Result<(), Failure> {
+        let path = matched.current_path(request).as_bytes();
+        let Some(groups) = self.pattern.captures(path) else { return Ok(()) };
+        let expand = |groups: &Captures<'_>| self.replacement.expand(matched, request, Some(groups));
+        let mut target =
+            if self.replaces_matches { replace(&self.pattern, path, expand) } else { expand(&groups) };
+        if !target.starts_with(b"/") {
+            target.insert(0, b'/');
+        }
+        if target.ends_with(b"?") {
+            target.pop();
+        } else if let Some(query) = request.uri.query() {
+            target.push(if target.contains(&b'?') { b'&' } else { b'?' });
+            target.extend_from_slice(query.as_bytes());
+        }
+        request.uri = PathAndQuery::try_from(target).map_err(|_| INVALID_PATH)?.into();
+        Ok(())
+    }
+}
+
+// === impl RedirectTo ===
+
+impl RedirectTo {
+    pub(super) fn new(redirect: &model::RedirectTo) -> Result<RedirectTo, RouteError> {
+        let model::RedirectTo { condition, location, status, preserves_method } = redirect;
+        if !(300..400).contains(status) {
+            return Err(RouteError::Status(*status));
+        }
+        header_value(&location.0)?;
+        let condition = match condition {
+            RedirectCondition::Always => Condition::Always,
+            RedirectCondition::Path(text) => Condition::Path(pattern::compile(text)?),
+            RedirectCondition::Url(text) => Condition::Url(pattern::compile(text)?),
+            RedirectCondition::SchemeIsNot(scheme) => Condition::SchemeIsNot(scheme.clone()),
+        };
+        let location = Template::new(location)?;
+        Ok(RedirectTo { condition, location, status: *status, preserves_method: *preserves_method })
+    }
+
+    /// Returns the redirect, if the request meets the condition.
+    pub(super) fn respond(
+        &self,
+        matched: &Matched<'_>,
+        request: &Parts,
+    ) -> Result<Option<Response<Bytes>>, Failure> {
+        let Some(location) = self.location(matched, request) else { return Ok(None) };
+        let must_preserve = self.preserves_method && ![Method::GET, Method::HEAD].contains(&request.method);
+        let status = match self.status {
+            301 if must_preserve => 308,
+            302 if must_preserve => 307,
+            status => status,
+        };
+        redirect_response(status, &location).map(Some)
+    }
+
+    fn location(&self, matched: &Matched<'_>, request: &Parts) -> Option<Vec<u8>> {
+        let plain = || self.location.expand(matched, request, None);
+        let expand = |groups: &Captures<'_>| self.location.expand(matched, request, Some(groups));
+        match &self.condition {
+            Condition::Always => Some(plain()),
+            Condition::SchemeIsNot(scheme) => (scheme != matched.client_scheme()).then(plain),
+            Condition::Path(pattern) => {
+                Some(expand(&pattern.captures(matched.current_path(request).as_bytes())?))
+            }
+            // A redirect to the same URL would never end.
+            Condition::Url(pattern) => {
+                let url = matched.url();
+                Some(replace(pattern, &url, expand)).filter(|location| *location != url)
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Users and password hashes in the format of `htpasswd`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest, Md5};
+use sha_crypt::{PasswordHashRef, PasswordVerifier, ShaCrypt};
+use sha1::Sha1;
+use subtle::ConstantTimeEq;
+
+/// Maximum cost of bcrypt, with which a hash takes about a second. Each step doubles that.
+const MAX_BCRYPT_COST: u32 = 14;
+/// Maximum number of rounds of SHA-crypt, which takes about as long.
+const MAX_ROUNDS: u32 = 1_000_000;
+/// Maximum length of a password, in bytes, as in `htpasswd`. The time of some hashes grows with it.
+const MAX_PASSWORD_BYTES: usize = 256;
+const SHA1_BYTES: usize = 20;
+/// Digits of the variant of base 64 in `crypt(3)`.
+const CRYPT_DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+
+/// Password hash in a supported format, with a bounded cost.
+#[derive(Clone)]
+pub struct PasswordHash {
+    scheme: Scheme,
+    text: Arc<str>,
+}
+
+#[derive(Clone, Copy)]
+enum Scheme {
+    Bcrypt,
+    /// `$apr1$` and `$1$`.
+    Md5Crypt,
+    /// `$5$` and `$6$`.
+    ShaCrypt,
+    /// `{SHA}` and `{SSHA}`.
+    Sha1,
+    Plain,
+}
+
+/// Returns the hash of each user, or `None` if it is unusable. Of several lines for a user, the first counts.
+pub(crate) fn parse(text: &str) -> BTreeMap<&str, Option<PasswordHash>> {
+    let mut users = BTreeMap::new();
+    for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+        // A third field is a comment.
+        let mut fields = line.split(':');
+        if let (Some(user), Some(hash)) = (fields.next(), fields.next()) {
+            users.entry(user).or_insert_with(|| PasswordHash::new(hash));
+        }
+    }
+    users
+}
+
+// === impl PasswordHash ===
+
+impl PasswordHash {
+    fn new(text: &str) -> Option<PasswordHash> {
+        let is_at_most = |number: &str, limit: u32| number.parse().is_ok_and(|it: u32| it <= limit);
+        let scheme = match text.split('$').collect::<Vec<_>>()[..] {
+            ["", "2a" | "2b" | "2y", cost, rest] if is_at_most(cost, MAX_BCRYPT_COST) && rest.len() == 53 => {
+                Scheme::Bcrypt
+            }
+            ["", "apr1" | "1", salt, digest] if salt.len() <= 8 && digest.len() == 22 => Scheme::Md5Crypt,
+            ["", "5" | "6", salt, _] if !salt.starts_with("rounds=") => Scheme::ShaCrypt,
+            ["", "5" | "6", rounds, _, _] if is_at_most(rounds.strip_prefix("rounds=")?, MAX_ROUNDS) => {
+                Scheme::ShaCrypt
+            }
+            _ if sha1_parts(text).is_some() => Scheme::Sha1,
+            _ if text.starts_with("{PLAIN}") => Scheme::Plain,
+            _ => return None,
+        };
+        Some(PasswordHash { scheme, text: text.into() })
+    }
+
+    /// Returns the hash as it is in the file.
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns whether a password has this hash. It can take a second of processor time.
+    pub fn verify(&self, password: &[u8]) -> bool {
+        let text = self.as_str();
+        if password.len() > MAX_PASSWORD_BYTES {
+            return false;
+        }
+        match self.scheme {
+            Scheme::Bcrypt => bcrypt::verify(password, text).unwrap_or(false),
+            Scheme::Md5Crypt => match text.split('$').collect::<Vec<_>>()[..] {
+                [_, id, salt, digest] => {
+                    is_equal(&md5_crypt(password, id, salt.as_bytes()), digest.as_bytes())
+                }
+                _ => false,
+            },
+            Scheme::ShaCrypt => PasswordHashRef::new(text)
+                .is_ok_and(|hash| ShaCrypt::default().verify_password(password, hash).is_ok()),
+            Scheme::Sha1 => sha1_parts(text).is_some_and(|(digest, salt)| {
+                is_equal(&Sha1::new().chain_update(password).chain_update(salt).finalize(), &digest)
+            }),
+            Scheme::Plain => text.strip_prefix("{PLAIN}").is_some_and(|it| is_equal(it.as_bytes(), password)),
+        }
+    }
+}
+
+impl fmt::Debug for PasswordHash {
+    /// Omits the hash.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PasswordHash").finish_non_exhaustive()
+    }
+}
+
+fn is_equal(first: &[u8], second: &[u8]) -> bool {
+    first.ct_eq(second).into()
+}
+
+/// Returns the digest and the salt of `{SHA}` or `{SSHA}`.
+fn sha1_parts(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    let bytes = STANDARD.decode(text.strip_prefix("{SHA}").or_else(|| text.strip_prefix("{SSHA}"))?).ok()?;
+    bytes.split_at_checked(SHA1_BYTES).map(|(digest, salt)| (digest.to_vec(), salt.to_vec()))
+}
+
+/// Returns the encoded digest of the MD5-based `crypt(3)` of FreeBSD. Apache's variant differs only in `id`.
+fn md5_crypt(password: &[u8], id: &str, salt: &[u8]) -> Vec<u8> {
+    let alternate = Md5::digest([password, salt, password].concat());
+    let mut input = [password, format!("${id}$").as_bytes(), salt].concat();
+    input.extend(alternate.iter().cycle().take(password.len()));
+    if let Some(&first) = password.first() {
+        let bits = 0..=password.len().ilog2();
+        input.extend(bits.map(|bit| if (password.len() >> bit) & 1 == 1 { 0 } else { first }));
+    }
+    let mut digest = Md5::digest(input);
+    for round in 0..1000_u32 {
+        let (first, last) =
+            if round.is_multiple_of(2) { (&digest[..], password) } else { (password, &digest[..]) };
+        let mut hasher = Md5::new().chain_update(first);
+        for (divisor, part) in [(3, salt), (7, password)] {
+            if !round.is_multiple_of(divisor) {
+                hasher.update(part);
+            }
+        }
+        digest = hasher.chain_update(last).finalize();
+    }
+    let groups: [&[usize]; 6] = [&[0, 6, 12], &[1, 7, 13], &[2, 8, 14], &[3, 9, 15], &[4, 10, 5], &[11]];
+    let mut encoded = Vec::new();
+    for group in groups {
+        let value = group.iter().fold(0, |value, &index| (value << 8) | usize::from(digest[index]));
+        encoded.extend((0..=group.len()).map(|digit| CRYPT_DIGITS[(value >> (6 * digit)) & 63]));
+    }
+    encoded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The hashes are from OpenSSL and libxcrypt.
+    #[test]
+    fn verifies_the_hashes_of_other_tools() {
+        for (hash, password) in [
+            ("$apr1$r31.....$vinMeFUHX4JqQX7UdazCn.", "a password of more than 16 bytes"),
+            ("$1$abc$iCQ2D3nhptRYi27fDYv2s1", "secret"),
+            ("$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW", "secret"),
+            ("$5$abcdefgh$gruCpC7VkOTspMQTTSAR8mtlO9Upms.fwqE5y16JVM.", "secret"),
+            (
+                "$6$rounds=1000$abcdefgh$nhYjN017qxiYztzyUpZtPnUQcnLy62KsunSLHNeLahp2EHPlAKmFFlrjEwSXGo2kgY5hR2.peKEg2VGUqIJJu1",
+                "secret",
+            ),
+            ("{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", "secret"),
+            ("{SSHA}gVK8WC9YyFT1gMsQHTGCgT3sSv5zYWx0", "secret"),
+            ("{PLAIN}secret", "secret"),
+        ] {
+            let parsed = PasswordHash::new(hash).expect(hash);
+            assert!(parsed.verify(password.as_bytes()), "{hash}");
+            assert!(
+                !parsed.verify(b"secreT") && !parsed.verify(b"") && !parsed.verify(hash.as_bytes()),
+                "{hash}"
+            );
+        }
+    }
+
+    #[test]
+    fn unknown_and_expensive_hashes_are_unusable() {
+        let text = format!(
+            "# a:b\r\nok:{{PLAIN}}a:comment\r\nok:other\nempty:\ndes:rqXexS6ZhobKA\nslow:$2y$31${}\n\
+             rounds:$6$rounds=999999999$a$b\nshort:{{SHA}}YQ==",
+            "a".repeat(53)
+        );
+        let users = parse(&text);
+        let usable: Vec<_> =
+            users.iter().filter_map(|(user, hash)| Some((*user, hash.as_ref()?.as_str()))).collect();
+        assert_eq!((usable, users.len()), (vec![("ok", "{PLAIN}a")], 6));
+    }
+}

@@ -1,0 +1,157 @@
+//! Requests that wait for a decision that needs state, processor time or another server.
+
+use std::borrow::Cow;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, Response, StatusCode, Uri, header};
+
+use super::{Action, Cursor, Plan};
+use crate::filter::{Effects, ForwardAuth, Matched, Password, Verdict};
+use crate::message::{self, Failure};
+use crate::model::Limit;
+use crate::router::Candidate;
+use crate::{https_redirect, path};
+
+/// Request whose remaining filters run after a check has passed.
+#[derive(Debug)]
+pub struct Pending<'a> {
+    /// Check that the request must pass before [`Plan::resume`] is called.
+    pub check: Check<'a>,
+    pub(super) cursor: Cursor<'a>,
+    pub(super) matched: Matched<'static>,
+}
+
+/// Condition that the caller must check.
+#[derive(Debug)]
+pub enum Check<'a> {
+    /// The client is within this limit.
+    Limit(&'a Limit),
+    /// The password is correct.
+    Password(Password<'a>),
+    /// An authentication server allows the request.
+    ForwardAuth(AuthServer<'a>),
+}
+
+/// Authentication server of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct AuthServer<'a>(pub(super) &'a ForwardAuth);
+
+impl Limit {
+    /// Returns the response to a request beyond the limit.
+    pub fn refusal(&self) -> Response<Bytes> {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::TOO_MANY_REQUESTS);
+        message::text_response(status, "too many requests from your address; try again later\n".to_owned())
+    }
+}
+
+// === impl Pending ===
+
+impl<'a> Pending<'a> {
+    /// Returns the service of an authentication server, and the head of the request to it.
+    ///
+    /// # Errors
+    /// [`Failure::AuthUnavailable`] if its URL is invalid, or no suitable route serves it.
+    pub fn auth_request(
+        &self,
+        server: AuthServer<'a>,
+        request: &Parts,
+        random: &mut impl FnMut() -> u64,
+    ) -> Result<(&'a str, Parts), Failure> {
+        let invalid = Failure::AuthUnavailable("its URL is invalid");
+        let (url, mut head) = server.0.request(&self.matched, request).ok_or(invalid)?;
+        let service = server.0.service.as_deref().or_else(|| self.route(server.0, &url, &mut head, random));
+        let unrouted = Failure::AuthUnavailable("no route of the gateway forwards its URL; name its Service");
+        Ok((service.ok_or(unrouted)?, head))
+    }
+
+    /// Returns the meaning of the response of an authentication server, and applies it to the request.
+    pub fn auth_verdict(
+        &self,
+        server: AuthServer<'a>,
+        response: (StatusCode, &HeaderMap),
+        request: &mut Parts,
+        effects: &mut Effects<'a>,
+    ) -> Verdict {
+        server.0.conclude(response, &self.matched, request, &mut effects.cookies)
+    }
+
+    /// Returns the service to which a route of this gateway forwards a URL, and applies its filters to `head`.
+    fn route(
+        &self,
+        auth: &ForwardAuth,
+        url: &Uri,
+        head: &mut Parts,
+        random: &mut impl FnMut() -> u64,
+    ) -> Option<&'a str> {
+        let (context, listener) = (self.cursor.context, self.cursor.listener);
+        let host = head.headers.get(header::HOST)?.clone();
+        let host_name = message::host_name(&host)?;
+        let (scheme, default_port) = if url.scheme_str()? == "https" { ("https", 443) } else { ("http", 80) };
+        // A NAT or a proxy can make the port in the `Host` header differ from that of the listener.
+        let is_same_origin = host == *self.matched.host && scheme == self.matched.scheme;
+        let port = if is_same_origin { self.matched.port } else { url.port_u16().unwrap_or(default_port) };
+        let addresses = [listener.ip(), Ipv4Addr::UNSPECIFIED.into()];
+        let mut listeners =
+            addresses.into_iter().filter_map(|ip| context.router.listener(SocketAddr::new(ip, port)));
+        let virtual_host = listeners.find_map(|it| it.host(&host_name)).filter(|it| it.is_http)?;
+        let normal = path::normalize(head.uri.path())?.into_owned();
+        head.uri = message::with_path(&head.uri, normal)?;
+        let candidate =
+            virtual_host.find(&host_name, head).filter(|it| self.may_ask(auth, it, &host_name))?;
+        // The request does not leave the gateway, so it needs no redirect to HTTPS.
+        let filters =
+            https_redirect::filters(&candidate.route, context.router, listener, &host_name, Some(true));
+        let matched = Matched {
+            scheme,
+            forwarded_scheme: None,
+            host: Cow::Borrowed(&host),
+            host_name,
+            port,
+            uri: head.uri.clone(),
+            sent: head.uri.clone(),
+            prefix_length: candidate.matcher.prefix_length(),
+            client: self.matched.client,
+            certificate: self.matched.certificate.clone(),
+        };
+        let mut plan = Plan::new(matched.client);
+        let cursor = Cursor {
+            context,
+            listener,
+            candidate,
+            backend: None,
+            filters: virtual_host.filters.iter().chain(filters),
+        };
+        plan.action = plan.run(cursor, matched, head, random);
+        loop {
+            match plan.take_pending() {
+                // The limits of that route are meant for requests of clients.
+                Some(pending) if matches!(pending.check, Check::Limit(_)) => {
+                    plan.resume(*pending, head, random)
+                }
+                Some(_) => return None,
+                None => {
+                    return if let Ok(Action::Forward(service, _)) = plan.action {
+                        Some(service)
+                    } else {
+                        None
+                    };
+                }
+            }
+        }
+    }
+
+    /// Whether a route was meant to be the authentication server. A route that merely catches its URL could allow everybody:
+    /// a default backend, the application at `/`, or the route of a host that the client has chosen.
+    fn may_ask(&self, auth: &ForwardAuth, server: &Candidate, host_name: &str) -> bool {
+        let protected = self.cursor.candidate;
+        if host_name != self.matched.host_name {
+            return server.has_exact_hostname && auth.has_fixed_host();
+        }
+        let namespace = |it: &Candidate| self.cursor.context.router.namespace_of(&it.route);
+        let has_same_owner = (server.has_exact_hostname && protected.has_exact_hostname)
+            || namespace(server) == namespace(protected);
+        has_same_owner && !server.matcher.matches_root()
+    }
+}

@@ -1,0 +1,49 @@
+//! Counters of the limits of routes, which all workers share.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use gateway_core::limiter::Limiter;
+use gateway_core::model::{Limit, Quota};
+use parking_lot::Mutex;
+
+pub(crate) struct RateLimits {
+    limiter: Arc<Mutex<Limiter>>,
+    started: Instant,
+}
+
+/// Counts a request as in flight while it exists.
+pub(crate) struct InFlight {
+    limiter: Arc<Mutex<Limiter>>,
+    zone: String,
+    client: IpAddr,
+}
+
+impl Default for RateLimits {
+    fn default() -> RateLimits {
+        RateLimits { limiter: Arc::default(), started: Instant::now() }
+    }
+}
+
+impl RateLimits {
+    /// Returns whether a request is within a limit. If that is one of requests in flight, adds an item to `in_flight`.
+    pub(crate) fn admit(&self, limit: &Limit, client: IpAddr, in_flight: &mut Vec<InFlight>) -> bool {
+        let is_admitted = self.limiter.lock().admit(limit, client, self.started.elapsed());
+        if is_admitted && matches!(limit.quota, Quota::InFlight(_)) {
+            in_flight.push(InFlight { limiter: self.limiter.clone(), zone: limit.zone.clone(), client });
+        }
+        is_admitted
+    }
+
+    /// Removes the counters that have no effect any more.
+    pub(crate) fn sweep(&self) {
+        self.limiter.lock().sweep(self.started.elapsed());
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.limiter.lock().release(&self.zone, self.client);
+    }
+}

@@ -1,0 +1,121 @@
+//! Makes the checks that the filters of a request ask for: limits, passwords and authentication servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use gateway_core::filter::{Effects, Verdict};
+use gateway_core::message::{self, Failure};
+use gateway_core::model::Timeouts;
+use gateway_core::plan::{Action, AuthServer, Check, Pending, Plan};
+use http::request::Parts;
+use http::{Response, Version};
+use http_body_util::{BodyExt, Limited};
+
+use super::{Forward, Received};
+use crate::exchange::{Exchange, Source};
+use crate::request_body::RequestBody;
+use crate::snapshot::Snapshot;
+use crate::state::Client;
+
+/// Maximum time for each attempt to ask an authentication server, including the body of its response.
+const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum size of the body of an authentication server that is read to keep its connection usable, in bytes.
+const MAX_DISCARDED_BYTES: usize = 64 << 10;
+/// Maximum time for that.
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Request that may need checks.
+pub(super) struct Checks<'r> {
+    pub(super) client: &'r Arc<Client>,
+    pub(super) snapshot: &'r Snapshot,
+    pub(super) head: &'r mut Parts,
+    pub(super) exchange: &'r mut Exchange,
+}
+
+/// Result of a check that has not passed.
+enum Refusal {
+    Gateway(Response<bytes::Bytes>),
+    /// Response of an authentication server.
+    Relayed(Box<Response<Source>>),
+    Failure(Failure),
+}
+
+impl Checks<'_> {
+    /// Makes checks until the plan has another action. Returns the response of an authentication server, if the client
+    /// must get that instead of the failure that the plan then has.
+    pub(super) async fn run(mut self, plan: &mut Plan<'_>) -> Option<Box<Response<Source>>> {
+        while let Some(pending) = plan.take_pending() {
+            match self.check(&pending, &mut plan.effects).await {
+                None => plan.resume(*pending, self.head, &mut rand::random::<u64>),
+                Some(Refusal::Gateway(response)) => plan.action = Ok(Action::Respond(response)),
+                Some(Refusal::Failure(failure)) => plan.action = Err(failure),
+                Some(Refusal::Relayed(response)) => return Some(response),
+            }
+        }
+        None
+    }
+
+    async fn check<'a>(&mut self, pending: &Pending<'a>, effects: &mut Effects<'a>) -> Option<Refusal> {
+        let (state, address) = (&self.client.guard.state, self.exchange.client_address);
+        match &pending.check {
+            Check::Limit(limit) => {
+                let is_admitted = state.rate_limits.admit(limit, address, &mut self.exchange.in_flight);
+                (!is_admitted).then(|| Refusal::Gateway(limit.refusal()))
+            }
+            Check::Password(password) => match state.passwords.verify(password, address).await {
+                Ok(is_correct) => (!is_correct).then(|| Refusal::Gateway(password.refusal())),
+                Err(failure) => Some(Refusal::Failure(failure)),
+            },
+            Check::ForwardAuth(server) => {
+                self.ask(pending, *server, effects).await.unwrap_or_else(|it| Some(Refusal::Failure(it)))
+            }
+        }
+    }
+
+    /// Asks an authentication server.
+    async fn ask<'a>(
+        &mut self,
+        pending: &Pending<'a>,
+        server: AuthServer<'a>,
+        effects: &mut Effects<'a>,
+    ) -> Result<Option<Refusal>, Failure> {
+        let (service, head) = pending.auth_request(server, self.head, &mut rand::random::<u64>)?;
+        let unavailable = |failure| {
+            Failure::AuthUnavailable(match failure {
+                Failure::NoEndpoints => "it has no ready endpoints",
+                Failure::Timeout => "it did not respond in time",
+                _ => "the connection to it failed",
+            })
+        };
+        let forward = Forward {
+            client: self.client,
+            service,
+            upstream: self.snapshot.upstream(service).ok_or(Failure::NoEndpoints).map_err(unavailable)?,
+            preferred_endpoint: None,
+            timeouts: &Timeouts { backend_request: Some(AUTH_TIMEOUT), ..Timeouts::default() },
+            retry: None,
+            head: &head,
+            body: &RequestBody::default(),
+        };
+        let Received { mut response, lease, deadline } =
+            forward.send_with_retries(self.exchange).await.map_err(unavailable)?;
+        self.exchange.endpoint = None;
+        message::remove_hop_by_hop(response.headers_mut());
+        let refusal =
+            match pending.auth_verdict(server, (response.status(), response.headers()), self.head, effects) {
+                Verdict::Allow => None,
+                Verdict::Respond(response) => Some(Refusal::Gateway(response)),
+                Verdict::Relay => {
+                    *response.version_mut() = Version::HTTP_11;
+                    let timeout = deadline.map(super::timer);
+                    let source = |body| Source::Backend { body, _lease: lease, timeout, read_timeout: None };
+                    return Ok(Some(Refusal::Relayed(Box::new(response.map(source)))));
+                }
+            };
+        let mut body = Limited::new(response.into_body(), MAX_DISCARDED_BYTES);
+        let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+        // After a timeout, the connection is closed instead of reused.
+        let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
+        Ok(refusal)
+    }
+}
