@@ -1,5 +1,8 @@
 //! Translates the rules of a route: matches, filters, backends, timeouts and retries.
 
+mod external_auth;
+mod session;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -54,8 +57,6 @@ pub struct RuleProblems {
 /// Reason why a rule is dropped.
 #[derive(Debug, thiserror::Error)]
 enum RuleError {
-    #[error("sessionPersistence is not supported")]
-    SessionPersistence,
     #[error("{0} is not a duration")]
     Duration(String),
     #[error(transparent)]
@@ -98,7 +99,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         let template =
             Route { name, hostnames, max_body_bytes: annotated.max_body_bytes, ..Route::default() };
         for (index, rule) in spec.rules.iter().enumerate() {
-            match self.rule(rule, &template) {
+            match self.rule(rule, &template, index) {
                 Ok(mut route) => {
                     route.filters = [annotated.filters.clone(), route.filters].concat();
                     route.timeouts.read = annotated.timeouts.read;
@@ -132,10 +133,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         route
     }
 
-    fn rule(&mut self, rule: &RuleSpec, template: &Route) -> Result<Route, RuleError> {
-        if rule.session_persistence.is_some() {
-            return Err(RuleError::SessionPersistence);
-        }
+    fn rule(&mut self, rule: &RuleSpec, template: &Route, index: usize) -> Result<Route, RuleError> {
         let mut route = Route {
             matches: rule.matches.iter().map(request_match).collect::<Result<_, _>>()?,
             timeouts: Timeouts {
@@ -149,6 +147,9 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         // Without backends, the rule responds with status 500.
         if let Some(filters) = self.filters(&rule.filters) {
             route.filters = filters;
+            if let Some(spec) = &rule.session_persistence {
+                route.filters.extend(self.session(spec, index));
+            }
             route.backends = rule.backend_refs.iter().map(|backend| self.backend(backend)).collect();
         }
         Ok(route)
@@ -190,6 +191,8 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
         for spec in specs {
             if let Some(mirror) = &spec.request_mirror {
                 filters.extend(self.mirror(mirror));
+            } else if let Some(auth) = &spec.external_auth {
+                filters.push(self.external_auth(auth));
             } else if let Some(filter) = filter(spec) {
                 filters.push(filter);
             } else {

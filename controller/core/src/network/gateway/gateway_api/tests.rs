@@ -223,7 +223,7 @@ fn invalid_backends_and_filters_get_status_500() {
             "default/web:http,500",
         ),
         (json!({"backendRefs": [{"kind": "Bucket", "name": "web"}]}), "InvalidKind", "500"),
-        (json!({"backendRefs": [web()], "filters": [{"type": "ExternalAuth"}]}), "InvalidKind", ""),
+        (json!({"backendRefs": [web()], "filters": [{"type": "ExtensionRef"}]}), "InvalidKind", ""),
         (json!({"backendRefs": [foreign]}), "RefNotPermitted", "500"),
     ] {
         put(&mut cluster, "httproutes", "default/shop", json!({"parentRefs": [edge()], "rules": [rule]}));
