@@ -4,6 +4,8 @@
 
 #[path = "gateway/backend.rs"]
 mod backend;
+#[path = "gateway/filters.rs"]
+mod filters;
 #[path = "gateway/fixture.rs"]
 mod fixture;
 #[path = "gateway/lifecycle.rs"]
@@ -51,6 +53,13 @@ fn main() -> ExitCode {
         requests::slow_clients_are_disconnected,
         requests::proxy_protocol_only_from_configured_addresses,
         requests::requests_are_logged_and_counted,
+        filters::changed_password_is_not_remembered,
+        filters::request_is_forwarded_only_after_the_authentication_server_allows_it,
+        filters::limits_count_each_client,
+        filters::session_stays_with_its_endpoint,
+        filters::response_is_compressed_and_page_replaces_a_failure,
+        filters::source_ranges_apply_to_relayed_connections,
+        tls::client_certificates_are_required_for_each_request,
         tls::server_name_selects_certificate_and_protocol,
         tls::client_certificates_are_validated,
         tls::backend_certificates_are_validated,

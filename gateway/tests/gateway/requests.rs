@@ -86,6 +86,7 @@ pub async fn timeouts_cover_head_and_body() {
     for timeouts in [
         Timeouts { request: timeout, ..Timeouts::default() },
         Timeouts { backend_request: timeout, ..Timeouts::default() },
+        Timeouts { read: timeout, ..Timeouts::default() },
     ] {
         let gateway =
             Gateway::start(http_config(Route { timeouts, ..route("web") }, &[backend.address])).await;

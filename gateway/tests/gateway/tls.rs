@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use gateway_core::model::{
-    BackendTls, Certificate, ClientValidation, Protocol, ServerTls, Service, StreamRoute,
+    BackendTls, Certificate, ClientCertificate, ClientValidation, Filter, Protocol, Route, ServerTls,
+    Service, StreamRoute,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 use rustls::pki_types::pem::PemObject;
@@ -160,6 +161,48 @@ pub async fn client_certificates_are_validated() {
     }
 }
 
+pub async fn client_certificates_are_required_for_each_request() {
+    let (ca, other_ca, backend) = (Authority::new(), Authority::new(), Backend::start().await);
+    let policy = |ca: &Authority| ClientCertificate { ca_pem: ca.0.pem(), ..ClientCertificate::default() };
+    let https = |host: Option<ClientCertificate>, own: Option<ClientCertificate>| {
+        let filters = Vec::from_iter(own.map(Filter::ClientCertificate));
+        let tls = ServerTls { client_validation: host.map(Into::into), ..server_tls(&["all"]) };
+        Protocol::Https(tls, vec![Route { filters, ..route("web") }])
+    };
+    let named = ClientCertificate { subject_pattern: Some("^CN=ann$".into()), ..policy(&ca) };
+    let hosts = vec![
+        ("a.test", https(Some(policy(&ca)), None)),
+        ("open.a.test", https(None, None)),
+        ("route.a.test", https(None, Some(policy(&ca)))),
+        ("other.a.test", https(Some(policy(&other_ca)), Some(policy(&ca)))),
+        ("named.a.test", https(Some(named), None)),
+    ];
+    let mut config = config(hosts, service(&[backend.address]));
+    config.certificates.extend([("all".into(), ca.issue("*.a.test")), ("a".into(), ca.issue("a.test"))]);
+    if let Protocol::Https(tls, _) = &mut config.listeners[0].hosts[0].protocol {
+        tls.certificates = vec!["a".into()];
+    }
+    let _gateway = Gateway::start(config).await;
+    let (valid, foreign) = (ca.issue("client"), other_ca.issue("client"));
+    for (server_name, certificate, expected) in [
+        ("a.test", Some(&foreign), "400"),
+        ("a.test", None, "400"),
+        ("route.a.test", Some(&valid), "400"),
+        ("other.a.test", Some(&foreign), "400"),
+        ("named.a.test", Some(&valid), "403"),
+    ] {
+        assert_eq!(ca.status(server_name, server_name, certificate).await, expected, "{server_name}");
+    }
+    // A browser reuses a connection of HTTP/2 for other hosts. The client asks for `a.test`.
+    let mut coalesced = Client::http2(ca.connect("open.a.test", "h2", None).await.unwrap()).await;
+    assert_eq!(coalesced.post("/", "").await.status(), 421);
+    assert!(backend.requests().is_empty());
+    let mut client = Client::http2(ca.connect("a.test", "h2", Some(&valid)).await.unwrap()).await;
+    let response = client.post("/", "").await;
+    assert_eq!(response.headers()["echo-ssl-client-verify"], "SUCCESS");
+    assert_eq!(response.headers()["echo-ssl-client-subject-dn"], "CN=rcgen self signed cert");
+}
+
 pub async fn backend_certificates_are_validated() {
     let ca = Authority::new();
     let backend = ca.backend("web.test", true).await;
@@ -182,6 +225,15 @@ pub async fn backend_certificates_are_validated() {
         (named("web.test", &["spiffe://test/other"]), 503),
         (BackendTls { ca_pem: Authority::new().0.pem(), ..valid.clone() }, 503),
         (BackendTls { ca_pem: String::new(), ..valid.clone() }, 503),
+        (
+            BackendTls {
+                skip_verification: true,
+                ca_pem: String::new(),
+                server_name: String::new(),
+                ..valid.clone()
+            },
+            200,
+        ),
         (BackendTls { client_certificate: None, ..valid.clone() }, 503),
     ];
     let names: Vec<String> = (0..cases.len()).map(|index| format!("case-{index}")).collect();

@@ -46,7 +46,7 @@ pub fn config(cluster: &mut FakeCluster) -> Config {
     let secrets = cluster.list("secrets");
     let fragments: Vec<Fragment> =
         secrets.iter().filter(|secret| secret["type"] == SECRET_TYPE).map(decode).collect();
-    fragment::combine(&fragments, NODE.parse().unwrap(), |_| Vec::new())
+    fragment::combine(&fragments, NODE.parse().unwrap(), |_| vec![([10, 42, 0, 2], 8080).into()])
 }
 
 /// Returns the listeners. A virtual host with a route table gets those of its routes that can match its requests.

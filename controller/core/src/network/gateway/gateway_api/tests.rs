@@ -1,6 +1,6 @@
 //! Tests of the Gateway API controller, together with the controller that assigns addresses.
 
-use gateway_core::model::{BackendProtocol, PathMatch, Protocol};
+use gateway_core::model::{BackendProtocol, Filter, PathMatch, Protocol};
 use serde_json::{Value, json};
 
 use super::status::items;
@@ -209,6 +209,53 @@ fn secret_of_another_namespace_is_published_only_while_a_grant_permits_it() {
         assert_eq!(gateway_problems(&mut cluster, "/listeners/0"), expected);
         assert_eq!(config(&mut cluster).certificates.is_empty(), expected == denied);
     }
+}
+
+#[test]
+fn external_auth_is_enforced_or_closes_its_rule() {
+    let mut cluster = cluster(json!([http("http", "")]));
+    let missing = json!({"kind": "Service", "name": "missing", "port": 80});
+    for (auth, reason) in [
+        (json!({"protocol": "HTTP", "backendRef": web(), "http": {"path": "/check/"}}), None),
+        (json!({"protocol": "HTTP", "backendRef": missing}), Some("BackendNotFound")),
+        (
+            json!({"protocol": "HTTP", "backendRef": web(), "forwardBody": {"maxSize": 1}}),
+            Some("UnsupportedValue"),
+        ),
+        (json!({"protocol": "GRPC", "backendRef": web()}), Some("UnsupportedValue")),
+    ] {
+        let rule =
+            json!({"backendRefs": [web()], "filters": [{"type": "ExternalAuth", "externalAuth": auth}]});
+        put(&mut cluster, "httproutes", "default/shop", json!({"parentRefs": [edge()], "rules": [rule]}));
+        let expected = reason.map(|reason| format!("ResolvedRefs=False:{reason}")).unwrap_or_default();
+        assert_eq!(route_problems(&mut cluster, "default/shop"), expected);
+        match (&http_routes(&mut cluster)[0].filters[..], reason) {
+            ([Filter::ForwardAuth(auth)], None) => {
+                assert_eq!(auth.url.0, "http://${http_host}/check$request_uri")
+            }
+            ([Filter::Unavailable(_)], Some(_)) => {}
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn each_rule_has_its_own_session() {
+    let mut cluster = cluster(json!([http("http", "")]));
+    let rules = [
+        json!({"absoluteTimeout": "1h", "cookieConfig": {"lifetimeType": "Permanent"}}),
+        json!({"absoluteTimeout": "1h"}),
+        json!({"type": "Header", "sessionName": "session"}),
+    ];
+    let rules = rules.map(|session| json!({"backendRefs": [web()], "sessionPersistence": session}));
+    put(&mut cluster, "httproutes", "default/shop", json!({"parentRefs": [edge()], "rules": rules}));
+    let sessions = http_routes(&mut cluster).into_iter().map(|route| match &route.filters[..] {
+        [Filter::Session(it)] => format!("{} {:?}", it.name, it.cookie.as_ref().map(|it| it.max_age_seconds)),
+        other => panic!("{other:?}"),
+    });
+    let expected =
+        ["orlop-default-shop-0 Some(Some(3600))", "orlop-default-shop-1 Some(None)", "session None"];
+    assert_eq!(Vec::from_iter(sessions), expected);
 }
 
 #[test]
