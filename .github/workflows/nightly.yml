@@ -27,7 +27,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - if: matrix.stage == 'conformance' || matrix.stage == 'gateway-api' || matrix.stage == 'certificates'
+      - if: matrix.stage == 'conformance' || matrix.stage == 'gateway-api' || matrix.stage == 'certificates' || matrix.stage == 'load'
         uses: actions/setup-go@v6
         with:
           go-version: "1.26"

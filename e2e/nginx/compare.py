@@ -147,12 +147,17 @@ def wait_for(address, name):
         time.sleep(0.2)
 
 
-def main(orlop):
+def addresses(orlop):
+    """Returns the address of the first node, and the one with which this namespace reaches it."""
     nodes = json.loads(run(orlop, 'get', 'nodes', '-o', 'json'))['items']
     node = next(it['address'] for it in nodes[0]['status']['addresses'] if it['type'] == 'InternalIP')
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.connect((node, 9))
-        client = probe.getsockname()[0]
+        return node, probe.getsockname()[0]
+
+
+def main(orlop):
+    node, client = addresses(orlop)
     issue('ca')
     issue('stranger')
     issue('server', '-addext', 'subjectAltName=DNS:*.example')

@@ -21,7 +21,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use e2e::harness::{self, Threads};
-use preconditions::{KUBECTL, NGINX, OPENSSL, PYTHON};
+use preconditions::{KUBECTL, NGINX, OAUTH2_PROXY, OPENSSL, PYTHON};
 
 use disruptions::Counts;
 
@@ -48,6 +48,7 @@ fn run_tests() -> ExitCode {
         }),
         harness::test("replicas_settle_after_a_load_step", &[KUBECTL], autoscaling::load_step),
         harness::test("annotations_agree_with_nginx", &[NGINX, OPENSSL, PYTHON], nginx::compare),
+        harness::test("oauth2_proxy_keeps_strangers_out", &[OAUTH2_PROXY, PYTHON], nginx::oauth2_proxy),
     ];
     harness::run(Threads::One, tests.map(|test| test.ignored("long tier: cargo xtask nightly --only load")))
 }

@@ -36,7 +36,7 @@ const STAGES: &[Stage] = &[
     },
     Stage { name: "vm", needs: &[&[ROOT, QEMU, DEBOOTSTRAP, E2FSCK]], run: vm },
     Stage { name: "simulator", needs: &[&[GIT]], run: simulator },
-    Stage { name: "load", needs: &[CONTAINERS, &[KUBECTL, NGINX, OPENSSL, PYTHON]], run: load },
+    Stage { name: "load", needs: &[CONTAINERS, &[KUBECTL, NGINX, OAUTH2_PROXY, OPENSSL, PYTHON]], run: load },
     Stage {
         name: "operations",
         needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK, MARIADB, PGBENCH, REDIS]],

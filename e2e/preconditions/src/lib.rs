@@ -125,6 +125,8 @@ needs! {
     NETCAT = "nc.openbsd", programs::is_installed, "apt-get install netcat-openbsd";
     /// Web server and proxy.
     NGINX = "nginx", programs::is_installed, "apt-get install nginx";
+    /// Authentication server for reverse proxies.
+    OAUTH2_PROXY = "oauth2-proxy", programs::is_installed, "install it from conda-forge, or run .ci/install load";
     /// Python.
     PYTHON = "python3", programs::is_installed, "apt-get install python3";
     /// Emulator of the virtual machine.
