@@ -56,7 +56,10 @@ const ENTRIES: &[Entry] = &[
     block("enable-modsecurity enable-owasp-core-rules modsecurity-snippet", "there is no web application firewall")
         .unless(is_off),
     harmless("modsecurity-transaction-id", "it only names entries of ModSecurity's log"),
-    Entry::new("auth-snippet configuration-snippet", Handling::BlockUnless(restricts_nothing), SNIPPET)
+    // Authentik's documentation has this snippet, and the gateway sends the header anyway.
+    Entry::new("auth-snippet", Handling::BlockUnless(restricts_nothing), SNIPPET)
+        .unless(|v| matches!(v, "" | "proxy_set_header X-Forwarded-Host $http_host;")),
+    Entry::new("configuration-snippet", Handling::BlockUnless(restricts_nothing), SNIPPET)
         .unless(str::is_empty),
     Entry::new("server-snippet", Handling::BlockUnless(restricts_nothing), SNIPPET).unless(str::is_empty).host_wide(),
     report("stream-snippet", SNIPPET).unless(str::is_empty),

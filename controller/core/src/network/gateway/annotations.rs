@@ -170,7 +170,15 @@ impl<'a> FilterBuilder<'a> {
     /// Adds a filter without which requests must not be forwarded.
     fn enforce(&mut self, subject: &str, filter: Result<Filter, ReferenceError>) {
         match filter.and_then(|filter| filter.validate().map(|()| filter).map_err(ReferenceError::from)) {
-            Ok(filter) => self.filters.push(filter),
+            Ok(filter) => {
+                if let Filter::BasicAuth(auth) = &filter
+                    && let Some(user) = auth.unusable_users().first()
+                {
+                    let reason = "its hash has an unsupported format or cost; use `htpasswd -B`";
+                    self.findings.push(ignored(format!("user {user} of {subject}"), reason));
+                }
+                self.filters.push(filter);
+            }
             Err(problem) => self.findings.push(blocked(subject, problem)),
         }
     }

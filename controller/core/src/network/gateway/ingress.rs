@@ -56,6 +56,8 @@ struct Translation<'a> {
     fragment: Fragment,
     /// Settings that are not obeyed. They become problems at the end.
     findings: Vec<Finding>,
+    /// Size of the routes so far, as JSON.
+    route_bytes: usize,
     problems: Vec<String>,
 }
 
@@ -228,7 +230,8 @@ impl<'a> Translation<'a> {
         let fragment =
             Fragment { source: source(ingress), certificates: found.certificates, ..Fragment::default() };
         let (findings, problems) = (Vec::new(), found.problems);
-        let mut translation = Self { ingress, spec, served, hosts, references, fragment, findings, problems };
+        let mut translation =
+            Self { ingress, spec, served, hosts, references, fragment, findings, route_bytes: 0, problems };
         for hostname in &hostnames {
             translation.add_host(HTTP_PORT, hostname, Protocol::Http(Vec::new()));
         }

@@ -28,7 +28,7 @@ const SOURCE: &str = "orlop.dev/gateway-source";
 /// Annotation of a Secret with a fragment: hash of the fragment and its problems.
 const HASH: &str = "orlop.dev/gateway-hash";
 /// Maximum size of a fragment in bytes: that of a Secret.
-const MAX_BYTES: usize = 1024 * 1024;
+pub const MAX_BYTES: usize = 1024 * 1024;
 /// Maximum time until the validity of certificates is checked again. Timers do not follow the wall clock.
 const MAX_WAIT_SECONDS: i64 = 60 * 60;
 /// Start of the names of the Secrets of all controllers that publish fragments.

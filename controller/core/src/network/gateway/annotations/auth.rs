@@ -35,7 +35,7 @@ impl FilterBuilder<'_> {
         let htpasswd: Result<String, _> = if settings.is_map {
             let users = self.references.secret(secret);
             users.map(|users| {
-                users.iter().map(|(user, hash)| [user, ":", hash.trim(), "\n"].concat()).collect()
+                users.iter().map(|(user, hash)| [user.as_str(), ":", hash.trim(), "\n"].concat()).collect()
             })
         } else {
             self.references.secret_value(secret, "auth")

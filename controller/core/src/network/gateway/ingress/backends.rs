@@ -60,6 +60,7 @@ impl Translation<'_> {
             service_port::add(&mut self.fragment, port)
         });
         route.backends = vec![Backend { service, weight: 1, filters: Vec::new() }];
+        self.count(route);
     }
 
     /// Applies Traefik's annotations of a Service. Returns the protocol that they name.

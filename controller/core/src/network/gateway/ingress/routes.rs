@@ -22,6 +22,7 @@ use super::served::{Host, Served, covers, path_text};
 use super::{HTTP_PORT, HTTPS_PORT, Translation, host_id, route_table};
 use crate::network::gateway::annotations::auth::authority;
 use crate::network::gateway::annotations::{self, FilterBuilder, blocked, ignored};
+use crate::network::gateway::publisher::MAX_BYTES;
 use crate::network::gateway::solver::is_solver_path;
 
 /// Defaults of ingress-nginx.
@@ -43,12 +44,7 @@ impl<'a> Translation<'a> {
     /// Adds the routes, and reports the findings. `block` is a reason to block the Ingress that the caller knows.
     pub(super) fn add_routes(&mut self, block: Option<Finding>) {
         self.findings.extend(self.served.reading.findings.iter().cloned().chain(block));
-        let hosts: Vec<Host<'a>> = self
-            .served
-            .hostnames()
-            .into_iter()
-            .map(|name| self.hosts.get(self.ingress.namespace(), name))
-            .collect();
+        let hosts = self.hosts.of(self.served);
         if self.served.is_canary() {
             hosts.iter().for_each(|host| self.add_canaries(host));
         } else {
@@ -70,6 +66,20 @@ impl<'a> Translation<'a> {
         // The findings come first, so that no limit omits the reason for a block.
         let others = std::mem::take(&mut self.problems);
         findings.iter().map(Finding::to_string).chain(others).for_each(|problem| self.report(problem));
+    }
+
+    /// Adds a route to the size of the Ingress. Each path has a copy of all filters, such as a large htpasswd file, so
+    /// the translation must end long before the fragment is complete.
+    pub(super) fn count(&mut self, route: &Route) {
+        self.route_bytes += serde_json::to_vec(route).map_or(0, |json| json.len());
+        if self.is_too_large() {
+            let reason = format!("the routes have more than {MAX_BYTES} bytes; split the Ingress");
+            self.findings.push(blocked("the configuration", reason));
+        }
+    }
+
+    fn is_too_large(&self) -> bool {
+        self.route_bytes > MAX_BYTES
     }
 
     fn empty_route(&self) -> Route {
@@ -104,21 +114,23 @@ impl<'a> Translation<'a> {
     }
 
     fn add_host_routes(&mut self, host: &Host<'a>, template: &Route) {
-        let (served, name) = (self.served, host.hostname.as_str());
+        let (served, name) = (self.served, host.hostname);
         self.add_tls_settings(host);
+        if self.is_too_large() {
+            return;
+        }
         if let Some(finding) = host.block().filter(|_| served.reading.block().is_none()) {
             // Only this hostname of the Ingress is blocked.
             self.add_blocked(host, &finding);
             return self.report(finding);
         }
-        let (mut sorted, uses_regex) = (served.paths(name), host.uses_regex());
-        if uses_regex {
+        let mut sorted = served.paths(name);
+        if host.uses_regex {
             // ingress-nginx orders paths of the same length like this.
             sorted.sort_by_key(|path| Reverse(path_text(path)));
         }
         let mut routes: Vec<Route> = self.app_root().into_iter().collect();
-        routes
-            .extend(sorted.into_iter().filter_map(|path| self.path_route(host, path, uses_regex, template)));
+        routes.extend(sorted.into_iter().filter_map(|path| self.path_route(host, path, template)));
         let redirects = &served.settings().redirects;
         let to_https = https_redirect(served, host);
         self.attach(routes, name, to_https.as_ref(), false);
@@ -156,15 +168,12 @@ impl<'a> Translation<'a> {
         }
     }
 
-    fn path_route(
-        &mut self,
-        host: &Host<'a>,
-        path: &HTTPIngressPath,
-        uses_regex: bool,
-        template: &Route,
-    ) -> Option<Route> {
+    fn path_route(&mut self, host: &Host<'a>, path: &'a HTTPIngressPath, template: &Route) -> Option<Route> {
+        if self.is_too_large() {
+            return None;
+        }
         let (served, text) = (self.served, path_text(path));
-        let matched = paths::path_match(path, served, uses_regex);
+        let matched = paths::path_match(path, served, host.uses_regex);
         let subject = format!("path {text}");
         let finding = |reason: String| {
             if served.restricts() { blocked(&subject, reason) } else { ignored(&subject, reason) }
@@ -210,6 +219,7 @@ impl<'a> Translation<'a> {
         let mut route = template.clone();
         route.filters.extend(paths::rewrite(&self.served.settings().routing, "/"));
         if route.filters.iter().any(|filter| matches!(filter, Filter::RedirectTo(_))) {
+            self.count(&route);
             self.attach(vec![route], hostname, None, true);
         }
     }
@@ -227,7 +237,7 @@ impl<'a> Translation<'a> {
 
     /// Applies client certificates and TLS passthrough to the virtual host on port 443.
     fn add_tls_settings(&mut self, host: &Host<'a>) {
-        let (served, name) = (self.served, host.hostname.as_str());
+        let (served, name) = (self.served, host.hostname);
         let id = host_id(name, HTTPS_PORT);
         let passthrough = host.passthrough();
         if passthrough.is_some() {
@@ -282,11 +292,13 @@ impl<'a> Translation<'a> {
             weight: settings.weight,
             weight_total: settings.weight_total.max(100),
         };
+        self.findings
+            .extend(canary.validate().err().map(|problem| blocked("the canary's condition", problem)));
         if host.passthrough().is_some() {
-            self.fragment.hosts.retain(|each| each.id != host_id(&host.hostname, HTTPS_PORT));
+            self.fragment.hosts.retain(|each| each.id != host_id(host.hostname, HTTPS_PORT));
         }
         let mut routes = Vec::new();
-        for path in served.paths(&host.hostname) {
+        for path in served.paths(host.hostname) {
             let Some(primary) = host.first_with(path, served) else {
                 self.report(format_args!("path {} is not used: no primary Ingress has it", path_text(path)));
                 continue;
@@ -295,22 +307,24 @@ impl<'a> Translation<'a> {
                 let reason = format!("a canary has the restrictions of Ingress {}", primary.ingress.name());
                 self.findings.push(blocked("its own restriction of access", reason));
             }
-            let matches = paths::matches(paths::path_match(path, primary, host.uses_regex()));
+            let matches = paths::matches(paths::path_match(path, primary, host.uses_regex));
             let mut route = Route { matches, canary: Some(canary.clone()), ..self.empty_route() };
             self.add_backend(&mut route, &path.backend, primary);
             routes.push(route);
+            if self.is_too_large() {
+                return;
+            }
         }
         if self.spec.default_backend.is_some() {
             self.report("the default backend of a canary is not used");
         }
-        self.attach(routes, &host.hostname, None, false);
+        self.attach(routes, host.hostname, None, false);
     }
 
     fn add_blocked(&mut self, host: &Host<'a>, finding: &Finding) {
         let route = Route { filters: vec![annotations::unavailable(finding)], ..self.empty_route() };
-        let uses_regex = host.uses_regex();
         let blocked_path = |path: &HTTPIngressPath| {
-            let matched = paths::path_match(path, self.served, uses_regex);
+            let matched = paths::path_match(path, self.served, host.uses_regex);
             let is_pattern = paths::is_unused_pattern(path, &matched);
             let mut matches = paths::matches(matched);
             if is_pattern || matches.iter().any(|it| it.validate().is_err()) {
@@ -318,10 +332,10 @@ impl<'a> Translation<'a> {
             }
             Route { matches, ..route.clone() }
         };
-        let routes = self.served.paths(&host.hostname).into_iter().map(blocked_path).collect();
-        self.attach(routes, &host.hostname, None, false);
+        let routes = self.served.paths(host.hostname).into_iter().map(blocked_path).collect();
+        self.attach(routes, host.hostname, None, false);
         if self.spec.default_backend.is_some() {
-            self.attach(vec![route], &host.hostname, None, true);
+            self.attach(vec![route], host.hostname, None, true);
         }
     }
 

@@ -26,8 +26,20 @@ pub struct Served<'a> {
     pub fits: bool,
 }
 
-/// Served Ingresses by namespace and hostname, the oldest first.
-pub struct Hosts<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a Served<'a>>>);
+/// Hostnames of the served Ingresses, by hostname and namespace.
+pub struct Hosts<'a>(BTreeMap<&'a str, BTreeMap<&'a str, Host<'a>>>);
+
+/// Ingresses of a namespace with the same hostname. Canaries are omitted: their settings are those of another Ingress.
+#[derive(Default)]
+pub struct Host<'a> {
+    pub hostname: &'a str,
+    /// Whether the paths in the dialect of ingress-nginx are regular expressions.
+    pub uses_regex: bool,
+    /// Ingresses, the oldest first.
+    ingresses: Vec<&'a Served<'a>>,
+    /// Those within the limits, by [`path_key`].
+    by_path: BTreeMap<(&'a str, bool), Vec<&'a Served<'a>>>,
+}
 
 pub fn rule_host(rule: &IngressRule) -> &str {
     rule.host.as_deref().unwrap_or_default()
@@ -36,6 +48,11 @@ pub fn rule_host(rule: &IngressRule) -> &str {
 /// Returns the text of a path.
 pub fn path_text(path: &HTTPIngressPath) -> &str {
     path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/")
+}
+
+/// Returns the text of a path, and whether it is exact.
+fn path_key(path: &HTTPIngressPath) -> (&str, bool) {
+    (path_text(path), path.path_type == "Exact")
 }
 
 /// Returns whether a hostname or a wildcard for one label includes `name`.
@@ -118,51 +135,52 @@ impl<'a> Served<'a> {
 // === impl Hosts ===
 
 impl<'a> Hosts<'a> {
-    /// Indexes all Ingresses except canaries, whose settings are those of their primary Ingress.
+    /// Indexes Ingresses, which are sorted by age.
     pub fn new(served: &'a [Served<'a>]) -> Self {
-        let mut hosts = BTreeMap::<_, Vec<_>>::new();
-        for each in served.iter().filter(|each| !each.is_canary()) {
+        let mut hosts = BTreeMap::<&str, BTreeMap<&str, Host<'a>>>::new();
+        for each in served {
             for hostname in each.hostnames() {
-                hosts.entry((each.ingress.namespace(), hostname)).or_default().push(each);
+                let host = hosts.entry(hostname).or_default().entry(each.ingress.namespace()).or_default();
+                host.hostname = hostname;
+                if !each.is_canary() {
+                    host.add(each);
+                }
             }
         }
         Self(hosts)
     }
 
-    /// Returns the Ingresses of a namespace with this hostname.
-    pub fn get(&self, namespace: &str, hostname: &str) -> Host<'a> {
-        let hosts: &BTreeMap<(&str, &str), Vec<&'a Served<'a>>> = &self.0;
-        let ingresses = hosts.get(&(namespace, hostname)).cloned().unwrap_or_default();
-        Host { hostname: hostname.to_owned(), ingresses }
+    /// Returns the hostnames of an Ingress.
+    pub fn of(&self, served: &Served<'a>) -> Vec<&Host<'a>> {
+        let namespace = served.ingress.namespace();
+        served.hostnames().into_iter().filter_map(|name| self.0.get(name)?.get(namespace)).collect()
     }
 
     /// Returns whether an Ingress of any namespace has exactly this hostname.
     pub fn contains(&self, hostname: &str) -> bool {
-        self.0.keys().any(|(_, each)| *each == hostname)
+        self.0.contains_key(hostname)
     }
-}
-
-/// Ingresses of a namespace with the same hostname, the oldest first.
-pub struct Host<'a> {
-    pub hostname: String,
-    pub ingresses: Vec<&'a Served<'a>>,
 }
 
 // === impl Host ===
 
 impl<'a> Host<'a> {
-    /// Returns whether the paths in the dialect of ingress-nginx are regular expressions.
-    pub fn uses_regex(&self) -> bool {
-        self.ingresses.iter().any(|each| {
-            let routing = &each.settings().routing;
-            let rewrites =
-                |target: &String| each.paths(&self.hostname).iter().any(|it| path_text(it) != target);
-            routing.uses_regex || routing.rewrite_target.as_ref().is_some_and(rewrites)
-        })
+    fn add(&mut self, served: &'a Served<'a>) {
+        self.ingresses.push(served);
+        if !served.fits {
+            return;
+        }
+        let routing = &served.settings().routing;
+        self.uses_regex |= routing.uses_regex;
+        for path in served.paths(self.hostname) {
+            self.uses_regex |=
+                routing.rewrite_target.as_ref().is_some_and(|target| target != path_text(path));
+            self.by_path.entry(path_key(path)).or_default().push(served);
+        }
     }
 
     pub fn has_tls(&self) -> bool {
-        self.ingresses.iter().any(|each| each.has_tls(&self.hostname))
+        self.ingresses.iter().any(|each| each.has_tls(self.hostname))
     }
 
     /// Returns the Ingress whose backend terminates TLS. There is none if that would bypass a restriction.
@@ -193,14 +211,11 @@ impl<'a> Host<'a> {
     }
 
     /// Returns the oldest Ingress that has this path, on a port on which `served` has it too.
-    pub fn first_with(&self, path: &HTTPIngressPath, served: &Served<'_>) -> Option<&'a Served<'a>> {
-        let key = |path: &HTTPIngressPath| (path_text(path).to_owned(), path.path_type == "Exact");
+    pub fn first_with(&self, path: &'a HTTPIngressPath, served: &Served<'_>) -> Option<&'a Served<'a>> {
         let own = &served.settings().routing;
-        self.ingresses.iter().copied().find(|each| {
+        self.by_path.get(&path_key(path))?.iter().copied().find(|each| {
             let other = &each.settings().routing;
-            let shares_port =
-                !(own.omits_http || other.omits_http) || !(own.omits_https || other.omits_https);
-            each.fits && shares_port && each.paths(&self.hostname).iter().any(|it| key(it) == key(path))
+            !(own.omits_http || other.omits_http) || !(own.omits_https || other.omits_https)
         })
     }
 }
