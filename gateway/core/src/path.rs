@@ -8,6 +8,9 @@ const ORDINARY: &[u8] = b"-._~!$&'()*+,=:@";
 /// Characters that separate the parts of a path, but only on some backends if they are percent-encoded.
 const SEPARATORS: &[u8] = b"/;";
 
+/// Beginnings of what some backends cut off a segment: parameters, a query, a fragment and white space.
+const IGNORED_SUFFIXES: [&str; 8] = [";", "%3B", "%3F", "%23", "%20", "%09", "%0A", "%0D"];
+
 /// Steps with which some backends interpret a path and others do not, in the order in which they take them.
 const OPTIONAL_STEPS: [fn(&str) -> String; 8] = [
     remove_authority,
@@ -122,7 +125,8 @@ fn normalize_escapes(path: &str) -> Option<String> {
 
 fn names_parent(segment: &str) -> bool {
     let mut parts = segment.split("%2F").flat_map(|part| part.split("%5C"));
-    parts.any(|part| part == ".." || part.starts_with("..;") || part.starts_with("..%3B"))
+    let is_ignored = |rest: &str| rest.is_empty() || IGNORED_SUFFIXES.iter().any(|it| rest.starts_with(it));
+    parts.any(|part| part.strip_prefix("..").is_some_and(is_ignored))
 }
 
 /// Parsers of URLs take what follows two leading slashes for a host.
@@ -200,9 +204,19 @@ mod tests {
 
     #[test]
     fn rejects_malformed_and_ambiguous_paths() {
-        for path in
-            ["", "*", "/%", "/%4", "/%zz", "/a%00", "/a\\b", "/a/..%2fb", "/a%5c%2e%2e%5cb", "/a/..;x/b"]
-        {
+        for path in [
+            "",
+            "*",
+            "/%",
+            "/%4",
+            "/%zz",
+            "/a%00",
+            "/a\\b",
+            "/a/..%2fb",
+            "/a%5c%2e%2e%5cb",
+            "/a/..;x/b",
+            "/a/..%20/b",
+        ] {
             assert_eq!(normalize(path), None, "{path}");
         }
     }

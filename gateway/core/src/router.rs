@@ -89,6 +89,8 @@ pub struct Route {
     pub(crate) filters: Vec<Filter>,
     /// Filters of the route and its backends that clients must not avoid.
     pub(crate) protections: Vec<model::Filter>,
+    /// Filters of the route that keep all requests from its backends by a redirect.
+    pub(crate) redirects: Vec<model::Filter>,
     pub(crate) backends: Vec<Backend>,
     /// Conditions for the last backend, which then has no weight.
     canary: Option<Box<Canary>>,
@@ -245,6 +247,7 @@ impl Router {
             max_body_bytes: route.max_body_bytes,
             filters: filters.unwrap_or_default(),
             protections: all_filters.filter(|filter| filter.is_protection()).cloned().collect(),
+            redirects: route.filters.iter().filter(|filter| filter.always_redirects()).cloned().collect(),
             backends,
             canary: None,
         }

@@ -28,9 +28,11 @@ impl Selection<'_> {
     /// Returns the URI for the backend: `sent` if its path is unambiguous, or else the normal form if that is.
     pub(crate) fn uri_to_forward(&self, sent: &Uri) -> Result<Uri, Failure> {
         let normal = &self.request.uri;
-        if !self.candidate.route.forwards()
-            || !path::has_irregular_parent(sent.path()) && self.is_unambiguous(sent.path())
-        {
+        let route = &self.candidate.route;
+        // An authentication server has rules of its own, and may not resolve `..` as the backend does.
+        let needs_normal_form = path::has_parent_segment(sent.path())
+            && (!route.protections.is_empty() || path::has_irregular_parent(sent.path()));
+        if !route.forwards() || !needs_normal_form && self.is_unambiguous(sent.path()) {
             Ok(sent.clone())
         } else if sent.path() != normal.path() && self.is_unambiguous(normal.path()) {
             Ok(normal.clone())
@@ -51,14 +53,15 @@ impl Selection<'_> {
             && readings.iter().all(|it| self.is_treated_alike(it) && !self.resembles_protected_route(it))
     }
 
-    /// Whether the route of a reading has the same backends as the selected one, and no further protection.
+    /// Whether the route of a reading has the same backends as the selected one, and no further protection or redirect.
     fn is_treated_alike(&self, reading: &str) -> bool {
         let route = &self.candidate.route;
         let other = self.host.find_path(self.host_name, self.request, reading).map(|it| &*it.route);
         // A route that names `%2F` or `;` in its own path exposes it on purpose.
         let is_exposed = other.is_some_and(|other| route.services().all(|it| other.has_service(it)))
             || self.candidate.matcher.names_separator() && !path::has_parent_segment(reading);
-        is_exposed && other.is_none_or(|other| self.has_protections_of(other))
+        let has_redirects = |other: &Route| other.redirects.iter().all(|it| route.redirects.contains(it));
+        is_exposed && other.is_none_or(|other| self.has_protections_of(other) && has_redirects(other))
     }
 
     /// Whether a lenient backend may take a path for that of a route with a higher precedence and a further protection.

@@ -253,6 +253,15 @@ pub struct Retry {
 // === impl Filter ===
 
 impl Filter {
+    /// Whether the filter redirects every request.
+    pub(crate) fn always_redirects(&self) -> bool {
+        match self {
+            Filter::Redirect(_) => true,
+            Filter::RedirectTo(redirect) => redirect.condition == super::RedirectCondition::Always,
+            _ => false,
+        }
+    }
+
     /// Whether a client could gain something by avoiding the filter. That is assumed unless it is known to be false.
     pub(crate) fn is_protection(&self) -> bool {
         !matches!(

@@ -101,6 +101,15 @@ fn protected_route_is_not_avoided_on_a_lenient_backend() {
 }
 
 #[test]
+fn redirect_is_not_avoided_and_protected_route_gets_no_parent_segment() {
+    let redirect =
+        Redirect { scheme: None, hostname: Some("b.com".into()), port: None, path: None, status: 302 };
+    let moved = model::Route { filters: vec![Filter::Redirect(redirect)], ..route("app", prefix("/moved")) };
+    let gateway = Fixture::http(vec![route("app", prefix("/")), moved, protected(prefix("/admin"))]);
+    check(&gateway, &[("/moved%2Fa", "400"), ("/Moved", "app /Moved"), ("/admin/a/../b", "app /admin/b")]);
+}
+
+#[test]
 fn rewrite_keeps_the_spelling_and_stays_below_its_prefix() {
     let path = Some(PathModifier::ReplacePrefix("/files".into()));
     let gateway = filtered(prefix("/s3"), vec![Filter::Rewrite(Rewrite { hostname: None, path })]);
