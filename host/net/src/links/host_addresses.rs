@@ -108,3 +108,29 @@ impl Netlink {
         Ok([ipv4, ipv6].into_iter().flat_map(|family| family.into_iter().take(MAX_ADDRESSES)).collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rtnetlink::packet_route::address::CacheInfo;
+
+    use super::*;
+
+    #[test]
+    fn only_lasting_global_addresses_are_served() {
+        let (none, secondary) = (AddressHeaderFlags::empty(), AddressHeaderFlags::Secondary);
+        for (ip, scope, flags, seconds, expected) in [
+            ("203.0.113.1", AddressScope::Universe, secondary, 3600, true),
+            ("203.0.113.1", AddressScope::Universe, none, 3, false),
+            ("2001:db8::1", AddressScope::Universe, none, 3600, true),
+            ("2001:db8::1", AddressScope::Universe, secondary, 3600, false),
+            ("fe80::1", AddressScope::Link, none, u32::MAX, false),
+        ] {
+            let (mut message, mut lifetime) = (AddressMessage::default(), CacheInfo::default());
+            (message.header.prefix_len, message.header.scope, message.header.flags) = (32, scope, flags);
+            lifetime.ifa_valid = seconds;
+            let address = AddressAttribute::Address(ip.parse().unwrap());
+            message.attributes.extend([address, AddressAttribute::CacheInfo(lifetime)]);
+            assert_eq!(lasting_address(&message).is_some(), expected, "{ip} {flags:?} {seconds}");
+        }
+    }
+}
