@@ -116,10 +116,12 @@ impl Matcher {
         }
     }
 
-    /// Whether the path `/` meets the condition for the path.
-    pub(crate) fn matches_root(&self) -> bool {
+    /// Whether the condition for the path is met by `/`, or by a path that no route would name.
+    pub(crate) fn is_catch_all(&self) -> bool {
         match &self.path {
-            PathMatcher::Whole(value) | PathMatcher::Start(value, _) => value.matches(b"/"),
+            PathMatcher::Whole(value) | PathMatcher::Start(value, _) => {
+                value.matches(b"/") || value.matches(b"/~/~")
+            }
             PathMatcher::Prefix(prefix) => prefix.is_empty(),
             PathMatcher::GrpcMethod(_) => false,
         }

@@ -152,6 +152,6 @@ impl<'a> Pending<'a> {
         let namespace = |it: &Candidate| self.cursor.context.router.namespace_of(&it.route);
         let has_same_owner = (server.has_exact_hostname && protected.has_exact_hostname)
             || namespace(server) == namespace(protected);
-        has_same_owner && !server.matcher.matches_root()
+        has_same_owner && !server.matcher.is_catch_all()
     }
 }
