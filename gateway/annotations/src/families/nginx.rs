@@ -159,7 +159,7 @@ const ENTRIES: &[Entry] = &[
     report("proxy-next-upstream proxy-next-upstream-timeout proxy-next-upstream-tries",
         "the gateway retries only after errors of connections"),
     harmless("client-body-buffer-size proxy-buffer-size proxy-buffering proxy-buffers-number proxy-busy-buffers-size \
-        proxy-max-temp-file-size proxy-request-buffering", "bodies are streamed"),
+        proxy-max-temp-file-size proxy-request-buffering", "only the first MiB of a request is buffered"),
     report("proxy-http-version", "the gateway uses HTTP/1.1").unless(|v| v == "1.1"),
     harmless("connection-proxy-header", "connections are kept alive, and upgrades are passed on"),
     report("fastcgi-index fastcgi-params-configmap", "FastCGI is not supported; add a web server to the pod"),
