@@ -26,7 +26,10 @@ pub fn path_match(path: &HTTPIngressPath, served: &Served<'_>, uses_regex: bool)
         (Dialect::Nginx, _) if uses_regex && text != "/" => PathMatch::RegexPrefix(text),
         _ if path.path_type == "Exact" => PathMatch::Exact(text),
         (Dialect::Traefik, Some(PathMatcher::Exact)) => PathMatch::Exact(text),
-        (Dialect::Traefik, Some(PathMatcher::Regex)) => PathMatch::Regex(format!(".*(?:{text}).*")),
+        // As in Traefik, the length decides. A restriction also applies where the expression matches later in the path.
+        (Dialect::Traefik, Some(PathMatcher::Regex)) => {
+            PathMatch::RegexPrefix(if served.restricts() { format!(".*(?:{text})") } else { text })
+        }
         _ if text == "/" => PathMatch::Prefix(text),
         (Dialect::Traefik, _) => PathMatch::StartsWith(text),
         (Dialect::Nginx, _) if is_specific => PathMatch::StartsWith(text),
@@ -36,7 +39,7 @@ pub fn path_match(path: &HTTPIngressPath, served: &Served<'_>, uses_regex: bool)
 
 /// Returns whether a path looks like a pattern, but is matched as plain text.
 pub fn is_unused_pattern(path: &HTTPIngressPath, matched: &PathMatch) -> bool {
-    !matches!(matched, PathMatch::Regex(_) | PathMatch::RegexPrefix(_))
+    !matches!(matched, PathMatch::RegexPrefix(_))
         && path.path_type != "Exact"
         && path_text(path).contains(['*', '(', '['])
 }

@@ -310,6 +310,10 @@ impl<'a> Translation<'a> {
             let matches = paths::matches(paths::path_match(path, primary, host.uses_regex));
             let mut route = Route { matches, canary: Some(canary.clone()), ..self.empty_route() };
             self.add_backend(&mut route, &path.backend, primary);
+            if route.filters.iter().any(|filter| !matches!(filter, Filter::Session(_))) {
+                self.findings
+                    .push(blocked("annotation service.middlewares", "a canary has no filters of its own"));
+            }
             routes.push(route);
             if self.is_too_large() {
                 return;
