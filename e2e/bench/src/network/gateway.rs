@@ -63,7 +63,7 @@ async fn requests(testbed: &Testbed<'_>, length: Rounds) -> Result<Vec<Row>> {
         };
         let ratio = |value: fn(Stats) -> f64| median(&rounds, |round| value(round[0]) / value(round[best]));
         let what = |value| format!("{load}: {value}, gateway / {}", routes[best].name);
-        rows.push(Row::at_least(what("per CPU second"), ratio(|it| it.per_cpu_second), 0.8, "×"));
+        rows.push(Row::at_least(what("per CPU second"), ratio(|it| it.per_cpu_second), 0.95, "×"));
         rows.push(Row::at_most(what("p99"), ratio(|it| it.p99_ms), 2.0, "×"));
     }
     Ok(rows)
