@@ -21,7 +21,6 @@ use crate::forwarded::{Peer, TrustedProxies};
 use crate::https_redirect;
 use crate::message::{self, Failure};
 use crate::model::{AcmeChallenges, ClientValidation, Service};
-use crate::path;
 use crate::router::{Backend, Candidate, Route, Router, VirtualHost};
 use crate::spelling::Selection;
 
@@ -94,7 +93,11 @@ pub enum Action<'a> {
 struct Cursor<'a> {
     context: Context<'a>,
     listener: SocketAddr,
+    host: &'a VirtualHost,
     candidate: &'a Candidate,
+    /// Whether the request asks an authentication server. Only the backends of the route may get it: a fallback Service
+    /// would allow everybody, and with a canary or a session the client would choose the server.
+    is_auth_request: bool,
     /// Backend, once the filters of the route have run.
     backend: Option<&'a Backend>,
     /// Filters that have not run yet.
@@ -184,7 +187,9 @@ impl<'a> Plan<'a> {
         };
         self.effects.prepare(filters, request);
         let filters = virtual_host.filters.iter().chain(filters);
-        let cursor = Cursor { context, listener: connection.listener, candidate, backend: None, filters };
+        let (listener, host) = (connection.listener, virtual_host);
+        let cursor =
+            Cursor { context, listener, host, candidate, is_auth_request: false, backend: None, filters };
         self.run(cursor, matched, request, random)
     }
 
@@ -216,23 +221,31 @@ impl<'a> Plan<'a> {
             {
                 return Err(Failure::BodyTooLarge);
             }
-            if let Some(policy) = self.effects.session_policy {
+            if let Some(policy) = self.effects.session_policy.filter(|_| !cursor.is_auth_request) {
                 let session =
                     policy.session(request, matched.client_scheme() == "https", (context.unix_time)());
                 self.effects.session = Some(Box::new(session));
             }
-            let backend =
-                self.select_backend(context, route, request, random).ok_or(Failure::InvalidRoute)?;
+            let backend = if cursor.is_auth_request {
+                route.backend(random())
+            } else {
+                self.select_backend(context, route, request, random)
+            };
+            let backend = backend.ok_or(Failure::InvalidRoute)?;
             self.effects.prepare(&backend.filters, request);
             (cursor.backend, cursor.filters) =
                 (Some(backend), backend.filters.iter().chain(slice::Iter::default()));
         };
-        // A rewrite can make `..` of a part of a segment: `/static../x` may become `/files/../x`.
-        if request.uri.path() != matched.sent.path() && path::has_parent_segment(request.uri.path()) {
-            return Err(Failure::BadRequest("the rewritten path leads to a parent directory"));
+        if request.uri.path() != matched.sent.path() {
+            let selection =
+                Selection { host: cursor.host, host_name: &matched.host_name, request, candidate };
+            selection.check_rewrite(matched.uri.path())?;
         }
         let service = backend.service.as_deref().ok_or(Failure::InvalidRoute)?;
-        let fallback = self.effects.fallback_service.filter(|_| context.endpoints(service).is_empty());
+        let fallback = self
+            .effects
+            .fallback_service
+            .filter(|_| !cursor.is_auth_request && context.endpoints(service).is_empty());
         let service = fallback.unwrap_or(service);
         self.effects.select_endpoint(service, || context.endpoints(service));
         Ok(Action::Forward(service, route))

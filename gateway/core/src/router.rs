@@ -71,6 +71,8 @@ pub(crate) struct Candidate {
     single_label_wildcard: bool,
     /// Whether the route has hostnames, none of which is a wildcard.
     pub(crate) has_exact_hostname: bool,
+    /// Whether the route has no conditions, like the default backend of an Ingress.
+    pub(crate) is_default: bool,
     /// Namespace of the route, if it has no exact hostname.
     namespace: Option<Arc<str>>,
 }
@@ -216,6 +218,7 @@ impl Router {
                 route: compiled.clone(),
                 single_label_wildcard,
                 has_exact_hostname: is_exact,
+                is_default: route.matches.is_empty(),
                 namespace: namespace.clone(),
             };
             for hostname in if route.hostnames.is_empty() { &all_hosts[..] } else { &route.hostnames } {

@@ -19,7 +19,7 @@ const MAX_READINGS: usize = 32;
 pub(crate) struct Selection<'a> {
     pub(crate) host: &'a VirtualHost,
     pub(crate) host_name: &'a str,
-    /// Request with the normal form of its path.
+    /// Request with the normal form of its path, or with the rewritten one.
     pub(crate) request: &'a Parts,
     pub(crate) candidate: &'a Candidate,
 }
@@ -41,16 +41,30 @@ impl Selection<'_> {
         }
     }
 
+    /// Checks the path that filters have made of the path `matched`.
+    pub(crate) fn check_rewrite(&self, matched: &str) -> Result<(), Failure> {
+        let rewritten = self.request.uri.path();
+        // A rewrite can make `..` of a part of a segment: `/static../x` may become `/files/../x`.
+        if path::has_parent_segment(rewritten) {
+            return Err(Failure::BadRequest("the rewritten path leads to a parent directory"));
+        }
+        // It can also make a segment of such a part: without `/api`, `/apiadmin` is the same as `/api/admin`.
+        let kept = matched.bytes().rev().zip(rewritten.bytes().rev()).take_while(|(a, b)| a == b).count();
+        let Some((start, rest)) = matched.split_at_checked(matched.len() - kept) else { return Ok(()) };
+        let is_split = !rest.is_empty()
+            && !rest.starts_with('/')
+            && rewritten.as_bytes()[..rewritten.len() - kept].ends_with(b"/");
+        if is_split && !all_readings(&format!("{start}/{rest}"), |it| !self.resembles_protected_route(it)) {
+            return Err(Failure::BadRequest("the rewritten path is that of another route"));
+        }
+        Ok(())
+    }
+
     fn is_unambiguous(&self, path: &str) -> bool {
         if path::is_plain(path) {
             return !self.resembles_protected_route(path);
         }
-        if path.len() > MAX_IRREGULAR_LENGTH {
-            return false;
-        }
-        let readings = path::readings(path);
-        readings.len() <= MAX_READINGS
-            && readings.iter().all(|it| self.is_treated_alike(it) && !self.resembles_protected_route(it))
+        all_readings(path, |it| self.is_treated_alike(it) && !self.resembles_protected_route(it))
     }
 
     /// Whether the route of a reading has the same backends as the selected one, and no further protection or redirect.
@@ -84,4 +98,13 @@ impl Selection<'_> {
         let route = &self.candidate.route;
         !other.is_closed() && other.protections.iter().all(|it| route.protections.contains(it))
     }
+}
+
+/// Whether all readings of a path are known, and meet a condition.
+fn all_readings(path: &str, condition: impl Fn(&str) -> bool) -> bool {
+    if path.len() > MAX_IRREGULAR_LENGTH {
+        return false;
+    }
+    let readings = path::readings(path);
+    readings.len() <= MAX_READINGS && readings.iter().all(|it| condition(it))
 }

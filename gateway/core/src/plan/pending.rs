@@ -119,7 +119,9 @@ impl<'a> Pending<'a> {
         let cursor = Cursor {
             context,
             listener,
+            host: virtual_host,
             candidate,
+            is_auth_request: true,
             backend: None,
             filters: virtual_host.filters.iter().chain(filters),
         };
@@ -147,7 +149,7 @@ impl<'a> Pending<'a> {
     fn may_ask(&self, auth: &ForwardAuth, server: &Candidate, host_name: &str) -> bool {
         let protected = self.cursor.candidate;
         if host_name != self.matched.host_name {
-            return server.has_exact_hostname && auth.has_fixed_host();
+            return server.has_exact_hostname && !server.is_default && auth.has_fixed_host();
         }
         let namespace = |it: &Candidate| self.cursor.context.router.namespace_of(&it.route);
         let has_same_owner = (server.has_exact_hostname && protected.has_exact_hostname)

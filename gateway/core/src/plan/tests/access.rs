@@ -176,6 +176,7 @@ fn only_a_route_that_was_meant_for_it_is_the_authentication_server() {
         hostnames: hostname.split_terminator(' ').map(String::from).collect(),
         ..route("server", prefix(path))
     };
+    let default_backend = model::Route { matches: Vec::new(), ..named("Ingress/app/x", "auth.com", "/") };
     for (url, hostname, server, expected) in [
         ("http://$host/oauth2/auth", "a.com", named("Ingress/auth/x", "a.com", "/oauth2"), "web"),
         ("http://$host/oauth2/auth", "", named("Ingress/app/x", "", "/oauth2"), "web"),
@@ -183,6 +184,7 @@ fn only_a_route_that_was_meant_for_it_is_the_authentication_server() {
         // The application, a default backend, and hosts that the client has chosen.
         ("http://$host/oauth2/auth", "a.com", named("Ingress/app/x", "a.com", "/"), "503"),
         ("http://auth.com:8080/verify", "a.com", named("Ingress/app/x", "", "/"), "503"),
+        ("http://auth.com:8080/verify", "a.com", default_backend, "503"),
         ("http://$host/oauth2/auth", "", named("Ingress/other/x", "a.com", "/oauth2"), "503"),
         ("http://auth.$host:8080/verify", "", named("Ingress/other/x", "auth.a.com", "/"), "503"),
         // The protected route itself.
@@ -197,6 +199,24 @@ fn only_a_route_that_was_meant_for_it_is_the_authentication_server() {
         let handled = Fixture::http(vec![protected, server]).send("GET /admin");
         assert_eq!(handled.outcome, expected, "{url} {hostname}");
         assert_eq!(handled.auth_request.is_some_and(|(service, _)| service == "server"), expected == "web");
+    }
+}
+
+#[test]
+fn neither_a_fallback_nor_a_canary_is_the_authentication_server() {
+    let auth = ForwardAuth { url: "http://$host/oauth2/auth".into(), ..ForwardAuth::default() };
+    let app =
+        model::Route { filters: vec![Filter::ForwardAuth(Box::new(auth))], ..route("web", prefix("/")) };
+    let filters = vec![Filter::FallbackService("sorry".into())];
+    let server = model::Route { filters, ..route("server", prefix("/oauth2")) };
+    let canary = Some(Canary { cookie: Some("next".into()), ..Canary::default() });
+    let mut gateway =
+        Fixture::http(vec![app, server, model::Route { canary, ..route("next", prefix("/oauth2")) }]);
+    let endpoints = vec!["10.1.0.1:80".parse().unwrap()];
+    gateway.services.insert("next".into(), Service { endpoints, ..Service::default() });
+    gateway.check(&[("GET /oauth2", "sorry"), ("GET /oauth2 | cookie: next=always", "next")]);
+    for request in ["GET /", "GET / | cookie: next=always"] {
+        assert_eq!(gateway.send(request).auth_request.unwrap().0, "server", "{request}");
     }
 }
 

@@ -117,6 +117,23 @@ fn rewrite_keeps_the_spelling_and_stays_below_its_prefix() {
 }
 
 #[test]
+fn rewrite_within_a_segment_does_not_reach_a_protected_path() {
+    let pattern = "/api/?(.*)".into();
+    let rewrite = RegexRewrite { pattern, replacement: "/$1".into(), replaces_matches: false };
+    for filter in [Filter::StripPrefix(vec!["/api".into()]), Filter::RegexRewrite(rewrite)] {
+        let open = model::Route {
+            filters: vec![filter],
+            ..route("app", path(PathMatch::StartsWith("/api".into())))
+        };
+        let gateway = Fixture::http(vec![open, protected(prefix("/api/admin"))]);
+        check(
+            &gateway,
+            &[("/apiadmin/a", "400"), ("/apiAdmin;a", "400"), ("/apis", "app /s"), ("/api", "app /")],
+        );
+    }
+}
+
+#[test]
 fn header_that_a_route_removes_arrives_in_no_spelling() {
     let gateway = Fixture::http(vec![protected(prefix("/"))]);
     let headers = gateway.send("GET / | x_role: 1 | x.role: 1 | x-role: 1 | x_rule: 2").request.headers;
