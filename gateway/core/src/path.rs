@@ -11,16 +11,22 @@ const SEPARATORS: &[u8] = b"/;";
 /// Beginnings of what some backends cut off a segment: parameters, a query, a fragment and white space.
 const IGNORED_SUFFIXES: [&str; 8] = [";", "%3B", "%3F", "%23", "%20", "%09", "%0A", "%0D"];
 
+/// Maximum number of readings. Only a path with many kinds of irregular spellings has more.
+pub(crate) const MAX_READINGS: usize = 32;
+
+/// Texts of which a path must have one for a function to change it, and that function.
+type Step = (&'static [&'static str], fn(&str) -> String);
+
 /// Steps with which some backends interpret a path and others do not, in the order in which they take them.
-const OPTIONAL_STEPS: [fn(&str) -> String; 8] = [
-    remove_authority,
-    remove_parameters,
-    decode_again,
-    |path| path.replace("%2F", "/"),
-    |path| path.replace("%5C", "/"),
-    |path| remove_parameters(&path.replace("%3B", ";")),
-    merge_slashes,
-    resolve_dot_segments,
+const OPTIONAL_STEPS: [Step; 8] = [
+    (&["//"], remove_authority),
+    (&[";"], remove_parameters),
+    (&["%25"], decode_again),
+    (&["%2F"], |path| path.replace("%2F", "/")),
+    (&["%5C"], |path| path.replace("%5C", "/")),
+    (&[";", "%3B"], |path| remove_parameters(&path.replace("%3B", ";"))),
+    (&["//"], merge_slashes),
+    (&["/."], resolve_dot_segments),
 ];
 
 /// Returns the normal form of an absolute path (RFC 3986, section 6.2.2), in which adjacent slashes are also merged.
@@ -49,12 +55,17 @@ pub(crate) fn is_plain(path: &str) -> bool {
     path.as_bytes().windows(2).all(is_plain)
 }
 
-/// Returns all paths as which backends may understand a valid path.
+/// Returns all paths as which backends may understand a valid path. If these are more than [`MAX_READINGS`], so is the
+/// result, but it can be incomplete.
 pub(crate) fn readings(path: &str) -> BTreeSet<String> {
     let mut readings = BTreeSet::from_iter(normalize_escapes(path));
-    for step in OPTIONAL_STEPS {
-        let more: Vec<String> = readings.iter().map(|reading| step(reading)).collect();
+    for (triggers, step) in OPTIONAL_STEPS {
+        let affected = readings.iter().filter(|reading| triggers.iter().any(|it| reading.contains(it)));
+        let more: Vec<String> = affected.map(|reading| step(reading)).collect();
         readings.extend(more);
+        if readings.len() > MAX_READINGS {
+            break;
+        }
     }
     readings
 }
@@ -83,8 +94,13 @@ pub(crate) fn fold(path: &str) -> String {
         let text = percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
         let is_padding = |character: char| character.is_whitespace() || character.is_control();
         let text = text.trim_start_matches(is_padding).trim_end_matches(|it| it == '.' || is_padding(it));
-        if !text.is_empty() {
-            folded.push('/');
+        if text.is_empty() {
+            continue;
+        }
+        folded.push('/');
+        if text.is_ascii() {
+            text.bytes().for_each(|byte| push_encoded(&mut folded, byte.to_ascii_lowercase()));
+        } else {
             // Through upper case, because Java and .NET take letters such as the dotless `ı` for those of ASCII.
             text.to_uppercase().to_lowercase().bytes().for_each(|byte| push_encoded(&mut folded, byte));
         }
@@ -219,6 +235,12 @@ mod tests {
         ] {
             assert_eq!(normalize(path), None, "{path}");
         }
+    }
+
+    #[test]
+    fn gives_up_on_too_many_readings() {
+        let count = readings("//h/a;x/%2541/%2F/%5C/%3Bx//./a").len();
+        assert!((MAX_READINGS + 1..=2 * MAX_READINGS).contains(&count), "{count}");
     }
 
     #[test]

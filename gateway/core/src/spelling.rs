@@ -12,8 +12,6 @@ use crate::router::{Candidate, Route, VirtualHost};
 
 /// Maximum length of a path that has several readings, in bytes. Each of them is matched against the routes.
 const MAX_IRREGULAR_LENGTH: usize = 8 << 10;
-/// Maximum number of readings. Only a path with many kinds of irregular spellings has more.
-const MAX_READINGS: usize = 32;
 
 /// Route that was selected for a request, among those of its host.
 pub(crate) struct Selection<'a> {
@@ -106,5 +104,5 @@ fn all_readings(path: &str, condition: impl Fn(&str) -> bool) -> bool {
         return false;
     }
     let readings = path::readings(path);
-    readings.len() <= MAX_READINGS && readings.iter().all(|it| condition(it))
+    readings.len() <= path::MAX_READINGS && readings.iter().all(|it| condition(it))
 }
