@@ -385,9 +385,10 @@ impl Route {
         self.services().next().is_some()
     }
 
-    /// Whether all backends are invalid. Naming a Service that does not exist is a common way to block a path.
+    /// Whether requests get an error. Naming a Service that does not exist is a common way to block a path, and a rule
+    /// with an unsupported filter has no backends.
     pub(crate) fn is_closed(&self) -> bool {
-        !self.backends.is_empty() && !self.forwards()
+        !self.forwards() && (!self.backends.is_empty() || self.redirects.is_empty())
     }
 
     /// Returns the backend of the canary, if that gets a request.

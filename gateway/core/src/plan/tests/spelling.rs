@@ -75,6 +75,7 @@ fn protected_route_is_not_avoided_on_a_lenient_backend() {
     let gateway = Fixture::http(vec![
         route("app", prefix("/")),
         closed,
+        model::Route { backends: Vec::new(), ..route("", prefix("/unsupported")) },
         protected(prefix("/admin")),
         protected(path(PathMatch::Exact("/Env".into()))),
         protected(path(PathMatch::Regex("/v[0-9]/keys/.*".into()))),
@@ -92,6 +93,7 @@ fn protected_route_is_not_avoided_on_a_lenient_backend() {
         "/Env/",
         "/V1/keys/a",
         "/Metrics",
+        "/Unsupported",
     ] {
         check(&gateway, &[(uri, "400")]);
     }
