@@ -1,6 +1,6 @@
 //! Address of the client: who may name it, and the headers that pass it on to backends.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
@@ -74,7 +74,7 @@ impl TrustedProxies {
                 describes_original_request(name) && name.contains(|it| is_punctuation(it) && it != '-')
             });
             chain.extend(list_items(headers, &X_FORWARDED_FOR).map(str::to_owned));
-            for address in chain.iter().rev().map_while(|item| item.parse().ok()) {
+            for address in chain.iter().rev().map(|item| parse_address(item)) {
                 client = address;
                 if !self.sends_headers(address) {
                     break;
@@ -91,7 +91,7 @@ impl TrustedProxies {
             headers.insert(X_FORWARDED_FOR, chain.unwrap_or_else(|_| peer.header_value.clone()));
             headers.insert(X_REAL_IP, header_value(client));
         }
-        let port = original_port(headers, host, port);
+        let port = original_port(headers, scheme, host, port);
         headers.entry(X_FORWARDED_PORT).or_insert(port);
         headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
         headers.entry(X_FORWARDED_HOST).or_insert_with(|| host.clone());
@@ -99,10 +99,21 @@ impl TrustedProxies {
     }
 }
 
+/// Returns the address in an item of `X-Forwarded-For`, to which some proxies add the port. Any other item becomes
+/// `0.0.0.0`: the client must not get the permissions of the proxy.
+fn parse_address(item: &str) -> IpAddr {
+    let with_port = || item.parse::<SocketAddr>().ok().map(|address| address.ip());
+    let in_brackets = || item.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
+    item.parse().ok().or_else(with_port).or_else(in_brackets).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+}
+
 /// Returns the port to which the client has connected. A NAT or a trusted proxy may use another one than the listener.
-fn original_port(headers: &HeaderMap, host: &HeaderValue, listener: u16) -> HeaderValue {
+fn original_port(headers: &HeaderMap, scheme: &str, host: &HeaderValue, listener: u16) -> HeaderValue {
     let host = headers.get(X_FORWARDED_HOST).unwrap_or(host);
     let named = host.to_str().ok().and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+    // Backends take the default port of the other scheme for a statement about the scheme.
+    let is_https = || headers.get(X_FORWARDED_PROTO).map_or(scheme == "https", |it| it == "https");
+    let named = named.filter(|port| *port != if is_https() { 80 } else { 443 });
     let default = || headers.get(X_FORWARDED_PROTO).map(|scheme| if scheme == "https" { 443 } else { 80 });
     match named.or_else(default).unwrap_or(listener) {
         80 => HeaderValue::from_static("80"),
@@ -123,5 +134,6 @@ fn describes_original_request(name: &str) -> bool {
         (Some("forwarded"), None, _)
             | (Some("x"), Some("forwarded"), _)
             | (Some("x"), Some("real"), Some("ip"))
+            | (Some("ssl"), Some("client"), Some(_))
     )
 }

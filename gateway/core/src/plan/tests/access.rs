@@ -44,7 +44,15 @@ fn source_ranges_apply_to_the_client_that_trusted_proxies_name() {
         ("GET / | x-forwarded-for: 192.0.2.7", "403"),
         ("GET / | x-forwarded-for: ::ffff:192.0.2.7", "403"),
         ("GET / | x-forwarded-for: 192.0.2.1, 198.51.100.1", "403"),
+        ("GET / | x-forwarded-for: 192.0.2.1:51234", "web"),
+        ("GET / | x-forwarded-for: [::ffff:192.0.2.1]", "web"),
     ]);
+    let internal = SourceRanges { allow: Some(networks(&["10.0.0.0/8"])), deny: Vec::new() };
+    Fixture {
+        trusted_proxies: gateway.trusted_proxies,
+        ..filtered(prefix("/"), vec![Filter::SourceRanges(internal)])
+    }
+    .check(&[("GET /", "web"), ("GET / | x-forwarded-for: 10.0.0.9, unknown", "403")]);
     let nobody = SourceRanges { allow: Some(Vec::new()), deny: Vec::new() };
     filtered(prefix("/"), vec![Filter::SourceRanges(nobody)]).check(&[("GET /", "403")]);
 }

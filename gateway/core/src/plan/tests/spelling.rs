@@ -147,3 +147,12 @@ fn request_in_a_loop_is_refused() {
     let request = |passes| format!("GET / | cdn-loop: other{}", ", orlop".repeat(passes));
     Fixture::http(vec![route("web", prefix("/"))]).check(&[(&request(9), "web"), (&request(10), "508")]);
 }
+
+#[test]
+fn client_claims_neither_a_certificate_nor_another_scheme() {
+    let gateway = Fixture::http(vec![route("web", prefix("/"))]);
+    let request = "GET / | host: a.com:443 | ssl-client-verify: SUCCESS | ssl_client_subject_dn: CN=root";
+    let headers = gateway.send(request).request.headers;
+    assert!(!text(&headers).contains("ssl") && headers["x-forwarded-port"] == "8080", "{headers:?}");
+    assert_eq!(gateway.send("GET / | host: a.com:81").request.headers["x-forwarded-port"], "81");
+}
