@@ -7,6 +7,7 @@ use http::Uri;
 use http::request::Parts;
 
 use crate::message::Failure;
+use crate::model::Filter;
 use crate::path;
 use crate::router::{Candidate, Route, VirtualHost};
 
@@ -27,9 +28,12 @@ impl Selection<'_> {
     pub(crate) fn uri_to_forward(&self, sent: &Uri) -> Result<Uri, Failure> {
         let normal = &self.request.uri;
         let route = &self.candidate.route;
-        // An authentication server has rules of its own, and may not resolve `..` as the backend does.
+        // An authentication server decides about the normal form. The backend may not resolve `..` in the same way, and may
+        // take what follows `//` for a host.
         let needs_normal_form = path::has_parent_segment(sent.path())
-            && (!route.protections.is_empty() || path::has_irregular_parent(sent.path()));
+            && (!route.protections.is_empty() || path::has_irregular_parent(sent.path()))
+            || sent.path().starts_with("//")
+                && route.protections.iter().any(|it| matches!(it, Filter::ForwardAuth(_)));
         if !route.forwards() || !needs_normal_form && self.is_unambiguous(sent.path()) {
             Ok(sent.clone())
         } else if sent.path() != normal.path() && self.is_unambiguous(normal.path()) {

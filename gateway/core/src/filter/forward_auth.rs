@@ -7,15 +7,17 @@ use http::{Method, Response, StatusCode, Uri};
 
 use super::headers::{ComputedHeaders, header_name, header_value, is_fixed};
 use super::matched::{Matched, redirect_response};
+use super::rewrite::StrippedPrefix;
 use super::template::Template;
-use crate::message::{CDN_LOOP, is_spelling_of, remove_matching, remove_spellings, text_response};
+use crate::message::{CDN_LOOP, is_spelling_of, remove_matching, remove_spellings, text_response, with_path};
 use crate::model::{self, AuthDialect};
-use crate::path::has_parent_segment;
+use crate::path::{has_parent_segment, normalize};
 use crate::route_error::RouteError;
 
 /// Headers from which authentication servers learn what was requested. Many accept those of several dialects, so a client
 /// must not be able to send any.
-const DESCRIBING_HEADERS: [&str; 6] = [
+const DESCRIBING_HEADERS: [&str; 7] = [
+    "forwarded",
     "x-original-url",
     "x-original-uri",
     "x-original-method",
@@ -80,7 +82,11 @@ impl ForwardAuth {
     }
 
     /// Returns the URL of the server, and the head of the request to it. `None` if the URL is invalid.
+    ///
+    /// The server has rules for hosts and paths, so it learns their normal form. It gets no `X-Forwarded-*` that selects
+    /// such a rule from a trusted proxy either: many pass on what their client has sent.
     pub(crate) fn request(&self, matched: &Matched<'_>, original: &Parts) -> Option<(Uri, Parts)> {
+        let (sent_uri, matched) = (matched.request_uri().as_bytes(), &matched.normalized()?);
         let url = Uri::try_from(self.url.expand(matched, original, None)).ok()?;
         let mut request = original.clone();
         let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -88,16 +94,24 @@ impl ForwardAuth {
             format!("{}{query}", url.path()).parse().ok().filter(|_| !has_parent_segment(url.path()))?;
         remove_matching(&mut request.headers, |name| !self.sends(name));
         request.headers.insert(header::HOST, url.authority()?.as_str().parse().ok()?);
-        let (method, uri) = (original.method.as_str().as_bytes(), matched.request_uri().as_bytes());
-        let original_url = matched.url();
+        request.headers.insert("x-forwarded-host", matched.host.clone().into_owned());
+        request.headers.insert("x-forwarded-for", matched.client.to_string().parse().ok()?);
+        if original.extensions.get::<StrippedPrefix>().is_none() {
+            request.headers.remove("x-forwarded-prefix");
+        }
+        let (method, original_url) = (original.method.as_str().as_bytes(), matched.url());
+        // As in Traefik, earlier filters have changed it.
+        let current_uri = with_path(&original.uri, normalize(original.uri.path())?.into_owned())?.to_string();
         let described: Vec<(&'static str, &[u8])> = match self.dialect {
             AuthDialect::Nginx => vec![
                 ("x-original-url", original_url.as_slice()),
                 ("x-original-method", method),
-                ("x-auth-request-redirect", uri),
+                ("x-auth-request-redirect", sent_uri),
                 ("x-sent-from", "nginx-ingress-controller".as_bytes()),
             ],
-            AuthDialect::Traefik => vec![("x-forwarded-method", method), ("x-forwarded-uri", uri)],
+            AuthDialect::Traefik => {
+                vec![("x-forwarded-method", method), ("x-forwarded-uri", current_uri.as_bytes())]
+            }
             AuthDialect::GatewayApi => vec![("content-length", "0".as_bytes())],
         };
         for (name, value) in described {
@@ -124,7 +138,7 @@ impl ForwardAuth {
     }
 
     /// Removes the headers that the backend must get only from the server. A bare `*` names none in particular.
-    fn remove_identity(&self, headers: &mut HeaderMap) {
+    pub(crate) fn remove_identity(&self, headers: &mut HeaderMap) {
         let patterns = || self.response_headers.iter().filter(|pattern| *pattern != "*");
         remove_matching(headers, |name| name != "host" && patterns().any(|it| names_header(it, name)));
     }

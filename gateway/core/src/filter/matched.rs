@@ -67,6 +67,21 @@ impl Matched<'_> {
         }
     }
 
+    /// Returns the request with host and path in the normal form, for which the route was selected.
+    pub(super) fn normalized(&self) -> Option<Matched<'_>> {
+        let host = self.host.to_str().ok()?;
+        let port = host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        Some(Matched {
+            host: Cow::Owned(format!("{}{port}", self.host_name).try_into().ok()?),
+            host_name: Cow::Borrowed(&self.host_name),
+            uri: self.uri.clone(),
+            sent: self.uri.clone(),
+            certificate: self.certificate.clone(),
+            ..*self
+        })
+    }
+
     /// Returns the scheme that the client has used.
     pub(crate) fn client_scheme(&self) -> &'static str {
         self.forwarded_scheme.unwrap_or(self.scheme)

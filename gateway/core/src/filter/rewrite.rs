@@ -43,6 +43,10 @@ enum Condition {
     SchemeIsNot(String),
 }
 
+/// Extension of a request whose header `X-Forwarded-Prefix` is from [`strip_prefix`].
+#[derive(Clone, Copy)]
+pub(super) struct StrippedPrefix;
+
 /// Removes the first of the `prefixes` that the path begins with, and names it in `X-Forwarded-Prefix`.
 pub(super) fn strip_prefix(
     prefixes: &[String],
@@ -61,6 +65,7 @@ pub(super) fn strip_prefix(
     request.uri = with_path(&request.uri, path).ok_or(INVALID_PATH)?;
     let prefix = header_value(prefix).map_err(|_| Failure::InvalidRoute)?;
     set_header(&mut request.headers, &HeaderName::from_static("x-forwarded-prefix"), Some(prefix));
+    request.extensions.insert(StrippedPrefix);
     Ok(())
 }
 

@@ -74,6 +74,9 @@ impl<'a> Pending<'a> {
         request: &mut Parts,
         effects: &mut Effects<'a>,
     ) -> Verdict {
+        for (_, mirrored) in &mut effects.mirrors {
+            server.0.remove_identity(&mut mirrored.headers);
+        }
         server.0.conclude(response, &self.matched, request, &mut effects.cookies)
     }
 

@@ -30,6 +30,7 @@ struct Handled {
     request: Parts,
     response: HeaderMap,
     mirrors: Vec<String>,
+    mirrored_headers: Vec<HeaderMap>,
     /// Service and head of the last request to an authentication server.
     auth_request: Option<(String, Parts)>,
     endpoint: Option<SocketAddr>,
@@ -95,7 +96,8 @@ impl Fixture {
         plan.effects.apply_to_response(&mut response);
         let mirrors =
             plan.effects.mirrors.iter().map(|(name, head)| format!("{name} {}", head.uri)).collect();
-        Handled { outcome, request, response, mirrors, auth_request, endpoint }
+        let mirrored_headers = plan.effects.mirrors.iter().map(|(_, head)| head.headers.clone()).collect();
+        Handled { outcome, request, response, mirrors, mirrored_headers, auth_request, endpoint }
     }
 
     /// Makes the checks of a plan, in which all limits are exceeded. A relayed response has the status 299.

@@ -138,6 +138,43 @@ fn authentication_server_learns_the_request_only_from_the_gateway() {
 }
 
 #[test]
+fn authentication_server_learns_the_normal_form() {
+    let mut gateway = protected(ForwardAuth {
+        url: "http://$http_host/check$request_uri".into(),
+        ..forward_auth(AuthDialect::Nginx)
+    });
+    gateway.trusted_proxies.forwarded_headers = networks(&["10.0.0.0/8"]);
+    let forged = "host: A.com.:81 | x-forwarded-host: public.com | x-forwarded-for: 10.9.9.9, 192.0.2.1 \
+                  | x-forwarded-prefix: /public | forwarded: for=10.9.9.9";
+    for (sent, forwarded) in [("/%61dmin", "/%61dmin"), ("/./admin", "/./admin"), ("//admin", "/admin")] {
+        let handled = gateway.send(&format!("GET {sent} | {forged}"));
+        let Parts { uri, headers, .. } = handled.auth_request.unwrap().1;
+        assert_eq!([uri.path(), handled.request.uri.path()], ["/check/admin", forwarded]);
+        assert_eq!(
+            ["x-original-url", "x-forwarded-host", "x-forwarded-for"].map(|name| &headers[name]),
+            ["http://a.com:81/admin", "a.com:81", "192.0.2.1"]
+        );
+        assert!(!text(&headers).contains("public") && !headers.contains_key("forwarded"), "{headers:?}");
+    }
+}
+
+#[test]
+fn authentication_server_of_traefik_learns_the_path_without_its_prefix() {
+    let auth = Filter::ForwardAuth(Box::new(forward_auth(AuthDialect::Traefik)));
+    let gateway = filtered(prefix("/"), vec![Filter::StripPrefix(vec!["/app".into()]), auth]);
+    let headers = gateway.send("GET /app/%61dmin?a").auth_request.unwrap().1.headers;
+    assert_eq!([&headers["x-forwarded-prefix"], &headers["x-forwarded-uri"]], ["/app", "/admin?a"]);
+}
+
+#[test]
+fn earlier_mirror_gets_no_forged_identity() {
+    let mirror = Filter::Mirror(Mirror { service: "copy".into(), numerator: 1, denominator: 1 });
+    let auth = Filter::ForwardAuth(Box::new(forward_auth(AuthDialect::GatewayApi)));
+    let handled = filtered(prefix("/"), vec![mirror, auth]).send("GET / | x_user: root");
+    assert!(!handled.mirrored_headers[0].contains_key("x_user"));
+}
+
+#[test]
 fn status_of_the_authentication_server_has_the_meaning_of_the_dialect() {
     for (dialect, expected) in [
         (AuthDialect::Nginx, ["500", "web", "web", "500", "401", "403", "500"]),
