@@ -30,6 +30,7 @@ const DESCRIBING_HEADERS: [&str; 7] = [
 #[derive(Debug)]
 pub(crate) struct ForwardAuth {
     pub(crate) service: Option<String>,
+    pub(crate) server_namespaces: Vec<String>,
     dialect: AuthDialect,
     url: Template,
     method: Option<Method>,
@@ -64,6 +65,7 @@ impl ForwardAuth {
         auth.sign_in.as_ref().map(|location| header_value(&location.0)).transpose()?;
         Ok(ForwardAuth {
             service: auth.service.clone(),
+            server_namespaces: auth.server_namespaces.clone(),
             dialect: auth.dialect,
             url: Template::new(&auth.url)?,
             method: auth.method.as_ref().map(method).transpose()?,

@@ -38,6 +38,9 @@ pub struct ForwardAuth {
     /// Key of [`super::Config::services`]. `None`: a route of this gateway must serve `url`, and its backend is asked
     /// directly. The gateway resolves no names, so any other URL causes status 503.
     pub service: Option<String>,
+    /// Namespaces, besides that of the protected route, whose routes may serve `url`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub server_namespaces: Vec<String>,
     /// Absolute URL. With `service`, its host is only the value of the `Host` header.
     pub url: Template,
     /// Method. `None`: GET, or with [`AuthDialect::GatewayApi`] that of the request.

@@ -62,7 +62,8 @@ impl<'a> Pending<'a> {
         let invalid = Failure::AuthUnavailable("its URL is invalid");
         let (url, mut head) = server.0.request(&self.matched, request).ok_or(invalid)?;
         let service = server.0.service.as_deref().or_else(|| self.route(server.0, &url, &mut head, random));
-        let unrouted = Failure::AuthUnavailable("no route of the gateway forwards its URL; name its Service");
+        let unrouted =
+            Failure::AuthUnavailable("no trusted route of the gateway forwards its URL; name its Service");
         Ok((service.ok_or(unrouted)?, head))
     }
 
@@ -148,15 +149,18 @@ impl<'a> Pending<'a> {
     }
 
     /// Whether a route was meant to be the authentication server. A route that merely catches its URL could allow everybody:
-    /// a default backend, the application at `/`, or the route of a host that the client has chosen.
+    /// a default backend, the application at `/`, the route of a host that the client has chosen, or that of whichever
+    /// namespace has taken the hostname.
     fn may_ask(&self, auth: &ForwardAuth, server: &Candidate, host_name: &str) -> bool {
         let protected = self.cursor.candidate;
-        if host_name != self.matched.host_name {
-            return server.has_exact_hostname && !server.is_default && auth.has_fixed_host();
-        }
         let namespace = |it: &Candidate| self.cursor.context.router.namespace_of(&it.route);
-        let has_same_owner = (server.has_exact_hostname && protected.has_exact_hostname)
-            || namespace(server) == namespace(protected);
-        has_same_owner && !server.matcher.is_catch_all()
+        let is_trusted = namespace(server) == namespace(protected)
+            || auth.server_namespaces.iter().any(|it| Some(it.as_str()) == namespace(server));
+        if host_name != self.matched.host_name {
+            return is_trusted && server.has_exact_hostname && !server.is_default && auth.has_fixed_host();
+        }
+        // Another namespace has the same exact hostname only if its owner allows that.
+        let has_same_owner = server.has_exact_hostname && protected.has_exact_hostname;
+        (is_trusted || has_same_owner) && !server.matcher.is_catch_all()
     }
 }

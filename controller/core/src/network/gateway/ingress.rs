@@ -18,7 +18,7 @@ use api_typed::object::Object as _;
 use api_typed::traefik::{self, Middleware};
 use gateway_core::fragment::{Address, Fragment, Host};
 use gateway_core::model::{Protocol, VirtualHost};
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressSpec};
 use serde_json::json;
 
@@ -83,7 +83,7 @@ impl Controller for IngressController {
     const RULES: &'static [Rule] = &[
         Rule { group: "networking.k8s.io", resources: &["ingressclasses", "ingresses"], verbs: READ },
         Rule { group: "networking.k8s.io", resources: &["ingresses/status"], verbs: &["patch"] },
-        Rule { group: "", resources: &["nodes", "services"], verbs: READ },
+        Rule { group: "", resources: &["namespaces", "nodes", "services"], verbs: READ },
         Rule { group: traefik::GROUP, resources: &["middlewares"], verbs: READ },
         Rule { group: "", resources: &["configmaps"], verbs: &["get"] },
         Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "list", "patch"] },
@@ -95,6 +95,8 @@ impl Controller for IngressController {
             .maps::<Ingress>(|_, _| only_key())
             .maps::<IngressClass>(move |_, change| if_used(&change.cache))
             .maps::<Middleware>(move |_, change| if_used(&change.cache))
+            .maps::<Namespace>(move |_, change| if_used(&change.cache))
+            .when(|change| change.differs(|namespace| &namespace.metadata.labels))
             .maps::<Service>(move |_, change| if_used(&change.cache))
             .when(|change| change.differs(|service| (&service.spec, &service.metadata.annotations)))
             .maps::<Node>(move |_, change| if_used(&change.cache))

@@ -225,17 +225,21 @@ fn only_a_route_that_was_meant_for_it_is_the_authentication_server() {
     for (url, hostname, server, expected) in [
         ("http://$host/oauth2/auth", "a.com", named("Ingress/auth/x", "a.com", "/oauth2"), "web"),
         ("http://$host/oauth2/auth", "", named("Ingress/app/x", "", "/oauth2"), "web"),
-        ("http://auth.com:8080/verify", "a.com", named("Ingress/auth/x", "auth.com", "/"), "web"),
+        ("http://auth.com:8080/verify", "a.com", named("Ingress/sso/x", "auth.com", "/"), "web"),
+        ("http://auth.com:8080/verify", "a.com", named("Ingress/app/x", "auth.com", "/"), "web"),
+        // Any namespace can take a hostname that has no owner.
+        ("http://auth.com:8080/verify", "a.com", named("Ingress/other/x", "auth.com", "/"), "503"),
         // The application, a default backend, and hosts that the client has chosen.
         ("http://$host/oauth2/auth", "a.com", named("Ingress/app/x", "a.com", "/"), "503"),
         ("http://auth.com:8080/verify", "a.com", named("Ingress/app/x", "", "/"), "503"),
         ("http://auth.com:8080/verify", "a.com", default_backend, "503"),
         ("http://$host/oauth2/auth", "", named("Ingress/other/x", "a.com", "/oauth2"), "503"),
-        ("http://auth.$host:8080/verify", "", named("Ingress/other/x", "auth.a.com", "/"), "503"),
+        ("http://auth.$host:8080/verify", "", named("Ingress/app/x", "auth.a.com", "/"), "503"),
         // The protected route itself.
         ("http://$host/admin/auth", "a.com", named("Ingress/app/x", "b.com", "/"), "503"),
     ] {
-        let auth = ForwardAuth { url: url.into(), ..ForwardAuth::default() };
+        let auth =
+            ForwardAuth { url: url.into(), server_namespaces: vec!["sso".into()], ..ForwardAuth::default() };
         let protected = model::Route {
             filters: vec![Filter::ForwardAuth(Box::new(auth))],
             backends: vec![backend("web", 1)],

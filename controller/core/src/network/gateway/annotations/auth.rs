@@ -2,13 +2,18 @@
 
 use annotations_core::settings::{self, Protocol};
 use annotations_core::value::Invalid;
+use api_typed::object::Object as _;
 use gateway_core::model::{AuthDialect, BasicAuth, Filter, ForwardAuth, Template};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Namespace, Service};
 
 use super::FilterBuilder;
 use super::references::{ReferenceError, set_protocol};
 use crate::framework::cache::Key;
 use crate::network::gateway::service_port::{self, PortRef};
+
+/// Label of the namespaces whose routes may be the authentication server of other namespaces, with the value `true`. Users
+/// of a namespace cannot change its labels.
+pub const SERVER_LABEL: &str = "orlop.dev/authentication-server";
 
 /// Returns the host and the port of an absolute URL.
 pub fn authority(url: &str) -> (&str, Option<i32>) {
@@ -72,9 +77,11 @@ impl FilterBuilder<'_> {
         }
         let parameter = settings.sign_in_parameter.as_deref().unwrap_or("rd");
         let relays_refusal = settings.relays_refusal && settings.sign_in.is_none();
+        let service = self.auth_service(url, true)?;
         Ok(Filter::ForwardAuth(Box::new(ForwardAuth {
             dialect: if relays_refusal { AuthDialect::Traefik } else { AuthDialect::Nginx },
-            service: self.auth_service(url, true)?,
+            server_namespaces: if service.is_none() { self.server_namespaces() } else { Vec::new() },
+            service,
             url: url.into(),
             method: settings.method.clone(),
             request_headers: None,
@@ -83,6 +90,20 @@ impl FilterBuilder<'_> {
             sign_in: settings.sign_in.as_deref().map(|location| sign_in(location, parameter)),
             cookies: vec!["*".to_owned()],
         })))
+    }
+
+    /// Returns the namespaces whose routes may serve the URL of an authentication server: that which names it, and those
+    /// with [`SERVER_LABEL`].
+    pub(super) fn server_namespaces(&self) -> Vec<String> {
+        let is_labelled = |it: &&Namespace| {
+            it.metadata
+                .labels
+                .as_ref()
+                .and_then(|labels| labels.get(SERVER_LABEL))
+                .is_some_and(|it| it == "true")
+        };
+        let labelled = self.references.cache.all::<Namespace>().map(AsRef::as_ref).filter(is_labelled);
+        labelled.map(|it| it.name()).chain([self.references.namespace]).map(str::to_owned).collect()
     }
 
     /// Adds the Service that a URL names to the fragment, and returns its key. Returns `None` for other hosts.

@@ -205,9 +205,11 @@ impl<'a> FilterBuilder<'a> {
                 start.ok_or(Invalid("authResponseHeadersRegex must be a prefix, such as ^X-Auth-"))?;
             response_headers.push(format!("{start}*"));
         }
+        let service = self.auth_service(&options.address, options.tls.insecure_skip_verify)?;
         Ok(vec![Filter::ForwardAuth(Box::new(ForwardAuth {
             dialect: AuthDialect::Traefik,
-            service: self.auth_service(&options.address, options.tls.insecure_skip_verify)?,
+            server_namespaces: if service.is_none() { self.server_namespaces() } else { Vec::new() },
+            service,
             url: Template::literal(&options.address),
             method: None,
             request_headers: Some(options.auth_request_headers).filter(|names| !names.is_empty()),

@@ -20,7 +20,7 @@ use k8s_openapi::api::networking::v1::HTTPIngressPath;
 use super::paths;
 use super::served::{Host, Served, covers, path_text};
 use super::{HTTP_PORT, HTTPS_PORT, Translation, host_id, route_table};
-use crate::network::gateway::annotations::auth::authority;
+use crate::network::gateway::annotations::auth::{SERVER_LABEL, authority};
 use crate::network::gateway::annotations::{self, FilterBuilder, blocked, ignored};
 use crate::network::gateway::publisher::MAX_BYTES;
 use crate::network::gateway::solver::is_solver_path;
@@ -100,10 +100,14 @@ impl<'a> Translation<'a> {
         for filter in &route.filters {
             let Filter::ForwardAuth(auth) = filter else { continue };
             let (host, _) = authority(&auth.url.0);
-            if auth.service.is_none() && !host.starts_with('$') && !self.hosts.contains(host) {
+            let trusted = auth.server_namespaces.iter().map(String::as_str);
+            let is_served =
+                trusted.chain([self.ingress.namespace()]).any(|it| self.hosts.is_used_in(host, it));
+            if auth.service.is_none() && !host.starts_with('$') && !is_served {
                 self.report(format_args!(
-                    "requests get status 503 unless a route of this cluster serves {host}, the host of the \
-                     authentication server; name a Service as http://NAME.NAMESPACE.svc"
+                    "requests get status 503 unless {host}, the host of the authentication server, is served by a \
+                     route of this namespace, or of one with the label {SERVER_LABEL}=true; or name a Service as \
+                     http://NAME.NAMESPACE.svc"
                 ));
             }
         }

@@ -160,6 +160,11 @@ impl<'a> Hosts<'a> {
     pub fn contains(&self, hostname: &str) -> bool {
         self.0.contains_key(hostname)
     }
+
+    /// Returns whether an Ingress of a namespace has exactly this hostname.
+    pub fn is_used_in(&self, hostname: &str, namespace: &str) -> bool {
+        self.0.get(hostname).is_some_and(|hosts| hosts.contains_key(namespace))
+    }
 }
 
 // === impl Host ===

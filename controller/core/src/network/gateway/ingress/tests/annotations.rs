@@ -164,6 +164,22 @@ fn auth_url_names_a_service_and_sign_in_gets_the_url() {
 }
 
 #[test]
+fn namespace_that_takes_the_host_of_auth_url_is_asked_only_with_the_label() {
+    let mut cluster = prepared_cluster();
+    put_ingress(&mut cluster, "app nginx />web | N/auth-url=http://sso.example/check");
+    put_service(&mut cluster, "sso", "server");
+    let paths = json!([{"pathType": "Prefix", "path": "/", "backend": backend("server")}]);
+    let spec = json!({"rules": [{"host": "sso.example", "http": {"paths": paths}}]});
+    cluster.put("ingresses", json!({"metadata": {"namespace": "sso", "name": "server"}, "spec": spec}));
+    assert_eq!(send(&config(&mut cluster), "GET /"), "503");
+    assert!(cluster.log.iter().any(|event| event.contains("orlop.dev/authentication-server=true")));
+
+    let labels = json!({"orlop.dev/authentication-server": "true"});
+    cluster.put("namespaces", json!({"metadata": {"name": "sso", "labels": labels}}));
+    assert_eq!(send(&config(&mut cluster), "GET /"), "auth sso/server:http /check");
+}
+
+#[test]
 fn backend_protocol_does_not_affect_other_users_of_the_service() {
     let mut cluster = prepared_cluster();
     put_ingress(&mut cluster, "plain nginx />web");
