@@ -263,7 +263,7 @@ impl Filter {
     }
 
     /// Whether a client could gain something by avoiding the filter. That is assumed unless it is known to be false.
-    pub(crate) fn is_protection(&self) -> bool {
+    pub fn is_protection(&self) -> bool {
         !matches!(
             self,
             Filter::ResponseHeaders(_)

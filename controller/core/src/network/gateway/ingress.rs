@@ -4,7 +4,7 @@
 //! share one route table, so the fragment of an Ingress depends only on Ingresses with the same hostnames.
 
 mod backends;
-mod paths;
+pub(super) mod paths;
 mod routes;
 mod served;
 

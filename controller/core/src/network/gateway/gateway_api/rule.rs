@@ -1,5 +1,6 @@
 //! Translates the rules of a route: matches, filters, backends, timeouts and retries.
 
+mod dropped;
 mod external_auth;
 mod session;
 
@@ -105,7 +106,16 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
                     route.timeouts.read = annotated.timeouts.read;
                     attachment.routes.push(route);
                 }
-                Err(problem) => self.problems.dropped.push(format!("Dropped Rule {index}: {problem}")),
+                Err(problem) => {
+                    let closed = dropped::closed_route(rule, &template, &annotated.filters);
+                    let effect = if closed.is_some() {
+                        "; it restricts access, so its requests get status 503"
+                    } else {
+                        ""
+                    };
+                    self.problems.dropped.push(format!("Dropped Rule {index}: {problem}{effect}"));
+                    attachment.routes.extend(closed);
+                }
             }
         }
         if attachment.routes.is_empty() && !self.problems.dropped.is_empty() {
@@ -135,7 +145,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
 
     fn rule(&mut self, rule: &RuleSpec, template: &Route, index: usize) -> Result<Route, RuleError> {
         let mut route = Route {
-            matches: rule.matches.iter().map(request_match).collect::<Result<_, _>>()?,
+            matches: rule.matches.iter().map(request_match).collect(),
             timeouts: Timeouts {
                 request: duration(rule.timeouts.request.as_deref())?,
                 backend_request: duration(rule.timeouts.backend_request.as_deref())?,
@@ -144,6 +154,7 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             retry: rule.retry.as_ref().map(retry).transpose()?,
             ..template.clone()
         };
+        route.matches.iter().try_for_each(Match::validate)?;
         // Without backends, the rule responds with status 500.
         if let Some(filters) = self.filters(&rule.filters) {
             route.filters = filters;
@@ -261,7 +272,7 @@ fn path_modifier(change: &PathChange) -> Option<PathModifier> {
     full.or_else(|| change.replace_prefix_match.clone().map(PathModifier::ReplacePrefix))
 }
 
-fn request_match(spec: &MatchSpec) -> Result<Match, RuleError> {
+fn request_match(spec: &MatchSpec) -> Match {
     let mut result = Match {
         headers: value_matches(&spec.headers, str::to_ascii_lowercase),
         query: value_matches(&spec.query_params, str::to_owned),
@@ -281,8 +292,7 @@ fn request_match(spec: &MatchSpec) -> Result<Match, RuleError> {
         }
         None => {}
     }
-    result.validate()?;
-    Ok(result)
+    result
 }
 
 /// Returns the condition for the path of a gRPC request, which is `/SERVICE/METHOD`.

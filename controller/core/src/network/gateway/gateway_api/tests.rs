@@ -240,6 +240,22 @@ fn external_auth_is_enforced_or_closes_its_rule() {
 }
 
 #[test]
+fn invalid_rule_that_restricts_access_does_not_fall_through() {
+    let mut cluster = cluster(json!([http("http", "")]));
+    let path = json!({"type": "RegularExpression", "value": "/admin(?!/public).*"});
+    let header = json!({"type": "RegularExpression", "name": "a", "value": "(?!b)"});
+    let auth = json!({"type": "ExternalAuth", "externalAuth": {"protocol": "HTTP", "backendRef": web()}});
+    let matches = json!([{"path": path, "headers": [header]}]);
+    let rules =
+        json!([{"matches": matches, "filters": [auth], "backendRefs": [web()]}, {"backendRefs": [web()]}]);
+    put(&mut cluster, "httproutes", "default/shop", json!({"parentRefs": [edge()], "rules": rules}));
+    assert_eq!(route_problems(&mut cluster, "default/shop"), "PartiallyInvalid=True:UnsupportedValue");
+    let closed = http_routes(&mut cluster).remove(0);
+    assert!(matches!(closed.filters[..], [Filter::Unavailable(_)]) && closed.matches[0].validate().is_ok());
+    assert_eq!(closed.matches[0].path, PathMatch::Regex("/admin.*".into()));
+}
+
+#[test]
 fn each_rule_has_its_own_session() {
     let mut cluster = cluster(json!([http("http", "")]));
     let rules = [

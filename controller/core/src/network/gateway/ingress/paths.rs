@@ -44,8 +44,8 @@ pub fn is_unused_pattern(path: &HTTPIngressPath, matched: &PathMatch) -> bool {
         && path_text(path).contains(['*', '(', '['])
 }
 
-/// Returns a match for all requests that a pattern in an unknown syntax may stand for, with the pattern's precedence.
-pub fn widest_match(pattern: &str) -> PathMatch {
+/// Returns a text with which all paths begin that a pattern in an unknown syntax may stand for.
+pub fn literal_start(pattern: &str) -> &str {
     // Kong marks regular expressions like this.
     let text = pattern.strip_prefix("/~").unwrap_or(pattern);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-_~".contains(c);
@@ -58,7 +58,12 @@ pub fn widest_match(pattern: &str) -> PathMatch {
         depth += i32::from(c == '(') - i32::from(c == ')');
         c == '|' && depth <= 0
     });
-    let start = if has_alternatives { "" } else { start };
+    if has_alternatives { "" } else { start }
+}
+
+/// Returns a match for all requests that a pattern in an unknown syntax may stand for, with the pattern's precedence.
+pub fn widest_match(pattern: &str) -> PathMatch {
+    let start = literal_start(pattern);
     // The precedence is the length of the expression, and `.*` changes nothing else.
     let padding = ".*".repeat((pattern.len() - start.len()).div_ceil(2).min(MAX_PADDING));
     PathMatch::RegexPrefix(format!("{start}{padding}"))
