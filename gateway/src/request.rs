@@ -16,7 +16,7 @@ use gateway_core::upgrade;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, Sleep};
@@ -57,7 +57,9 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         Ok(Action::Forward(service, _)) => snapshot.upstream(service),
         _ => None,
     };
-    let may_pause = upstream.is_some_and(|upstream| upstream.protocol() == BackendProtocol::Http2);
+    let may_pause = !is_http1
+        && incoming.size_hint().exact().is_none()
+        && upstream.is_some_and(|upstream| upstream.protocol() == BackendProtocol::Http2);
     let body = RequestBody::new(incoming, route.and_then(|route| route.max_body_bytes), may_pause);
     // With HTTP/2, hyper would send a body even in the response to a HEAD request.
     let local =
@@ -73,7 +75,7 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             let (client, head, body) = (&client, &head, &body);
             let forward =
                 Forward { client, service, upstream, preferred_endpoint, timeouts, retry, head, body };
-            forward.run(upgrade, &effects, &mut exchange).await
+            forward.run(upgrade, route.streams_requests, &effects, &mut exchange).await
         }
         (Ok(Action::Forward(..)), None) => Err(Failure::NoEndpoints),
         (Ok(Action::Respond(response)), _) => Ok(response.map(local)),
@@ -154,12 +156,15 @@ impl Forward<'_> {
     async fn run(
         &self,
         upgrade: Option<OnUpgrade>,
+        is_streamed: bool,
         effects: &Effects<'_>,
         exchange: &mut Exchange,
     ) -> Result<Response<Source>, Failure> {
         let deadline = self.timeouts.request.and_then(|timeout| exchange.started.checked_add(timeout));
         let send = async {
-            self.body.prefetch().await?;
+            if !is_streamed {
+                self.body.prefetch(&self.client.guard.state.prefetch_budget).await?;
+            }
             self.send_with_retries(exchange).await
         };
         let received = tokio::select! {

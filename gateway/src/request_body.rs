@@ -16,8 +16,12 @@ use crate::BoxError;
 
 /// Number of bytes that are read before the request is sent, so that a slow client does not occupy a worker of a backend.
 const PREFETCH_BYTES: usize = 1 << 20;
+/// Number of prefetched bytes that count as part of the buffers of a request. Further ones need the [`PrefetchBudget`].
+const PREFETCH_STEP: usize = 64 << 10;
+/// Part of the memory limit that prefetched bodies may use together.
+const PREFETCH_DIVISOR: u64 = 8;
 /// Maximum time for prefetching a body of unknown length. Its client may be waiting for the response to its first part.
-const STREAM_PREFETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const STREAM_PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of bytes that are recorded after the prefetched ones. A request of which more was sent is not retried.
 const MAX_RECORDED_BYTES: usize = 64 << 10;
 /// Maximum time that a backend waits for the next part of a body.
@@ -84,6 +88,16 @@ struct Mirror {
 #[derive(Clone)]
 pub(crate) struct MirrorBudget(Arc<Semaphore>);
 
+/// Limits the memory of prefetched bodies, in units of [`PREFETCH_STEP`]. Without it, the rest of a body is streamed.
+pub(crate) struct PrefetchBudget(Arc<Semaphore>);
+
+/// Beginning of a body, with its share of the budget.
+#[derive(Default)]
+struct Prefetched {
+    data: Vec<u8>,
+    permits: Vec<OwnedSemaphorePermit>,
+}
+
 // === impl RequestBody ===
 
 impl RequestBody {
@@ -109,16 +123,16 @@ impl RequestBody {
     }
 
     /// Reads a small body, or the beginning of a large one. Does nothing if the client may pause.
-    pub(crate) async fn prefetch(&self) -> Result<(), Failure> {
+    pub(crate) async fn prefetch(&self, budget: &PrefetchBudget) -> Result<(), Failure> {
         let Some(shared) = self.0.as_ref().filter(|shared| !shared.lock().may_pause) else { return Ok(()) };
         let has_length = shared.lock().incoming.size_hint().exact().is_some();
-        let mut data = Vec::new();
+        let mut prefetched = Prefetched::default();
         let read = std::future::poll_fn(|cx| {
             let mut reader = shared.lock();
-            while data.len() < PREFETCH_BYTES
+            while prefetched.make_room(budget)
                 && let Some(part) = ready!(reader.poll_data(cx))?
             {
-                data.extend_from_slice(&part);
+                prefetched.data.extend_from_slice(&part);
             }
             Poll::Ready(Ok::<_, Failure>(()))
         });
@@ -127,7 +141,7 @@ impl RequestBody {
         } else {
             Box::pin(tokio::time::timeout(STREAM_PREFETCH_TIMEOUT, read)).await.unwrap_or(Ok(()))
         };
-        shared.lock().prefetched = data.into();
+        shared.lock().prefetched = Bytes::from_owner(prefetched);
         result
     }
 
@@ -287,6 +301,33 @@ impl Body for BackendBody {
             }
             BackendBody::Mirror(_) => false,
         }
+    }
+}
+
+// === impl Prefetched ===
+
+impl PrefetchBudget {
+    /// Creates the budget of a process with this memory limit in bytes.
+    pub(crate) fn new(memory_limit: u64) -> PrefetchBudget {
+        let steps = usize::try_from(memory_limit / PREFETCH_DIVISOR).unwrap_or(usize::MAX) / PREFETCH_STEP;
+        PrefetchBudget(Arc::new(Semaphore::new(steps)))
+    }
+}
+
+impl Prefetched {
+    /// Returns whether another part may be read.
+    fn make_room(&mut self, budget: &PrefetchBudget) -> bool {
+        while self.permits.len() < self.data.len() / PREFETCH_STEP {
+            let Ok(permit) = budget.0.clone().try_acquire_owned() else { return false };
+            self.permits.push(permit);
+        }
+        self.data.len() < PREFETCH_BYTES
+    }
+}
+
+impl AsRef<[u8]> for Prefetched {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
     }
 }
 

@@ -14,7 +14,7 @@ use crate::clients::{Clients, ConnectionId, Usage};
 use crate::metrics::Metrics;
 use crate::passwords::Passwords;
 use crate::rate_limits::RateLimits;
-use crate::request_body::MirrorBudget;
+use crate::request_body::{MirrorBudget, PrefetchBudget};
 use crate::snapshot::Snapshot;
 
 /// State of the process.
@@ -25,6 +25,7 @@ pub(crate) struct State {
     pub(crate) metrics: Metrics,
     pub(crate) access_log: Option<AccessLog>,
     pub(crate) mirror_budget: MirrorBudget,
+    pub(crate) prefetch_budget: PrefetchBudget,
     pub(crate) passwords: Passwords,
     pub(crate) rate_limits: RateLimits,
     /// Cancelled when the process accepts no more connections.
@@ -65,6 +66,7 @@ impl State {
             metrics: Metrics::default(),
             access_log,
             mirror_budget: MirrorBudget::default(),
+            prefetch_budget: PrefetchBudget::new(limits.memory),
             passwords: Passwords::default(),
             rate_limits: RateLimits::default(),
             draining: CancellationToken::new(),

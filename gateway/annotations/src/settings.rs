@@ -27,6 +27,8 @@ pub struct Settings {
     pub cors: Cors,
     /// Maximum size of request bodies, in bytes. Zero means no limit.
     pub max_body_bytes: Option<u64>,
+    /// Whether the beginning of a request body is read before the backend gets the request. The default depends on the class.
+    pub buffers_requests: Option<bool>,
     /// Whether responses are compressed.
     pub compresses: bool,
     /// Text that all requests get instead of being forwarded.

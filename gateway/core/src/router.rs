@@ -88,6 +88,8 @@ pub struct Route {
     pub retry: Option<Retry>,
     /// Maximum size of a request body, in bytes.
     pub max_body_bytes: Option<u64>,
+    /// Value of [`model::Route::streams_requests`].
+    pub streams_requests: bool,
     pub(crate) filters: Vec<Filter>,
     /// Filters of the route and its backends that clients must not avoid.
     pub(crate) protections: Vec<model::Filter>,
@@ -248,6 +250,7 @@ impl Router {
             },
             retry: route.retry.clone(),
             max_body_bytes: route.max_body_bytes,
+            streams_requests: route.streams_requests,
             filters: filters.unwrap_or_default(),
             protections: all_filters.filter(|filter| filter.is_protection()).cloned().collect(),
             redirects: route.filters.iter().filter(|filter| filter.always_redirects()).cloned().collect(),

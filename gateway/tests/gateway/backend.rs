@@ -89,6 +89,10 @@ async fn respond(
         let response = response.status(101).header("connection", "upgrade").header("upgrade", "websocket");
         return Ok(response.body(full(String::new())).unwrap());
     }
+    if path == "/early" {
+        tokio::spawn(request.into_body().collect());
+        return Ok(response.body(full(String::new())).unwrap());
+    }
     if path == "/stream" {
         let trailers = [("grpc-status".parse().unwrap(), 0.into())].into_iter().collect();
         let body = request.into_body().with_trailers(async { Some(Ok(trailers)) });

@@ -2,19 +2,44 @@
 
 use std::time::Duration;
 
-use gateway_core::model::{BackendProtocol, Protocol, StreamRoute};
-use tokio::io::AsyncWriteExt;
+use gateway_core::model::{BackendProtocol, Protocol, Route, Service, StreamRoute};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::backend::Backend;
 use crate::fixture::*;
 
-pub async fn slow_body_does_not_occupy_the_backend() {
-    let backend = Backend::start().await;
-    let _gateway = Gateway::start(http_config(route("web"), &[backend.address])).await;
-    let mut slow = connect().await;
-    // The backend would respond to the head of this request.
+/// Sends half of a request, to whose head the backend would respond.
+async fn send_slow_body() -> TcpStream {
     let head = "POST /stream HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\ncontent-length: 2\r\n\r\n";
-    slow.write_all(format!("{head}a").as_bytes()).await.unwrap();
+    let mut stream = connect().await;
+    stream.write_all(format!("{head}a").as_bytes()).await.unwrap();
+    stream
+}
+
+pub async fn route_can_stream_requests() {
+    let backend = Backend::start().await;
+    let _gateway =
+        Gateway::start(http_config(Route { streams_requests: true, ..route("web") }, &[backend.address]))
+            .await;
+    let mut status = [0; 12];
+    send_slow_body().await.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+pub async fn slow_body_does_not_occupy_the_backend() {
+    check_slow_body(BackendProtocol::Http1).await;
+}
+
+pub async fn slow_body_does_not_occupy_a_backend_with_http2() {
+    check_slow_body(BackendProtocol::Http2).await;
+}
+
+async fn check_slow_body(protocol: BackendProtocol) {
+    let backend = Backend::start().await;
+    let web = Service { protocol, ..service(&[backend.address]) };
+    let _gateway = Gateway::start(config(vec![("", Protocol::Http(vec![route("web")]))], web)).await;
+    let slow = send_slow_body().await;
     let response = Client::http1(connect().await).await.post("/", "").await;
     assert_eq!(response.headers()["backend-connection"], "0");
     assert!(slow.try_read(&mut [0]).is_err());
@@ -50,7 +75,7 @@ pub async fn loops_end() {
     let gateway = Gateway::start(config).await;
     let response = exchange(connect().await, &get("a.test", "/")).await;
     assert!(response.starts_with("HTTP/1.1 508"), "{response}");
-    let mut stream = tokio::net::TcpStream::connect("127.0.0.1:81").await.unwrap();
+    let mut stream = TcpStream::connect("127.0.0.1:81").await.unwrap();
     assert_eq!(exchange(&mut stream, "").await, "");
     assert!(gateway.metric("connections_total").await < Some(50));
 }

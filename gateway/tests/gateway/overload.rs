@@ -137,3 +137,18 @@ pub async fn stalled_downloads_of_many_clients_do_not_lock_out_others() {
     until(async || is_served(connect().await).await).await;
     websocket.assert_works().await;
 }
+
+pub async fn bodies_are_streamed_when_the_memory_for_buffering_is_used_up() {
+    let backend = Backend::start().await;
+    let gateway = start(&backend, 16 << 20).await;
+    let (part, mut uploads) = (vec![b'x'; 1_000_000], Vec::new());
+    // The bodies have more than an eighth of the limit. The backend responds to the head of each request that it gets.
+    for _ in 0..gateway.options.memory_limit / 8_000_000 + 2 {
+        let head = "POST /early HTTP/1.1\r\nhost: a.test\r\ncontent-length: 1000001\r\n\r\n";
+        let mut stream = connect_from(HTTP_PROXY).await;
+        stream.write_all(&[head.as_bytes(), &part].concat()).await.ok();
+        uploads.push(stream);
+    }
+    until(async || uploads.iter().any(|it| it.try_read(&mut [0]).is_ok())).await;
+    assert_eq!(gateway.metric(r#"requests_total{route="web",code="4xx"}"#).await.unwrap_or(0), 0);
+}

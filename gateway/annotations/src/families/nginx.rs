@@ -159,7 +159,9 @@ const ENTRIES: &[Entry] = &[
     report("proxy-next-upstream proxy-next-upstream-timeout proxy-next-upstream-tries",
         "the gateway retries only after errors of connections"),
     harmless("client-body-buffer-size proxy-buffer-size proxy-buffering proxy-buffers-number proxy-busy-buffers-size \
-        proxy-max-temp-file-size proxy-request-buffering", "only the first MiB of a request is buffered"),
+        proxy-max-temp-file-size", "only the first MiB of a request is buffered"),
+    obey("proxy-request-buffering", "`off` forwards a request without waiting for the first MiB of its body",
+        |s, v| once(&mut s.buffers_requests, choice(v, &[("on", true), ("off", false)], "the value must be on or off"))),
     report("proxy-http-version", "the gateway uses HTTP/1.1").unless(|v| v == "1.1"),
     harmless("connection-proxy-header", "connections are kept alive, and upgrades are passed on"),
     report("fastcgi-index fastcgi-params-configmap", "FastCGI is not supported; add a web server to the pod"),

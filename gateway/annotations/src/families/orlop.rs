@@ -30,6 +30,8 @@ const ENTRIES: &[Entry] = &[
         status 429", |s, v| once(&mut s.limits.rate, rate(v))),
     obey("max-body-size", "size such as `10Mi`, or `0` for no limit; larger requests get status 413",
         |s, v| once(&mut s.max_body_bytes, quantity_bytes(v))),
+    obey("request-buffering", "`false` forwards a request without waiting for the first MiB of its body; that is the \
+        default in the class `traefik`", |s, v| once(&mut s.buffers_requests, boolean(v))),
     obey("ssl-redirect", "`true` redirects requests on port 80 to HTTPS once the hostname has a certificate",
         |s, v| once(&mut s.redirects.to_https, boolean(v))),
     obey("response-timeout", "time without data from the backend until status 504, such as `30s`",

@@ -34,6 +34,9 @@ pub struct Route {
     pub retry: Option<Retry>,
     /// Maximum size of a request body, in bytes. Larger requests get status 413.
     pub max_body_bytes: Option<u64>,
+    /// Whether the backend gets a request at once, and not after the beginning of its body has arrived.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub streams_requests: bool,
     /// Makes this route the canary of the first route of the same namespace with the same hostnames and matches. Only its
     /// backends are used; all else is that of the primary route. Without such a route, it gets no requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -38,6 +38,8 @@ pub struct FilterBuilder<'a> {
     filters: Vec<Filter>,
     /// Smallest limit of the Middleware objects for request bodies, in bytes.
     max_body_bytes: Option<u64>,
+    /// Whether a Middleware asks for buffering.
+    buffers_requests: bool,
 }
 
 /// Returns the annotations of an object.
@@ -134,7 +136,15 @@ impl<'a> FilterBuilder<'a> {
         fragment: &'a mut Fragment,
         findings: &'a mut Vec<Finding>,
     ) -> Self {
-        Self { references, name, fragment, findings, filters: Vec::new(), max_body_bytes: None }
+        Self {
+            references,
+            name,
+            fragment,
+            findings,
+            filters: Vec::new(),
+            max_body_bytes: None,
+            buffers_requests: false,
+        }
     }
 
     /// Gives a route all settings that do not depend on its path or hostname. The filters have the order of the phases
@@ -164,6 +174,9 @@ impl<'a> FilterBuilder<'a> {
         route.filters.append(&mut self.filters);
         let limit = self.max_body_bytes.or(settings.max_body_bytes).or(route.max_body_bytes);
         route.max_body_bytes = limit.filter(|bytes| *bytes > 0);
+        if let Some(buffers) = settings.buffers_requests.or(self.buffers_requests.then_some(true)) {
+            route.streams_requests = !buffers;
+        }
         route.timeouts.read = settings.backend.read_timeout.or(route.timeouts.read);
     }
 

@@ -181,6 +181,7 @@ impl<'a> FilterBuilder<'a> {
                 filters?
             }
             "buffering" => {
+                self.buffers_requests = true;
                 let limit = parse::<options::Buffering>(options)?.max_request_body_bytes;
                 self.max_body_bytes =
                     self.max_body_bytes.into_iter().chain((limit > 0).then_some(limit)).min();

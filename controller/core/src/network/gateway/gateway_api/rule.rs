@@ -97,8 +97,8 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
             attachment.stream_routes.push(StreamRoute { name, hostnames, backends });
             return attachment;
         }
-        let template =
-            Route { name, hostnames, max_body_bytes: annotated.max_body_bytes, ..Route::default() };
+        let Route { max_body_bytes, streams_requests, .. } = annotated;
+        let template = Route { name, hostnames, max_body_bytes, streams_requests, ..Route::default() };
         for (index, rule) in spec.rules.iter().enumerate() {
             match self.rule(rule, &template, index) {
                 Ok(mut route) => {

@@ -90,6 +90,7 @@ impl<'a> Translation<'a> {
     /// Returns a route with the settings that all paths have.
     fn template(&mut self) -> Route {
         let (served, mut route) = (self.served, self.empty_route());
+        route.streams_requests = served.dialect == Dialect::Traefik;
         if served.dialect == Dialect::Nginx {
             (route.max_body_bytes, route.timeouts.read) =
                 (Some(NGINX_MAX_BODY_BYTES), Some(NGINX_READ_TIMEOUT));

@@ -180,6 +180,22 @@ fn namespace_that_takes_the_host_of_auth_url_is_asked_only_with_the_label() {
 }
 
 #[test]
+fn requests_are_buffered_as_in_the_controller_of_the_class() {
+    for (ingress, streams) in [
+        ("app nginx />web", false),
+        ("app nginx />web | N/proxy-request-buffering=off", true),
+        ("app orlop />web | orlop.dev/request-buffering=false", true),
+        ("app traefik />web", true),
+        ("app traefik />web | T/router.middlewares=default-buffer@kubernetescrd", false),
+    ] {
+        let mut cluster = prepared_cluster();
+        cluster.put("middlewares", json!({"metadata": {"name": "buffer"}, "spec": {"buffering": {}}}));
+        put_ingress(&mut cluster, ingress);
+        assert_eq!(first_route(&mut cluster).streams_requests, streams, "{ingress}");
+    }
+}
+
+#[test]
 fn backend_protocol_does_not_affect_other_users_of_the_service() {
     let mut cluster = prepared_cluster();
     put_ingress(&mut cluster, "plain nginx />web");
