@@ -1,7 +1,7 @@
 //! Open connections by client. Under pressure, those beyond the share of their client are refused or evicted.
 
 use std::collections::BTreeMap;
-use std::os::fd::RawFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
@@ -39,6 +39,8 @@ pub(crate) struct Usage {
     observed: Mutex<Option<(u64, Instant)>>,
     /// Socket of the client, while it is open.
     pub(crate) descriptor: Mutex<Option<RawFd>>,
+    /// Socket of a connection that has ended with unsent data.
+    pub(crate) lingering: Mutex<Option<OwnedFd>>,
     /// Cancelled when the connection must be closed at once.
     pub(crate) evicted: CancellationToken,
 }

@@ -10,6 +10,7 @@ use gateway_core::plan::Connection;
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
+use crate::client_socket;
 use crate::clients::{Clients, ConnectionId, Usage};
 use crate::metrics::Metrics;
 use crate::passwords::Passwords;
@@ -93,6 +94,17 @@ impl ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
+        let lingering = self.usage.lingering.lock().take();
+        if let Some(socket) = lingering {
+            // The connection still counts, and can be evicted.
+            let (state, usage, id) = (self.state.clone(), self.usage.clone(), self.id);
+            let guard = ConnectionGuard { state, worker: self.worker, usage, id };
+            tokio::spawn(async move {
+                client_socket::linger(socket, &guard.usage).await;
+                drop(guard);
+            });
+            return;
+        }
         if let Some(id) = self.id {
             self.state.clients.remove(id);
         }

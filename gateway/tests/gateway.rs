@@ -77,6 +77,7 @@ fn main() -> ExitCode {
         limits::post_is_not_sent_on_a_connection_that_was_idle,
         limits::upgrade_uses_http1_beside_http2,
         limits::loops_end,
+        limits::connection_counts_until_the_client_has_taken_its_response,
         overload::stalled_downloads_of_many_clients_do_not_lock_out_others,
         overload::bodies_are_streamed_when_the_memory_for_buffering_is_used_up,
         overload::connections_are_refused_near_the_memory_limit,

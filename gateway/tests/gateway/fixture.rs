@@ -182,6 +182,14 @@ pub async fn connect_from(host: u8) -> TcpStream {
     socket.connect(ADDRESS.parse().unwrap()).await.unwrap()
 }
 
+/// Connects from the address 127.0.0.`host`, with a socket that takes hardly any data that is not read.
+pub async fn connect_with_small_buffer(host: u8) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(2048).unwrap();
+    socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+    socket.connect(ADDRESS.parse().unwrap()).await.unwrap()
+}
+
 /// Sends bytes, and returns what arrives until the connection is closed or reset.
 pub async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
     let mut response = Vec::new();

@@ -9,6 +9,9 @@ use tokio::net::TcpStream;
 use crate::backend::Backend;
 use crate::fixture::*;
 
+/// State of a socket in `/proc/net/tcp`.
+const FIN_WAIT_1: &str = " 04 ";
+
 /// Sends half of a request, to whose head the backend would respond.
 async fn send_slow_body() -> TcpStream {
     let head = "POST /stream HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\ncontent-length: 2\r\n\r\n";
@@ -78,4 +81,18 @@ pub async fn loops_end() {
     let mut stream = TcpStream::connect("127.0.0.1:81").await.unwrap();
     assert_eq!(exchange(&mut stream, "").await, "");
     assert!(gateway.metric("connections_total").await < Some(50));
+}
+
+pub async fn connection_counts_until_the_client_has_taken_its_response() {
+    let backend = Backend::start().await;
+    let gateway = Gateway::start(http_config(route("web"), &[backend.address])).await;
+    let (mut stream, body) = (connect_with_small_buffer(2).await, "x".repeat(20_000));
+    let head = "POST / HTTP/1.1\r\nhost: a.test\r\nconnection: close\r\ncontent-length: 20000\r\n\r\n";
+    stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
+    // The gateway has sent all that it can, and has shut down its direction.
+    let sockets = gateway.processes()[0].join("net/tcp");
+    until(async || std::fs::read_to_string(&sockets).unwrap().contains(FIN_WAIT_1)).await;
+    assert_eq!(gateway.metric("open_connections").await, Some(1));
+    assert!(exchange(stream, "").await.ends_with(&body));
+    until(async || gateway.metric("open_connections").await == Some(0)).await;
 }
