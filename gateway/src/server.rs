@@ -12,7 +12,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use gateway_core::client_share::Limits;
 use rustix::process::{Resource, getrlimit};
@@ -166,12 +166,15 @@ impl Server {
 
     async fn evict_under_pressure(self: Arc<Self>) {
         let (share_warnings, backlog_warnings) = (LogLimit::default(), LogLimit::default());
-        let mut used = 0;
+        let (mut used, mut measuring) = (0, Duration::ZERO);
         loop {
             let is_close = self.state.metrics.open_connections.get() > FEW_CONNECTIONS
                 && used + BURST_BYTES > self.memory.limit;
-            tokio::time::sleep(if is_close { SHORT_EVICTION_INTERVAL } else { EVICTION_INTERVAL }).await;
-            used = self.memory.update();
+            // Measuring takes a system call for each socket, and this thread also accepts connections.
+            let short = (measuring * 10).clamp(SHORT_EVICTION_INTERVAL, EVICTION_INTERVAL);
+            tokio::time::sleep(if is_close { short } else { EVICTION_INTERVAL }).await;
+            let started = Instant::now();
+            (used, measuring) = (self.memory.update(), started.elapsed());
             let evicted = self.state.clients.evict_surplus(self.memory.pressure() != Pressure::None);
             self.state.metrics.evicted_connections.add(evicted.len() as u64);
             if let Some(client) = evicted.first()

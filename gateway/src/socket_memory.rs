@@ -9,7 +9,7 @@ use nix::libc;
 /// Option of `getsockopt(2)` that returns the memory of a socket.
 const SO_MEMINFO: libc::c_int = 55;
 
-/// Highest descriptor that a connection has had. The kernel assigns the lowest free one.
+/// Highest descriptor that a connection has had since the last [`total`]. The kernel assigns the lowest free one.
 static HIGHEST_DESCRIPTOR: AtomicI32 = AtomicI32::new(0);
 
 /// Memory of one socket, in bytes.
@@ -28,23 +28,33 @@ pub(crate) fn track(socket: &impl AsRawFd) {
 
 /// Returns the memory of all sockets in bytes. Makes a system call for each.
 pub(crate) fn total() -> u64 {
-    let all = (0..=HIGHEST_DESCRIPTOR.load(Ordering::Relaxed)).map(queues);
-    all.map(|it| it.send + it.receive + it.reserved).sum()
+    let (mut total, mut highest) = (0, 0);
+    for descriptor in 0..=HIGHEST_DESCRIPTOR.swap(0, Ordering::Relaxed) {
+        if let Some(Queues { send, receive, reserved }) = try_queues(descriptor) {
+            (total, highest) = (total + send + receive + reserved, descriptor);
+        }
+    }
+    HIGHEST_DESCRIPTOR.fetch_max(highest, Ordering::Relaxed);
+    total
 }
 
 /// Returns the memory of a socket. It is zero for any other number.
 pub(crate) fn queues(descriptor: RawFd) -> Queues {
+    try_queues(descriptor).unwrap_or_default()
+}
+
+fn try_queues(descriptor: RawFd) -> Option<Queues> {
     let mut values = [0_u32; 6];
     let (buffer, mut length) = (values.as_mut_ptr().cast(), size_of_val(&values) as libc::socklen_t);
     // SAFETY: the kernel writes at most `length` bytes, and the call has no effect on the descriptor.
     if unsafe { libc::getsockopt(descriptor, libc::SOL_SOCKET, SO_MEMINFO, buffer, &raw mut length) } != 0 {
-        return Queues::default();
+        return None;
     }
     // The order is that of SK_MEMINFO_* in linux/sock_diag.h. The reserve is signed.
     let [receive, _, _, _, reserved, send] = values;
-    Queues {
+    Some(Queues {
         send: send.into(),
         receive: receive.into(),
         reserved: reserved.cast_signed().try_into().unwrap_or(0),
-    }
+    })
 }
