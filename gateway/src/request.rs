@@ -80,7 +80,12 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         (Ok(Action::Forward(..)), None) => Err(Failure::NoEndpoints),
         (Ok(Action::Respond(response)), _) => Ok(response.map(local)),
         (Ok(Action::Check(_)), _) => Err(Failure::InvalidRoute),
-        (Err(failure), _) => relayed.map(|response| *response).ok_or(failure),
+        (Err(failure), _) => match relayed {
+            Some(response) if head.method == Method::HEAD => {
+                Ok(response.map(|_| Source::Gateway(Full::default())))
+            }
+            response => response.map(|response| *response).ok_or(failure),
+        },
     };
     let must_close = matches!(result, Err(Failure::BadRequest(_) | Failure::Misdirected | Failure::Connect));
     let mut response = result.unwrap_or_else(|failure| {
@@ -96,7 +101,10 @@ pub(crate) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             body.discard();
         }
     }
-    let gzip = effects.compress(response.status(), response.headers_mut(), Gzip::new);
+    // Refusals must not use up the compressors.
+    let is_forwarded = !is_relayed && matches!(response.body(), Source::Backend { .. });
+    let gzip =
+        effects.compress(response.status(), response.headers_mut(), || is_forwarded.then(Gzip::new)?);
     exchange.respond(response, gzip)
 }
 

@@ -55,6 +55,7 @@ fn main() -> ExitCode {
         requests::requests_are_logged_and_counted,
         filters::changed_password_is_not_remembered,
         filters::request_is_forwarded_only_after_the_authentication_server_allows_it,
+        filters::relayed_refusal_of_a_head_request_has_no_body,
         filters::limits_count_each_client,
         filters::session_stays_with_its_endpoint,
         filters::response_is_compressed_and_page_replaces_a_failure,

@@ -86,6 +86,23 @@ pub async fn request_is_forwarded_only_after_the_authentication_server_allows_it
     assert_eq!(backend.requests(), ["POST /allowed body"; 2]);
 }
 
+pub async fn relayed_refusal_of_a_head_request_has_no_body() {
+    let backend = Backend::start().await;
+    let auth = Filter::ForwardAuth(Box::new(ForwardAuth {
+        dialect: AuthDialect::Traefik,
+        service: Some("web".into()),
+        url: "http://auth/fail-once".into(),
+        ..ForwardAuth::default()
+    }));
+    let _gateway = Gateway::start(filtered(vec![auth], &backend)).await;
+    let (client, connection) = h2::client::handshake(connect().await).await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::head("http://a.test/").body(()).unwrap();
+    let response = client.ready().await.unwrap().send_request(request, true).unwrap().0.await.unwrap();
+    assert_eq!(response.status(), 500);
+    assert!(response.into_body().data().await.is_none());
+}
+
 pub async fn limits_count_each_client() {
     let backend = Backend::start().await;
     let limit = |zone: &str, quota, status| {
@@ -138,7 +155,7 @@ pub async fn response_is_compressed_and_page_replaces_a_failure() {
     assert!(text == format!("POST / {body}") && response.len() < 10_000);
 
     gateway.configure(http_config(Route { filters, ..route("web") }, &[]));
-    until(async || send("accept: */*").await.ends_with("back soon")).await;
+    until(async || send("accept-encoding: gzip").await.ends_with("back soon")).await;
 }
 
 pub async fn source_ranges_apply_to_relayed_connections() {
