@@ -283,7 +283,7 @@ impl Relay {
         let (started, mut endpoint) = (Instant::now(), None);
         self.metrics.connections.add(1);
         let relay = async {
-            let mut backend = self.connect(state, &mut endpoint).await?;
+            let mut backend = self.connect(state, connection.peer.address, &mut endpoint).await?;
             backend.write_all(&std::mem::take(&mut self.consumed)).await?;
             tokio::io::copy_bidirectional(&mut stream, &mut backend).await
         };
@@ -306,14 +306,21 @@ impl Relay {
     }
 
     /// Connects to an endpoint of the service. `last` is set to the endpoint of each attempt.
-    async fn connect(&self, state: &State, last: &mut Option<SocketAddr>) -> io::Result<Box<dyn Stream>> {
+    async fn connect(
+        &self,
+        state: &State,
+        client: IpAddr,
+        last: &mut Option<SocketAddr>,
+    ) -> io::Result<Box<dyn Stream>> {
         let mut retries = Retries::default();
         loop {
             let endpoint = state.snapshot.load().upstream(&self.service).and_then(|it| it.pick(*last));
             let endpoint = endpoint.ok_or_else(|| io::Error::other("the service has no ready endpoints"))?;
             *last = Some(endpoint.address);
-            if endpoint.address == self.destination {
-                return Err(io::Error::other("the endpoint is this listener of the gateway"));
+            if endpoint.address == self.destination
+                || state.snapshot.load().router.may_loop(client, endpoint.address)
+            {
+                return Err(io::Error::other("the endpoint is a listener of the gateway"));
             }
             let error = match endpoint.connect(self.is_decrypted, None).await {
                 Ok(stream) => return Ok(stream),

@@ -33,6 +33,8 @@ pub struct Router {
 pub struct Listener {
     /// Whether connections begin with a TLS handshake.
     pub uses_tls: bool,
+    /// Whether one of its hosts relays whole connections.
+    relays: bool,
     hosts: HostnameMap<VirtualHost>,
     /// Source ranges of all its hosts. `None` if one of them admits all clients.
     source_ranges: Option<Vec<model::IpNet>>,
@@ -127,6 +129,7 @@ impl Router {
                 Listener { source_ranges: ranges.map(|all| all.concat()), ..Listener::default() };
             for host in &listener.hosts {
                 compiled.uses_tls |= !matches!(host.protocol, Protocol::Http(_) | Protocol::Tcp(_));
+                compiled.relays |= !matches!(host.protocol, Protocol::Http(_) | Protocol::Https(..));
                 let table = host.route_table.as_ref().and_then(|name| tables.get(name));
                 compiled.hosts.entry(&host.hostname, || router.compile_host(host, table));
             }
@@ -141,6 +144,13 @@ impl Router {
             let all = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port());
             self.listeners.get(&all).filter(|_| self.node_addresses.contains(&address.ip()))
         })
+    }
+
+    /// Returns whether a connection of `client` may circulate if it is relayed to `endpoint`: it comes from this node, and
+    /// the gateway would relay it again.
+    pub fn may_loop(&self, client: IpAddr, endpoint: SocketAddr) -> bool {
+        self.node_addresses.contains(&client)
+            && self.listener(endpoint).is_some_and(|listener| listener.relays)
     }
 
     fn compile_table(&mut self, routes: &[model::Route]) -> Arc<RouteTable> {

@@ -72,14 +72,18 @@ pub async fn upgrade_uses_http1_beside_http2() {
 
 pub async fn loops_end() {
     let mut config = http_config(route("web"), &[ADDRESS.parse().unwrap()]);
-    let relay = StreamRoute { backends: backends("relay"), ..StreamRoute::default() };
-    config.listeners.push(listener("0.0.0.0:81", vec![("", Protocol::Tcp(vec![relay]))]));
-    config.services.insert("relay".into(), service(&["127.0.0.2:81".parse().unwrap()]));
+    config.node_address = Some([127, 0, 0, 1].into());
+    for (port, endpoint) in [(81, "127.0.0.2:81"), (82, "127.0.0.1:83"), (83, "127.0.0.1:82")] {
+        let relay = StreamRoute { backends: backends(endpoint), ..StreamRoute::default() };
+        config.listeners.push(listener(&format!("0.0.0.0:{port}"), vec![("", Protocol::Tcp(vec![relay]))]));
+        config.services.insert(endpoint.into(), service(&[endpoint.parse().unwrap()]));
+    }
     let gateway = Gateway::start(config).await;
     let response = exchange(connect().await, &get("a.test", "/")).await;
     assert!(response.starts_with("HTTP/1.1 508"), "{response}");
-    let mut stream = TcpStream::connect("127.0.0.1:81").await.unwrap();
-    assert_eq!(exchange(&mut stream, "").await, "");
+    for address in ["127.0.0.1:81", "127.0.0.1:82"] {
+        assert_eq!(exchange(TcpStream::connect(address).await.unwrap(), "").await, "");
+    }
     assert!(gateway.metric("connections_total").await < Some(50));
 }
 
