@@ -15,10 +15,10 @@ const ALLOWED: &[c_long] = &[
     // Open descriptors.
     libc::SYS_read, libc::SYS_readv, libc::SYS_pread64, libc::SYS_write, libc::SYS_writev, libc::SYS_close,
     libc::SYS_fcntl,
-    // Sockets. Each runtime of tokio creates a pair.
+    // Sockets.
     libc::SYS_accept4, libc::SYS_connect, libc::SYS_shutdown, libc::SYS_getsockname, libc::SYS_getpeername,
     libc::SYS_getsockopt, libc::SYS_setsockopt, libc::SYS_recvfrom, libc::SYS_recvmsg, libc::SYS_sendto,
-    libc::SYS_sendmsg, libc::SYS_socketpair,
+    libc::SYS_sendmsg,
     // Waiting.
     libc::SYS_epoll_create1, libc::SYS_epoll_ctl, libc::SYS_epoll_pwait, libc::SYS_eventfd2, libc::SYS_ppoll,
     libc::SYS_futex, libc::SYS_nanosleep, libc::SYS_clock_nanosleep, libc::SYS_sched_yield,
@@ -68,6 +68,8 @@ fn rules() -> Result<BTreeMap<c_long, Vec<SeccompRule>>, BackendError> {
                 tcp(libc::AF_INET6, 0)?,
             ],
         ),
+        // Each runtime of tokio creates a pair. With datagrams, it could reach the abstract sockets of the host.
+        (libc::SYS_socketpair, only(1, kind, libc::SOCK_STREAM)?),
         (libc::SYS_clone, only(0, libc::CLONE_THREAD, libc::CLONE_THREAD)?),
         (libc::SYS_mmap, only(2, libc::PROT_EXEC, 0)?),
         (libc::SYS_mprotect, only(2, libc::PROT_EXEC, 0)?),
@@ -90,5 +92,6 @@ mod tests {
         {
             assert!(!rules.contains_key(&number), "{number}");
         }
+        assert!(!rules[&libc::SYS_socketpair].is_empty());
     }
 }
