@@ -4,6 +4,8 @@
 
 #[path = "gateway/backend.rs"]
 mod backend;
+#[path = "gateway/downloads.rs"]
+mod downloads;
 #[path = "gateway/filters.rs"]
 mod filters;
 #[path = "gateway/fixture.rs"]
@@ -85,7 +87,12 @@ fn main() -> ExitCode {
         overload::connections_of_one_client_do_not_lock_out_others,
         overload::streams_of_one_client_do_not_lock_out_others,
     ];
-    harness::run(Threads::PerCore, trials)
+    let long = trials![
+        downloads::thousand_stalled_downloads_stay_within_the_default_limit,
+        downloads::thousand_stalled_downloads_stay_within_a_small_limit,
+    ];
+    let long = long.into_iter().map(|test| test.ignored("long tier: cargo xtask nightly --only load"));
+    harness::run(Threads::PerCore, trials.into_iter().chain(long))
 }
 
 fn trial<F: Future<Output = ()> + 'static>(name: &str, test: fn() -> F) -> Test {

@@ -179,7 +179,9 @@ fn simulator() -> Result<()> {
 fn load() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "under_load"]);
-    execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", orlop))
+    let cluster = execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", orlop));
+    let mut gateway = cargo::command(&["test", "--release", "-p", "orlop-gateway", "--test", "gateway"]);
+    all([cluster, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
 }
 
 /// Runs one test at a time, because each measures time or CPU usage.

@@ -204,6 +204,10 @@ pub fn get(host: &str, path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n")
 }
 
+pub async fn is_served(stream: TcpStream) -> bool {
+    exchange(stream, &get("a.test", "/")).await.starts_with("HTTP/1.1 200")
+}
+
 /// Connection of a client.
 pub enum Client {
     Http1(http1::SendRequest<Full<Bytes>>),

@@ -6,9 +6,10 @@ use gateway::TrustedProxies;
 use gateway_core::model::{Match, PathMatch, Protocol, Route};
 use http::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 use crate::backend::Backend;
+use crate::downloads::serve_videos;
 use crate::fixture::*;
 
 /// Last byte of the address of a proxy that sends `X-Forwarded-For`.
@@ -29,10 +30,6 @@ async fn start(backend: &Backend, spare: u64) -> Gateway {
     gateway.start_agent();
     until(async || !gateway.processes()[0].exists()).await;
     gateway
-}
-
-async fn is_served(stream: TcpStream) -> bool {
-    exchange(stream, &get("a.test", "/")).await.starts_with("HTTP/1.1 200")
 }
 
 async fn connect_through_proxy(client: &str) -> TcpStream {
@@ -105,22 +102,13 @@ pub async fn streams_of_one_client_do_not_lock_out_others() {
 }
 
 pub async fn stalled_downloads_of_many_clients_do_not_lock_out_others() {
-    let (backend, videos) = (Backend::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (backend, videos) = (Backend::start().await, serve_videos());
     let gateway = start(&backend, 16 << 20).await;
     let matches = vec![Match { path: PathMatch::Prefix("/video".into()), ..Match::default() }];
     let routes = vec![route("web"), Route { matches, ..route("videos") }];
     let mut both = config(vec![("", Protocol::Http(routes))], service(&[backend.address]));
-    both.services.insert("videos".into(), service(&[videos.local_addr().unwrap()]));
+    both.services.insert("videos".into(), service(&[videos]));
     gateway.configure(both);
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = videos.accept().await {
-            tokio::spawn(async move {
-                stream.read_u8().await?;
-                stream.write_all(b"HTTP/1.1 206 Partial Content\r\n\r\n").await?;
-                tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await
-            });
-        }
-    });
     let (mut websocket, mut downloads) = (WebSocket::open().await, Vec::new());
     // Each client stays within its share, and the process alone within the limit.
     for host in (10..250).cycle() {
