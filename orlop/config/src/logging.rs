@@ -68,7 +68,7 @@ pub fn start(default_filter: &str, format: LogFormat) {
     let chosen = std::env::var(FILTER_VARIABLE)
         .ok()
         .filter(|filter| !filter.is_empty() && EnvFilter::try_new(filter).is_ok());
-    let filter = chosen.unwrap_or_else(|| format!("{default_filter},{SILENT_LIBRARIES}"));
+    let filter = chosen.unwrap_or_else(|| without_libraries(default_filter));
     let log = tracing_subscriber::fmt()
         .with_writer(|| QueueWriter(&QUEUE))
         // Reports errors of stderr on stderr, which panics when the terminal was closed.
@@ -85,6 +85,10 @@ pub fn start(default_filter: &str, format: LogFormat) {
         flush();
         report_panic(panic);
     }));
+}
+
+fn without_libraries(filter: &str) -> String {
+    format!("{filter},{SILENT_LIBRARIES}")
 }
 
 /// Waits until the log is written, but at most two seconds.
@@ -116,5 +120,22 @@ pub fn report_exit(error: impl Display) {
     } else {
         flush();
         eprintln!("error: {error:#}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn mistakes_of_peers_are_not_logged() {
+        let filter = EnvFilter::new(without_libraries(SERVICE_FILTER));
+        tracing::subscriber::with_default(tracing_subscriber::fmt().with_env_filter(filter).finish(), || {
+            assert!(tracing::enabled!(target: "gateway::server", Level::WARN));
+            assert!(!tracing::enabled!(target: "h2::proto::ping_pong", Level::WARN));
+            assert!(!tracing::enabled!(target: "rustls::msgs::handshake", Level::WARN));
+        });
     }
 }
