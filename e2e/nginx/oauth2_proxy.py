@@ -7,7 +7,7 @@ import base64, collections, hashlib, http.client, http.server, json, os, shutil,
 sys.dont_write_bytecode = True
 from compare import PREFIX, addresses, manifest, run, work
 
-HOST, PORT, CONTENT = 'app.example', 4180, b'content of the application'
+HOST, PORT, CONTENT, PAGE = 'app.example', 4180, b'content of the application', b'back soon'
 HTPASSWD = 'ann:{SHA}' + base64.b64encode(hashlib.sha1(b'secret').digest()).decode()
 SIGN_IN = {'auth-signin': 'http://$host/oauth2/sign_in', 'auth-response-headers': 'X-Auth-Request-User'}
 BY_HOST = {'auth-url': 'http://$host/oauth2/auth', **SIGN_IN}
@@ -42,6 +42,14 @@ class Application(http.server.BaseHTTPRequestHandler):
 
     def log_message(self, *_):
         pass
+
+
+class Page(Application):
+    def do_GET(self):
+        self.send_response(200)
+        self.send_header('Content-Length', len(PAGE))
+        self.end_headers()
+        self.wfile.write(PAGE)
 
 
 def send(node, method, target, headers, body=None):
@@ -97,7 +105,7 @@ def service(name, address, port):
                    addressType='IPv4', ports=[{'name': '', 'port': port}], endpoints=[{'addresses': [address]}])
 
 
-def disrupt(orlop, node, client, port, proxies):
+def disrupt(orlop, node, client, port, page_port, proxies):
     apply = lambda *items: run(orlop, 'apply', '-f', '-', text=json.dumps({'apiVersion': 'v1', 'kind': 'List', 'items': items}))
     proxy_route = ingress('oauth2-proxy', '/oauth2', {})
     apply(*service('app', client, port), *service('oauth2-proxy', client, PORT), proxy_route, ingress('app', '/', BY_HOST))
@@ -116,6 +124,14 @@ def disrupt(orlop, node, client, port, proxies):
     proxies[-1].wait()
     refuses(503)
     proxies.append(start_proxy(client))
+    works()
+
+    # While oauth2-proxy has no endpoint, its route has a fallback that responds with status 200.
+    apply(ingress('oauth2-proxy', '/oauth2', {'default-backend': 'page'}), *service('page', client, page_port))
+    run(orlop, 'delete', 'endpointslice', 'oauth2-proxy')
+    until('the fallback', lambda: send(node, 'GET', '/oauth2/sign_in', {})[2] == PAGE)
+    refuses(503)
+    apply(proxy_route, *service('oauth2-proxy', client, PORT))
     works()
 
     # The URL of the authentication server now matches the route of the application.
@@ -138,14 +154,15 @@ def disrupt(orlop, node, client, port, proxies):
 
 def main(orlop):
     node, client = addresses(orlop)
-    application = http.server.ThreadingHTTPServer((client, 0), Application)
-    threading.Thread(target=application.serve_forever, daemon=True).start()
+    application, page = (http.server.ThreadingHTTPServer((client, 0), handler) for handler in (Application, Page))
+    for server in application, page:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
     proxies, stop, counts = [start_proxy(client)], threading.Event(), [collections.Counter() for _ in range(4)]
     strangers = [threading.Thread(target=stranger, args=(node, statuses, stop)) for statuses in counts]
     for thread in strangers:
         thread.start()
     try:
-        disrupt(orlop, node, client, application.server_address[1], proxies)
+        disrupt(orlop, node, client, application.server_address[1], page.server_address[1], proxies)
     finally:
         stop.set()
         for thread in strangers:
