@@ -104,8 +104,7 @@ fn protected_route_is_not_avoided_on_a_lenient_backend() {
 
 #[test]
 fn redirect_is_not_avoided_and_protected_route_gets_no_parent_segment() {
-    let redirect =
-        Redirect { scheme: None, hostname: Some("b.com".into()), port: None, path: None, status: 302 };
+    let redirect = Redirect { hostname: Some("b.com".into()), is_conditional: false, ..Redirect::to_https() };
     let moved = model::Route { filters: vec![Filter::Redirect(redirect)], ..route("app", prefix("/moved")) };
     let gateway = Fixture::http(vec![route("app", prefix("/")), moved, protected(prefix("/admin"))]);
     check(&gateway, &[("/moved%2Fa", "400"), ("/Moved", "app /Moved"), ("/admin/a/../b", "app /admin/b")]);
