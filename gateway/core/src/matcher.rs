@@ -6,13 +6,15 @@ use regex::bytes::Regex;
 
 use crate::message::join_values;
 use crate::model::{Match, PathMatch, ValueMatch};
-use crate::path;
 use crate::route_error::RouteError;
+use crate::{path, pattern};
 
 /// Compiled [`Match`].
 #[derive(Debug)]
 pub(crate) struct Matcher {
     path: PathMatcher,
+    /// Decoded text of a condition that has the precedence of a prefix. Empty for others.
+    prefix_text: Vec<u8>,
     method: Option<Method>,
     headers: Vec<(HeaderName, ValueMatcher)>,
     query: Vec<(String, ValueMatcher)>,
@@ -23,8 +25,8 @@ enum PathMatcher {
     Whole(ValueMatcher),
     /// Without a trailing slash, so `/` is empty.
     Prefix(String),
-    /// Expression for the start of the path, with the length of its text.
-    Start(ValueMatcher, usize),
+    /// Expression that has the precedence of a prefix.
+    Start(ValueMatcher),
     GrpcMethod(String),
 }
 
@@ -59,17 +61,24 @@ impl Matcher {
             PathMatch::StartsWith(path) if path == "/" => PathMatcher::Prefix(String::new()),
             PathMatch::StartsWith(path) => {
                 let pattern = format!("{}.*", regex::escape(&normal(path)));
-                PathMatcher::Start(ValueMatcher::regex(&pattern)?, path.len())
+                PathMatcher::Start(ValueMatcher::regex(&pattern)?)
             }
             PathMatch::RegexPrefix(pattern) => {
                 ValueMatcher::regex(pattern)?;
-                PathMatcher::Start(ValueMatcher::regex(&format!("(?i:{pattern}).*"))?, pattern.len())
+                PathMatcher::Start(ValueMatcher::regex(&format!("(?i:{pattern}).*"))?)
             }
             PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),
         };
+        let prefix_text = match (&conditions.path, &path) {
+            (_, PathMatcher::Prefix(text)) | (PathMatch::StartsWith(text), _) => {
+                percent_encoding::percent_decode_str(text).collect()
+            }
+            (PathMatch::RegexPrefix(text), _) => text.as_bytes().to_vec(),
+            _ => Vec::new(),
+        };
         let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.to_owned()));
         let method = conditions.method.as_ref().map(method).transpose()?;
-        let mut matcher = Matcher { path, method, headers: Vec::new(), query: Vec::new() };
+        let mut matcher = Matcher { path, prefix_text, method, headers: Vec::new(), query: Vec::new() };
         for (name, value) in &conditions.headers {
             let name = name.parse().map_err(|_| RouteError::HeaderName(name.to_owned()))?;
             matcher.headers.push((name, ValueMatcher::new(value)?));
@@ -95,16 +104,17 @@ impl Matcher {
         Matcher::new(&Match { path, ..conditions.clone() })
     }
 
-    /// Returns the precedence: of two matchers, the greater wins.
-    pub(crate) fn precedence(&self) -> impl Ord + use<> {
-        let path = match &self.path {
-            PathMatcher::Whole(ValueMatcher::Exact(_)) => (4, 0),
-            PathMatcher::Whole(ValueMatcher::Regex(_)) => (3, 0),
-            PathMatcher::Prefix(prefix) if !prefix.is_empty() => (2, prefix.len()),
-            PathMatcher::Start(_, length) => (2, *length),
-            PathMatcher::GrpcMethod(_) => (1, 0),
-            PathMatcher::Prefix(_) => (0, 0),
+    /// Returns the precedence: of two matchers, the greater wins. As in ingress-nginx, the text decides between an
+    /// expression and another path of the same length.
+    pub(crate) fn precedence(&self) -> impl Ord + use<'_> {
+        let kind = match &self.path {
+            PathMatcher::Whole(ValueMatcher::Exact(_)) => 4,
+            PathMatcher::Whole(ValueMatcher::Regex(_)) => 3,
+            PathMatcher::Prefix(prefix) if prefix.is_empty() => 0,
+            PathMatcher::Prefix(_) | PathMatcher::Start(_) => 2,
+            PathMatcher::GrpcMethod(_) => 1,
         };
+        let path = (kind, self.prefix_text.len(), &self.prefix_text);
         (path, self.method.is_some(), self.headers.len(), self.query.len())
     }
 
@@ -119,7 +129,7 @@ impl Matcher {
     /// Whether the condition for the path is met by `/`, or by a path that no route would name.
     pub(crate) fn is_catch_all(&self) -> bool {
         match &self.path {
-            PathMatcher::Whole(value) | PathMatcher::Start(value, _) => {
+            PathMatcher::Whole(value) | PathMatcher::Start(value) => {
                 value.matches(b"/") || value.matches(b"/~/~")
             }
             PathMatcher::Prefix(prefix) => prefix.is_empty(),
@@ -139,7 +149,7 @@ impl Matcher {
     /// a repeated query parameter, the first counts.
     pub(crate) fn matches(&self, request: &Parts, path: &str) -> bool {
         let matches_path = match &self.path {
-            PathMatcher::Whole(value) | PathMatcher::Start(value, _) => value.matches(path.as_bytes()),
+            PathMatcher::Whole(value) | PathMatcher::Start(value) => value.matches(path.as_bytes()),
             PathMatcher::Prefix(prefix) => path
                 .strip_prefix(prefix.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
@@ -170,7 +180,7 @@ impl ValueMatcher {
     }
 
     fn regex(pattern: &str) -> Result<ValueMatcher, RouteError> {
-        let regex = crate::pattern::compile(&format!("^(?:{pattern})$"));
+        let regex = pattern::compile(&format!("^(?:{pattern})$"));
         regex.map(ValueMatcher::Regex).map_err(|_| RouteError::Regex(pattern.to_owned()))
     }
 

@@ -1,6 +1,5 @@
 //! Listeners, virtual hosts and routes, compiled for lookup.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -165,7 +164,7 @@ impl Router {
         }
         for candidates in table.values_mut() {
             // Stable, so the order of the routes decides last.
-            candidates.sort_by_key(|candidate| Reverse(candidate.matcher.precedence()));
+            candidates.sort_by(|a, b| b.matcher.precedence().cmp(&a.matcher.precedence()));
         }
         Arc::new(table)
     }

@@ -3,7 +3,6 @@
 //! A blocked Ingress keeps a route for each of its paths, which responds with status 503. Without them, its requests
 //! would go to a shorter path or a default backend, which may lead to the same pods without any restriction.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use annotations_core::class::Dialect;
@@ -129,13 +128,9 @@ impl<'a> Translation<'a> {
             self.add_blocked(host, &finding);
             return self.report(finding);
         }
-        let mut sorted = served.paths(name);
-        if host.uses_regex {
-            // ingress-nginx orders paths of the same length like this.
-            sorted.sort_by_key(|path| Reverse(path_text(path)));
-        }
         let mut routes: Vec<Route> = self.app_root().into_iter().collect();
-        routes.extend(sorted.into_iter().filter_map(|path| self.path_route(host, path, template)));
+        routes
+            .extend(served.paths(name).into_iter().filter_map(|path| self.path_route(host, path, template)));
         let redirects = &served.settings().redirects;
         let to_https = https_redirect(served, host);
         self.attach(routes, name, to_https.as_ref(), false);
