@@ -67,13 +67,17 @@ impl Matcher {
                 ValueMatcher::regex(pattern)?;
                 PathMatcher::Start(ValueMatcher::regex(&format!("(?i:{pattern}).*"))?)
             }
+            PathMatch::RegexAnywhere(pattern) => {
+                ValueMatcher::regex(pattern)?;
+                PathMatcher::Start(ValueMatcher::regex(&format!(".*(?:{pattern}).*"))?)
+            }
             PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),
         };
         let prefix_text = match (&conditions.path, &path) {
             (_, PathMatcher::Prefix(text)) | (PathMatch::StartsWith(text), _) => {
                 percent_encoding::percent_decode_str(text).collect()
             }
-            (PathMatch::RegexPrefix(text), _) => text.as_bytes().to_vec(),
+            (PathMatch::RegexPrefix(text) | PathMatch::RegexAnywhere(text), _) => text.as_bytes().to_vec(),
             _ => Vec::new(),
         };
         let method = |name: &String| name.parse().map_err(|_| RouteError::Method(name.to_owned()));
@@ -98,6 +102,7 @@ impl Matcher {
             PathMatch::StartsWith(text) if text.ends_with('/') => PathMatch::Prefix(fold(text)),
             PathMatch::StartsWith(text) => PathMatch::StartsWith(fold(text)),
             PathMatch::RegexPrefix(_) => conditions.path.clone(),
+            PathMatch::RegexAnywhere(pattern) => PathMatch::RegexAnywhere(format!("(?i:{pattern})")),
             PathMatch::Regex(pattern) => PathMatch::Regex(format!("(?i:{pattern})")),
             PathMatch::GrpcMethod(method) => PathMatch::GrpcMethod(method.to_ascii_lowercase()),
         };

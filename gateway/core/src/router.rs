@@ -313,6 +313,7 @@ fn canary_key(route: &model::Route) -> impl Ord + use<'_> {
         | PathMatch::StartsWith(text)
         | PathMatch::Regex(text)
         | PathMatch::RegexPrefix(text)
+        | PathMatch::RegexAnywhere(text)
         | PathMatch::GrpcMethod(text) => (false, text),
     });
     // Kind and namespace.

@@ -48,6 +48,7 @@ fn basic_route(route: &Route) -> Route {
         match &conditions.path {
             PathMatch::StartsWith(text) => conditions.path = PathMatch::Prefix(text.clone()),
             PathMatch::RegexPrefix(text) => conditions.path = PathMatch::Regex(format!("(?i:{text}).*")),
+            PathMatch::RegexAnywhere(text) => conditions.path = PathMatch::Regex(format!(".*(?:{text}).*")),
             _ => {}
         }
     }

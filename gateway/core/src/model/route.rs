@@ -70,6 +70,8 @@ pub enum PathMatch {
     /// Regular expression for the start of the path that ignores case, as in ingress-nginx. Has the precedence of a prefix
     /// of the same length.
     RegexPrefix(String),
+    /// Regular expression for any part of the path, as in Traefik. Has the precedence of a prefix of the same length.
+    RegexAnywhere(String),
     /// This gRPC method of any service. Has a lower precedence than all prefixes except `/`.
     GrpcMethod(String),
 }

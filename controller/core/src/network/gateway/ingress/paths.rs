@@ -26,10 +26,7 @@ pub fn path_match(path: &HTTPIngressPath, served: &Served<'_>, uses_regex: bool)
         (Dialect::Nginx, _) if uses_regex && text != "/" => PathMatch::RegexPrefix(text),
         _ if path.path_type == "Exact" => PathMatch::Exact(text),
         (Dialect::Traefik, Some(PathMatcher::Exact)) => PathMatch::Exact(text),
-        // As in Traefik, the length decides. A restriction also applies where the expression matches later in the path.
-        (Dialect::Traefik, Some(PathMatcher::Regex)) => {
-            PathMatch::RegexPrefix(if served.restricts() { format!(".*(?:{text})") } else { text })
-        }
+        (Dialect::Traefik, Some(PathMatcher::Regex)) => PathMatch::RegexAnywhere(text),
         _ if text == "/" => PathMatch::Prefix(text),
         (Dialect::Traefik, _) => PathMatch::StartsWith(text),
         (Dialect::Nginx, _) if is_specific => PathMatch::StartsWith(text),
@@ -39,7 +36,7 @@ pub fn path_match(path: &HTTPIngressPath, served: &Served<'_>, uses_regex: bool)
 
 /// Returns whether a path looks like a pattern, but is matched as plain text.
 pub fn is_unused_pattern(path: &HTTPIngressPath, matched: &PathMatch) -> bool {
-    !matches!(matched, PathMatch::RegexPrefix(_))
+    !matches!(matched, PathMatch::RegexPrefix(_) | PathMatch::RegexAnywhere(_))
         && path.path_type != "Exact"
         && path_text(path).contains(['*', '(', '['])
 }

@@ -330,9 +330,13 @@ impl<'a> Translation<'a> {
         let blocked_path = |path: &HTTPIngressPath| {
             let matched = paths::path_match(path, self.served, host.uses_regex);
             let is_pattern = paths::is_unused_pattern(path, &matched);
+            let widest = match (paths::widest_match(path_text(path)), &matched) {
+                (PathMatch::RegexPrefix(text), PathMatch::RegexAnywhere(_)) => PathMatch::RegexAnywhere(text),
+                (widest, _) => widest,
+            };
             let mut matches = paths::matches(matched);
             if is_pattern || matches.iter().any(|it| it.validate().is_err()) {
-                matches = paths::matches(paths::widest_match(path_text(path)));
+                matches = paths::matches(widest);
             }
             Route { matches, ..route.clone() }
         };
