@@ -63,12 +63,14 @@ impl Matcher {
                 let pattern = format!("{}.*", regex::escape(&normal(path)));
                 PathMatcher::Start(ValueMatcher::regex(&pattern)?)
             }
-            PathMatch::RegexPrefix(pattern) => {
-                ValueMatcher::regex(pattern)?;
+            PathMatch::RegexPrefix(text) => {
+                let pattern = pattern::for_normal_path(text)?;
+                ValueMatcher::regex(&pattern)?;
                 PathMatcher::Start(ValueMatcher::regex(&format!("(?i:{pattern}).*"))?)
             }
-            PathMatch::RegexAnywhere(pattern) => {
-                ValueMatcher::regex(pattern)?;
+            PathMatch::RegexAnywhere(text) => {
+                let pattern = pattern::for_normal_path(text)?;
+                ValueMatcher::regex(&pattern)?;
                 PathMatcher::Start(ValueMatcher::regex(&format!(".*(?:{pattern}).*"))?)
             }
             PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),

@@ -108,6 +108,11 @@ pub(crate) fn fold(path: &str) -> String {
     if folded.is_empty() { "/".to_owned() } else { folded }
 }
 
+/// Whether the normal form has a character only with percent-encoding.
+pub(crate) fn is_always_encoded(character: char) -> bool {
+    !u8::try_from(character).is_ok_and(|byte| is_ordinary(byte) || SEPARATORS.contains(&byte))
+}
+
 fn is_ordinary(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || ORDINARY.contains(&byte)
 }

@@ -78,7 +78,7 @@ fn replace(pattern: &Regex, text: &[u8], expand: impl Fn(&Captures<'_>) -> Vec<u
 impl RegexRewrite {
     pub(super) fn new(rewrite: &model::RegexRewrite) -> Result<RegexRewrite, RouteError> {
         Ok(RegexRewrite {
-            pattern: pattern::compile(&rewrite.pattern)?,
+            pattern: pattern::compile(&pattern::for_normal_path(&rewrite.pattern)?)?,
             replacement: Template::new(&rewrite.replacement)?,
             replaces_matches: rewrite.replaces_matches,
         })
@@ -115,7 +115,9 @@ impl RedirectTo {
         header_value(&location.0)?;
         let condition = match condition {
             RedirectCondition::Always => Condition::Always,
-            RedirectCondition::Path(text) => Condition::Path(pattern::compile(text)?),
+            RedirectCondition::Path(text) => {
+                Condition::Path(pattern::compile(&pattern::for_normal_path(text)?)?)
+            }
             RedirectCondition::Url(text) => Condition::Url(pattern::compile(text)?),
             RedirectCondition::SchemeIsNot(scheme) => Condition::SchemeIsNot(scheme.clone()),
         };
