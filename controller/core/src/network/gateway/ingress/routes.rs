@@ -128,6 +128,7 @@ impl<'a> Translation<'a> {
             self.add_blocked(host, &finding);
             return self.report(finding);
         }
+        let template = &self.with_client_certificate_of(host, template);
         let mut routes: Vec<Route> = self.app_root().into_iter().collect();
         routes
             .extend(served.paths(name).into_iter().filter_map(|path| self.path_route(host, path, template)));
@@ -145,6 +146,22 @@ impl<'a> Translation<'a> {
         if redirects.from_www {
             self.add_www_redirect(name);
         }
+    }
+
+    /// Returns a route that also requires the client certificate of its hostname. Port 80 has no other check for it.
+    fn with_client_certificate_of(&mut self, host: &Host<'a>, template: &Route) -> Route {
+        let (own, mut route) = (self.served.client_certificate.as_ref(), template.clone());
+        if let Some((first, policy)) = host.client_certificate().filter(|(_, policy)| own != Some(*policy)) {
+            route.filters.insert(0, Filter::ClientCertificate(policy.clone()));
+            if own.is_some() {
+                self.report(format_args!(
+                    "the older Ingress {} has other settings for the client certificates of {}; clients must meet both",
+                    first.ingress.name(),
+                    host.hostname
+                ));
+            }
+        }
+        route
     }
 
     /// Adds the paths of cert-manager's solver, which nothing may restrict.

@@ -188,6 +188,11 @@ impl<'a> Host<'a> {
         self.ingresses.iter().any(|each| each.has_tls(self.hostname))
     }
 
+    /// Returns the policy for client certificates, with the Ingress that it is from: the oldest that has one.
+    pub fn client_certificate(&self) -> Option<(&'a Served<'a>, &'a ClientCertificate)> {
+        self.ingresses.iter().copied().find_map(|each| Some((each, each.client_certificate.as_ref()?)))
+    }
+
     /// Returns the Ingress whose backend terminates TLS. There is none if that would bypass a restriction.
     pub fn passthrough(&self) -> Option<&'a Served<'a>> {
         let wanted =
