@@ -53,6 +53,13 @@ pub(crate) fn parse(text: &str) -> BTreeMap<&str, Option<PasswordHash>> {
     users
 }
 
+/// Returns the line for a user with any password, or `None` if the format cannot express the name.
+pub fn line(user: &str, password: &str) -> Option<String> {
+    let line = format!("{user}:{{SHA}}{}", STANDARD.encode(Sha1::digest(password)));
+    let is_readable = parse(&line).into_keys().eq([user]);
+    is_readable.then_some(line)
+}
+
 // === impl PasswordHash ===
 
 impl PasswordHash {
@@ -177,6 +184,14 @@ mod tests {
                 "{hash}"
             );
         }
+    }
+
+    #[test]
+    fn line_keeps_the_whole_password() {
+        let text = line("ann", "a:b ").unwrap();
+        let hash = parse(&text).remove("ann").flatten().unwrap();
+        assert!(hash.verify(b"a:b ") && !hash.verify(b"a"));
+        assert_eq!(["a:b", "a\nb", "#a"].map(|user| line(user, "c")), [None, None, None]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use annotations_core::value::{Invalid, duration, network};
 use api_typed::object::Object as _;
 use api_typed::traefik::Middleware;
+use gateway_core::htpasswd;
 use gateway_core::model::{
     AuthDialect, BasicAuth, Compression, Filter, ForwardAuth, Limit, PathModifier, Quota, RedirectCondition,
     RedirectTo, RegexRewrite, Rewrite, SourceRanges, Template,
@@ -105,7 +106,8 @@ fn self_contained(kind: &str, options: &Value, zone: String) -> Translated {
 fn basic_auth(references: References<'_>, options: options::BasicAuth) -> Translated {
     let data = references.secret(&options.secret)?;
     let htpasswd = match (data.get("username"), data.get("password"), data.values().next()) {
-        (Some(user), Some(password), _) => format!("{user}:{{PLAIN}}{password}"),
+        (Some(user), Some(password), _) => htpasswd::line(user, password)
+            .ok_or(Invalid("the username in its Secret has a colon or a line break"))?,
         (.., Some(users)) if data.len() == 1 => users.clone(),
         _ => return Err(Invalid("its Secret must have exactly one key, or username and password").into()),
     };

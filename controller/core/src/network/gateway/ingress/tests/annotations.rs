@@ -26,6 +26,8 @@ fn prepared_cluster() -> FakeCluster {
     let ca = put_certificate(&mut cluster, "default", "tls");
     put_secret(&mut cluster, "ca", "ca.crt", &ca);
     put_secret(&mut cluster, "users", "auth", HTPASSWD);
+    let data = json!({"username": ByteString("admin".into()), "password": ByteString("a:b".into())});
+    cluster.put("secrets", json!({"metadata": {"name": "login"}, "data": data}));
     cluster
 }
 
