@@ -79,6 +79,18 @@ pub fn unavailable(finding: &Finding) -> Filter {
     ))
 }
 
+/// Returns whether a filter keeps some clients out.
+pub fn refuses_clients(filter: &Filter) -> bool {
+    matches!(
+        filter,
+        Filter::SourceRanges(_)
+            | Filter::BasicAuth(_)
+            | Filter::ForwardAuth(_)
+            | Filter::ClientCertificate(_)
+            | Filter::Unavailable(_)
+    )
+}
+
 /// Returns a redirect that keeps its status for all methods.
 pub fn redirect(condition: RedirectCondition, location: String, status: u16) -> Filter {
     Filter::RedirectTo(RedirectTo {

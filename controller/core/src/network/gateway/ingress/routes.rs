@@ -11,7 +11,7 @@ use annotations_core::settings::{Limits, Settings};
 use api_typed::object::Object as _;
 use gateway_core::fragment::Attachment;
 use gateway_core::model::{
-    Canary, Filter, PathMatch, Protocol, Redirect, RedirectCondition, RedirectTo, Route, ServerTls,
+    Canary, Filter, Page, PathMatch, Protocol, Redirect, RedirectCondition, RedirectTo, Route, ServerTls,
     StreamRoute,
 };
 use k8s_openapi::api::networking::v1::HTTPIngressPath;
@@ -378,16 +378,41 @@ impl<'a> Translation<'a> {
         let served: &'a Served<'a> = self.served;
         let routing = &served.settings().routing;
         let mut attachment = Attachment { routes, is_fallback, ..Attachment::default() };
-        if !routing.omits_https {
+        if routing.omits_https {
+            let (content_type, body) =
+                ("text/plain".to_owned(), "this path is not served over HTTPS\n".to_owned());
+            self.close_port(
+                HTTPS_PORT,
+                &attachment,
+                &Filter::Respond(Page { status: 404, content_type, body }),
+            );
+        } else {
             attachment.route_tables.push(route_table(HTTPS_PORT));
         }
         if let Some(redirect) = to_https {
             let mut plain = Attachment { route_tables: vec![route_table(HTTP_PORT)], ..attachment.clone() };
             plain.routes.iter_mut().for_each(|route| route.filters.insert(0, redirect.clone()));
             self.fragment.attachments.push(plain);
-        } else if !routing.omits_http {
+        } else if routing.omits_http {
+            self.close_port(HTTP_PORT, &attachment, &Filter::RedirectTo(RedirectTo::to_https()));
+        } else {
             attachment.route_tables.push(route_table(HTTP_PORT));
         }
         self.fragment.attachments.push(attachment);
+    }
+
+    /// Keeps the requests for restricted routes from shorter paths, on a port that the Ingress omits. Another Ingress
+    /// with the same path still gets them.
+    fn close_port(&mut self, port: u16, attachment: &Attachment, response: &Filter) {
+        let mut routes = attachment.routes.clone();
+        routes.retain(|route| route.filters.iter().any(annotations::refuses_clients));
+        routes.iter_mut().for_each(|route| route.filters.insert(0, response.clone()));
+        let closed = Attachment {
+            routes,
+            route_tables: vec![route_table(port)],
+            is_fallback: true,
+            ..Attachment::default()
+        };
+        self.fragment.attachments.extend(Some(closed).filter(|it| !it.routes.is_empty()));
     }
 }
