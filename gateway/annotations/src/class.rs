@@ -4,7 +4,7 @@
 pub const CONTROLLER_NAME: &str = "orlop.dev/gateway";
 /// Name of Orlop's own IngressClass and GatewayClass.
 pub const OWN_CLASS: &str = "orlop";
-/// Deprecated annotation of an Ingress with the name of its class. It has precedence over `spec.ingressClassName`.
+/// Deprecated annotation of an Ingress with the name of its class. See [`dialect`] for its precedence.
 pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// Annotation of an IngressClass: with the value `true`, it is the class of Ingresses that name none.
 pub const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
@@ -50,13 +50,23 @@ pub enum NotServed {
     MissingClass(String),
 }
 
-/// Returns the dialect of an Ingress that names this class, or none.
+/// Returns the dialect of an Ingress with this `spec.ingressClassName` and [`CLASS_ANNOTATION`].
+///
+/// The field has precedence, as in other controllers, unless it names one of Orlop's IngressClasses: admission sets it in
+/// an Ingress that is created without a class, and the annotation may have been added later.
 ///
 /// # Errors
 /// If Orlop does not serve it.
-pub fn dialect(name: Option<&str>, classes: &[Class]) -> Result<Dialect, NotServed> {
+pub fn dialect(
+    field: Option<&str>,
+    annotation: Option<&str>,
+    classes: &[Class],
+) -> Result<Dialect, NotServed> {
     let is_ours = |class: &Class| class.controller == CONTROLLER_NAME;
-    let Some(name) = name else {
+    let is_overridden =
+        |name: &&str| annotation.is_some() && classes.iter().any(|it| it.name == *name && is_ours(it));
+    let field = field.filter(|name| !is_overridden(name));
+    let Some(name) = field.or(annotation) else {
         let mut defaults = classes.iter().filter(|class| class.is_default).peekable();
         let is_served = defaults.peek().is_some() && defaults.all(is_ours);
         return if is_served { Ok(Dialect::Orlop) } else { Err(NotServed::OtherController) };
@@ -64,10 +74,38 @@ pub fn dialect(name: Option<&str>, classes: &[Class]) -> Result<Dialect, NotServ
     let implicit = IMPLICIT.iter().find(|(class, ..)| *class == name);
     match (classes.iter().find(|class| class.name == name), implicit) {
         (Some(class), _) if is_ours(class) => Ok(implicit.map_or(Dialect::Orlop, |(.., dialect)| *dialect)),
-        (None, Some((_, usual, dialect))) if classes.iter().all(|class| class.controller != *usual) => {
+        (Some(_), _) => Err(NotServed::OtherController),
+        // The usual controller needs no IngressClass of this name to take an Ingress by its annotation.
+        (None, Some((_, usual, dialect)))
+            if field.is_some() || classes.iter().all(|class| class.controller != *usual) =>
+        {
             Ok(*dialect)
         }
-        (None, None) => Err(NotServed::MissingClass(name.to_owned())),
-        _ => Err(NotServed::OtherController),
+        (None, _) => Err(NotServed::MissingClass(name.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_and_annotation_select_the_class() {
+        let classes = [("orlop", CONTROLLER_NAME), ("gitlab-nginx", "k8s.io/ingress-nginx")].map(
+            |(name, controller)| Class {
+                name: name.into(),
+                controller: controller.into(),
+                is_default: false,
+            },
+        );
+        for (field, annotation, expected) in [
+            (Some("nginx"), None, Ok(Dialect::Nginx)),
+            (None, Some("nginx"), Err(NotServed::MissingClass("nginx".into()))),
+            (None, Some("traefik"), Ok(Dialect::Traefik)),
+            (Some("orlop"), Some("traefik"), Ok(Dialect::Traefik)),
+            (Some("gitlab-nginx"), Some("traefik"), Err(NotServed::OtherController)),
+        ] {
+            assert_eq!(dialect(field, annotation, &classes), expected, "{field:?} {annotation:?}");
+        }
     }
 }

@@ -15,9 +15,9 @@ const MAX_WARNINGS: usize = 20;
 
 fn validate(admission: &mut Admission<'_>, ingress: &Value) -> PlanResult<()> {
     let annotations = &ingress["metadata"]["annotations"];
-    let name = annotations[CLASS_ANNOTATION].as_str().or(ingress["spec"]["ingressClassName"].as_str());
+    let field = ingress["spec"]["ingressClassName"].as_str();
     let classes = classes(admission.call);
-    match class::dialect(name, &classes) {
+    match class::dialect(field, annotations[CLASS_ANNOTATION].as_str(), &classes) {
         Ok(_) => {
             let pairs = annotations.as_object().into_iter().flatten();
             let mut findings =

@@ -14,7 +14,7 @@ pub(super) const KUBERNETES: Family = Family {
     entries: &[
         obey(
             "ingress.class",
-            "class of the Ingress; it has precedence over `spec.ingressClassName`",
+            "class of the Ingress, unless `spec.ingressClassName` names one that is no IngressClass of Orlop",
             |_, _| Ok(()),
         ),
         obey("tls-acme", "see [certificates](../guides/certificates.md)", |_, _| Ok(())),

@@ -170,8 +170,7 @@ fn fragment<'a>(
 
 fn dialect(classes: &[Class], ingress: &Ingress) -> Result<Dialect, NotServed> {
     let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-    // Admission sets the field of an Ingress that is created without a class; a later annotation overrides that.
-    class::dialect(ingress.annotation(CLASS_ANNOTATION).or(field), classes)
+    class::dialect(field, ingress.annotation(CLASS_ANNOTATION), classes)
 }
 
 /// Whether Orlop serves an Ingress.
