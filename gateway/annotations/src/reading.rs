@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::class::Dialect;
 use crate::families::{self, nginx, traefik};
 use crate::settings::{Settings, Verification};
 use crate::table::{Entry, Handling, unknown};
@@ -45,14 +46,20 @@ pub enum Consequence {
     BlocksHosts,
 }
 
-/// Reads the annotations of an Ingress.
-pub fn read<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Reading {
+/// Reads the annotations of an Ingress whose class has this dialect.
+pub fn read<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>, dialect: Dialect) -> Reading {
     let mut reading = Reading::default();
     for (key, value) in relevant(annotations) {
         let prefix = key.split_once('/').map_or("", |(prefix, _)| prefix);
-        reading.is_for_nginx |= nginx::FAMILY.has_prefix(prefix);
-        reading.is_for_traefik |= traefik::FAMILY.has_prefix(prefix);
-        if let Some(entry) = families::find(key) {
+        let (is_nginx, is_traefik) = (nginx::FAMILY.has_prefix(prefix), traefik::FAMILY.has_prefix(prefix));
+        reading.is_for_nginx |= is_nginx;
+        reading.is_for_traefik |= is_traefik;
+        let is_foreign = is_nginx && dialect == Dialect::Traefik || is_traefik && dialect == Dialect::Nginx;
+        if let Some(mut entry) = families::find(key) {
+            if is_foreign && entry.is_class_bound {
+                (entry.handling, entry.note) =
+                    (Handling::Report, "the Ingress has the class of another controller");
+            }
             reading.apply(key, value, &entry);
         }
     }

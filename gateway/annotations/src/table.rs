@@ -33,6 +33,8 @@ pub(crate) struct Entry {
     pub is_inert: fn(&str) -> bool,
     /// Whether the annotation concerns all paths of the Ingress's hostnames, also those of other Ingresses.
     pub is_host_wide: bool,
+    /// Whether it is only reported in the class of another controller, which has ignored it too.
+    pub is_class_bound: bool,
 }
 
 /// Stores the value of an annotation.
@@ -104,12 +106,16 @@ impl Family {
 
 impl Entry {
     pub const fn new(names: &'static str, handling: Handling, note: &'static str) -> Entry {
-        Entry { names, handling, note, is_inert: |_| false, is_host_wide: false }
+        Entry { names, handling, note, is_inert: |_| false, is_host_wide: false, is_class_bound: false }
     }
 
     /// Makes the annotation harmless with the values that `is_inert` accepts.
     pub const fn unless(self, is_inert: fn(&str) -> bool) -> Entry {
         Entry { is_inert, ..self }
+    }
+
+    pub const fn class_bound(self) -> Entry {
+        Entry { is_class_bound: true, ..self }
     }
 
     pub const fn host_wide(self) -> Entry {

@@ -18,10 +18,11 @@ fn validate(admission: &mut Admission<'_>, ingress: &Value) -> PlanResult<()> {
     let field = ingress["spec"]["ingressClassName"].as_str();
     let classes = classes(admission.call);
     match class::dialect(field, annotations[CLASS_ANNOTATION].as_str(), &classes) {
-        Ok(_) => {
+        Ok(dialect) => {
             let pairs = annotations.as_object().into_iter().flatten();
             let mut findings =
-                read(pairs.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?)))).findings;
+                read(pairs.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))), dialect)
+                    .findings;
             findings.sort_by_key(|finding| !finding.blocks());
             admission.warnings.extend(findings.iter().take(MAX_WARNINGS).map(Finding::to_string));
         }

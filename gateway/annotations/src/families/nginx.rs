@@ -80,13 +80,14 @@ const ENTRIES: &[Entry] = &[
 
     // Paths and redirects.
     enforce("use-regex", "all paths of the hostnames are regular expressions that ignore case",
-        |s, v| set(&mut s.routing.uses_regex, boolean(v))).unless(str::is_empty),
+        |s, v| set(&mut s.routing.uses_regex, boolean(v))).unless(str::is_empty).class_bound(),
     enforce("rewrite-target", "path for the backend, or URL to redirect to, with `$1` to `$9`; implies `use-regex`",
-        |s, v| once(&mut s.routing.rewrite_target, line(v))).unless(str::is_empty),
+        |s, v| once(&mut s.routing.rewrite_target, line(v))).unless(str::is_empty).class_bound(),
     obey("x-forwarded-prefix", "value of `X-Forwarded-Prefix` in rewritten requests",
-        |s, v| once(&mut s.routing.forwarded_prefix, line(v))),
-    obey("upstream-vhost", "`Host` header for the backend", |s, v| once(&mut s.routing.upstream_host, line(v))),
-    obey("app-root", "path to which `/` is redirected", app_root),
+        |s, v| once(&mut s.routing.forwarded_prefix, line(v))).class_bound(),
+    obey("upstream-vhost", "`Host` header for the backend", |s, v| once(&mut s.routing.upstream_host, line(v)))
+        .class_bound(),
+    obey("app-root", "path to which `/` is redirected", app_root).class_bound(),
     obey("ssl-redirect", "redirects to HTTPS if the hostname has a certificate; true by default in the class `nginx`",
         |s, v| once(&mut s.redirects.to_https, boolean(v))),
     obey("force-ssl-redirect", "redirects to HTTPS even if it has none",
@@ -139,9 +140,9 @@ const ENTRIES: &[Entry] = &[
 
     // Backends.
     obey("backend-protocol", "`HTTP`, `HTTPS`, `GRPC` or `GRPCS`; others are reported",
-        |s, v| once(&mut s.backend.protocol, protocol(v))),
+        |s, v| once(&mut s.backend.protocol, protocol(v))).class_bound(),
     enforce("ssl-passthrough", "the backend of the path `/` terminates TLS for the hostname",
-        |s, v| set(&mut s.backend.is_passthrough, boolean(v))),
+        |s, v| set(&mut s.backend.is_passthrough, boolean(v))).class_bound(),
     enforce("proxy-ssl-secret", "Secret with the CA of the backend, and a client certificate",
         |s, v| once(&mut s.backend.tls_secret, reference(v))),
     enforce("proxy-ssl-verify", "`on` verifies the certificate of the backend",

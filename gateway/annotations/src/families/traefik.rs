@@ -21,7 +21,7 @@ const INGRESS_ENTRIES: &[Entry] = &[
         Ingress", entry_points).unless(str::is_empty),
     enforce("router.tls", "`true` serves the paths only over HTTPS",
         |s, v| boolean(v).map(|is_tls| s.routing.omits_http |= is_tls)).unless(str::is_empty),
-    enforce("router.pathmatcher", "`Path`, `PathPrefix` or `PathRegexp`", path_matcher),
+    enforce("router.pathmatcher", "`Path`, `PathPrefix` or `PathRegexp`", path_matcher).class_bound(),
     block("router.tls.options", "a TLSOption can require client certificates; use orlop.dev/client-ca-secret")
         .unless(str::is_empty).host_wide(),
     report("router.tls.certresolver router.tls.domains.*", "use spec.tls with orlop.dev/acme-issuer"),

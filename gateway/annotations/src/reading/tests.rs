@@ -5,8 +5,8 @@ use crate::families::FAMILIES;
 use crate::table::Family;
 
 fn outcome(annotations: &[(&str, &str)]) -> &'static str {
-    let reading = read(annotations.iter().copied());
-    let without_last = read(annotations[..annotations.len() - 1].iter().copied());
+    let reading = read(annotations.iter().copied(), Dialect::Orlop);
+    let without_last = read(annotations[..annotations.len() - 1].iter().copied(), Dialect::Orlop);
     match reading.findings.iter().map(|finding| finding.consequence).max() {
         Some(Consequence::Ignored) => "reported",
         Some(_) => "blocked",
@@ -72,7 +72,8 @@ fn markdown(family: &Family) -> String {
             Handling::Report => "reported",
             Handling::Block | Handling::BlockUnless(_) => "**blocks**",
         };
-        text += &format!("| {} | {outcome} | {} |\n", code(entry.names), entry.note);
+        let mark = if entry.is_class_bound { " ¹" } else { "" };
+        text += &format!("| {} | {outcome}{mark} | {} |\n", code(entry.names), entry.note);
     }
     text
 }

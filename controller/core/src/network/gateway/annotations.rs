@@ -6,6 +6,7 @@ pub mod references;
 
 use std::time::Duration;
 
+use annotations_core::class::Dialect;
 use annotations_core::reading::{Consequence, Finding, Reading, read};
 use annotations_core::settings::{self, Limits, Settings};
 use gateway_core::fragment::Fragment;
@@ -49,7 +50,7 @@ pub fn pairs(meta: &ObjectMeta) -> impl Iterator<Item = (&str, &str)> {
 
 /// Reads Orlop's own annotations of a route of Gateway API.
 pub fn read_route(meta: &ObjectMeta) -> Reading {
-    let mut reading = read(pairs(meta).filter(|(key, _)| key.starts_with("orlop.dev/")));
+    let mut reading = read(pairs(meta).filter(|(key, _)| key.starts_with("orlop.dev/")), Dialect::Orlop);
     if reading.settings.access.client.is_enabled() {
         let reason = "use spec.tls.frontend of the Gateway";
         reading.findings.push(blocked("annotation orlop.dev/client-ca-secret", reason));

@@ -71,7 +71,7 @@ impl<'a> Served<'a> {
         references: References<'_>,
         fits: bool,
     ) -> Self {
-        let mut reading = read(pairs(&ingress.metadata));
+        let mut reading = read(pairs(&ingress.metadata), dialect);
         let policy = references.client_certificate(&reading.settings.access.client);
         let client_certificate = policy.unwrap_or_else(|problem| {
             reading.findings.push(Finding::new(
