@@ -88,7 +88,7 @@ const ENTRIES: &[Entry] = &[
     obey("upstream-vhost", "`Host` header for the backend", |s, v| once(&mut s.routing.upstream_host, line(v)))
         .class_bound(),
     obey("app-root", "path to which `/` is redirected", app_root).class_bound(),
-    obey("ssl-redirect", "redirects to HTTPS if the hostname has a certificate; true by default in the class `nginx`",
+    obey("ssl-redirect", "redirects to HTTPS if the hostname has a certificate; true by default with `spec.tls`",
         |s, v| once(&mut s.redirects.to_https, boolean(v))),
     obey("force-ssl-redirect", "redirects to HTTPS even if it has none",
         |s, v| boolean(v).map(|forces| s.redirects.forces_https |= forces)),

@@ -31,7 +31,9 @@ const NGINX_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the filter that redirects requests on port 80 to HTTPS, if they are redirected.
 fn https_redirect(served: &Served<'_>, host: &Host<'_>) -> Option<Filter> {
     let Settings { redirects, routing, .. } = served.settings();
-    let is_wanted = redirects.to_https.unwrap_or(served.dialect == Dialect::Nginx && host.has_tls());
+    let is_nginx =
+        served.dialect == Dialect::Nginx || (served.dialect == Dialect::Orlop && served.reading.is_for_nginx);
+    let is_wanted = redirects.to_https.unwrap_or(is_nginx && host.has_tls());
     if redirects.forces_https || (is_wanted && routing.omits_http) {
         return Some(Filter::RedirectTo(RedirectTo::to_https()));
     }
