@@ -2,11 +2,11 @@
 
 pub(crate) mod nginx;
 mod orlop;
-mod others;
+pub(crate) mod others;
 mod snippet;
 pub(crate) mod traefik;
 
-use crate::table::{Entry, Family, block, unknown};
+use crate::table::{Entry, Family, Handling, block, unknown};
 
 /// All families. The first that has the prefix of a key counts.
 pub(crate) const FAMILIES: &[Family] = &[
@@ -25,6 +25,10 @@ pub(crate) const FAMILIES: &[Family] = &[
     others::REMAINING,
 ];
 
+/// Families whose controllers also take restrictions from the Service of a backend.
+const AT_SERVICE: [Family; 5] =
+    [others::HAPROXY, others::KONG, others::AWS, others::LEGACY, others::GKE_SERVICE];
+
 /// Names that restrict access with any prefix: ingress-nginx can be configured with another one, and users misspell it.
 const RESTRICTIVE_NAMES: &str = "allowlist-source-range auth-secret auth-tls-secret auth-type auth-url \
     denylist-source-range router.middlewares whitelist-source-range";
@@ -38,4 +42,11 @@ pub(crate) fn find(key: &str) -> Option<Entry> {
     let is_restrictive = RESTRICTIVE_NAMES.split_whitespace().any(|each| each == name);
     is_restrictive
         .then_some(block("", "its prefix is unknown, and its name is that of a restriction of access"))
+}
+
+/// Returns the entry for the key of a Service's annotation, if that restricts access with another controller than Traefik.
+pub(crate) fn find_restriction_at_service(key: &str) -> Option<Entry> {
+    let (prefix, name) = key.split_once('/')?;
+    let entry = AT_SERVICE.iter().find(|family| family.has_prefix(prefix))?.entry(name);
+    Some(entry.unwrap_or_else(|| unknown(name))).filter(|entry| matches!(entry.handling, Handling::Block))
 }

@@ -69,12 +69,19 @@ pub fn read<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>, diale
     reading
 }
 
-/// Reads the annotations of a Service that is the backend of an Ingress.
-pub fn read_service<'a>(annotations: impl IntoIterator<Item = (&'a str, &'a str)>) -> Reading {
+/// Reads the annotations of a Service that is the backend of an Ingress whose class has this dialect.
+pub fn read_service<'a>(
+    annotations: impl IntoIterator<Item = (&'a str, &'a str)>,
+    dialect: Dialect,
+) -> Reading {
     let mut reading = Reading::default();
     for (key, value) in relevant(annotations) {
         if let Some((_, name)) = key.split_once('/').filter(|(it, _)| traefik::SERVICE.has_prefix(it)) {
             reading.apply(key, value, &traefik::SERVICE.entry(name).unwrap_or_else(|| unknown(name)));
+        } else if let Some(entry) =
+            families::find_restriction_at_service(key).filter(|_| dialect == Dialect::Orlop)
+        {
+            reading.apply(key, value, &entry);
         }
     }
     reading

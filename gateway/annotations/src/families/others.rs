@@ -47,7 +47,7 @@ pub(super) const F5_NGINX: Family = Family {
 pub(super) const KONG: Family = Family {
     title: "Kong",
     prefixes: "konghq.com *.konghq.com",
-    entries: &[block("headers.* methods override snis", RESTRICTS)],
+    entries: &[block("headers.* methods override snis", RESTRICTS), report("upstream-policy", UNSUPPORTED)],
 };
 
 pub(super) const AWS: Family = Family {
@@ -94,10 +94,19 @@ pub(super) const LEGACY: Family = Family {
     ],
 };
 
+pub(crate) const GKE_SERVICE: Family = Family {
+    title: "GKE, at a Service",
+    prefixes: "cloud.google.com beta.cloud.google.com",
+    entries: &[
+        block("backend-config", "a BackendConfig can require Identity-Aware Proxy or Cloud Armor"),
+        harmless("*", "it restricts nothing"),
+    ],
+};
+
 pub(super) const REMAINING: Family = Family {
     title: "Istio, Azure, GKE, Cilium, Emissary, Higress, OpenShift, Citrix and others",
     prefixes: "*.ingress.kubernetes.io *istio.io networking.gke.io ingress.gcp.kubernetes.io ingress.cilium.io \
         getambassador.io higress.io *route.openshift.io ingress.citrix.com ingress.appscode.com ingress.bluemix.net \
         *traefik.io bunkerweb.io",
-    entries: &[block("config", RESTRICTS)],
+    entries: &[block("appgw-ssl-profile config", RESTRICTS)],
 };

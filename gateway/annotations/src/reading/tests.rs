@@ -43,6 +43,25 @@ fn annotations_of_other_controllers_have_their_outcome() {
 }
 
 #[test]
+fn restrictions_at_a_service_block_ingresses_without_the_class_of_another_controller() {
+    for (key, dialect, blocks) in [
+        ("konghq.com/plugins", Dialect::Orlop, true),
+        ("haproxy.org/allow-list", Dialect::Orlop, true),
+        ("cloud.google.com/backend-config", Dialect::Orlop, true),
+        ("konghq.com/plugins", Dialect::Traefik, false),
+        ("konghq.com/protocol", Dialect::Orlop, false),
+        ("tailscale.com/expose", Dialect::Orlop, false),
+    ] {
+        let findings = read_service([(key, "a")], dialect).findings;
+        assert_eq!(
+            Vec::from_iter(findings.iter().map(Finding::blocks)),
+            Vec::from_iter(blocks.then_some(true)),
+            "{key}"
+        );
+    }
+}
+
+#[test]
 fn no_name_is_hidden_by_an_earlier_entry_or_family() {
     for family in FAMILIES {
         for prefix in family.prefixes.split_whitespace() {
@@ -82,6 +101,7 @@ fn markdown(family: &Family) -> String {
 fn reference_has_the_table() {
     let page = include_str!("../../../../docs/reference/ingress-annotations.md");
     let (_, actual) = page.split_once("<!-- The rest is generated from gateway/annotations. -->\n").unwrap();
-    let expected: String = FAMILIES.iter().chain([&traefik::SERVICE]).map(markdown).collect();
+    let expected: String =
+        FAMILIES.iter().chain([&traefik::SERVICE, &families::others::GKE_SERVICE]).map(markdown).collect();
     assert!(actual == expected, "docs/reference/ingress-annotations.md must end with:\n{expected}");
 }

@@ -63,7 +63,7 @@ impl Translation<'_> {
         self.count(route);
     }
 
-    /// Applies Traefik's annotations of a Service. Returns the protocol that they name.
+    /// Applies the annotations of a Service. Returns the protocol that they name.
     fn apply_service_annotations(
         &mut self,
         route: &mut Route,
@@ -71,8 +71,10 @@ impl Translation<'_> {
         primary: &Served<'_>,
     ) -> Option<Protocol> {
         let service = self.references.cache.named::<Service>(&port.namespace, &port.name);
-        let mut reading =
-            read_service(pairs(&service.filter(|_| primary.dialect != Dialect::Nginx)?.metadata));
+        let mut reading = read_service(
+            pairs(&service.filter(|_| primary.dialect != Dialect::Nginx)?.metadata),
+            primary.dialect,
+        );
         let of_service =
             |it: Finding| Finding { subject: format!("{} of Service {}", it.subject, port.name), ..it };
         self.findings.extend(reading.findings.into_iter().map(of_service));
