@@ -150,6 +150,8 @@ pub struct Routing {
     pub upstream_host: Option<String>,
     /// Traefik's matcher for paths of the type `ImplementationSpecific`.
     pub path_matcher: Option<PathMatcher>,
+    /// Traefik's priority. `None`: the length of the rule.
+    pub priority: Option<i64>,
     /// Whether the paths are not served over HTTP.
     pub omits_http: bool,
     /// Whether the paths are not served over HTTPS.

@@ -25,7 +25,8 @@ const INGRESS_ENTRIES: &[Entry] = &[
     block("router.tls.options", "a TLSOption can require client certificates; use orlop.dev/client-ca-secret")
         .unless(str::is_empty).host_wide(),
     report("router.tls.certresolver router.tls.domains.*", "use spec.tls with orlop.dev/acme-issuer"),
-    report("router.priority", "the longest path has precedence").unless(is_off),
+    enforce("router.priority", "an Ingress with a higher one also gets the longer paths of others; it does not order \
+        regular expressions", priority).unless(is_off).class_bound(),
     report("router.rulesyntax", "paths have the syntax of Traefik 3").unless(|v| v == "v3"),
     report("router.observability.*", "logs and metrics are settings of the nodes"),
     block("service.middlewares", "it belongs to the Service; use router.middlewares"),
@@ -67,6 +68,13 @@ fn entry_points(settings: &mut Settings, text: &str) -> Parsed {
     settings.routing.omits_http |= !uses_tls.contains(&false);
     settings.routing.omits_https |= !uses_tls.contains(&true);
     Ok(())
+}
+
+fn priority(settings: &mut Settings, text: &str) -> Parsed {
+    once(
+        &mut settings.routing.priority,
+        text.parse().map_err(|_| Invalid("the value must be a whole number")),
+    )
 }
 
 fn path_matcher(settings: &mut Settings, text: &str) -> Parsed {

@@ -1,7 +1,7 @@
 //! Translates the settings from annotations into filters, for Ingresses and for the routes of Gateway API.
 
 pub mod auth;
-mod middleware;
+pub mod middleware;
 pub mod references;
 
 use std::time::Duration;

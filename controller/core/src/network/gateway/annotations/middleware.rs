@@ -4,9 +4,11 @@ mod options;
 
 use std::time::Duration;
 
+use annotations_core::reading::Finding;
 use annotations_core::value::{Invalid, duration, network};
 use api_typed::object::Object as _;
 use api_typed::traefik::Middleware;
+use gateway_core::fragment::Fragment;
 use gateway_core::htpasswd;
 use gateway_core::model::{
     AuthDialect, BasicAuth, Compression, Filter, ForwardAuth, Limit, PathModifier, Quota, RedirectCondition,
@@ -16,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::references::{ReferenceError, References};
-use super::{FilterBuilder, MIN_COMPRESSED_BYTES, blocked, ignored};
+use super::{FilterBuilder, MIN_COMPRESSED_BYTES, blocked, ignored, refuses_clients};
 
 /// Maximum number of Middleware objects of a route, including those of chains.
 const MAX_MIDDLEWARES: usize = 64;
@@ -117,6 +119,14 @@ fn basic_auth(references: References<'_>, options: options::BasicAuth) -> Transl
         remove_authorization: options.remove_header,
         user_header: options.header_field,
     })])
+}
+
+/// Returns whether the Middleware objects with these qualified names keep some clients out, or cannot be enforced.
+pub fn refuse_clients(references: References<'_>, names: &[String]) -> bool {
+    let (mut fragment, mut findings) = (Fragment::default(), Vec::new());
+    let mut builder = FilterBuilder::new(references, "", &mut fragment, &mut findings);
+    builder.add_middlewares(names);
+    builder.filters.iter().any(refuses_clients) || builder.findings.iter().any(Finding::blocks)
 }
 
 impl<'a> FilterBuilder<'a> {

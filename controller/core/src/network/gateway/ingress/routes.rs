@@ -130,6 +130,9 @@ impl<'a> Translation<'a> {
             self.add_blocked(host, &finding);
             return self.report(finding);
         }
+        if host.ignores_priority_of(served) {
+            self.findings.push(ignored("annotation router.priority", "the hostname has regular expressions"));
+        }
         let template = &self.with_client_certificate_of(host, template);
         let mut routes: Vec<Route> = self.app_root().into_iter().collect();
         routes
@@ -210,9 +213,8 @@ impl<'a> Translation<'a> {
             self.findings.push(finding(problem.to_string()));
             return None;
         }
-        if let Some(first) = host.first_with(path, served).filter(|first| !std::ptr::eq(*first, served)) {
-            let name = first.ingress.name();
-            self.report(format_args!("{subject} is not used: the older Ingress {name} has it too"));
+        if !self.keeps_route(host, path) {
+            return None;
         }
         let rewrite = paths::rewrite(&served.settings().routing, text);
         let problems = rewrite.iter().filter_map(|filter| filter.validate().err());
@@ -220,6 +222,26 @@ impl<'a> Translation<'a> {
         route.filters.extend(rewrite);
         self.add_backend(&mut route, &path.backend, served);
         Some(route)
+    }
+
+    /// Reports if another Ingress gets the requests for a path. Returns `false` if the path must have no route for that.
+    fn keeps_route(&mut self, host: &Host<'a>, path: &'a HTTPIngressPath) -> bool {
+        let served = self.served;
+        let first = host.first_with(path, served).filter(|first| !std::ptr::eq(*first, served));
+        let (other, reason, keeps_route) = match (host.outranking(path, served), first) {
+            (Some(other), _) => (other, "has it or a prefix of it with a higher router.priority", false),
+            (None, Some(other)) if other.refuses_clients && !served.refuses_clients => {
+                (other, "has it too, and restricts access", false)
+            }
+            (None, Some(other)) => (other, "has it too, and is older", true),
+            (None, None) => return true,
+        };
+        self.report(format_args!(
+            "path {} is not used: Ingress {} {reason}",
+            path_text(path),
+            other.ingress.name()
+        ));
+        keeps_route
     }
 
     fn redirect_route(&self, path: PathMatch, location: String, status: u16) -> Route {

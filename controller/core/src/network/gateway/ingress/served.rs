@@ -1,16 +1,17 @@
 //! Ingresses that Orlop serves, and the settings that concern all Ingresses of a namespace with the same hostname.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use annotations_core::class::Dialect;
 use annotations_core::reading::{Consequence, Finding, Reading, read};
-use annotations_core::settings::Settings;
+use annotations_core::settings::{PathMatcher, Settings};
 use api_typed::object::Object as _;
 use gateway_core::model::ClientCertificate;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressRule, IngressSpec};
 
-use crate::network::gateway::annotations::pairs;
 use crate::network::gateway::annotations::references::References;
+use crate::network::gateway::annotations::{middleware, pairs};
 use crate::network::gateway::solver::is_solver_path;
 
 /// Ingress of one of Orlop's classes.
@@ -24,6 +25,8 @@ pub struct Served<'a> {
     pub client_certificate: Option<ClientCertificate>,
     /// Whether it is within the limits of its namespace. Otherwise it has no routes.
     pub fits: bool,
+    /// Whether its own paths refuse some clients. Unlike [`Self::restricts`], it looks into the Middleware objects.
+    pub refuses_clients: bool,
 }
 
 /// Hostnames of the served Ingresses, by hostname and namespace.
@@ -35,6 +38,10 @@ pub struct Host<'a> {
     pub hostname: &'a str,
     /// Whether the paths in the dialect of ingress-nginx are regular expressions.
     pub uses_regex: bool,
+    /// Whether an Ingress has a priority of Traefik.
+    has_priorities: bool,
+    /// Whether an Ingress has Traefik's matcher for regular expressions.
+    has_traefik_regex: bool,
     /// Ingresses, the oldest first.
     ingresses: Vec<&'a Served<'a>>,
     /// Those within the limits, by [`path_key`].
@@ -81,7 +88,11 @@ impl<'a> Served<'a> {
             ));
             None
         });
-        Self { ingress, spec, dialect, reading, client_certificate, fits }
+        let access = &reading.settings.access;
+        let refuses_clients = access.mechanisms() > 0
+            || reading.block().is_some()
+            || middleware::refuse_clients(references, &access.middlewares);
+        Self { ingress, spec, dialect, reading, client_certificate, fits, refuses_clients }
     }
 
     pub fn settings(&self) -> &Settings {
@@ -123,6 +134,18 @@ impl<'a> Served<'a> {
             .flat_map(|http| &http.paths)
             .filter(|path| !is_solver_path(path))
             .collect()
+    }
+
+    /// Returns whether there is a port on which both Ingresses have their paths.
+    fn shares_port(&self, other: &Served<'_>) -> bool {
+        let (own, other) = (&self.settings().routing, &other.settings().routing);
+        !(own.omits_http || other.omits_http) || !(own.omits_https || other.omits_https)
+    }
+
+    /// Returns the priority that Traefik gives to one of its paths.
+    fn priority(&self, hostname: &str, path: &str) -> i64 {
+        let length = "Host(``) && PathPrefix(``)".len() + hostname.len() + path.len();
+        self.settings().routing.priority.unwrap_or(i64::try_from(length).unwrap_or(i64::MAX))
     }
 
     /// Returns whether `spec.tls` applies to one of its hostnames.
@@ -177,6 +200,8 @@ impl<'a> Host<'a> {
         }
         let routing = &served.settings().routing;
         self.uses_regex |= routing.uses_regex;
+        self.has_priorities |= routing.priority.is_some();
+        self.has_traefik_regex |= routing.path_matcher == Some(PathMatcher::Regex);
         for path in served.paths(self.hostname) {
             self.uses_regex |=
                 routing.rewrite_target.as_ref().is_some_and(|target| target != path_text(path));
@@ -214,18 +239,47 @@ impl<'a> Host<'a> {
                         "Ingress {name} has it for the same hostname, and exceeds the limits of the namespace"
                     )
                 }
+                _ if each.refuses_clients && self.ignores_priority_of(each) => {
+                    format!("Ingress {name} has it with a router.priority, which does not order regular expressions")
+                }
                 _ => return None,
             };
             Some(Finding::new("a restriction of access", reason, Consequence::BlocksHosts))
         })
     }
 
-    /// Returns the oldest Ingress that has this path, on a port on which `served` has it too.
+    /// Returns whether the priority of an Ingress may have decided about requests that Orlop gives to another one.
+    pub fn ignores_priority_of(&self, served: &Served<'_>) -> bool {
+        served.settings().routing.priority.is_some()
+            && (self.has_traefik_regex || self.uses_regex)
+            && self.ingresses.len() > 1
+    }
+
+    /// Returns the Ingress that gets this path, among those that have it on a port of `served`: one that refuses some
+    /// clients comes first, then the priority decides, and last the age.
     pub fn first_with(&self, path: &'a HTTPIngressPath, served: &Served<'_>) -> Option<&'a Served<'a>> {
-        let own = &served.settings().routing;
-        self.by_path.get(&path_key(path))?.iter().copied().find(|each| {
-            let other = &each.settings().routing;
-            !(own.omits_http || other.omits_http) || !(own.omits_https || other.omits_https)
+        let all = self.by_path.get(&path_key(path))?.iter().copied().filter(|each| each.shares_port(served));
+        let rank = |each: &&Served<'_>| Reverse(each.priority(self.hostname, path_text(path)));
+        all.min_by_key(|each| (!each.refuses_clients, rank(each)))
+    }
+
+    /// Returns an Ingress that has a prefix of this path with a higher priority, so that Traefik gives it all requests.
+    /// It never takes them from an Ingress that refuses some clients, unless it does so too.
+    pub fn outranking(&self, path: &'a HTTPIngressPath, served: &Served<'_>) -> Option<&'a Served<'a>> {
+        if !self.has_priorities || self.has_traefik_regex || self.uses_regex {
+            return None;
+        }
+        let text = path_text(path);
+        let own = served.priority(self.hostname, text);
+        let prefixes = (1..=text.len()).filter_map(|length| Some((text.get(..length)?, false)));
+        prefixes.chain([path_key(path)]).find_map(|key| {
+            self.by_path.get(&key)?.iter().copied().find(|each| {
+                each.priority(self.hostname, key.0) > own
+                    && each.path_dialect() == Dialect::Traefik
+                    && each.settings().routing.path_matcher != Some(PathMatcher::Exact)
+                    && each.shares_port(served)
+                    && (each.refuses_clients || !served.refuses_clients)
+            })
         })
     }
 }
