@@ -1,6 +1,6 @@
 //! Annotations of ingress-nginx: <https://kubernetes.github.io/ingress-nginx/user-guide/nginx-configuration/annotations/>.
 
-use super::snippet::restricts_nothing;
+use super::snippet::{restricts_nothing, sets_usual_auth_headers};
 use crate::settings::{Settings, Verification};
 use crate::table::{Entry, Family, Handling, block, enforce, harmless, obey, report};
 use crate::value::{
@@ -8,7 +8,7 @@ use crate::value::{
     nginx_size, number, once, protocol, reference, same_site, set, token, tokens, url,
 };
 
-const SNIPPET: &str = "snippets are never executed";
+const SNIPPET: &str = "snippets are never executed; to serve the Ingress without one, name its key in orlop.dev/ignore-annotations";
 
 pub(crate) const FAMILY: Family =
     Family { title: "ingress-nginx", prefixes: "nginx.ingress.kubernetes.io", entries: ENTRIES };
@@ -56,9 +56,7 @@ const ENTRIES: &[Entry] = &[
     block("enable-modsecurity enable-owasp-core-rules modsecurity-snippet", "there is no web application firewall")
         .unless(is_off),
     harmless("modsecurity-transaction-id", "it only names entries of ModSecurity's log"),
-    // Authentik's documentation has this snippet, and the gateway sends the header anyway.
-    Entry::new("auth-snippet", Handling::BlockUnless(restricts_nothing), SNIPPET)
-        .unless(|v| matches!(v, "" | "proxy_set_header X-Forwarded-Host $http_host;")),
+    Entry::new("auth-snippet", Handling::BlockUnless(restricts_nothing), SNIPPET).unless(sets_usual_auth_headers),
     Entry::new("configuration-snippet", Handling::BlockUnless(restricts_nothing), SNIPPET)
         .unless(str::is_empty),
     Entry::new("server-snippet", Handling::BlockUnless(restricts_nothing), SNIPPET).unless(str::is_empty).host_wide(),

@@ -3,8 +3,29 @@
 /// Directives that only add headers to responses, or tune buffers, logs, compression and timeouts.
 const DIRECTIVES: &str = "access_log add_header charset chunked_transfer_encoding client_body_buffer_size \
     client_body_timeout expires gzip gzip_comp_level gzip_min_length gzip_proxied gzip_types gzip_vary \
-    keepalive_timeout more_set_headers proxy_buffer_size proxy_buffering proxy_buffers proxy_connect_timeout \
-    proxy_http_version proxy_read_timeout proxy_request_buffering proxy_send_timeout send_timeout server_tokens";
+    keepalive_timeout large_client_header_buffers more_set_headers proxy_buffer_size proxy_buffering proxy_buffers \
+    proxy_connect_timeout proxy_http_version proxy_read_timeout proxy_request_buffering proxy_send_timeout \
+    send_timeout server_tokens";
+/// Headers that an authentication server gets anyway. The documentation of Authelia and Authentik sets them in snippets.
+const AUTH_HEADERS: [(&str, &str); 7] = [
+    ("X-Forwarded-For", "$remote_addr;"),
+    ("X-Forwarded-Host", "$http_host;"),
+    ("X-Forwarded-Method", "$request_method;"),
+    ("X-Forwarded-Proto", "$scheme;"),
+    ("X-Original-Method", "$request_method;"),
+    ("X-Original-URL", "$scheme://$http_host$request_uri;"),
+    ("X-Real-IP", "$remote_addr;"),
+];
+
+/// Returns whether each line is empty, or sets one of [`AUTH_HEADERS`].
+pub(super) fn sets_usual_auth_headers(snippet: &str) -> bool {
+    snippet.lines().all(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["proxy_set_header", name, value] => {
+            AUTH_HEADERS.iter().any(|it| it.0.eq_ignore_ascii_case(name) && it.1 == value)
+        }
+        ref words => words.is_empty(),
+    })
+}
 
 /// Returns whether each line is a comment, or exactly one of [`DIRECTIVES`].
 pub(super) fn restricts_nothing(snippet: &str) -> bool {

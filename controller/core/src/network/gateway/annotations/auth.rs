@@ -67,7 +67,8 @@ impl FilterBuilder<'_> {
         url: &str,
         settings: &settings::ForwardAuth,
     ) -> Result<Filter, ReferenceError> {
-        let mut set_headers = Vec::new();
+        // Snippets that set it are accepted without being executed.
+        let mut set_headers = vec![("X-Forwarded-Method".to_owned(), Template::from("$request_method"))];
         if let Some(location) = &settings.request_redirect {
             set_headers.push(("X-Auth-Request-Redirect".to_owned(), Template(location.clone())));
         }

@@ -162,6 +162,7 @@ fn auth_url_names_a_service_and_sign_in_gets_the_url() {
     let [Filter::ForwardAuth(auth)] = &route.filters[..] else { panic!("{route:?}") };
     assert_eq!(auth.service.as_deref(), Some("default/auth:http"));
     assert_eq!(auth.sign_in, Some("https://$host/start?rd=$scheme://$http_host$escaped_request_uri".into()));
+    assert_eq!(auth.set_headers, [("X-Forwarded-Method".to_owned(), "$request_method".into())]);
     assert_eq!(route.timeouts.read, Some(std::time::Duration::from_secs(60)));
 }
 
