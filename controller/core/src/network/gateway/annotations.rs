@@ -41,6 +41,8 @@ pub struct FilterBuilder<'a> {
     max_body_bytes: Option<u64>,
     /// Whether a Middleware asks for buffering.
     buffers_requests: bool,
+    /// Location to sign in for the next `forwardAuth`, and the subject of the Middleware `errors` that names it.
+    sign_in: Option<(Template, String)>,
 }
 
 /// Returns the annotations of an object.
@@ -157,6 +159,7 @@ impl<'a> FilterBuilder<'a> {
             filters: Vec::new(),
             max_body_bytes: None,
             buffers_requests: false,
+            sign_in: None,
         }
     }
 

@@ -200,6 +200,10 @@ impl<'a> FilterBuilder<'a> {
                 Vec::new()
             }
             kind if IGNORED_TYPES.contains(&kind) => {
+                let errors = parse::<options::Errors>(options).ok().filter(|_| kind == "errors");
+                if let Some(location) = errors.and_then(|it| it.sign_in()) {
+                    self.sign_in = Some((location, subject.to_owned()));
+                }
                 self.findings.push(ignored(subject, ReferenceError::MiddlewareType(kind.to_owned())));
                 Vec::new()
             }
@@ -219,6 +223,11 @@ impl<'a> FilterBuilder<'a> {
             response_headers.push(format!("{start}*"));
         }
         let service = self.auth_service(&options.address, options.tls.insecure_skip_verify)?;
+        let mut sign_in = options.auth_signin_url.as_deref().map(Template::literal);
+        if let Some((location, subject)) = self.sign_in.take().filter(|_| sign_in.is_none()) {
+            self.findings.retain(|finding| finding.blocks() || finding.subject != subject);
+            sign_in = Some(location);
+        }
         Ok(vec![Filter::ForwardAuth(Box::new(ForwardAuth {
             dialect: AuthDialect::Traefik,
             server_namespaces: if service.is_none() { self.server_namespaces() } else { Vec::new() },
@@ -228,7 +237,7 @@ impl<'a> FilterBuilder<'a> {
             request_headers: Some(options.auth_request_headers).filter(|names| !names.is_empty()),
             set_headers: Vec::new(),
             response_headers,
-            sign_in: options.auth_signin_url.as_deref().map(Template::literal),
+            sign_in,
             cookies: options.add_auth_cookies_to_response,
         }))])
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway_core::model::{Cors, Filter, HeaderModifier, RedirectTo};
+use gateway_core::model::{Cors, Filter, HeaderModifier, RedirectTo, Template};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -33,6 +33,12 @@ options! {
         min_response_body_bytes: Option<u64>,
         #[serde(rename = "encodings")] _encodings: Vec<String>,
         #[serde(rename = "defaultEncoding")] _default_encoding: String,
+    }
+    Errors {
+        status: Vec<String>,
+        query: String,
+        #[serde(rename = "service")] _service: Value,
+        #[serde(rename = "statusRewrites")] _rewrites: Value,
     }
     ForwardAuth {
         address: String,
@@ -74,6 +80,7 @@ options! {
         #[serde(rename = "addVaryHeader")] _varies: bool,
         #[serde(rename = "forceSTSHeader")] _forces_sts: bool,
         #[serde(rename = "hostsProxyHeaders")] _host_headers: Vec<String>,
+        #[serde(rename = "sslHost")] _tls_host: String,
         #[serde(rename = "sslProxyHeaders")] _tls_headers: BTreeMap<String, String>,
     }
     IpAllowList { source_range: Vec<String>, }
@@ -89,6 +96,19 @@ fn modifier(headers: BTreeMap<String, String>) -> Option<HeaderModifier> {
     let (removed, set): (Vec<_>, Vec<_>) = headers.into_iter().partition(|(_, value)| value.is_empty());
     let remove = removed.into_iter().map(|(name, _)| name).collect();
     Some(HeaderModifier { set, add: Vec::new(), remove }).filter(|it| *it != HeaderModifier::default())
+}
+
+impl Errors {
+    /// Returns the location to which status 401 redirects, if the page for it is one of oauth2-proxy.
+    pub fn sign_in(&self) -> Option<Template> {
+        let includes = |range: &String| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            first.parse().is_ok_and(|it: u16| it <= 401) && last.parse().is_ok_and(|it: u16| it >= 401)
+        };
+        let location =
+            Template::literal(&self.query).0.replace("{url}", "$scheme://$http_host$escaped_request_uri");
+        (self.query.starts_with("/oauth2/") && self.status.iter().any(includes)).then_some(Template(location))
+    }
 }
 
 impl Headers {

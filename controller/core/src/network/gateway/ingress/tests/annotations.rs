@@ -199,6 +199,24 @@ fn requests_are_buffered_as_in_the_controller_of_the_class() {
 }
 
 #[test]
+fn errors_before_forward_auth_lead_to_the_sign_in_of_oauth2_proxy() {
+    let mut cluster = prepared_cluster();
+    for (name, spec) in [
+        ("headers", json!({"headers": {"sslHost": "example"}})),
+        ("errors", json!({"errors": {"status": ["401-403"], "query": "/oauth2/sign_in?rd={url}"}})),
+        ("auth", json!({"forwardAuth": {"address": "http://auth/oauth2/auth"}})),
+    ] {
+        cluster.put("middlewares", json!({"metadata": {"name": name}, "spec": spec}));
+    }
+    let names = ["headers", "errors", "auth"].map(|name| format!("default-{name}@kubernetescrd")).join(",");
+    put_ingress(&mut cluster, &format!("app traefik />web | T/router.middlewares={names}"));
+    let route = first_route(&mut cluster);
+    let [Filter::ForwardAuth(auth)] = &route.filters[..] else { panic!("{route:?}") };
+    assert_eq!(auth.sign_in, Some("/oauth2/sign_in?rd=$scheme://$http_host$escaped_request_uri".into()));
+    assert!(cluster.log.is_empty(), "{:?}", cluster.log);
+}
+
+#[test]
 fn backend_protocol_does_not_affect_other_users_of_the_service() {
     let mut cluster = prepared_cluster();
     put_ingress(&mut cluster, "plain nginx />web");
