@@ -50,12 +50,14 @@ fn self_contained(kind: &str, options: &Value, zone: String) -> Translated {
     let filter = match kind {
         "headers" => return Ok(parse::<options::Headers>(options)?.into_filters()),
         "ipAllowList" | "ipWhiteList" => {
-            let ranges = parse::<options::IpAllowList>(options)?.source_range;
+            let options::IpAllowList { source_range: ranges, ip_strategy } = parse(options)?;
+            ip_strategy.check()?;
             let allow = ranges.iter().map(|range| network(range.trim())).collect::<Result<_, _>>()?;
             Filter::SourceRanges(SourceRanges { allow: Some(allow), deny: Vec::new() })
         }
         "rateLimit" => {
-            let options::RateLimit { average, period, burst } = parse(options)?;
+            let options::RateLimit { average, period, burst, source_criterion } = parse(options)?;
+            source_criterion.ip_strategy.check()?;
             let period = match &period {
                 Value::Null => Duration::from_secs(1),
                 Value::String(text) => duration(text)?,
@@ -192,6 +194,7 @@ impl<'a> FilterBuilder<'a> {
                 self.references.namespace = own;
                 filters?
             }
+            "inFlightReq" => self.in_flight(subject, name, parse(options)?)?,
             "buffering" => {
                 self.buffers_requests = true;
                 let limit = parse::<options::Buffering>(options)?.max_request_body_bytes;
@@ -211,6 +214,17 @@ impl<'a> FilterBuilder<'a> {
         };
         filters.into_iter().for_each(|filter| self.enforce(subject, Ok(filter)));
         Ok(())
+    }
+
+    fn in_flight(&mut self, subject: &str, name: &str, options: options::InFlight) -> Translated {
+        if let Some(source) = options.source_criterion {
+            source.ip_strategy.check()?;
+        } else {
+            let reason = "the limit applies to each client; set sourceCriterion.ipStrategy";
+            self.findings.push(ignored(format!("the total limit of {subject}"), reason));
+        }
+        let (zone, quota) = (format!("{}/{name}", self.name), Quota::InFlight(options.amount));
+        Ok(vec![Filter::Limit(Limit { zone, quota, exempt: Vec::new(), status: 429 })])
     }
 
     fn traefik_forward_auth(&mut self, options: options::ForwardAuth) -> Translated {

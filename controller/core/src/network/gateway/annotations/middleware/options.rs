@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use annotations_core::value::Invalid;
 use gateway_core::model::{Cors, Filter, HeaderModifier, RedirectTo, Template};
 use serde::Deserialize;
 use serde_json::Value;
@@ -83,8 +84,11 @@ options! {
         #[serde(rename = "sslHost")] _tls_host: String,
         #[serde(rename = "sslProxyHeaders")] _tls_headers: BTreeMap<String, String>,
     }
-    IpAllowList { source_range: Vec<String>, }
-    RateLimit { average: u32, period: Value, burst: u32, }
+    InFlight { amount: u32, source_criterion: Option<Source>, }
+    IpAllowList { source_range: Vec<String>, ip_strategy: IpStrategy, }
+    IpStrategy { depth: u32, }
+    RateLimit { average: u32, period: Value, burst: u32, source_criterion: Source, }
+    Source { ip_strategy: IpStrategy, }
     RedirectScheme { scheme: String, port: String, permanent: bool, }
     Replacement { regex: String, replacement: String, permanent: bool, }
     ReplacePath { path: String, }
@@ -96,6 +100,15 @@ fn modifier(headers: BTreeMap<String, String>) -> Option<HeaderModifier> {
     let (removed, set): (Vec<_>, Vec<_>) = headers.into_iter().partition(|(_, value)| value.is_empty());
     let remove = removed.into_iter().map(|(name, _)| name).collect();
     Some(HeaderModifier { set, add: Vec::new(), remove }).filter(|it| *it != HeaderModifier::default())
+}
+
+impl IpStrategy {
+    /// Checks that it selects the address which the gateway takes for that of the client.
+    pub fn check(&self) -> Result<(), Invalid> {
+        let problem =
+            Invalid("ipStrategy.depth is not supported; remove it, and let the nodes trust the proxy");
+        if self.depth == 0 { Ok(()) } else { Err(problem) }
+    }
 }
 
 impl Errors {
@@ -134,9 +147,12 @@ impl Headers {
         let mut response = self.custom_response_headers;
         let given = security.into_iter().filter(|(_, value)| !value.is_empty());
         response.extend(given.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        // Traefik compares origins literally, and sends `*` as it is, which browsers refuse with credentials.
+        let mut origins = self.access_control_allow_origin_list;
+        origins.retain(|origin| origin == "*" || !origin.contains('*'));
         let cors = Cors {
-            allow_origins: self.access_control_allow_origin_list,
-            allow_credentials: self.access_control_allow_credentials,
+            allow_credentials: self.access_control_allow_credentials && origins.iter().all(|it| it != "*"),
+            allow_origins: origins,
             allow_methods: self.access_control_allow_methods,
             allow_headers: self.access_control_allow_headers,
             expose_headers: self.access_control_expose_headers,
@@ -147,7 +163,7 @@ impl Headers {
                 .then(|| Filter::RedirectTo(RedirectTo { status: 301, ..RedirectTo::to_https() })),
             modifier(self.custom_request_headers).map(Filter::RequestHeaders),
             modifier(response).map(Filter::ResponseHeaders),
-            (!cors.allow_origins.is_empty()).then_some(Filter::LiteralCors(cors)),
+            (!cors.allow_origins.is_empty()).then_some(Filter::Cors(cors)),
         ];
         filters.into_iter().flatten().collect()
     }
