@@ -162,7 +162,11 @@ impl<'a> FilterBuilder<'a> {
         match found[..] {
             [] => Err(ReferenceError::NoMiddleware),
             [only] => Ok(only),
-            _ => Err(Invalid("several objects have this combination of namespace and name").into()),
+            // The older one could be that of a namespace which has taken the name to lift a restriction.
+            [first, second, ..] => {
+                let name = |it: &Middleware| format!("{}/{}", it.namespace(), it.name());
+                Err(ReferenceError::AmbiguousMiddleware(name(first), name(second)))
+            }
         }
     }
 

@@ -32,6 +32,8 @@ pub enum ReferenceError {
     NoKey(String, &'static str),
     #[error("it does not exist")]
     NoMiddleware,
+    #[error("its name stands for both {0} and {1}; rename one, or copy it to the namespace of the Ingress")]
+    AmbiguousMiddleware(String, String),
     #[error("its type {0} is not supported")]
     MiddlewareType(String),
     #[error("an option is invalid or not supported: {0}")]

@@ -115,7 +115,9 @@ fn requests_have_the_outcome_that_the_annotations_ask_for() {
                 ("middleware", text) => {
                     let (name, spec) = text.split_once(' ').unwrap();
                     let spec: Value = serde_json::from_str(spec).unwrap();
-                    cluster.put("middlewares", json!({"metadata": {"name": name}, "spec": spec}));
+                    let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
+                    let metadata = json!({"namespace": namespace, "name": name});
+                    cluster.put("middlewares", json!({"metadata": metadata, "spec": spec}));
                 }
                 ("event", text) => {
                     cluster.settle();
