@@ -123,7 +123,8 @@ const ENTRIES: &[Entry] = &[
     report("affinity-canary-behavior", "a session also stays with a canary").unless(|v| v == "sticky"),
     obey("session-cookie-name", "name of the cookie; `INGRESSCOOKIE` by default",
         |s, v| once(&mut s.session.name, token(v))),
-    obey("session-cookie-path", "its `Path`", |s, v| once(&mut s.session.path, line(v))),
+    obey("session-cookie-path", "its `Path`; that of the rule by default",
+        |s, v| once(&mut s.session.path, line(v))),
     obey("session-cookie-domain", "its `Domain`", |s, v| once(&mut s.session.domain, token(v))),
     // In the order of the keys, `max-age` comes later. So it has precedence, as in browsers.
     obey("session-cookie-expires session-cookie-max-age", "its `Max-Age`",

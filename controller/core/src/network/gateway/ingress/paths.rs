@@ -3,7 +3,7 @@
 use annotations_core::class::Dialect;
 use annotations_core::settings::{PathMatcher, Routing};
 use gateway_core::model::{
-    Filter, HeaderModifier, Match, PathMatch, RedirectCondition, RegexRewrite, Template,
+    Filter, HeaderModifier, Match, PathMatch, RedirectCondition, RegexRewrite, Session, Template,
 };
 use k8s_openapi::api::networking::v1::HTTPIngressPath;
 
@@ -86,4 +86,15 @@ pub fn rewrite(routing: &Routing, path: &str) -> Vec<Filter> {
         Filter::RequestHeaders(HeaderModifier { set, ..HeaderModifier::default() })
     });
     prefix.chain([Filter::RegexRewrite(rewrite)]).collect()
+}
+
+/// Gives sticky cookies without a path that of their rule, as ingress-nginx does. Otherwise those of several Services
+/// would replace each other.
+pub fn scope_cookies(filters: &mut [Filter], path: &str) {
+    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/-_.~".contains(c));
+    for filter in filters.iter_mut().filter(|_| is_plain) {
+        if let Filter::Session(Session { cookie: Some(cookie), .. }) = filter {
+            cookie.path.get_or_insert_with(|| path.to_owned());
+        }
+    }
 }

@@ -220,6 +220,7 @@ impl<'a> Translation<'a> {
         let problems = rewrite.iter().filter_map(|filter| filter.validate().err());
         self.findings.extend(problems.map(|problem| blocked("annotation rewrite-target", problem)));
         route.filters.extend(rewrite);
+        paths::scope_cookies(&mut route.filters, text);
         self.add_backend(&mut route, &path.backend, served);
         Some(route)
     }

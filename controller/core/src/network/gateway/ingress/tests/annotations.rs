@@ -219,6 +219,15 @@ fn errors_before_forward_auth_lead_to_the_sign_in_of_oauth2_proxy() {
 }
 
 #[test]
+fn sticky_cookie_has_the_path_of_its_rule() {
+    let mut cluster = prepared_cluster();
+    put_ingress(&mut cluster, "app nginx /api>web | N/affinity=cookie");
+    let route = first_route(&mut cluster);
+    let [Filter::Session(session)] = &route.filters[..] else { panic!("{route:?}") };
+    assert_eq!(session.cookie.as_ref().unwrap().path.as_deref(), Some("/api"));
+}
+
+#[test]
 fn backend_protocol_does_not_affect_other_users_of_the_service() {
     let mut cluster = prepared_cluster();
     put_ingress(&mut cluster, "plain nginx />web");
