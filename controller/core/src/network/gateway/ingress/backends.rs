@@ -46,8 +46,10 @@ impl Translation<'_> {
             let settings = &primary.settings().backend;
             let of_service = self.apply_service_annotations(route, &port, primary);
             // Traefik derives TLS from the port.
-            let number = backend.service.as_ref().and_then(|service| service.port.as_ref()?.number);
-            let is_tls_port = number == Some(443) || port.port_name.starts_with("https");
+            let key = Key::new(port.namespace.as_str(), port.name.as_str());
+            let port_443 = service_port::find(&self.references.cache, &key, PortRef::Number(443));
+            let is_tls_port = port_443.is_ok_and(|it| it.port_name == port.port_name)
+                || port.port_name.starts_with("https");
             let uses_tls = settings.is_passthrough || (primary.dialect == Dialect::Traefik && is_tls_port);
             if let Some(protocol) = settings.protocol.or(of_service).or(uses_tls.then_some(Protocol::Https)) {
                 set_protocol(&mut port, protocol);

@@ -228,6 +228,16 @@ fn sticky_cookie_has_the_path_of_its_rule() {
 }
 
 #[test]
+fn traefik_uses_tls_for_port_443_of_any_name() {
+    let mut cluster = prepared_cluster();
+    cluster.patch("services", "web", json!({"spec": {"ports": [{"name": "ui", "port": 443}]}}));
+    let backend = json!({"service": {"name": "web", "port": {"name": "ui"}}});
+    let spec = json!({"ingressClassName": "traefik", "defaultBackend": backend});
+    cluster.put("ingresses", json!({"metadata": {"name": "app"}, "spec": spec}));
+    assert!(config(&mut cluster).services.into_values().next().unwrap().tls.is_some());
+}
+
+#[test]
 fn backend_protocol_does_not_affect_other_users_of_the_service() {
     let mut cluster = prepared_cluster();
     put_ingress(&mut cluster, "plain nginx />web");
