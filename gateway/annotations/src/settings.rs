@@ -99,6 +99,8 @@ pub struct ClientCertificate {
     pub secret: Option<String>,
     /// Clients that are accepted. The default is [`Verification::On`].
     pub verification: Option<Verification>,
+    /// Maximum number of intermediate certificates.
+    pub max_intermediates: Option<u8>,
     /// Regular expression for the subject.
     pub subject_pattern: Option<String>,
     /// Location for clients without a valid certificate.

@@ -23,6 +23,7 @@ const PEM_LINE_BYTES: usize = 48;
 pub(crate) struct Verifier {
     validation: Arc<ClientValidation>,
     chain: Arc<dyn ClientCertVerifier>,
+    max_intermediates: usize,
 }
 
 impl Verifier {
@@ -37,12 +38,19 @@ impl Verifier {
         }
         let builder =
             WebPkiClientVerifier::builder_with_provider(load_roots(&policy.ca_pem)?, PROVIDER.clone());
-        Ok(Verifier { validation, chain: builder.with_crls(lists).enforce_revocation_expiration().build()? })
+        let chain = builder.with_crls(lists).enforce_revocation_expiration().build()?;
+        Ok(Verifier {
+            validation,
+            chain,
+            max_intermediates: policy.max_intermediates.map_or(usize::MAX, usize::from),
+        })
     }
 
     /// Verifies the chain of a handshake, which has proved that the client has the key. `None` if it is empty.
     pub(crate) fn verify(&self, chain: &[CertificateDer<'_>]) -> Option<Arc<PeerCertificate>> {
         let (certificate, intermediates) = chain.split_first()?;
+        // Further certificates are no error, because clients often send that of the CA too.
+        let intermediates = intermediates.get(..self.max_intermediates).unwrap_or(intermediates);
         let parsed = x509_parser::parse_x509_certificate(certificate).ok();
         let names = parsed.map(|(_, it)| (distinguished_name(it.subject()), distinguished_name(it.issuer())));
         let (subject, issuer) = names.unwrap_or_default();

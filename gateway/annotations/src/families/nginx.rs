@@ -44,7 +44,7 @@ const ENTRIES: &[Entry] = &[
     report("auth-cache-duration auth-cache-key", "the authentication server is asked for each request"),
     block("enable-global-auth", "there is no global authentication; set auth-url").unless(is_off),
     enforce("auth-tls-secret", "Secret with the CA of client certificates, for all paths of the hostnames",
-        |s, v| once(&mut s.access.client.secret, reference(v))).host_wide(),
+        client_ca).host_wide(),
     enforce("auth-tls-verify-client", "`on`, `off`, `optional` or `optional_no_ca`", verification).host_wide(),
     enforce("auth-tls-match-cn", "regular expression for the subject; other clients get status 403",
         |s, v| once(&mut s.access.client.subject_pattern, line(v))).host_wide(),
@@ -52,7 +52,8 @@ const ENTRIES: &[Entry] = &[
         |s, v| once(&mut s.access.client.error_page, location(v))),
     obey("auth-tls-pass-certificate-to-upstream", "the backend gets the header `ssl-client-cert`",
         |s, v| set(&mut s.access.client.pass_certificate, boolean(v))),
-    report("auth-tls-verify-depth", "a chain to the CA is accepted whatever its length"),
+    enforce("auth-tls-verify-depth", "number of intermediate certificates that a client can send; 1 by default",
+        |s, v| set(&mut s.access.client.max_intermediates, number(v).map(Some))).unless(str::is_empty).host_wide(),
     block("enable-modsecurity enable-owasp-core-rules modsecurity-snippet", "there is no web application firewall")
         .unless(is_off),
     harmless("modsecurity-transaction-id", "it only names entries of ModSecurity's log"),
@@ -193,6 +194,11 @@ const ENTRIES: &[Entry] = &[
 fn secret_type(settings: &mut Settings, text: &str) -> Parsed {
     let choices = [("auth-file", false), ("auth-map", true)];
     set(&mut settings.access.basic.is_map, choice(text, &choices, "the value must be auth-file or auth-map"))
+}
+
+fn client_ca(settings: &mut Settings, text: &str) -> Parsed {
+    settings.access.client.max_intermediates.get_or_insert(1);
+    once(&mut settings.access.client.secret, reference(text))
 }
 
 fn verification(settings: &mut Settings, text: &str) -> Parsed {

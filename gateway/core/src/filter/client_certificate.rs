@@ -88,6 +88,12 @@ impl ClientCertificate {
     /// Whether a handshake has verified what this filter would. Routes can be reached through several virtual hosts.
     fn has_authorities_of(&self, validation: &ClientValidation) -> bool {
         let own = &self.settings;
-        validation.policy.as_ref().is_some_and(|it| it.ca_pem == own.ca_pem && it.crl_pem == own.crl_pem)
+        validation.policy.as_ref().is_some_and(|it| {
+            it.ca_pem == own.ca_pem
+                && it.crl_pem == own.crl_pem
+                && own
+                    .max_intermediates
+                    .is_none_or(|limit| it.max_intermediates.is_some_and(|it| it <= limit))
+        })
     }
 }

@@ -82,6 +82,9 @@ pub struct ClientCertificate {
     pub ca_pem: String,
     /// Certificate revocation lists, PEM. Can be empty.
     pub crl_pem: String,
+    /// Maximum number of intermediate certificates in the chain of a client. `None`: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_intermediates: Option<u8>,
     /// Which clients are accepted.
     pub verification: Verification,
     /// Regular expression that a part of the subject (RFC 2253) must match. Other requests get status 403.

@@ -111,6 +111,7 @@ impl<'a> References<'a> {
                 Some(settings::Verification::OptionalNoCa) => Verification::OptionalNoCa,
                 _ => Verification::Required,
             },
+            max_intermediates: settings.max_intermediates,
             subject_pattern: settings.subject_pattern.clone(),
             error_page: settings.error_page.clone(),
             pass_certificate: settings.pass_certificate,
