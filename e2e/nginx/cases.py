@@ -2,12 +2,15 @@
 
 Where ingress-nginx uses Lua (redirects to HTTPS, canaries, sticky cookies), directives with the same effect stand in.
 Before a path, `~` is the type ImplementationSpecific and `=` is Exact. CLIENT is the address of the client.
+A test of gateway/annotations checks that each annotation which Orlop obeys occurs here.
 """
 SERVICES = 'web next auth secure mutual'.split()
+HTTP2_PORTS = {'grpc': 8080, 'grpcs': 8443}
 LOCATION = 'proxy_set_header Host $http_host; proxy_pass'
 ROOT = {'/': 'web'}
 ADMIN = 'Authorization: Basic YWRtaW46cGFzc3dvcmQ='
 AUTH_URL = 'http://auth.default.svc.cluster.local/check'
+TO_HTTPS = 'if ($scheme = http) { return 308 https://$host$request_uri; }'
 CASES = {}
 
 
@@ -28,10 +31,13 @@ def canary(name, annotations, conditions, *requests):
          paths={'/': 'next'}, others=[(ROOT, {})])
 
 
-def client_certificate(name, annotations, directives):
-    case(name, {'auth-tls-secret': 'default/ca', **annotations}, 'proxy_set_header ssl-client-verify $ssl_client_verify;',
-         'https GET /', 'https GET / | ssl-client-verify: SUCCESS', 'https:alice GET /', 'https:bob GET /', 'https:stranger GET /',
-         server=f'ssl_client_certificate WORK/ca.crt; {directives}', tls=True)
+def client_certificate(name, annotations, directives, location='', **more):
+    headers = 'proxy_set_header ssl-client-verify $ssl_client_verify; proxy_set_header ssl-client-subject-dn $ssl_client_s_dn;'
+    depth = annotations.get('auth-tls-verify-depth', 1)
+    case(name, {'auth-tls-secret': 'default/ca', **annotations}, TO_HTTPS + headers + location,
+         'https GET /', 'https GET / | ssl-client-verify: SUCCESS',
+         *(f'https:{client} GET /' for client in 'alice bob stranger depth-1 depth-2'.split()),
+         server=f'ssl_client_certificate WORK/ca.crt; ssl_verify_depth {depth}; {directives}', tls=True, **more)
 
 
 # Source ranges and authentication
@@ -54,18 +60,30 @@ case('forward-options', {'auth-url': AUTH_URL, 'auth-response-headers': 'X-User'
 case('sign-in', {'auth-url': AUTH_URL, 'auth-signin': 'https://$host/start', 'auth-signin-redirect-param': 'next'},
      auth_location() + '''location @in { return 302 https://$host/start?next=$scheme://$http_host%2Fa; }
      location / { auth_request /_auth; error_page 401 = @in; PASS http://web; }''', 'GET /a', 'GET /a | X-Token: 403', 'GET /a | X-Token: 200')
-client_certificate('client', {'auth-tls-pass-certificate-to-upstream': 'true'}, 'ssl_verify_client on;')
+client_certificate('client', {'auth-tls-pass-certificate-to-upstream': 'true'}, 'ssl_verify_client on;',
+                   'proxy_set_header ssl-client-cert $ssl_client_escaped_cert;')
+client_certificate('client-sibling', {}, 'ssl_verify_client on;', paths={'/admin': 'next'}, others=[(ROOT, {})])
+case('client-plain', {'auth-tls-secret': 'default/ca'}, TO_HTTPS, server='ssl_client_certificate WORK/ca.crt; ssl_verify_client on;', tls=True)
+client_certificate('client-any', {'auth-tls-verify-client': 'optional_no_ca'}, 'ssl_verify_client optional_no_ca;')
+for depth in '02':
+    client_certificate('client-depth-' + depth, {'auth-tls-verify-depth': depth}, 'ssl_verify_client on;')
 client_certificate('client-optional', {'auth-tls-verify-client': 'optional'}, 'ssl_verify_client optional;')
 client_certificate('client-name', {'auth-tls-match-cn': 'CN=alice'}, 'ssl_verify_client on; if ($ssl_client_s_dn !~ "CN=alice") { return 403; }')
 client_certificate('client-page', {'auth-tls-error-page': 'https://b.example/'}, 'ssl_verify_client on; error_page 495 496 = https://b.example/;')
 
 # Limits
-case('rate', {'limit-rpm': '1', 'limit-burst-multiplier': '2', 'limit-rps': '100', 'limit-connections': '5'},
+case('rate', {'limit-rpm': '1', 'limit-burst-multiplier': '2'},
      'limit_req zone=rate burst=2 nodelay;', *['GET /'] * 5, http='limit_req_zone $binary_remote_addr zone=rate:1m rate=1r/m;')
-case('rate-exempt', {'limit-rpm': '1', 'limit-burst-multiplier': '1', 'limit-whitelist': 'CLIENT'}, '', *['GET /'] * 4)
+case('rate-second', {'limit-rps': '1'}, 'limit_req zone=second burst=5 nodelay;', '60x GET /',
+     http='limit_req_zone $binary_remote_addr zone=second:1m rate=1r/s;')
+case('connections', {'limit-connections': '2'}, 'limit_conn connections 2;', '6x GET /slow',
+     http='limit_conn_zone $binary_remote_addr zone=connections:1m;')
+for key in 'limit-allowlist', 'limit-whitelist':
+    case(key, {'limit-rpm': '1', 'limit-burst-multiplier': '1', key: 'CLIENT'}, '', *['GET /'] * 4)
 case('size', {'proxy-body-size': '1k'}, 'client_max_body_size 1k;', 'POST / | Content-Length: 1024', 'POST / | Content-Length: 1025')
 case('size-default', {}, 'client_max_body_size 1m;', 'POST / | Content-Length: 1048577')
 case('size-zero', {'proxy-body-size': '0'}, 'client_max_body_size 0;', 'POST / | Content-Length: 5')
+case('streaming', {'proxy-request-buffering': 'off'}, 'proxy_request_buffering off;', 'POST /early | Content-Length: 2000')
 case('timeout', {'proxy-read-timeout': '1'}, 'proxy_read_timeout 1s;', 'GET /slow')
 
 # Paths
@@ -76,6 +94,9 @@ case('regex', {'use-regex': 'true'}, '''location ~* "^/api/[1-9][0-9]*/(.*)" { P
      location ~* "^/foo/bar/bar" { PASS http://web; } location ~* "^/doc" { PASS http://web; } location ~* "^/" { return 404; }''',
      *(f'GET /{path}' for path in 'api/42/envelope API/1/ api/0/x foo/bar/bar foo/bar/1 doc DOCS x/doc'.split()),
      paths={'~/api/[1-9][0-9]*/(.*)': 'next', '~/foo/bar/[A-Z]{3}': 'next'}, others=[({'/foo/bar/bar': 'web', '=/doc': 'web'}, {})])
+case('regex-order', {'whitelist-source-range': '192.0.2.0/24'},
+     'location ~* "^/büro" { deny all; } location ~* "^/docs" { deny all; } location ~* "^/(.*)" { PASS http://web; }',
+     'GET /docs', 'GET /b%C3%BCro', 'GET /x', paths={'~/docs': 'web', '~/büro': 'web'}, others=[({'~/(.*)': 'web'}, {'use-regex': 'true'})])
 case('rewrite', {'rewrite-target': '/$2', 'x-forwarded-prefix': '/shop'}, '''location ~* "^/shop(/|$)(.*)" {
      rewrite "(?i)/shop(/|$)(.*)" /$2 break; proxy_set_header X-Forwarded-Prefix /shop; PASS http://web; } location / { return 404; }''',
      *(f'GET /{path}' for path in 'shop shop/ shop/a/b?c=d SHOP/a shop/a%20b shop/a%3Fb shops'.split()), paths={'~/shop(/|$)(.*)': 'web'})
@@ -85,7 +106,6 @@ case('rewrite-url', {'rewrite-target': 'https://b.example/$1'}, 'rewrite "(?i)/(
 case('vhost', {'upstream-vhost': 'inner.example'}, 'proxy_set_header Host inner.example; proxy_pass http://web;')
 
 # Redirects
-TO_HTTPS = 'if ($scheme = http) { return 308 https://$host$request_uri; }'
 case('https', {}, TO_HTTPS, 'GET /a?b', 'POST /a', 'https GET /a', tls=True)
 case('https-off', {'ssl-redirect': 'false'}, '', tls=True)
 case('https-without-tls', {'ssl-redirect': 'true'}, '')
@@ -111,10 +131,20 @@ case('canary-protected', {'canary': 'true', 'canary-weight': '100'}, BASIC + 'PA
 case('sticky', {'affinity': 'cookie', 'session-cookie-name': 'route', 'session-cookie-path': '/a', 'session-cookie-domain': 'example',
                 'session-cookie-max-age': '60', 'session-cookie-expires': '60', 'session-cookie-samesite': 'Lax', 'session-cookie-secure': 'true'},
      'add_header Set-Cookie "route=1; Path=/a; Domain=example; Max-Age=60; SameSite=Lax; Secure; HttpOnly";')
-case('hash', {'upstream-hash-by': '$request_uri'}, '')
+case('sticky-default', {'affinity': 'cookie', 'session-cookie-expires': '60'},
+     'add_header Set-Cookie "INGRESSCOOKIE=1; Path=/a; Max-Age=60; HttpOnly"; PASS http://web;', 'GET /a', paths={'/a': 'web'})
+# The Service `both` has the endpoints of web and next.
+for name, annotations, method in [('balanced', {}, ''), ('hash', {'upstream-hash-by': '$request_uri'}, 'hash $request_uri;'),
+                                  ('sticky-endpoint', {'affinity': 'cookie'}, 'ip_hash;')]:
+    case(name, annotations, f'PASS http://{name};', '30x GET / | Cookie: ISSUED', paths={'/': 'both'},
+         http=f'upstream {name} {{ {method} BOTH }}')
 
 # Backends and responses
 case('backend-tls', {'backend-protocol': 'HTTPS'}, 'PASS https://secure;', paths={'/': 'secure'})
+# nginx also is the backend with HTTP/2.
+for name, options in ('grpc', ''), ('grpcs', 'ssl'):
+    case(name, {'backend-protocol': name.upper()}, f'location / {{ grpc_pass {name}://{name}; }}', paths={'/': name},
+         http=f'server {{ listen {HTTP2_PORTS[name]} {options} http2; return 200 "backend $scheme $server_protocol"; }}')
 for name, server_name in ('backend-verified', 'backend'), ('backend-wrong-name', 'other'):
     case(name, {'backend-protocol': 'HTTPS', 'proxy-ssl-secret': 'default/ca', 'proxy-ssl-verify': 'on', 'proxy-ssl-name': server_name},
          f'''proxy_ssl_trusted_certificate WORK/ca.crt; proxy_ssl_verify on; proxy_ssl_name {server_name};

@@ -2,14 +2,15 @@
 
 Usage: KUBECONFIG=FILE compare.py ORLOP. It needs a network namespace of its own that reaches the first node.
 """
-import http.client, http.server, json, os, shutil, socket, ssl, subprocess, sys, tempfile, threading, time
+import hashlib, http.client, http.server, json, os, shutil, socket, ssl, subprocess, sys, tempfile, threading, time, urllib.parse
+from concurrent.futures import ThreadPoolExecutor
 
 sys.dont_write_bytecode = True
-from cases import CASES, LOCATION, SERVICES
+from cases import CASES, HTTP2_PORTS, LOCATION, SERVICES
 
 PREFIX = 'nginx.ingress.kubernetes.io/'
 # Headers that are part of an outcome.
-OF_REQUEST = 'host authorization x-user x-forwarded-prefix ssl-client-verify'.split()
+OF_REQUEST = 'host authorization x-user x-forwarded-prefix ssl-client-subject-dn'.split()
 OF_RESPONSE = '''location www-authenticate x-custom access-control-allow-origin access-control-allow-credentials
     access-control-expose-headers'''.split()
 OF_PREFLIGHT = 'access-control-allow-methods access-control-allow-headers access-control-max-age'.split()
@@ -30,12 +31,25 @@ def issue(name, *more):
         '-out', name + '.crt', '-keyout', name + '.key', *more)
 
 
+def issue_below(issuer, name, is_ca=False):
+    """Issues a certificate. Its file also has the intermediate certificates."""
+    issue(name, '-CA', issuer + '.crt', '-CAkey', issuer + '.key', '-addext', f'basicConstraints=critical,CA:{str(is_ca).upper()}',
+          '-addext', 'subjectAltName=DNS:' + name)
+    with open(f'{work}/{name}.crt', 'a') as file:
+        file.write('' if issuer == 'ca' else read(issuer + '.crt'))
+
+
+class Server(http.server.ThreadingHTTPServer):
+    request_queue_size = 128
+
+
 class Handler(http.server.BaseHTTPRequestHandler):
     """Responds with the name of its Service and the request. The Service auth decides by the header X-Token."""
     protocol_version = 'HTTP/1.1'
 
     def respond(self):
-        self.rfile.read(int(self.headers.get('content-length') or 0))
+        if self.path != '/early':
+            self.rfile.read(int(self.headers.get('content-length') or 0))
         status, headers = 200, {}
         if self.server.service == 'auth':
             seen = ' '.join([self.command, self.headers.get('x-realm', '-'), self.headers.get('x-auth-request-redirect', '-')])
@@ -43,6 +57,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path.startswith('/slow'):
             time.sleep(4)
         seen = [f'{name}={self.headers[name]}' for name in OF_REQUEST if name in self.headers]
+        # nginx adds a reason to FAILED, and the escapes of a certificate can differ.
+        seen += [result.split(':')[0] for result in self.headers.get_all('ssl-client-verify', [])]
+        seen += [hashlib.sha256(urllib.parse.unquote_to_bytes(pem)).hexdigest()[:8] for pem in self.headers.get_all('ssl-client-cert', [])]
         body = ' '.join(['backend', self.server.service, self.path, *seen]).encode()
         self.send_response(status)
         for name, value in {**headers, 'Content-Length': len(body)}.items():
@@ -57,7 +74,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 def start_backend(service, address):
-    server = http.server.ThreadingHTTPServer((address, 0), Handler)
+    server = Server((address, 0), Handler)
     server.service, server.handle_error = service, lambda *_: None
     if service in ('secure', 'mutual'):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -82,10 +99,10 @@ def objects(client, ports):
     yield manifest('v1', 'Secret', 'user-map', stringData=dict([read('users').strip().split(':')]))
     yield manifest('v1', 'ConfigMap', 'auth-headers', data={'X-Realm': 'shop'})
     yield manifest('v1', 'ConfigMap', 'headers', data={'X-Custom': 'yes'})
-    yield manifest('v1', 'Service', 'empty', spec={'ports': [{'port': 80}]})
-    for name, port in ports.items():
+    for name in 'empty', 'both', *ports:
         yield manifest('v1', 'Service', name, spec={'ports': [{'port': 80}]})
-        yield manifest('discovery.k8s.io/v1', 'EndpointSlice', name, labels={'kubernetes.io/service-name': name},
+    for name, port in *ports.items(), ('both', ports['web']), ('both', ports['next']):
+        yield manifest('discovery.k8s.io/v1', 'EndpointSlice', f'{name}-{port}', labels={'kubernetes.io/service-name': name},
                        addressType='IPv4', ports=[{'name': '', 'port': port}], endpoints=[{'addresses': [client]}])
     for name, case in CASES.items():
         for index, (paths, annotations) in enumerate(case['ingresses']):
@@ -103,14 +120,29 @@ def nginx_configuration(client, ports):
     servers = ''.join(f'{case.get("http", "")}\nserver {{ listen 80; listen 443 ssl; server_name {name}.example; {case["nginx"]} }}\n'
                       for name, case in CASES.items())
     temporary = ''.join(f'{kind}_temp_path {work}/{kind};' for kind in 'client_body proxy fastcgi uwsgi scgi'.split())
+    servers = servers.replace('BOTH', f'server {client}:{ports["web"]}; server {client}:{ports["next"]};')
     return f'''daemon off; master_process off; pid {work}/pid; error_log stderr crit; events {{}}
         http {{ access_log off; {temporary} server_names_hash_bucket_size 128;
         ssl_certificate {work}/server.crt; ssl_certificate_key {work}/server.key; proxy_http_version 1.1;
         {upstreams}{servers} }}'''.replace('PASS', LOCATION).replace('CLIENT', client).replace('WORK', work)
 
 
-def send(address, host, text):
-    """Sends `[https[:CERTIFICATE]] METHOD TARGET | HEADER: VALUE…`, and returns the outcome."""
+def send_all(address, host, text):
+    """Sends `[COUNTx] REQUEST`. Of several at once, it returns only how the outcomes vary."""
+    count, request = text.split(' ', 1)
+    if not count.endswith('x'):
+        return send(address, host, text)
+    if 'ISSUED' in request:
+        cookies = []
+        send(address, host, request.replace('ISSUED', 'a=b'), cookies)
+        request = request.replace('ISSUED', cookies[0] or 'a=b')
+    with ThreadPoolExecutor(int(count[:-1])) as pool:
+        outcomes = set(pool.map(lambda _: send(address, host, request), range(int(count[:-1]))))
+    return ', '.join(sorted(outcome.split(' backend')[0] for outcome in outcomes))
+
+
+def send(address, host, text, cookies=None):
+    """Sends `[https[:CERTIFICATE]] METHOD TARGET | HEADER: VALUE…`, and returns the outcome. `cookies` gets the one that is set."""
     first, *headers = text.split(' | ')
     *scheme, method, target = first.split(' ')
     headers = {'Host': host, **dict(header.split(': ') for header in headers)}
@@ -135,6 +167,8 @@ def send(address, host, text):
     names = OF_RESPONSE + (OF_PREFLIGHT if method == 'OPTIONS' else [])
     seen = [f'{name}={response.headers[name].replace(", ", ",")}' for name in names if name in response.headers]
     cookie = response.headers.get('set-cookie', '').split('; ')
+    if cookies is not None:
+        cookies.append(cookie[0])
     seen += [cookie[0].split('=')[0], *sorted(cookie[1:])] if cookie[0] else []
     return ' '.join([str(response.status), *seen, body if body.startswith('backend') else '']).strip()
 
@@ -162,11 +196,14 @@ def main(orlop):
     issue('stranger')
     issue('server', '-addext', 'subjectAltName=DNS:*.example')
     for name in 'alice', 'bob', 'backend':
-        issue(name, '-CA', 'ca.crt', '-CAkey', 'ca.key', '-addext', 'basicConstraints=CA:FALSE', '-addext', 'subjectAltName=DNS:' + name)
+        issue_below('ca', name)
+    for depth, issuer in (1, 'ca'), (2, 'intermediate-1'):
+        issue_below(issuer, f'intermediate-{depth}', is_ca=True)
+        issue_below(f'intermediate-{depth}', f'depth-{depth}')
     with open(f'{work}/users', 'w') as file:
         file.write('admin:' + run('openssl', 'passwd', '-apr1', 'password'))
-    ports = {name: start_backend(name, client) for name in SERVICES}
-    with open(f'{work}/nginx.conf', 'w') as file:
+    ports = {name: start_backend(name, client) for name in SERVICES} | HTTP2_PORTS
+    with open(f'{work}/nginx.conf', 'w', encoding='utf-8') as file:
         file.write(nginx_configuration(client, ports))
     nginx = subprocess.Popen([shutil.which('nginx') or '/usr/sbin/nginx', '-e', 'stderr', '-c', f'{work}/nginx.conf'])
     try:
@@ -189,7 +226,7 @@ def compare(node, client):
     count = differences = 0
     for name, case in CASES.items():
         for request in case['requests']:
-            ours, theirs = (send(address, name + '.example', request) for address in (node, client))
+            ours, theirs = (send_all(address, name + '.example', request) for address in (node, client))
             count += 1
             if ours != theirs or theirs.startswith('no response'):
                 differences += 1
