@@ -56,9 +56,12 @@ fn put_ingress(cluster: &mut FakeCluster, text: &str) {
 }
 
 /// Sends `METHOD TARGET | HEADER…` from 192.0.2.9 to port 80. Returns `SERVICE TARGET`, `auth SERVICE TARGET` for
-/// the request to an authentication server, or `STATUS [LOCATION]`.
+/// the request to an authentication server, or `STATUS [LOCATION]`. After `proxy `, that address is a trusted proxy.
 fn send(config: &Config, text: &str) -> String {
-    let mut parts = text.split(" | ");
+    let mut trusted_proxies = TrustedProxies::default();
+    let from_proxy = text.strip_prefix("proxy ");
+    trusted_proxies.forwarded_headers.extend(from_proxy.and("192.0.2.9/32".parse::<ipnet::IpNet>().ok()));
+    let mut parts = from_proxy.unwrap_or(text).split(" | ");
     let (method, target) = parts.next().unwrap().split_once(' ').unwrap();
     let mut request = http::Request::builder().method(method).uri(target);
     for (name, value) in parts.map(|header| header.split_once(": ").unwrap()) {
@@ -66,7 +69,7 @@ fn send(config: &Config, text: &str) -> String {
     }
     let (mut request, ()) = request.body(()).unwrap().into_parts();
     request.headers.entry("host").or_insert(http::HeaderValue::from_static("a.example"));
-    let (router, trusted_proxies) = (Router::new(config), TrustedProxies::default());
+    let router = Router::new(config);
     assert!(router.problems.is_empty(), "{:?}", router.problems);
     let context = Context {
         router: &router,
@@ -77,7 +80,8 @@ fn send(config: &Config, text: &str) -> String {
     };
     let peer = std::net::IpAddr::from([192, 0, 2, 9]).into();
     let connection = Connection { listener: "0.0.0.0:80".parse().unwrap(), peer, tls: None };
-    let mut plan = plan_request(context, &connection, &mut request, &mut || 0);
+    // The random number is beyond a canary's weight of 5.
+    let mut plan = plan_request(context, &connection, &mut request, &mut || 50);
     while let Some(pending) = plan.take_pending() {
         match &pending.check {
             Check::Limit(_) => {}
