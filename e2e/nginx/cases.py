@@ -145,11 +145,12 @@ case('backend-tls', {'backend-protocol': 'HTTPS'}, 'PASS https://secure;', paths
 for name, options in ('grpc', ''), ('grpcs', 'ssl'):
     case(name, {'backend-protocol': name.upper()}, f'location / {{ grpc_pass {name}://{name}; }}', paths={'/': name},
          http=f'server {{ listen {HTTP2_PORTS[name]} {options} http2; return 200 "backend $scheme $server_protocol"; }}')
+# A known difference: if the connection to a backend fails, Orlop responds with status 503, and nginx with 502.
 for name, server_name in ('backend-verified', 'backend'), ('backend-wrong-name', 'other'):
     case(name, {'backend-protocol': 'HTTPS', 'proxy-ssl-secret': 'default/ca', 'proxy-ssl-verify': 'on', 'proxy-ssl-name': server_name},
          f'''proxy_ssl_trusted_certificate WORK/ca.crt; proxy_ssl_verify on; proxy_ssl_name {server_name};
          proxy_ssl_certificate WORK/alice.crt; proxy_ssl_certificate_key WORK/alice.key; proxy_ssl_session_reuse off; PASS https://mutual;''',
-         paths={'/': 'mutual'})
+         paths={'/': 'mutual'}, server='error_page 502 = @failed; location @failed { return 503; }')
 # ingress-nginx passes TLS through before nginx sees it; the request is the same.
 case('passthrough', {'ssl-passthrough': 'true'}, 'PASS https://secure;', 'https GET /a', paths={'/': 'secure'})
 case('fallback', {'default-backend': 'next'}, 'PASS http://next;', paths={'/': 'empty'})
