@@ -114,8 +114,8 @@ case('app-root', {'app-root': '/app'}, '', 'GET /', 'GET /?a', 'GET /app', serve
 case('permanent', {'permanent-redirect': 'https://b.example$request_uri'}, 'return 301 https://b.example$request_uri;', 'GET /a?b', 'POST /')
 case('permanent-code', {'permanent-redirect': 'https://b.example', 'permanent-redirect-code': '308'}, 'return 308 https://b.example;')
 case('temporal', {'temporal-redirect': 'https://b.example', 'temporal-redirect-code': '307'}, 'return 307 https://b.example;')
-case('www', {'from-to-www-redirect': 'true'}, '', 'GET /a', 'GET /a?b | Host: www.www.example',
-     http='server { listen 80; server_name www.www.example; return 308 $scheme://www.example$request_uri; }')
+case('shop', {'from-to-www-redirect': 'true'}, '', 'GET /a', 'GET /a?b | Host: www.shop.example',
+     http='server { listen 80; server_name www.shop.example; return 308 $scheme://shop.example$request_uri; }')
 
 # Canaries and sticky cookies
 canary('canary-header', {'canary-by-header': 'X-Beta', 'canary-by-cookie': 'beta'},
@@ -164,5 +164,5 @@ case('cors', {'enable-cors': 'true', 'cors-allow-origin': 'https://*.b.example',
 case('cors-refused', {'enable-cors': 'true', 'cors-allow-origin': 'https://b.example'}, '',
      'GET / | Origin: https://c.example', 'OPTIONS / | Origin: https://c.example')
 
-# The last Ingress is applied under other names, to wait for the node.
+# The last Ingress is also applied under other names, to wait for the node.
 case('ready', {}, '')

@@ -209,7 +209,7 @@ def main(orlop):
     try:
         *others, last = objects(client, ports)
         apply = lambda items: run(orlop, 'apply', '-f', '-', text=json.dumps({'apiVersion': 'v1', 'kind': 'List', 'items': items}))
-        apply(others)
+        apply([*others, last])
         # The second Ingress is published after all writes of the reconcile that has published the first.
         for name in 'first', 'second':
             last['metadata']['name'], last['spec']['rules'][0]['host'] = name, name + '.example'
