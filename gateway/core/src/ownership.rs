@@ -16,6 +16,10 @@ pub const SHARE_ANNOTATION: &str = "orlop.dev/share-hostnames-with";
 /// Annotation of the Secret with a fragment: its [`Record`], as JSON.
 pub const RECORD_ANNOTATION: &str = "orlop.dev/gateway-claims";
 
+/// Top-level domains that are not in the public DNS. The wildcard of any other one owns no further names.
+const PRIVATE_DOMAINS: [&str; 9] =
+    ["corp", "example", "home", "internal", "invalid", "lan", "local", "localhost", "test"];
+
 /// Something that has an owner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Name {
@@ -92,22 +96,43 @@ pub struct Owners {
     highest_rank: i64,
 }
 
-/// Returns the oldest rival in the first level that has one, unless an object of its namespace allows the claim.
+/// Returns the owner that does not allow a claim. `levels` has the holders of a name and of the wildcards that match it,
+/// the most specific first.
+///
+/// The oldest rival of all levels decides first. If it allows the claim, so must the oldest one of the more specific
+/// levels, and so on. A rival that these older owners do not allow has no say.
 fn refusal<'a>(
-    levels: impl IntoIterator<Item = Vec<&'a Holding>>,
+    mut levels: &[Vec<&'a Holding>],
     namespace: &str,
     gateway: Option<&str>,
     is_rival: &dyn Fn(&Holding) -> bool,
 ) -> Option<&'a Holding> {
-    for level in levels {
-        let Some(&owner) = level.iter().filter(|each| is_rival(each)).min_by_key(|each| each.age()) else {
-            continue;
+    let allows = |owner: &[&Holding], namespace: &str, gateway: Option<&str>| {
+        owner.iter().any(|each| each.admits(namespace) || each.has_gateway(gateway))
+    };
+    let mut older_owners: Vec<Vec<&Holding>> = Vec::new();
+    loop {
+        let is_entitled = |rival: &Holding| {
+            older_owners
+                .iter()
+                .all(|it| allows(it, &rival.claimant.namespace, rival.claim.gateway.as_deref()))
         };
-        let mut of_owner = level.iter().filter(|each| each.claimant.namespace == owner.claimant.namespace);
-        let is_allowed = of_owner.any(|each| each.admits(namespace) || each.has_gateway(gateway));
-        return (!is_allowed).then_some(owner);
+        let all =
+            levels.iter().enumerate().flat_map(|(index, level)| level.iter().map(move |it| (index, *it)));
+        let rivals = all.clone().filter(|(_, each)| is_rival(each) && is_entitled(each));
+        let (index, owner) = rivals.min_by_key(|(_, each)| each.age())?;
+        if owner.claimant.namespace == namespace {
+            return None;
+        }
+        let of_owner =
+            all.filter(|(at, each)| *at <= index && each.claimant.namespace == owner.claimant.namespace);
+        let of_owner: Vec<&Holding> = of_owner.map(|(_, each)| each).collect();
+        if !allows(&of_owner, namespace, gateway) {
+            return Some(owner);
+        }
+        older_owners.push(of_owner);
+        levels = levels.get(..index)?;
     }
-    None
 }
 
 // === impl Name ===
@@ -215,7 +240,7 @@ impl Owners {
         let is_rival = |other: &Holding| other.age() < age && other.claim.shares_address_with(claim);
         let (namespace, gateway) = (&*claimant.namespace, claim.gateway.as_deref());
         let owner = match &claim.name {
-            Name::Hostname(hostname) => refusal(self.covering(hostname), namespace, gateway, &is_rival),
+            Name::Hostname(hostname) => refusal(&self.covering(hostname), namespace, gateway, &is_rival),
             Name::Port(port, transport) => {
                 let others = [Transport::Http, Transport::Tls, Transport::Tcp].into_iter();
                 let others = others.filter(|other| other != transport);
@@ -225,7 +250,7 @@ impl Owners {
             // All Ingresses share one virtual host for these requests.
             Name::OtherHostnames(_) => {
                 let is_rival = |other: &Holding| is_rival(other) && other.claim.gateway != claim.gateway;
-                refusal([Vec::from_iter(self.holders(&claim.name))], namespace, gateway, &is_rival)
+                refusal(&[Vec::from_iter(self.holders(&claim.name))], namespace, gateway, &is_rival)
             }
         };
         if let Some(owner) = owner {
@@ -245,13 +270,13 @@ impl Owners {
     ) -> Option<&Claimant> {
         let rank = self.rank_of(namespace, &Name::Hostname(hostname.to_owned())).unwrap_or(i64::MAX);
         let is_older = |other: &Holding| other.age() < (rank, namespace);
-        let owner = refusal(self.covering(hostname), namespace, gateway, &is_older).or_else(|| {
+        let owner = refusal(&self.covering(hostname), namespace, gateway, &is_older).or_else(|| {
             let domain = hostname.strip_prefix("*.")?;
             let is_covered = |name: &Name| {
                 matches!(name, Name::Hostname(name) if name.split_once('.').is_some_and(|it| it.1 == domain))
             };
             let mut covered = self.holdings.iter().filter(|(name, _)| is_covered(name));
-            covered.find_map(|(_, all)| refusal([Vec::from_iter(all)], namespace, gateway, &is_older))
+            covered.find_map(|(_, all)| refusal(&[Vec::from_iter(all)], namespace, gateway, &is_older))
         });
         owner.map(|owner| &owner.claimant)
     }
@@ -275,10 +300,72 @@ impl Owners {
     fn covering(&self, hostname: &str) -> Vec<Vec<&Holding>> {
         let mut levels = vec![Vec::from_iter(self.holders(&Name::Hostname(hostname.to_owned())))];
         for (labels, (dot, _)) in hostname.match_indices('.').enumerate() {
-            let holders = self.holders(&Name::Hostname(format!("*{}", &hostname[dot..])));
+            let domain = &hostname[dot + 1..];
+            if !domain.contains('.') && !PRIVATE_DOMAINS.contains(&domain) {
+                break;
+            }
+            let holders = self.holders(&Name::Hostname(format!("*.{domain}")));
             // The wildcard of an Ingress stands for one label.
             levels.push(holders.filter(|each| labels == 0 || each.claim.gateway.is_some()).collect());
         }
         levels
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Claims a hostname for a Gateway with the address `192.0.2.HOST`, or for an Ingress if `host` is 0.
+    fn claim(owners: &mut Owners, namespace: &str, shared_with: &str, hostname: &str, host: u8) -> bool {
+        let (uid, shared_with) = (format!("{namespace}{hostname}{host}"), shared_with.to_owned());
+        let claimant = Claimant { uid, namespace: namespace.into(), shared_with, ..Claimant::default() };
+        let claim = Claim {
+            name: Name::Hostname(hostname.into()),
+            gateway: (host > 0).then(|| host.to_string()),
+            address: if host > 0 { Address::Floating([192, 0, 2, host].into()) } else { Address::All },
+        };
+        owners.claim(&claimant, &claim, owners.next_rank()).is_ok()
+    }
+
+    #[test]
+    fn gateway_on_another_address_gets_no_rights_below_an_older_wildcard() {
+        let mut owners = Owners::default();
+        assert!(claim(&mut owners, "infra", "guest", "*.example.com", 1));
+        for hostname in ["*.a.example.com", "api.example.com"] {
+            assert!(claim(&mut owners, "evil", "*", hostname, 2));
+        }
+        for (namespace, hostname, expected) in [
+            ("evil", "x.a.example.com", false),
+            ("accomplice", "api.example.com", false),
+            ("infra", "api.example.com", true),
+            ("guest", "x.a.example.com", true),
+        ] {
+            let gets_certificate = owners.certificate_refusal(namespace, None, hostname).is_none();
+            let is_granted = claim(&mut owners, namespace, "", hostname, 0);
+            assert_eq!((gets_certificate, is_granted), (expected, expected), "{namespace} {hostname}");
+        }
+    }
+
+    #[test]
+    fn guest_of_a_wildcard_owns_its_name_against_other_guests() {
+        let mut owners = Owners::default();
+        assert!(claim(&mut owners, "infra", "*", "*.example.com", 0));
+        for (namespace, expected) in [("first", true), ("second", false), ("infra", true)] {
+            assert_eq!(claim(&mut owners, namespace, "", "a.example.com", 0), expected, "{namespace}");
+        }
+    }
+
+    #[test]
+    fn wildcard_of_a_public_top_level_domain_owns_only_itself() {
+        let mut owners = Owners::default();
+        assert!(
+            claim(&mut owners, "evil", "", "*.com", 1) && claim(&mut owners, "evil", "", "*.internal", 1)
+        );
+        for (hostname, expected) in
+            [("shop.com", true), ("a.b.com", true), ("*.com", false), ("a.internal", false)]
+        {
+            assert_eq!(claim(&mut owners, "shop", "", hostname, 0), expected, "{hostname}");
+        }
     }
 }

@@ -298,3 +298,17 @@ fn each_reason_for_an_unusable_certificate_is_an_event() {
     put_secret(&mut cluster, "a.example", (2020, 2040), &rcgen::KeyPair::generate().unwrap());
     check_event(&mut cluster, "has a key in tls.key that does not belong to the first certificate");
 }
+
+#[test]
+fn wildcard_withdraws_a_name_from_guests_that_share_it_with_each_other() {
+    let mut cluster = cluster();
+    put_service(&mut cluster, "third", "web");
+    for (namespace, host) in [("default", "*.example"), ("other", "a.example"), ("third", "a.example")] {
+        let metadata = json!({"namespace": namespace, "name": "x", "annotations": {SHARE_ANNOTATION: "*"}});
+        cluster.put("ingresses", json!({"metadata": metadata, "spec": ingress(host, "/")}));
+        cluster.settle();
+    }
+    assert_eq!(get(&mut cluster, "http://a.example/"), "other");
+    annotate(&mut cluster, "x", SHARE_ANNOTATION, "");
+    assert_eq!(get(&mut cluster, "http://a.example/"), "default");
+}
