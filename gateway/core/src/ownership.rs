@@ -51,6 +51,19 @@ pub struct Claim {
     pub gateway: Option<String>,
     /// Address on which it is served.
     pub address: Address,
+    /// Port on which it is served. `None` while it is not.
+    pub port: Option<u16>,
+}
+
+/// Reason why a claim is refused, with the object that has the name.
+#[derive(Clone, Debug)]
+pub enum Conflict {
+    /// It is in another namespace, and does not allow the claim.
+    Namespace(Claimant),
+    /// It uses the port with another protocol.
+    Protocol(Claimant),
+    /// It has the name on the same port, and only one of the two is an Ingress. Their routes cannot be combined.
+    Kind(Claimant),
 }
 
 /// Object that claims names.
@@ -233,8 +246,8 @@ impl Owners {
     /// Grants a claim and returns its rank. That is the rank with which the namespace holds the name, or else `rank`.
     ///
     /// # Errors
-    /// The owner, if it does not allow the claim.
-    pub fn claim(&mut self, claimant: &Claimant, claim: &Claim, rank: i64) -> Result<i64, Claimant> {
+    /// The object that keeps the claimant from getting the name.
+    pub fn claim(&mut self, claimant: &Claimant, claim: &Claim, rank: i64) -> Result<i64, Conflict> {
         let rank = self.rank_of(&claimant.namespace, &claim.name).unwrap_or(rank);
         let age = (rank, &*claimant.namespace);
         let is_rival = |other: &Holding| other.age() < age && other.claim.shares_address_with(claim);
@@ -254,7 +267,12 @@ impl Owners {
             }
         };
         if let Some(owner) = owner {
-            return Err(owner.claimant.clone());
+            let conflict =
+                if matches!(claim.name, Name::Port(..)) { Conflict::Protocol } else { Conflict::Namespace };
+            return Err(conflict(owner.claimant.clone()));
+        }
+        if let Some(other) = self.holder_of_other_kind(claimant, claim) {
+            return Err(Conflict::Kind(other.claimant.clone()));
         }
         self.hold(claimant, claim, rank);
         Ok(rank)
@@ -279,6 +297,29 @@ impl Owners {
             covered.find_map(|(_, all)| refusal(&[Vec::from_iter(all)], namespace, gateway, &is_older))
         });
         owner.map(|owner| &owner.claimant)
+    }
+
+    /// Returns the Ingress that keeps a name on a port of the nodes from a Gateway, or the reverse. Ranks cannot decide
+    /// this, because they belong to namespaces: the holder stays, and a Gateway if both are holders.
+    fn holder_of_other_kind(&self, claimant: &Claimant, claim: &Claim) -> Option<&Holding> {
+        let is_gateway = claim.gateway.is_some();
+        let is_exempt = match claim.name {
+            Name::Hostname(_) => {
+                is_gateway
+                    && self
+                        .holders(&claim.name)
+                        .any(|it| it.claimant.uid == claimant.uid && it.claim == *claim)
+            }
+            // A default backend must not stop all routes of a listener.
+            Name::OtherHostnames(_) => is_gateway,
+            _ => true,
+        };
+        if is_exempt || claim.port.is_none() || !claim.is_on_nodes() {
+            return None;
+        }
+        self.holders(&claim.name).find(|Holding { claim: other, .. }| {
+            other.gateway.is_some() != is_gateway && other.port == claim.port && other.is_on_nodes()
+        })
     }
 
     fn holders(&self, name: &Name) -> std::slice::Iter<'_, Holding> {
@@ -324,6 +365,7 @@ mod tests {
             name: Name::Hostname(hostname.into()),
             gateway: (host > 0).then(|| host.to_string()),
             address: if host > 0 { Address::Floating([192, 0, 2, host].into()) } else { Address::All },
+            port: None,
         };
         owners.claim(&claimant, &claim, owners.next_rank()).is_ok()
     }

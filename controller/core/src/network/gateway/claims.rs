@@ -9,7 +9,9 @@ use api_typed::object::Object as _;
 use gateway_core::fragment::{Address, Attachment, Fragment, Source};
 use gateway_core::hostname_users::{self, INGRESSES};
 use gateway_core::model::Protocol;
-use gateway_core::ownership::{Claim, Claimant, Name, Owners, RECORD_ANNOTATION, Record, SHARE_ANNOTATION};
+use gateway_core::ownership::{
+    Claim, Claimant, Conflict, Name, Owners, RECORD_ANNOTATION, Record, SHARE_ANNOTATION,
+};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -18,7 +20,7 @@ use crate::framework::plan::InvolvedObject;
 /// Maximum size of the names that one object claims, in bytes of its record. Annotations can have 256 KiB.
 const MAX_RECORD_BYTES: usize = 200 * 1024;
 /// Upper bound for the size of a claim in a record without its hostname, in bytes.
-const CLAIM_BYTES: usize = 140;
+const CLAIM_BYTES: usize = 155;
 /// Maximum size of the value of [`SHARE_ANNOTATION`], in bytes.
 const MAX_SHARE_BYTES: usize = 4096;
 /// Maximum number of conflicts that an event names, for each side.
@@ -54,6 +56,10 @@ pub enum Refusal {
         "{0} is not served, because {1} uses it with another protocol; choose another port, or use a load balancer pool"
     )]
     Protocol(Name, String),
+    #[error(
+        "{0} is not served on a port on which {1} has it; Ingresses and Gateways cannot share it, so remove it from one"
+    )]
+    Kind(Name, String),
     #[error("some hostnames are not served, because the object has too many; split it")]
     TooMany,
 }
@@ -126,12 +132,14 @@ impl Claims {
                 pending.record.held.push((claim, rank));
                 Ok(())
             }
-            Err(owner) => {
-                let refusal = match &claim.name {
-                    Name::Port(..) => Refusal::Protocol(claim.name.clone(), owner.description),
-                    name => Refusal::Foreign(name.clone(), owner.description),
+            Err(conflict) => {
+                let name = claim.name.clone();
+                let (refusal, owner) = match conflict {
+                    Conflict::Namespace(owner) => (Refusal::Foreign(name, owner.description), owner.uid),
+                    Conflict::Protocol(owner) => (Refusal::Protocol(name, owner.description), owner.uid),
+                    Conflict::Kind(owner) => (Refusal::Kind(name, owner.description), owner.uid),
                 };
-                if pending.record.refused.insert((claim.name, owner.uid)) {
+                if pending.record.refused.insert((claim.name, owner)) {
                     pending.bytes += bytes;
                 }
                 pending.refusals.insert(refusal.to_string());
@@ -149,7 +157,7 @@ impl Claims {
         hosts.retain_mut(|host| {
             let mut names = Name::of_host(&host.host.hostname, host.port, &host.host.protocol).into_iter();
             let is_granted = names.all(|name| {
-                let claim = Claim { name, gateway: None, address: Address::All };
+                let claim = Claim { name, gateway: None, address: Address::All, port: Some(host.port) };
                 self.claim(&object, source, &ingress.metadata, claim).is_ok()
             });
             host.host.users = vec![ingress.namespace().to_owned()];

@@ -312,3 +312,30 @@ fn wildcard_withdraws_a_name_from_guests_that_share_it_with_each_other() {
     annotate(&mut cluster, "x", SHARE_ANNOTATION, "");
     assert_eq!(get(&mut cluster, "http://a.example/"), "default");
 }
+
+#[test]
+fn first_of_an_ingress_and_a_route_in_one_namespace_has_the_hostname() {
+    let objects = [
+        ("ingresses", ingress("a.example", "/"), "Ingress"),
+        ("httproutes", route("default", &["a.example"]), "HTTPRoute"),
+    ];
+    for (first, second) in [(&objects[0], &objects[1]), (&objects[1], &objects[0])] {
+        let mut cluster = cluster();
+        put_gateway(&mut cluster, "default", "HTTP", 80);
+        put(&mut cluster, first.0, "default/first", first.1.clone());
+        put(&mut cluster, second.0, "default/second", second.1.clone());
+        check_event(
+            &mut cluster,
+            &format!("is not served on a port on which {} default/first has it", first.2),
+        );
+        check_event(
+            &mut cluster,
+            &format!("{} default/second asks for the hostname a.example too", second.2),
+        );
+        let is_served =
+            |cluster: &mut FakeCluster| test_cluster::served(cluster).concat().contains("second>");
+        assert!(!is_served(&mut cluster));
+        cluster.remove(first.0, &Key::new("default", "first"));
+        assert!(is_served(&mut cluster));
+    }
+}

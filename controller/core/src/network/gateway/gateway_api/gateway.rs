@@ -106,8 +106,13 @@ impl<'a> GatewayState<'a> {
     }
 
     /// Returns the claim of a name that this Gateway serves; `None` while it has no address.
-    pub fn claim(&self, name: Name) -> Option<Claim> {
-        Some(Claim { name, gateway: Some(self.gateway.uid().to_owned()), address: self.address()? })
+    pub fn claim(&self, name: Name, port: u16) -> Option<Claim> {
+        Some(Claim {
+            name,
+            gateway: Some(self.gateway.uid().to_owned()),
+            address: self.address()?,
+            port: Some(port),
+        })
     }
 
     /// Claims the ports and hostnames of the listeners, and marks those that belong to others.
@@ -119,7 +124,12 @@ impl<'a> GatewayState<'a> {
                 let Some(protocol) = &listener.protocol else { continue };
                 let names = Name::of_host(&listener.spec.hostname, listener.spec.port, protocol);
                 let refusal = names.into_iter().find_map(|name| {
-                    let claim = Claim { name, gateway: gateway.clone(), address: *address };
+                    let claim = Claim {
+                        name,
+                        gateway: gateway.clone(),
+                        address: *address,
+                        port: Some(listener.spec.port),
+                    };
                     claims.claim(&subject.object, &subject.source, subject.meta, claim).err()
                 });
                 listener.unavailable = refusal.map(|refusal| {

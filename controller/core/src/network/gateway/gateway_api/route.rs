@@ -128,18 +128,20 @@ impl<'a> RouteTranslator<'a> {
             .iter()
             .filter(|name| listeners.iter().any(|it| hostname::intersect(name, &it.spec.hostname)))
         {
-            let is_narrower = listeners.iter().any(|it| {
+            let wider = listeners.iter().filter(|it| {
                 it.unavailable.is_none()
                     && it.spec.hostname != *name
                     && hostname::contains(&it.spec.hostname, name)
             });
-            let claim = gateway.claim(Name::Hostname(name.clone())).filter(|_| is_narrower);
-            match claim.map(|claim| claims.claim(&route.object, &route.source, route.meta, claim)) {
-                Some(Err(refusal)) => {
+            let ports: BTreeSet<u16> = wider.map(|it| it.spec.port).collect();
+            let mut all =
+                ports.into_iter().filter_map(|port| gateway.claim(Name::Hostname(name.clone()), port));
+            match all.find_map(|claim| claims.claim(&route.object, &route.source, route.meta, claim).err()) {
+                Some(refusal) => {
                     binding.refused.insert(name.clone());
                     last_refusal = Some(refusal);
                 }
-                _ => has_hostname = true,
+                None => has_hostname = true,
             }
         }
         if let Some(refusal) = last_refusal.filter(|_| !has_hostname) {
