@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_typed::object::Object as _;
+use api_typed::object::{Object as _, TypedObject};
 use gateway_core::fragment::{Address, Attachment, Fragment, Source};
 use gateway_core::hostname_users::{self, INGRESSES};
 use gateway_core::model::Protocol;
@@ -33,6 +33,8 @@ pub struct Claims {
     unrecorded: Vec<String>,
     /// Messages about refused claims, by the UID of the owner.
     notices: BTreeMap<String, BTreeSet<String>>,
+    /// Granted hostnames in the stored records, by the UID of their object.
+    stored: BTreeMap<String, Vec<Claim>>,
     /// Objects that have claimed names in this reconcile and are not published yet, by UID.
     pending: BTreeMap<String, Pending>,
 }
@@ -82,7 +84,7 @@ pub fn remove_hostnames(attachment: &mut Attachment, is_refused: impl Fn(&str) -
 impl Claims {
     /// Reads the records in the Secrets with fragments.
     pub fn new<'a>(secrets: impl Iterator<Item = &'a ObjectMeta>) -> Self {
-        let (mut owners, mut unrecorded) = (Owners::default(), Vec::new());
+        let (mut owners, mut unrecorded, mut stored) = (Owners::default(), Vec::new(), BTreeMap::new());
         let mut notices = BTreeMap::<String, BTreeSet<String>>::new();
         for secret in secrets {
             let record =
@@ -97,8 +99,13 @@ impl Claims {
                     format!("{} asks for {name} too, and does not get it", record.claimant.description);
                 notices.entry(owner.clone()).or_default().insert(notice);
             }
+            let held = record.held.into_iter().map(|(claim, _)| claim);
+            stored.insert(
+                record.claimant.uid,
+                held.filter(|it| matches!(it.name, Name::Hostname(_))).collect(),
+            );
         }
-        Self { owners, unrecorded, notices, pending: BTreeMap::new() }
+        Self { owners, unrecorded, notices, stored, pending: BTreeMap::new() }
     }
 
     /// Claims a name for an object with this metadata.
@@ -145,6 +152,29 @@ impl Claims {
                 pending.refusals.insert(refusal.to_string());
                 Err(refusal)
             }
+        }
+    }
+
+    /// Claims the hostnames that an object has held and still names, but has not claimed in this reconcile because it
+    /// cannot serve them. Otherwise a passing fault would give them to a namespace that waits for them.
+    pub fn keep<'a, K: TypedObject>(
+        &mut self,
+        object: &K,
+        source: &Source,
+        hostnames: impl Iterator<Item = &'a str>,
+    ) {
+        let Some(stored) = self.stored.remove(object.uid()) else { return };
+        let mut missing: BTreeSet<Name> = hostnames.map(|it| Name::Hostname(it.to_owned())).collect();
+        if let Some(Pending { record, .. }) = self.pending.get(object.uid()) {
+            let held = record.held.iter().map(|(claim, _)| &claim.name);
+            for name in held.chain(record.refused.iter().map(|(name, _)| name)) {
+                missing.remove(name);
+            }
+        }
+        let involved = InvolvedObject::of(object);
+        for claim in stored.into_iter().filter(|claim| missing.contains(&claim.name)) {
+            // A refusal is reported with the others.
+            let _ = self.claim(&involved, source, object.metadata(), Claim { port: None, ..claim });
         }
     }
 

@@ -116,6 +116,18 @@ fn translate(resolver: Resolver<'_>, now: Timestamp, publication: &mut Publicati
     for (gateway, class) in served {
         gateways.push(GatewayState::new(resolver, gateway, class, &gateways, &mut publication.claims));
     }
+    for gateway in cache.all::<Gateway>().map(AsRef::as_ref).filter(|it: &&Gateway| !it.is_terminating()) {
+        let hostnames = gateway.spec.listeners.iter().map(|listener| &*listener.hostname);
+        publication.claims.keep(gateway, &source(gateway), hostnames);
+    }
+    for set in cache.all::<ListenerSet>().map(AsRef::as_ref).filter(|it: &&ListenerSet| !it.is_terminating())
+    {
+        publication.claims.keep(
+            set,
+            &source(set),
+            set.spec.listeners.iter().map(|listener| &*listener.hostname),
+        );
+    }
 
     let policies = Policies::new(resolver);
     let routes = RouteTranslator::new(resolver, &gateways, &policies, now);

@@ -134,6 +134,11 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
         let references = References { cache: *cache, tls, namespace: each.ingress.namespace() };
         let (mut fragment, problems) = fragment(each, &hosts, references, publication);
         let has_host = publication.claims.restrict_ingress(each.ingress, &mut fragment);
+        if !each.fits {
+            let listed = each.spec.tls.iter().flatten().flat_map(|tls| tls.hosts.iter().flatten());
+            let hostnames = listed.map(String::as_str).chain(each.hostnames());
+            publication.claims.keep(each.ingress, &fragment.source, hostnames);
+        }
         let published = publication.publish(&InvolvedObject::of(each.ingress), &fragment, problems);
         let is_reachable = each.fits && has_host && published.is_ok();
         publication.write(status(each.ingress, if is_reachable { &addresses } else { &[] }));
@@ -153,7 +158,7 @@ fn fragment<'a>(
             "not served: the Ingresses of a namespace can have {hosts} hostnames, and {shared_routes} paths without \
              an exact hostname"
         );
-        return (Fragment::default(), vec![problem]);
+        return (Fragment { source: source(served.ingress), ..Fragment::default() }, vec![problem]);
     }
     let translate = |block: Option<Finding>| {
         let mut translation = Translation::new(served, hosts, references);

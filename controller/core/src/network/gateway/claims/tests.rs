@@ -339,3 +339,28 @@ fn first_of_an_ingress_and_a_route_in_one_namespace_has_the_hostname() {
         assert!(is_served(&mut cluster));
     }
 }
+
+#[test]
+fn owner_keeps_its_hostnames_while_it_cannot_serve_them() {
+    let mut cluster = cluster();
+    let listener = |port: u16, hostname: &str| json!({"name": port.to_string(), "port": port, "protocol": "HTTP", "hostname": hostname});
+    let gateway =
+        json!({"gatewayClassName": "orlop", "listeners": [listener(80, ""), listener(81, "b.example")]});
+    put(&mut cluster, "gateways", "default/edge", gateway);
+    put(&mut cluster, "httproutes", "default/shop", route("default", &["a.example"]));
+    put(&mut cluster, "ingresses", "default/blog", ingress("c.example", "/"));
+    for name in ["a", "b", "c"] {
+        put(&mut cluster, "ingresses", &format!("other/{name}"), ingress(&format!("{name}.example"), "/"));
+    }
+    cluster.patch("gateways", "edge", json!({"spec": {"infrastructure": {"parametersRef": {}}}}));
+    cluster.patch("ingresses", "blog", json!({"spec": {"rules": vec![json!({"host": "c.example"}); 1001]}}));
+    let outcomes =
+        |cluster: &mut FakeCluster| ["a", "b", "c"].map(|it| get(cluster, &format!("http://{it}.example/")));
+    assert_eq!(outcomes(&mut cluster), ["none"; 3]);
+    cluster.delete("gateways", "edge");
+    assert_eq!(outcomes(&mut cluster), ["none", "other", "none"]);
+    put_gateway(&mut cluster, "default", "HTTP", 80);
+    assert_eq!(get(&mut cluster, "http://a.example/"), "default");
+    cluster.patch("httproutes", "shop", json!({"spec": {"hostnames": ["d.example"]}}));
+    assert_eq!(get(&mut cluster, "http://a.example/"), "other");
+}

@@ -63,16 +63,18 @@ impl<'a> RouteTranslator<'a> {
     /// Adds the fragments and the status of all routes of a kind, and counts them in their listeners.
     pub fn translate_all<K: RouteKind>(&self, publication: &mut Publication<'_>) {
         for route in by_age::<K>(&self.resolver.cache) {
-            self.translate(&Subject::of(route), route.spec(), publication);
+            self.translate(route, publication);
         }
     }
 
-    fn translate(&self, route: &Subject<'a>, spec: &'a RouteSpec, publication: &mut Publication<'_>) {
+    fn translate<K: RouteKind>(&self, object: &'a K, publication: &mut Publication<'_>) {
+        let (route, spec) = (&Subject::of(object), object.spec());
         let mut bindings: Vec<Binding<'a>> =
             spec.parent_refs.iter().filter_map(|reference| self.bind(route, spec, reference)).collect();
         for binding in &mut bindings {
             self.claim_hostnames(route, spec, binding, &mut publication.claims);
         }
+        publication.claims.keep(object, &route.source, spec.hostnames.iter().map(String::as_str));
         let (mut rejection, mut problems) = (None, RuleProblems::default());
         if !bindings.is_empty() {
             // The problems of the rules are the same for all parents.
