@@ -25,6 +25,9 @@ const PRIVATE_DOMAINS: [&str; 9] =
 pub enum Name {
     /// DNS name or wildcard, on all ports.
     Hostname(String),
+    /// Wildcard in `spec.tls` of an Ingress. It is never refused and gets no requests: many namespaces can have a copy of
+    /// one certificate. Its rank decides who may order such a certificate.
+    TlsWildcard(String),
     /// Port of the nodes, with the protocol that it expects.
     Port(u16, Transport),
     /// Requests on a port of the nodes whose hostname has no owner.
@@ -153,7 +156,7 @@ fn refusal<'a>(
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Name::Hostname(hostname) => write!(f, "the hostname {hostname}"),
+            Name::Hostname(hostname) | Name::TlsWildcard(hostname) => write!(f, "the hostname {hostname}"),
             Name::Port(port, _) => write!(f, "port {port}"),
             Name::OtherHostnames(port) => write!(f, "port {port} without a hostname"),
         }
@@ -254,6 +257,7 @@ impl Owners {
         let (namespace, gateway) = (&*claimant.namespace, claim.gateway.as_deref());
         let owner = match &claim.name {
             Name::Hostname(hostname) => refusal(&self.covering(hostname), namespace, gateway, &is_rival),
+            Name::TlsWildcard(_) => None,
             Name::Port(port, transport) => {
                 let others = [Transport::Http, Transport::Tls, Transport::Tcp].into_iter();
                 let others = others.filter(|other| other != transport);
@@ -278,6 +282,12 @@ impl Owners {
         Ok(rank)
     }
 
+    /// Returns the rank with which a namespace holds a name of a certificate.
+    pub fn certificate_rank(&self, namespace: &str, hostname: &str) -> Option<i64> {
+        let names = [Name::Hostname(hostname.to_owned()), Name::TlsWildcard(hostname.to_owned())];
+        names.iter().filter_map(|name| self.rank_of(namespace, name)).min()
+    }
+
     /// Returns the owner because of which a namespace gets no certificate for a hostname. `gateway` is the UID of the
     /// Gateway that asks for it. Addresses do not matter: a certificate is valid on all.
     pub fn certificate_refusal(
@@ -286,7 +296,7 @@ impl Owners {
         gateway: Option<&str>,
         hostname: &str,
     ) -> Option<&Claimant> {
-        let rank = self.rank_of(namespace, &Name::Hostname(hostname.to_owned())).unwrap_or(i64::MAX);
+        let rank = self.certificate_rank(namespace, hostname).unwrap_or(i64::MAX);
         let is_older = |other: &Holding| other.age() < (rank, namespace);
         let owner = refusal(&self.covering(hostname), namespace, gateway, &is_older).or_else(|| {
             let domain = hostname.strip_prefix("*.")?;

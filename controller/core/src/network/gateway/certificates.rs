@@ -10,7 +10,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressTLS};
 use x509_parser::prelude::{GeneralName, parse_x509_pem};
 
 use super::tls_cache::{ContentError, TlsError, TlsReader};
-use crate::framework::cache::{Cache, Key};
+use crate::framework::cache::Key;
 
 /// Name of the Secret in [`NAMESPACE`] with the certificate for Ingresses that have no usable one.
 const DEFAULT_SECRET: &str = "default-certificate";
@@ -26,6 +26,23 @@ pub struct IngressCertificates<'a> {
     pub problems: Vec<String>,
 }
 
+/// Names of the Secrets in `spec.tls` of the served Ingresses, by namespace and host.
+#[derive(Default)]
+pub struct Secrets<'a>(BTreeMap<(&'a str, &'a str), &'a str>);
+
+/// Use of the default certificate for the hostnames that `spec.tls` does not apply to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Fallback {
+    /// They have no HTTPS.
+    Never,
+    /// They get it if it is valid for them.
+    IfValid,
+    /// They get it, because they are redirected to HTTPS.
+    Always,
+    /// They get it, and cannot be reached without it.
+    Required,
+}
+
 /// Fields of the first certificate of a chain that clients check.
 struct Leaf {
     names: Vec<String>,
@@ -33,25 +50,49 @@ struct Leaf {
     not_after: Timestamp,
 }
 
-/// Returns the TLS settings of an Ingress whose rules have these hostnames.
+/// Returns the TLS settings of an Ingress whose rules have these hostnames, and that redirects the `aliases` to them.
+///
+/// A wildcard in `spec.tls` gets a virtual host only if a rule has it. Otherwise it stands for the hostnames that it
+/// matches in the namespace, so that other namespaces can use other names of the domain.
 pub fn of_ingress<'a>(
-    cache: &Cache,
     ingress: &'a Ingress,
+    (hostnames, aliases): (&BTreeSet<&'a str>, &'a [String]),
+    fallback: Fallback,
+    secrets: &Secrets<'_>,
     tls: &TlsReader,
-    hostnames: &BTreeSet<&'a str>,
 ) -> IngressCertificates<'a> {
-    let mut found = IngressCertificates::default();
+    let (mut found, namespace) = (IngressCertificates::default(), ingress.namespace());
+    let (mut wildcards, mut without_secret) = (BTreeMap::new(), BTreeSet::new());
     for entry in entries(ingress) {
-        let listed: BTreeSet<&str> = entry.hosts.iter().flatten().map(String::as_str).collect();
-        let hostnames = if listed.is_empty() { hostnames } else { &listed };
-        match secret_name(entry) {
-            Some(name) => found.add_secret(&Key::new(ingress.namespace(), name), hostnames, tls),
-            None => {
-                for hostname in hostnames.iter().filter(|it| !has_secret(cache, ingress.namespace(), it)) {
-                    found.add_without_secret(hostname, tls);
-                }
+        let mut listed = listed(entry, hostnames);
+        for wildcard in listed.clone().into_iter().filter(|name| name.starts_with('*')) {
+            wildcards.entry(wildcard).or_insert(secret_name(entry));
+            if !hostnames.contains(wildcard) {
+                listed.remove(wildcard);
+                listed.extend(hostnames.get(""));
             }
         }
+        match secret_name(entry) {
+            Some(name) => found.add_secret(&Key::new(namespace, name), &listed, tls),
+            None => without_secret.append(&mut listed),
+        }
+    }
+    let mut others: BTreeSet<&str> = hostnames.union(&without_secret).copied().collect();
+    others.extend(aliases.iter().map(String::as_str));
+    let mut by_secret = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for hostname in others.into_iter().filter(|name| secrets.get(namespace, name).is_none()) {
+        let wildcard = format!("*.{}", hostname.split_once('.').unwrap_or_default().1);
+        let own = wildcards.get(&*wildcard).copied();
+        match own.flatten().or_else(|| secrets.get(namespace, &wildcard)) {
+            Some(name) => by_secret.entry(name).or_default().extend([hostname]),
+            None if own.is_some() || without_secret.contains(hostname) => {
+                found.add_without_secret(hostname, tls)
+            }
+            None => found.add_fallback(hostname, fallback, tls),
+        }
+    }
+    for (name, hostnames) in by_secret {
+        found.add_secret(&Key::new(namespace, name), &hostnames, tls);
     }
     found.problems.extend(problems(
         found.hosts.iter().map(|(name, it)| (*name, it)),
@@ -107,12 +148,10 @@ fn secret_name(entry: &IngressTLS) -> Option<&str> {
     entry.secret_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// Returns whether an Ingress of a namespace names a Secret for a hostname.
-fn has_secret(cache: &Cache, namespace: &str, hostname: &str) -> bool {
-    let all = cache.in_namespace::<Ingress>(namespace).flat_map(|ingress| entries(ingress));
-    let mut hosts =
-        all.filter(|entry| secret_name(entry).is_some()).flat_map(|entry| entry.hosts.iter().flatten());
-    hosts.any(|name| is_match(name, hostname))
+/// Returns the hosts of an entry. One without any applies to all hostnames of its Ingress.
+fn listed<'a>(entry: &'a IngressTLS, hostnames: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
+    let listed: BTreeSet<&str> = entry.hosts.iter().flatten().map(String::as_str).collect();
+    if listed.is_empty() { hostnames.clone() } else { listed }
 }
 
 /// Returns whether a name in a certificate matches a hostname (RFC 9525, section 6.3).
@@ -121,6 +160,24 @@ fn is_match(name: &str, hostname: &str) -> bool {
         || name
             .strip_prefix("*.")
             .is_some_and(|domain| hostname.split_once('.').is_some_and(|it| it.1 == domain))
+}
+
+// === impl Secrets ===
+
+impl<'a> Secrets<'a> {
+    /// Adds those of an Ingress whose rules have these hostnames. Earlier ones have precedence.
+    pub fn add(&mut self, ingress: &'a Ingress, hostnames: &BTreeSet<&'a str>) {
+        for (entry, name) in entries(ingress).filter_map(|entry| Some((entry, secret_name(entry)?))) {
+            for host in listed(entry, hostnames) {
+                self.0.entry((ingress.namespace(), host)).or_insert(name);
+            }
+        }
+    }
+
+    fn get<'s>(&'s self, namespace: &str, host: &str) -> Option<&'s str> {
+        let all: &BTreeMap<(&str, &str), &'s str> = &self.0;
+        all.get(&(namespace, host)).copied()
+    }
 }
 
 // === impl IngressCertificates ===
@@ -133,6 +190,7 @@ impl<'a> IngressCertificates<'a> {
             read => read.map_err(|problem| self.problems.push(problem.to_string())).ok(),
         };
         let leaf = certificate.as_ref().and_then(Leaf::parse);
+        let certificate = certificate.filter(|_| !hostnames.is_empty());
         self.certificates.extend(certificate.map(|certificate| (key.to_string(), certificate)));
         for hostname in hostnames {
             // Without a certificate the host still exists, so that ACME can answer its challenge there.
@@ -148,6 +206,22 @@ impl<'a> IngressCertificates<'a> {
         if !self.add_default(hostname, tls) {
             self.problems.push(format!(
                 "an entry of spec.tls has no secretName, and there is no default certificate; name a Secret, or \
+                 create the TLS Secret {NAMESPACE}/{DEFAULT_SECRET}"
+            ));
+        }
+    }
+
+    fn add_fallback(&mut self, hostname: &'a str, fallback: Fallback, tls: &TlsReader) {
+        let is_valid = || {
+            let certificate = tls.certificate(&Key::new(NAMESPACE, DEFAULT_SECRET)).ok();
+            certificate.as_ref().and_then(Leaf::parse).is_some_and(|leaf| leaf.is_for(hostname))
+        };
+        if fallback == Fallback::Never || fallback == Fallback::IfValid && !is_valid() {
+            return;
+        }
+        if !self.add_default(hostname, tls) && fallback == Fallback::Required {
+            self.problems.push(format!(
+                "the annotations allow only HTTPS, but spec.tls names no certificate for a hostname; name a Secret, or \
                  create the TLS Secret {NAMESPACE}/{DEFAULT_SECRET}"
             ));
         }

@@ -125,7 +125,10 @@ impl Claims {
         if pending.record.held.iter().any(|(held, _)| *held == claim) {
             return Ok(());
         }
-        let bytes = CLAIM_BYTES + if let Name::Hostname(hostname) = &claim.name { hostname.len() } else { 0 };
+        let bytes = match &claim.name {
+            Name::Hostname(hostname) | Name::TlsWildcard(hostname) => CLAIM_BYTES + hostname.len(),
+            Name::Port(..) | Name::OtherHostnames(_) => CLAIM_BYTES,
+        };
         if pending.bytes + bytes > MAX_RECORD_BYTES {
             pending.refusals.insert(Refusal::TooMany.to_string());
             return Err(Refusal::TooMany);
@@ -197,6 +200,13 @@ impl Claims {
             served.extend(is_granted.then(|| host.host.hostname.clone()));
             is_granted
         });
+        let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        for wildcard in entries.flat_map(|tls| tls.hosts.iter().flatten()).filter(|it| it.starts_with('*')) {
+            let name = Name::TlsWildcard(wildcard.clone());
+            let claim = Claim { name, gateway: None, address: Address::All, port: None };
+            // A refusal is reported with the others.
+            let _ = self.claim(&object, source, &ingress.metadata, claim);
+        }
         for attachment in attachments {
             if !attachment.route_tables.is_empty() {
                 remove_hostnames(attachment, |hostname| !served.contains(hostname));

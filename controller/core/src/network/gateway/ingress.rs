@@ -1,7 +1,7 @@
 //! Ingress controller: translates the Ingresses of Orlop's classes, and writes the addresses of the nodes to their status.
 //!
 //! All these Ingresses share the ports 80 and 443. Each hostname has one virtual host on each port. All hosts of a port
-//! share one route table, so the fragment of an Ingress depends only on Ingresses with the same hostnames.
+//! share one route table, so the fragment of an Ingress depends only on those of its namespace that match its hostnames.
 
 mod backends;
 pub(super) mod paths;
@@ -232,7 +232,10 @@ impl<'a> Translation<'a> {
     /// Begins a translation with the virtual hosts.
     fn new(served: &'a Served<'a>, hosts: &'a Hosts<'a>, references: References<'a>) -> Self {
         let (ingress, spec, hostnames) = (served.ingress, served.spec, served.hostnames());
-        let found = certificates::of_ingress(&references.cache, ingress, references.tls, &hostnames);
+        let aliases: Vec<String> =
+            hostnames.iter().filter_map(|name| hosts.www_alias(served, name)).collect();
+        let (names, fallback) = ((&hostnames, &aliases[..]), served.certificate_fallback());
+        let found = certificates::of_ingress(ingress, names, fallback, &hosts.secrets, references.tls);
         let fragment =
             Fragment { source: source(ingress), certificates: found.certificates, ..Fragment::default() };
         let (findings, problems) = (Vec::new(), found.problems);

@@ -114,6 +114,11 @@ fn annotate(cluster: &mut FakeCluster, name: &str, key: &str, value: &str) {
     cluster.patch("ingresses", name, json!({"metadata": {"annotations": {key: value}}}));
 }
 
+fn with_tls(mut spec: Value, hosts: &[&str]) -> Value {
+    spec["tls"] = json!([{"hosts": hosts, "secretName": "tls"}]);
+    spec
+}
+
 #[test]
 fn other_namespace_gets_a_path_only_while_the_owner_allows_it() {
     let mut cluster = cluster();
@@ -363,4 +368,53 @@ fn owner_keeps_its_hostnames_while_it_cannot_serve_them() {
     assert_eq!(get(&mut cluster, "http://a.example/"), "default");
     cluster.patch("httproutes", "shop", json!({"spec": {"hostnames": ["d.example"]}}));
     assert_eq!(get(&mut cluster, "http://a.example/"), "other");
+}
+
+#[test]
+fn name_of_a_www_redirect_has_an_owner() {
+    let mut cluster = cluster();
+    put(&mut cluster, "ingresses", "default/shop", with_tls(ingress("a.example", "/"), &["*.a.example"]));
+    annotate(&mut cluster, "shop", "nginx.ingress.kubernetes.io/from-to-www-redirect", "true");
+    cluster.settle();
+    put(&mut cluster, "ingresses", "other/late", ingress("www.a.example", "/"));
+    for url in ["http://www.a.example/", "https://www.a.example/"] {
+        assert_eq!(get(&mut cluster, url), "308", "{url}");
+    }
+}
+
+#[test]
+fn wildcard_in_the_tls_settings_takes_only_the_hostnames_of_its_namespace() {
+    let mut cluster = cluster();
+    for (key, host) in [("default/shop", "a.example"), ("other/shop", "b.example")] {
+        put(&mut cluster, "ingresses", key, with_tls(ingress(host, "/"), &["*.example"]));
+    }
+    put(&mut cluster, "ingresses", "other/blog", ingress("c.example", "/"));
+    for (name, expected) in [("a", "default"), ("b", "other"), ("c", "other")] {
+        for scheme in ["http", "https"] {
+            assert_eq!(
+                get(&mut cluster, &format!("{scheme}://{name}.example/")),
+                expected,
+                "{scheme} {name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn default_certificate_serves_hosts_without_tls_settings_as_their_controller_does() {
+    const ENTRYPOINTS: &str = "traefik.ingress.kubernetes.io/router.entrypoints";
+    for (class, host, entrypoints, expected) in [
+        ("orlop", "a.example", None, "none"),
+        ("nginx", "a.example", None, "default"),
+        ("nginx", "b.example", None, "none"),
+        ("traefik", "b.example", Some("websecure"), "default"),
+    ] {
+        let mut cluster = cluster();
+        put_certificate(&mut cluster, "kube-system", "default-certificate");
+        let mut spec = ingress(host, "/");
+        spec["ingressClassName"] = json!(class);
+        put(&mut cluster, "ingresses", "default/shop", spec);
+        cluster.patch("ingresses", "shop", json!({"metadata": {"annotations": {ENTRYPOINTS: entrypoints}}}));
+        assert_eq!(get(&mut cluster, &format!("https://{host}/")), expected, "{class} {host}");
+    }
 }

@@ -113,9 +113,6 @@ impl<'a> Translation<'a> {
                 ));
             }
         }
-        if served.settings().routing.omits_http && self.spec.tls.as_deref().unwrap_or_default().is_empty() {
-            self.report("the annotations allow only HTTPS, but spec.tls names no certificate");
-        }
         route
     }
 
@@ -137,7 +134,6 @@ impl<'a> Translation<'a> {
         let mut routes: Vec<Route> = self.app_root().into_iter().collect();
         routes
             .extend(served.paths(name).into_iter().filter_map(|path| self.path_route(host, path, template)));
-        let redirects = &served.settings().redirects;
         let to_https = https_redirect(served, host);
         self.attach(routes, name, to_https.as_ref(), false);
         if let Some(backend) = &self.spec.default_backend {
@@ -148,9 +144,7 @@ impl<'a> Translation<'a> {
         } else if served.paths(name).is_empty() {
             self.add_redirect_without_paths(name, template);
         }
-        if redirects.from_www {
-            self.add_www_redirect(name);
-        }
+        self.add_www_redirect(name);
     }
 
     /// Returns a route that also requires the client certificate of its hostname. Port 80 has no other check for it.
@@ -267,10 +261,7 @@ impl<'a> Translation<'a> {
     }
 
     fn add_www_redirect(&mut self, hostname: &str) {
-        let other = hostname.strip_prefix("www.").map_or_else(|| format!("www.{hostname}"), str::to_owned);
-        if hostname.is_empty() || hostname.starts_with('*') || self.hosts.contains(&other) {
-            return;
-        }
+        let Some(other) = self.hosts.www_alias(self.served, hostname) else { return };
         self.add_host(HTTP_PORT, &other, Protocol::Http(Vec::new()));
         let route =
             self.redirect_route(PathMatch::default(), format!("$scheme://{hostname}$request_uri"), 308);

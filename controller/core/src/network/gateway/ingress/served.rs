@@ -12,6 +12,7 @@ use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressRule, In
 
 use crate::network::gateway::annotations::references::References;
 use crate::network::gateway::annotations::{middleware, pairs};
+use crate::network::gateway::certificates::{Fallback, Secrets};
 use crate::network::gateway::solver::is_solver_path;
 
 /// Ingress of one of Orlop's classes.
@@ -29,8 +30,12 @@ pub struct Served<'a> {
     pub refuses_clients: bool,
 }
 
-/// Hostnames of the served Ingresses, by hostname and namespace.
-pub struct Hosts<'a>(BTreeMap<&'a str, BTreeMap<&'a str, Host<'a>>>);
+/// Hostnames of the served Ingresses.
+pub struct Hosts<'a> {
+    /// By hostname and namespace.
+    all: BTreeMap<&'a str, BTreeMap<&'a str, Host<'a>>>,
+    pub secrets: Secrets<'a>,
+}
 
 /// Ingresses of a namespace with the same hostname. Canaries are omitted: their settings are those of another Ingress.
 #[derive(Default)]
@@ -148,6 +153,17 @@ impl<'a> Served<'a> {
         self.settings().routing.priority.unwrap_or(i64::try_from(length).unwrap_or(i64::MAX))
     }
 
+    /// Returns when its hostnames without a certificate get the default one.
+    pub fn certificate_fallback(&self) -> Fallback {
+        let Settings { redirects, routing, .. } = self.settings();
+        match self.dialect {
+            _ if routing.omits_http => Fallback::Required,
+            _ if redirects.forces_https => Fallback::Always,
+            Dialect::Nginx | Dialect::Traefik => Fallback::IfValid,
+            Dialect::Orlop => Fallback::Never,
+        }
+    }
+
     /// Returns whether `spec.tls` applies to one of its hostnames.
     fn has_tls(&self, hostname: &str) -> bool {
         let mut lists = self.spec.tls.iter().flatten().map(|it| it.hosts.as_deref().unwrap_or_default());
@@ -161,7 +177,11 @@ impl<'a> Hosts<'a> {
     /// Indexes Ingresses, which are sorted by age.
     pub fn new(served: &'a [Served<'a>]) -> Self {
         let mut hosts = BTreeMap::<&str, BTreeMap<&str, Host<'a>>>::new();
+        let mut secrets = Secrets::default();
         for each in served {
+            if each.fits {
+                secrets.add(each.ingress, &each.hostnames());
+            }
             for hostname in each.hostnames() {
                 let host = hosts.entry(hostname).or_default().entry(each.ingress.namespace()).or_default();
                 host.hostname = hostname;
@@ -170,23 +190,28 @@ impl<'a> Hosts<'a> {
                 }
             }
         }
-        Self(hosts)
+        Self { all: hosts, secrets }
     }
 
     /// Returns the hostnames of an Ingress.
     pub fn of(&self, served: &Served<'a>) -> Vec<&Host<'a>> {
         let namespace = served.ingress.namespace();
-        served.hostnames().into_iter().filter_map(|name| self.0.get(name)?.get(namespace)).collect()
+        served.hostnames().into_iter().filter_map(|name| self.all.get(name)?.get(namespace)).collect()
     }
 
-    /// Returns whether an Ingress of any namespace has exactly this hostname.
-    pub fn contains(&self, hostname: &str) -> bool {
-        self.0.contains_key(hostname)
+    /// Returns the name with or without `www.` that an Ingress redirects to one of its hostnames. Ingresses of other
+    /// namespaces do not matter here: the owner of the name gets it.
+    pub fn www_alias(&self, served: &Served<'_>, hostname: &str) -> Option<String> {
+        if !served.settings().redirects.from_www || hostname.is_empty() || hostname.starts_with('*') {
+            return None;
+        }
+        let alias = hostname.strip_prefix("www.").map_or_else(|| format!("www.{hostname}"), str::to_owned);
+        (!self.is_used_in(&alias, served.ingress.namespace())).then_some(alias)
     }
 
     /// Returns whether an Ingress of a namespace has exactly this hostname.
     pub fn is_used_in(&self, hostname: &str, namespace: &str) -> bool {
-        self.0.get(hostname).is_some_and(|hosts| hosts.contains_key(namespace))
+        self.all.get(hostname).is_some_and(|hosts| hosts.contains_key(namespace))
     }
 }
 
