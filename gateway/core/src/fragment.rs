@@ -64,7 +64,7 @@ pub struct Source {
 /// Virtual host with the sockets that serve it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Name that attachments refer to. Hosts with the same one are combined, and have the certificates of all.
+    /// Name that attachments refer to. Hosts with the same one are combined, and have the certificates and users of all.
     pub id: String,
     /// Local address.
     pub address: Address,
@@ -164,6 +164,11 @@ fn virtual_hosts(fragments: &[&Fragment], attachments: &[&Attachment]) -> Vec<Ho
             hosts.insert(&host.id, host.clone());
             continue;
         };
+        for user in &host.host.users {
+            if !first.host.users.contains(user) {
+                first.host.users.push(user.clone());
+            }
+        }
         if let (Protocol::Https(first, _), Protocol::Https(tls, _)) =
             (&mut first.host.protocol, &host.host.protocol)
         {

@@ -30,11 +30,6 @@ impl<T> HostnameMap<T> {
         keys.filter_map(|(key, has_several_labels)| Some((self.entries.get(key)?, has_several_labels)))
     }
 
-    /// Returns the value with the most specific hostname that matches `name`.
-    pub(crate) fn get(&self, name: &str) -> Option<&T> {
-        self.matches(name).next().map(|(value, _)| value)
-    }
-
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.entries.values_mut()
     }

@@ -10,13 +10,21 @@ use crate::hostname::HostnameMap;
 /// User that stands for the route tables of Ingresses, in which each route is checked on its own.
 pub const INGRESSES: &str = "/ingresses";
 
+/// Start of the users that stand for Gateways.
+const GATEWAY_PREFIX: &str = "/gateways/";
+
 /// Users by hostname.
 #[derive(Debug, Default)]
 pub(crate) struct HostnameUsers(HostnameMap<BTreeSet<String>>);
 
 /// Returns the user that stands for the Gateway with this UID. No namespace has such a name.
 pub fn gateway(uid: &str) -> String {
-    format!("/gateways/{uid}")
+    format!("{GATEWAY_PREFIX}{uid}")
+}
+
+/// Returns whether a user stands for a Gateway.
+pub(crate) fn is_gateway(user: &str) -> bool {
+    user.starts_with(GATEWAY_PREFIX)
 }
 
 impl HostnameUsers {

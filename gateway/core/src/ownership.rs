@@ -282,6 +282,13 @@ impl Owners {
         Ok(rank)
     }
 
+    /// Returns the first Ingress with the wildcard for a hostname, if its rank is lower than `rank`.
+    pub fn older_ingress_wildcard(&self, hostname: &str, rank: i64) -> Option<&Claimant> {
+        let holders = self.covering(hostname).into_iter().nth(1)?.into_iter();
+        let older = holders.filter(|each| each.claim.gateway.is_none() && each.rank < rank);
+        older.min_by_key(|each| each.age()).map(|each| &each.claimant)
+    }
+
     /// Returns the rank with which a namespace holds a name of a certificate.
     pub fn certificate_rank(&self, namespace: &str, hostname: &str) -> Option<i64> {
         let names = [Name::Hostname(hostname.to_owned()), Name::TlsWildcard(hostname.to_owned())];

@@ -8,7 +8,7 @@ use http::request::Parts;
 
 use crate::filter::{Canary, Filter};
 use crate::hostname::HostnameMap;
-use crate::hostname_users::HostnameUsers;
+use crate::hostname_users::{HostnameUsers, is_gateway};
 use crate::matcher::Matcher;
 use crate::model::{self, Match, PathMatch, Protocol, Retry, ServerTls, Timeouts};
 use crate::route_error::RouteError;
@@ -349,6 +349,13 @@ impl VirtualHost {
             || self.users.iter().any(|user| self.hostname_users.allows(name, user))
     }
 
+    /// Returns whether the routes of all namespaces may serve a name. A Gateway that gets a name only because its
+    /// namespace has it must not pass it on to the routes of others.
+    fn serves_with_all_routes(&self, name: &str) -> bool {
+        let mut gateways = self.users.iter().filter(|user| is_gateway(user));
+        !self.is_shared && gateways.all(|user| self.hostname_users.allows(name, user))
+    }
+
     /// Returns whether its own filters allow relaying a whole connection of a client.
     pub fn admits_connection(&self, client: IpAddr) -> bool {
         self.filters.iter().all(|filter| filter.admits_connection(client))
@@ -356,7 +363,7 @@ impl VirtualHost {
 
     /// Returns the route of a whole connection with this server name, which can be empty.
     pub fn stream_route(&self, server_name: &str) -> Option<&Route> {
-        self.candidates.get(server_name)?.first().map(|candidate| &*candidate.route)
+        self.candidates(server_name).next().map(|candidate| &*candidate.route)
     }
 
     /// Returns the match with the highest precedence for a normalized request.
@@ -375,7 +382,7 @@ impl VirtualHost {
             candidates.iter().filter(move |it| !(has_several_labels && it.single_label_wildcard))
         });
         matching.filter(move |it| {
-            let namespace = it.namespace.as_deref().filter(|_| self.is_shared);
+            let namespace = it.namespace.as_deref().filter(|_| !self.serves_with_all_routes(host_name));
             namespace.is_none_or(|namespace| self.hostname_users.allows(host_name, namespace))
         })
     }

@@ -194,7 +194,8 @@ impl Claims {
                 self.claim(&object, source, &ingress.metadata, claim).is_ok()
             });
             host.host.users = vec![ingress.namespace().to_owned()];
-            if matches!(host.host.protocol, Protocol::Http(_) | Protocol::Https(..)) {
+            // With TLS, a virtual host has certificates and a client policy, which are not for other namespaces.
+            if matches!(host.host.protocol, Protocol::Http(_)) {
                 host.host.users.push(INGRESSES.to_owned());
             }
             served.extend(is_granted.then(|| host.host.hostname.clone()));
@@ -227,12 +228,15 @@ impl Claims {
         let Some(Pending { record, refusals, .. }) = self.pending.remove(uid) else { return "{}".to_owned() };
         problems.extend(refusals.into_iter().take(MAX_REPORTED));
         problems.extend(self.notices.remove(uid).into_iter().flatten().take(MAX_REPORTED));
-        for (claim, _) in record.held.iter().filter(|(claim, _)| claim.is_on_nodes()) {
+        for (claim, rank) in record.held.iter().filter(|(claim, _)| claim.is_on_nodes()) {
             if let Name::Hostname(hostname) = &claim.name {
                 let server =
                     claim.gateway.as_deref().map_or_else(|| INGRESSES.to_owned(), hostname_users::gateway);
                 let users = fragment.hostname_users.entry(hostname.clone()).or_default();
                 users.extend([record.claimant.namespace.clone(), server]);
+                // A guest is served with the certificate of the wildcard that is shared with it.
+                let owner = self.owners.older_ingress_wildcard(hostname, *rank);
+                users.extend(owner.filter(|_| claim.gateway.is_none()).map(|it| it.namespace.clone()));
             }
         }
         // Cannot fail: it has no maps.

@@ -418,3 +418,50 @@ fn default_certificate_serves_hosts_without_tls_settings_as_their_controller_doe
         assert_eq!(get(&mut cluster, &format!("https://{host}/")), expected, "{class} {host}");
     }
 }
+
+#[test]
+fn tls_settings_of_another_namespace_apply_only_to_its_guests() {
+    for (host, is_older, expected) in
+        [("", true, "none"), ("*.example", false, "none"), ("*.example", true, "other")]
+    {
+        let mut cluster = cluster();
+        put_certificate(&mut cluster, "default", "tls");
+        if !is_older {
+            put(&mut cluster, "ingresses", "other/shop", ingress("a.example", "/"));
+        }
+        put(&mut cluster, "ingresses", "default/all", with_tls(ingress(host, "/"), &[]));
+        annotate(&mut cluster, "all", SHARE_ANNOTATION, "other");
+        put(&mut cluster, "ingresses", "other/shop", ingress("a.example", "/"));
+        assert_eq!(get(&mut cluster, "https://a.example/"), expected, "{host} {is_older}");
+    }
+}
+
+#[test]
+fn client_certificates_are_not_required_for_the_hostless_rules_of_others() {
+    let mut cluster = cluster();
+    let ca = ByteString(put_certificate(&mut cluster, "default", "tls").into());
+    cluster.patch("secrets", "tls", json!({"data": {"ca.crt": ca}}));
+    put(&mut cluster, "ingresses", "default/strict", with_tls(ingress("", "/strict"), &[]));
+    annotate(&mut cluster, "strict", "orlop.dev/client-ca-secret", "tls");
+    put(&mut cluster, "ingresses", "other/open", ingress("", "/"));
+    check_event(&mut cluster, "each rule needs a host");
+    assert_eq!(get(&mut cluster, "https://a.example/"), "other");
+}
+
+#[test]
+fn shared_gateway_passes_no_other_hostname_of_its_namespace_to_guests() {
+    let mut cluster = cluster();
+    put_certificate(&mut cluster, "default", "tls");
+    put(&mut cluster, "ingresses", "default/admin", ingress("a.example", "/"));
+    let listener = json!({"name": "l", "port": 443, "protocol": "HTTPS", "allowedRoutes": {"namespaces": {"from": "All"}},
+        "tls": {"certificateRefs": [{"kind": "Secret", "name": "tls"}]}});
+    put(
+        &mut cluster,
+        "gateways",
+        "default/edge",
+        json!({"gatewayClassName": "orlop", "listeners": [listener]}),
+    );
+    put(&mut cluster, "httproutes", "other/all", route("default", &[]));
+    assert_eq!(get(&mut cluster, "https://a.example/"), "none");
+    assert_eq!(get(&mut cluster, "https://b.example/"), "other");
+}

@@ -284,7 +284,8 @@ impl<'a> Translation<'a> {
                 "it needs a hostname for which no Ingress restricts access, because it would bypass that";
             self.findings.push(blocked("annotation ssl-passthrough", reason));
         }
-        let Some(policy) = &served.client_certificate else { return };
+        // All namespaces share the virtual host without a hostname. The routes there refuse clients by their own filter.
+        let Some(policy) = served.client_certificate.as_ref().filter(|_| !name.is_empty()) else { return };
         // A hostname that only a wildcard covers needs a virtual host of its own, with the same certificates.
         let mut settings =
             ServerTls { client_validation: Some(policy.clone().into()), ..ServerTls::default() };

@@ -93,6 +93,18 @@ impl<'a> Served<'a> {
             ));
             None
         });
+        let rules = spec.rules.as_deref().unwrap_or_default();
+        if client_certificate.is_some()
+            && (rules.is_empty() || rules.iter().any(|it| rule_host(it).is_empty()))
+        {
+            let reason =
+                "each rule needs a host, because all namespaces share the handshakes for other names";
+            reading.findings.push(Finding::new(
+                "the check of client certificates",
+                reason,
+                Consequence::BlocksHosts,
+            ));
+        }
         let access = &reading.settings.access;
         let refuses_clients = access.mechanisms() > 0
             || reading.block().is_some()
