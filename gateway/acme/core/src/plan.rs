@@ -61,8 +61,9 @@ struct Planner<'a> {
     snapshot: &'a Snapshot<'a>,
     now: Timestamp,
     owners: Owners,
-    /// Namespaces by the hostnames of their sources that Orlop does not serve. These have no owner.
-    namespaces: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    /// Sources that Orlop does not serve, which therefore have no claims, each with a hostname. The key is that hostname
+    /// without its first label.
+    unserved: BTreeMap<&'a str, Vec<(&'a str, &'a Source)>>,
     /// Namespace of each recent order, and the time until which it counts.
     orders: Vec<(String, Timestamp)>,
     plan: Plan,
@@ -105,6 +106,10 @@ pub fn plan(snapshot: &Snapshot<'_>, now: Timestamp) -> Plan {
     planner.plan
 }
 
+fn parent(hostname: &str) -> &str {
+    hostname.split_once('.').unwrap_or_default().1
+}
+
 // === impl Planner ===
 
 impl<'a> Planner<'a> {
@@ -122,13 +127,13 @@ impl<'a> Planner<'a> {
             snapshot,
             now,
             owners,
-            namespaces: BTreeMap::new(),
+            unserved: BTreeMap::new(),
             orders: Vec::new(),
             plan: Plan::default(),
         };
         for source in unserved {
             for hostname in &source.hostnames {
-                planner.namespaces.entry(hostname).or_default().insert(&source.target.key.namespace);
+                planner.unserved.entry(parent(hostname)).or_default().push((hostname, source));
             }
         }
         for record in records {
@@ -165,6 +170,14 @@ impl<'a> Planner<'a> {
         if request.addresses.is_empty() && request.dns().is_none() {
             let why = "waiting for an IP address in the status; check that the class is served by Orlop";
             return (Reason::Pending, why.to_owned());
+        }
+        // Only the other challenges show that the requests for a name reach the cluster.
+        let needs_claims = request.dns().is_some() && !request.issuer.allows_shared_hostnames;
+        let is_unclaimed =
+            |name: &&String| self.owners.certificate_rank(&request.secret.namespace, name).is_none();
+        if let Some(name) = request.hostnames.iter().filter(|_| needs_claims).find(is_unclaimed) {
+            let why = format!("waiting until {name} is served; check that the class is served by Orlop");
+            return (Reason::Pending, why);
         }
         let is_due = !record.is_backing_off(self.now)
             || record.failure().is_none_or(|(_, retry_at)| self.is_due(*retry_at));
@@ -204,12 +217,18 @@ impl<'a> Planner<'a> {
                 ));
             }
             // The hostnames of the last certificate are exempt, so that nobody can prevent its renewal.
-            let users =
-                self.namespaces.get(hostname.as_str()).filter(|_| !record.issued.contains(hostname))?;
-            let is_shared = users.iter().any(|user| *user != namespace);
-            is_shared.then(|| {
-                format!("an Ingress or Gateway of another namespace uses the hostname {hostname} too")
-            })
+            let unserved =
+                self.unserved.get(parent(hostname)).filter(|_| !record.issued.contains(hostname))?;
+            let rank = self.owners.certificate_rank(namespace, hostname);
+            let (name, source) = unserved.iter().find(|(name, source)| {
+                (name == hostname || name.starts_with('*') || hostname.starts_with('*'))
+                    && *source.target.key.namespace != *namespace
+                    && rank.is_none_or(|rank| source.created < rank)
+            })?;
+            Some(format!(
+                "the Ingress or Gateway {} of another controller uses the hostname {name} too",
+                source.target.key
+            ))
         };
         request.hostnames.iter().filter(|_| !request.issuer.allows_shared_hostnames).find_map(conflict)
     }

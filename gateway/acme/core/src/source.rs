@@ -32,6 +32,8 @@ pub struct Source {
     /// UID and resource version.
     pub(crate) version: Precondition,
     pub(crate) generation: Option<i64>,
+    /// Creation time, in seconds since 1970.
+    pub(crate) created: i64,
     /// Whether the object or one of its listeners names an issuer.
     has_issuer: bool,
     /// Whether only [`TLS_ACME_ANNOTATION`] asks for certificates, which other controllers obey too.
@@ -75,6 +77,7 @@ impl Source {
             target: ObjectRef::to(object),
             version: Precondition::same_version(object),
             generation: object.metadata().generation,
+            created: object.creation_timestamp().as_second(),
             has_issuer: annotation(ISSUER_ANNOTATION).is_some() && !object.is_terminating(),
             is_implicit: false,
             challenge: annotation(CHALLENGE_ANNOTATION),

@@ -394,6 +394,9 @@ fn listener_can_name_the_issuer_of_its_own_certificate() {
 fn wildcard_is_ordered_from_an_issuer_with_a_dns_provider() {
     let mut cluster = Cluster::new([ingress("shop", "web", "*.shop.example")]);
     cluster.configure_dns("namespaces", "blog, shop");
+    cluster.check_waits("CertificatePending: Secret web: waiting until *.shop.example is served");
+    let object = cluster.objects.remove(0);
+    cluster.serve(object, "");
     let request = cluster.reconcile().remove(0);
     assert_eq!(
         request.dns().unwrap().record("*.shop.example", "v".into()).name,
@@ -442,4 +445,23 @@ fn tls_acme_selects_the_default_issuer_unless_the_ingress_is_for_others() {
     assert!(cluster.reconcile()[0].issuer.directory.contains("acme-v02.api.letsencrypt.org"));
     cluster.objects[0]["metadata"]["annotations"]["cert-manager.io/cluster-issuer"] = json!("other");
     assert!(cluster.reconcile().is_empty());
+}
+
+#[test]
+fn ingress_of_another_controller_prevents_a_certificate_only_if_it_is_older() {
+    for (own, foreign, created, expected) in [
+        ("a.example", "a.example", "2026", 1),
+        ("a.example", "a.example", "1970", 0),
+        ("*.example", "a.example", "1970", 0),
+        ("a.example", "*.example", "1970", 0),
+        ("a.example", "b.example", "1970", 1),
+    ] {
+        let mut other = ingress("other", "web", foreign);
+        other["metadata"]["annotations"] = json!({});
+        other["metadata"]["creationTimestamp"] = json!(format!("{created}-01-01T00:00:00Z"));
+        let mut cluster = Cluster::new([other]);
+        cluster.configure_dns("email", "a@example");
+        cluster.serve(ingress("shop", "web", own), "");
+        assert_eq!(cluster.reconcile().len(), expected, "{own} {foreign} {created}");
+    }
 }
