@@ -10,11 +10,13 @@ use crate::storage;
 
 /// Name of the issuer that `kubernetes.io/tls-acme` selects.
 pub(crate) const DEFAULT: &str = "default";
+/// Name of the issuer that [`DEFAULT`] stands for unless it has a Secret, so that it avoids no restriction of that one.
+pub(crate) const DEFAULT_ALIAS: &str = "letsencrypt";
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Names and directories of the issuers that need no configuration.
 const BUILT_IN: [(&str, &str); 3] = [
     (DEFAULT, LETS_ENCRYPT),
-    ("letsencrypt", LETS_ENCRYPT),
+    (DEFAULT_ALIAS, LETS_ENCRYPT),
     ("letsencrypt-staging", "https://acme-staging-v02.api.letsencrypt.org/directory"),
 ];
 

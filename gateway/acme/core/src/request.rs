@@ -136,8 +136,13 @@ impl Request {
         }
         let name = name.filter(|name| api::names::is_dns1123_label(name));
         let name = name.ok_or(RequestError::IssuerName)?;
-        let configuration = settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
-        let issuer = Issuer::new(name, configuration.map(|secret| &**secret))?;
+        let configuration = |name: &str| settings.get_by_name(storage::NAMESPACE, &issuer::secret_name(name));
+        let name = if name == issuer::DEFAULT && configuration(name).is_none() {
+            issuer::DEFAULT_ALIAS
+        } else {
+            name
+        };
+        let issuer = Issuer::new(name, configuration(name).map(|secret| &**secret))?;
         if issuer.namespaces.as_ref().is_some_and(|all| !all.iter().any(|each| **each == *secret.namespace)) {
             return Err(RequestError::Namespace);
         }

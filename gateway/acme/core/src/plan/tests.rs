@@ -443,6 +443,10 @@ fn tls_acme_selects_the_default_issuer_unless_the_ingress_is_for_others() {
     let mut cluster = Cluster::new([]);
     cluster.serve(object, "");
     assert!(cluster.reconcile()[0].issuer.directory.contains("acme-v02.api.letsencrypt.org"));
+    cluster.configure_issuer("letsencrypt", "directory", "");
+    cluster.check_waits("CertificateInvalidRequest: Secret web: the issuer \"letsencrypt\" is disabled");
+    cluster.configure_issuer("default", "directory", "https://ca.example");
+    assert_eq!(cluster.reconcile()[0].issuer.directory, "https://ca.example");
     cluster.objects[0]["metadata"]["annotations"]["cert-manager.io/cluster-issuer"] = json!("other");
     assert!(cluster.reconcile().is_empty());
 }
