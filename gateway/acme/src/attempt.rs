@@ -28,7 +28,7 @@ use crate::failure::{self, interrupted};
 use crate::transport::{RetryAfter, Transport};
 use crate::{account, challenges};
 
-/// Maximum number of TXT records whose removal has failed, and is tried again after the next order.
+/// Maximum number of TXT records whose removal has failed, and is tried again.
 const MAX_LEFT_RECORDS: usize = 200;
 /// Maximum duration of an attempt, without the time that DNS may need.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -68,9 +68,14 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
     let record = stored.as_ref().map(Record::decode).unwrap_or_default().for_request(request);
     let mut attempt = Attempt { shared, request, record, stored, retry_after: RetryAfter::default() };
     // The caches of the plan may not have the result of the previous attempt yet.
-    let contents = Contents::of(attempt.tls_secret().await?.as_ref(), request);
-    if contents.is_current(Timestamp::now()) || attempt.record.is_backing_off(Timestamp::now()) {
+    if attempt.record.is_backing_off(Timestamp::now()) {
         return Ok(());
+    }
+    let contents = Contents::of(attempt.tls_secret().await?.as_ref(), request);
+    match (contents.is_current(Timestamp::now()), request.is_cleanup) {
+        (true, true) => return attempt.clean_up().await,
+        (false, false) => {}
+        _ => return Ok(()),
     }
     let timeout = TIMEOUT + request.dns().map(|dns| dns.propagation).unwrap_or_default();
     let outcome = match contents {
@@ -86,7 +91,8 @@ async fn try_run(shared: &Shared, request: &Request) -> Result<(), ClientError> 
             attempt.record.fail(failure, attempt.retry_after.get(), Timestamp::now(), rand::random());
         }
     }
-    attempt.remove_dns_records().await;
+    // After a failure, a later attempt removes them.
+    let _ = attempt.remove_dns_records().await;
     challenges::withdraw(&shared.client, attempt.save().await?).await
 }
 
@@ -214,11 +220,21 @@ impl Attempt<'_> {
         Ok(())
     }
 
+    /// Removes the TXT records that the order of the current certificate has left.
+    async fn clean_up(&mut self) -> Result<(), ClientError> {
+        self.record.order = None;
+        match self.remove_dns_records().await {
+            Ok(()) => self.record.succeed(self.request),
+            Err(failure) => self.record.fail(failure, None, Timestamp::now(), rand::random()),
+        }
+        self.save().await.map(drop)
+    }
+
     /// Removes the TXT records, unless the order continues. A record below a name hides that name from DNS wildcards.
-    async fn remove_dns_records(&mut self) {
-        let request = self.request;
+    async fn remove_dns_records(&mut self) -> Result<(), Failure> {
+        let (request, mut result) = (self.request, Ok(()));
         let Some(settings) = request.issuer.dns.as_ref().filter(|_| self.record.order.is_none()) else {
-            return;
+            return result;
         };
         for record in std::mem::take(&mut self.record.dns_records) {
             if let Err(failure) = dns::apply(&settings.provider, Change::Remove, &record).await {
@@ -226,8 +242,10 @@ impl Attempt<'_> {
                 if self.record.dns_records.len() < MAX_LEFT_RECORDS {
                     self.record.dns_records.insert(record);
                 }
+                result = Err(failure);
             }
         }
+        result
     }
 
     async fn poll_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), Failure> {

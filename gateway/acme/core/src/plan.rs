@@ -153,7 +153,8 @@ impl<'a> Planner<'a> {
         };
         let valid = format!("the certificate is valid until {}", certificate.not_after);
         if !self.is_due(certificate.renew_at) {
-            return (Reason::Issued, format!("{valid}, and is renewed at {}", certificate.renew_at));
+            let problem = self.clean_up(&record, request).map(|it| format!("; {it}")).unwrap_or_default();
+            return (Reason::Issued, format!("{valid}, and is renewed at {}{problem}", certificate.renew_at));
         }
         match (self.order(&record, request), self.is_due(certificate.not_after)) {
             ((reason, why), true) => (reason, format!("the certificate has expired; {why}")),
@@ -179,9 +180,7 @@ impl<'a> Planner<'a> {
             let why = format!("waiting until {name} is served; check that the class is served by Orlop");
             return (Reason::Pending, why);
         }
-        let is_due = !record.is_backing_off(self.now)
-            || record.failure().is_none_or(|(_, retry_at)| self.is_due(*retry_at));
-        if is_due && !self.snapshot.running.contains(&request.secret) {
+        if self.may_start(record, &request) {
             if let Some(until) =
                 self.limited_until(&request.secret.namespace).filter(|_| record.order.is_none())
             {
@@ -202,6 +201,24 @@ impl<'a> Planner<'a> {
             FailureKind::RateLimited => Reason::RateLimited,
         };
         (reason, format!("{}; next attempt at {retry_at}", failure.message))
+    }
+
+    /// Starts an attempt that removes the TXT records of a finished order, if any are left. Returns its last failure.
+    fn clean_up<'r>(&mut self, record: &'r Record, request: Request) -> Option<&'r str> {
+        if record.dns_records.is_empty() || request.issuer.dns.is_none() {
+            return None;
+        }
+        if self.may_start(record, &request) {
+            self.start(Request { is_cleanup: true, ..request });
+        }
+        record.failure().map(|(failure, _)| &*failure.message)
+    }
+
+    /// Returns whether neither a backoff nor another attempt delays an attempt.
+    fn may_start(&mut self, record: &Record, request: &Request) -> bool {
+        let is_due = !record.is_backing_off(self.now)
+            || record.failure().is_none_or(|(_, retry_at)| self.is_due(*retry_at));
+        is_due && !self.snapshot.running.contains(&request.secret)
     }
 
     /// Returns why a hostname may belong to another tenant.

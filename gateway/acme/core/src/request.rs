@@ -31,6 +31,8 @@ pub struct Request {
     pub challenge: Challenge,
     /// Addresses at which the sources are served.
     pub addresses: BTreeSet<IpAddr>,
+    /// Whether the certificate exists, and the attempt only removes the TXT records of its order.
+    pub is_cleanup: bool,
     /// UID of the first source that is a Gateway.
     pub(crate) gateway: Option<String>,
 }
@@ -163,6 +165,7 @@ impl Request {
             issuer,
             gateway: sources.iter().find_map(|source| source.gateway_uid()),
             challenge,
+            is_cleanup: false,
             addresses: sources.iter().flat_map(|source| source.addresses.iter().copied()).collect(),
         })
     }

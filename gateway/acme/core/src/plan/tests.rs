@@ -469,3 +469,20 @@ fn ingress_of_another_controller_prevents_a_certificate_only_if_it_is_older() {
         assert_eq!(cluster.reconcile().len(), expected, "{own} {foreign} {created}");
     }
 }
+
+#[test]
+fn txt_records_that_an_order_has_left_are_removed_with_backoff() {
+    let mut cluster = Cluster::new([]);
+    cluster.configure_dns("email", "a@example");
+    cluster.serve(shop(), "");
+    let request = cluster.reconcile().remove(0);
+    let txt = request.dns().unwrap().record("shop.example", "v".into());
+    cluster.order(&request, |record, _| record.dns_records.extend([txt]));
+    cluster.issue(&request);
+    assert!(!request.is_cleanup && cluster.reconcile()[0].is_cleanup);
+    cluster.order(&request, |record, now| record.fail(Failure::interrupted("cannot remove"), None, now, 0.0));
+    assert!(cluster.reconcile().is_empty());
+    assert_eq!((cluster.wait(), cluster.reconcile().len()), (2, 1));
+    cluster.order(&request, |record, _| record.dns_records.clear());
+    assert!(cluster.reconcile().is_empty());
+}
