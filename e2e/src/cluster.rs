@@ -263,6 +263,17 @@ impl Cluster {
         Ok(std::fs::remove_file(&archive)?)
     }
 
+    /// Loads an image with a statically linked program on every node.
+    ///
+    /// # Errors
+    /// If the image cannot be built or loaded.
+    pub fn load_static_program(&self, program: &Path, name: &str) -> Result<()> {
+        let archive = self.data_dir.with_extension("program.tar");
+        image::pack_static(program, name, &archive)?;
+        image::load(&archive, &self.data_dir, self.nodes)?;
+        Ok(std::fs::remove_file(&archive)?)
+    }
+
     /// Sends a signal to `up`.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 /// Image name.
@@ -44,17 +44,31 @@ pub fn pack(tool: &Path, archive: &Path) -> Result<()> {
         let bytes = std::fs::read(&library).with_context(|| format!("reading {}", library.display()))?;
         append(&mut layer, library.strip_prefix("/")?, &bytes, 0o755)?;
     }
-    let layer = layer.into_inner()?;
-    let digest = hex::encode(Sha256::digest(&layer));
+    let config = json!({"Entrypoint": ["/tool"], "Cmd": ["serve"], "Env": ["PATH=/", "FROM_IMAGE=yes"], "WorkingDir": "/"});
+    write(TOOL, &layer.into_inner()?, &config, archive)
+}
+
+/// Writes the archive of an image that has only a statically linked program, and runs it as an unprivileged user.
+///
+/// # Errors
+/// If files cannot be read or written.
+pub fn pack_static(program: &Path, name: &str, archive: &Path) -> Result<()> {
+    let mut layer = tar::Builder::new(Vec::new());
+    append(&mut layer, Path::new("program"), &std::fs::read(program).context("reading the program")?, 0o755)?;
+    write(name, &layer.into_inner()?, &json!({"Entrypoint": ["/program"], "User": "1000"}), archive)
+}
+
+fn write(name: &str, layer: &[u8], config: &Value, archive: &Path) -> Result<()> {
+    let digest = hex::encode(Sha256::digest(layer));
     let config = json!({
         "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
         "os": "linux",
-        "config": {"Entrypoint": ["/tool"], "Cmd": ["serve"], "Env": ["PATH=/", "FROM_IMAGE=yes"], "WorkingDir": "/"},
+        "config": config,
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
     });
-    let manifest = json!([{"Config": "config.json", "RepoTags": [TOOL], "Layers": ["layer.tar"]}]);
+    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
     let mut outer = tar::Builder::new(File::create(archive).context("creating the image archive")?);
-    append(&mut outer, Path::new("layer.tar"), &layer, 0o644)?;
+    append(&mut outer, Path::new("layer.tar"), layer, 0o644)?;
     append(&mut outer, Path::new("config.json"), config.to_string().as_bytes(), 0o644)?;
     append(&mut outer, Path::new("manifest.json"), manifest.to_string().as_bytes(), 0o644)?;
     outer.into_inner()?.flush()?;

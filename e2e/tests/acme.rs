@@ -1,26 +1,30 @@
 //! Certificates from Pebble, the ACME server for tests. Its random failures are on: it rejects valid nonces, and delays
 //! validations.
 
+#[path = "acme/cert_manager.rs"]
+mod cert_manager;
 #[path = "acme/wildcard.rs"]
 mod wildcard;
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::{Child, Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use e2e::cluster::ClusterDir;
+use e2e::cluster::{Cluster, ClusterDir};
 use e2e::harness::Threads;
 use e2e::kubectl::Kubectl;
 use e2e::wait::{eventually, eventually_within};
 use e2e::{harness, manifests};
 use nix::sys::signal::Signal;
-use preconditions::{BIND, CURL, DIG, KUBECTL, MOUNT, Need, PEBBLE, UNSHARE, programs};
+use preconditions::{BIND, CERT_MANAGER, CURL, DIG, KUBECTL, MOUNT, Need, PEBBLE, UNSHARE, programs};
 use serde_json::json;
 use tempfile::TempDir;
 
 const NEEDS: &[Need] = &[KUBECTL, PEBBLE, CURL, MOUNT, UNSHARE];
 const ANNOTATION: &str = "orlop.dev/acme-issuer=pebble";
+const LONG_TIER: &str = "long tier: cargo xtask nightly --only certificates";
 /// Timeout of an order.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Names that Pebble can resolve, in the domain `example`: that of an Ingress, and that of a Gateway.
@@ -51,14 +55,16 @@ fn main() -> ExitCode {
     let challenges = harness::test("one_order_is_served_by_all_nodes", NEEDS, || with_pebble(&[], check));
     let wildcard =
         harness::test("wildcard_is_issued_through_bind", &[NEEDS, &[BIND, DIG]].concat(), wildcard::test);
-    harness::run(
-        Threads::One,
-        [challenges, wildcard.ignored("long tier: cargo xtask nightly --only certificates")],
-    )
+    let needs = [NEEDS, &[CERT_MANAGER]].concat();
+    let cert_manager = harness::test("cert_manager_issues_through_an_ingress", &needs, cert_manager::test);
+    harness::run(Threads::One, [challenges, wildcard.ignored(LONG_TIER), cert_manager.ignored(LONG_TIER)])
 }
 
 /// Runs `check` with the addresses of three nodes, and with a Pebble that has these arguments.
-fn with_pebble(arguments: &[&str], check: fn(&Kubectl, &Pebble, &[&str]) -> Result<()>) -> Result<()> {
+fn with_pebble(
+    arguments: &[&str],
+    check: fn(&Cluster, &Kubectl, &Pebble, &[&str]) -> Result<()>,
+) -> Result<()> {
     let dir = ClusterDir::new(3)?;
     let mut up = dir.up()?;
     up.env("NO_PROXY", "localhost");
@@ -68,7 +74,7 @@ fn with_pebble(arguments: &[&str], check: fn(&Kubectl, &Pebble, &[&str]) -> Resu
     let addresses: Vec<&str> = addresses.split(' ').collect();
     ensure!(addresses.len() == 3, "{addresses:?}");
     let pebble = Pebble::start(&addresses, arguments)?;
-    let result = check(&kubectl, &pebble, &addresses).map_err(|error| {
+    let result = check(&cluster, &kubectl, &pebble, &addresses).map_err(|error| {
         let events = kubectl.ok(&["get", "events"]).unwrap_or_default();
         error.context(format!("{events}\n{}\n{}", pebble.log(), cluster.stderr()))
     });
@@ -76,7 +82,7 @@ fn with_pebble(arguments: &[&str], check: fn(&Kubectl, &Pebble, &[&str]) -> Resu
     result
 }
 
-fn check(kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
+fn check(_: &Cluster, kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
     let settings = json!({"directory": "https://localhost:14000/dir", "ca.crt": fs::read_to_string(pebble.file("cert"))?});
     let issuer = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "acme-issuer-pebble"},
         "type": "orlop.dev/acme", "stringData": settings});
@@ -146,12 +152,20 @@ fn check_failures(kubectl: &Kubectl) -> Result<()> {
     Ok(())
 }
 
-/// Fails unless there is a response, with any status.
-fn curl(arguments: &[&str]) -> Result<()> {
+/// Returns the output of curl. Fails unless there is a response, with any status.
+fn curl(arguments: &[&str]) -> Result<String> {
     let output =
         Command::new("curl").args(["-sS", "--noproxy", "*", "--max-time", "10"]).args(arguments).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the command for a program that runs in a folder, and resolves names with the file `hosts` there.
+fn with_hosts(folder: &Path, program: &Path) -> Command {
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", "mount --bind hosts /etc/hosts && exec \"$0\" \"$@\""]);
+    command.arg(program).current_dir(folder);
+    command
 }
 
 // === impl Pebble ===
@@ -171,16 +185,9 @@ impl Pebble {
             "retryAfter": {"authz": 1, "order": 1}});
         write("config", json!({"pebble": config}).to_string())?;
         let log = File::create(folder.path().join("log"))?;
-        let process = Command::new("unshare")
-            .args([
-                "--mount",
-                "sh",
-                "-c",
-                "mount --bind hosts /etc/hosts && exec \"$0\" -strict -config config \"$@\"",
-            ])
-            .arg(programs::clients_dir().join("pebble/pebble"))
+        let process = with_hosts(folder.path(), &programs::clients_dir().join("pebble/pebble"))
+            .args(["-strict", "-config", "config"])
             .args(arguments)
-            .current_dir(&folder)
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()?;

@@ -204,6 +204,7 @@ fn backups() -> Result<()> {
 
 fn certificates() -> Result<()> {
     execute(&mut script("e2e/clients/prepare"))?;
+    execute(&mut script("e2e/clients/prepare-cert-manager"))?;
     let orlop = cargo::build_orlop("release")?;
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "acme"]);
     execute(tests.args(["--", "--ignored"]).env("ORLOP_TEST_BINARY", orlop))

@@ -152,6 +152,8 @@ needs! {
     NODE_CLIENT = "Node.js client", |_| programs::has_clients(&["node/node_modules"]), PREPARE;
     /// The ACME server for tests.
     PEBBLE = "Pebble", |_| programs::has_clients(&["pebble/pebble"]), PREPARE;
+    /// The controllers, the HTTP-01 solver and the CRDs of cert-manager.
+    CERT_MANAGER = "cert-manager", |_| programs::has_clients(&["cert-manager/.versions"]), "run e2e/clients/prepare-cert-manager";
 }
 
 /// What containers and their network need.

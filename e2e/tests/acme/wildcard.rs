@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::process::{Child, Command};
 
 use anyhow::{Context as _, Result, ensure};
+use e2e::cluster::Cluster;
 use e2e::kubectl::Kubectl;
 use e2e::wait::{eventually, eventually_within};
 use preconditions::programs;
@@ -35,7 +36,7 @@ pub fn test() -> Result<()> {
     with_pebble(&["-dnsserver", "127.0.0.1:53"], check).with_context(|| bind.log())
 }
 
-fn check(kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
+fn check(_: &Cluster, kubectl: &Kubectl, pebble: &Pebble, addresses: &[&str]) -> Result<()> {
     let settings = json!({"directory": "https://localhost:14000/dir", "ca.crt": fs::read_to_string(pebble.file("cert"))?,
         "dns-provider": "rfc2136", "dns-server": "127.0.0.1", "dns-resolvers": "127.0.0.1",
         "tsig-key-name": "acme.example", "tsig-algorithm": "hmac-sha512", "tsig-secret": SECRET});
