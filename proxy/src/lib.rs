@@ -151,8 +151,7 @@ pub async fn run(
     let synced_revision =
         sync_status::publish(client, config.node_name.clone(), config.gateway_revision.clone());
     let host_addresses =
-        hostnet::links::watch_addresses(config.netns.as_deref(), vec![cidrs.pods, cidrs.services]);
-    let host_addresses = host_addresses.await.map_err(Error::Addresses)?;
+        hostnet::links::watch_addresses(config.netns.as_deref()).await.map_err(Error::Addresses)?;
     let mut proxy = ProxyServer {
         host_addresses,
         gateway_ports: config.gateway_ports,
@@ -277,32 +276,32 @@ impl ProxyServer {
                 std::mem::replace(published, synced_revision) != synced_revision
             });
             let change = tokio::select! {
-                            change = services.next() => change.map(|change| changes.service(&change)),
-                            change = slices.next() => change.map(|change| changes.slice(&change)),
-                            change = pods.next() => change.map(|change| changes.pod(&change)),
-                            change = nodes.next() => change.map(drop),
-                            Ok(()) = self.gateway_sockets.changed() => Some(()),
-                            Ok(()) = self.gateway_ports.changed() => {
-            changes.gateway_ports = true;
-            Some(())
-            }
-                            Ok(()) = self.host_addresses.changed() => Some(()),
-                            Ok(()) = self.unreachable_nodes.changed() => Some(()),
-                            waiting = self.load_balancers.retry_due() => {
-                                changes.services.extend(waiting);
-                                Some(())
-                            }
-                            _ = check_timer.tick() => {
-                                self.conflicts.report(self.port_owners.conflicts());
-                                self.check_rules().await;
-                                Some(())
-                            }
-                            // Errors are left to the timer.
-                            Ok(()) = self.ruleset_monitor.changed() => {
-                                self.check_rules().await;
-                                Some(())
-                            }
-                        };
+                change = services.next() => change.map(|change| changes.service(&change)),
+                change = slices.next() => change.map(|change| changes.slice(&change)),
+                change = pods.next() => change.map(|change| changes.pod(&change)),
+                change = nodes.next() => change.map(drop),
+                Ok(()) = self.gateway_sockets.changed() => Some(()),
+                Ok(()) = self.gateway_ports.changed() => {
+                    changes.gateway_ports = true;
+                    Some(())
+                }
+                Ok(()) = self.host_addresses.changed() => Some(()),
+                Ok(()) = self.unreachable_nodes.changed() => Some(()),
+                waiting = self.load_balancers.retry_due() => {
+                    changes.services.extend(waiting);
+                    Some(())
+                }
+                _ = check_timer.tick() => {
+                    self.conflicts.report(self.port_owners.conflicts());
+                    self.check_rules().await;
+                    Some(())
+                }
+                // Errors are left to the timer.
+                Ok(()) = self.ruleset_monitor.changed() => {
+                    self.check_rules().await;
+                    Some(())
+                }
+            };
             if change.is_none() {
                 return Ok(());
             }

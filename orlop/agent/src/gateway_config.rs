@@ -12,7 +12,6 @@ use client::core::writes::PatchType;
 use client::event_recorder::EventRecorder;
 use client::params::Patch;
 use client::{ChangeStream, InformerFactory, ListScope, SharedInformer};
-use config::cluster_network::ClusterNetwork;
 use gateway::{ListenError, Progress};
 use gateway_core::fragment;
 use gateway_core::model::Config;
@@ -68,15 +67,13 @@ struct Inputs {
 // === impl Surroundings ===
 
 impl Surroundings {
-    /// Begins to follow the addresses of the node's network namespace that are outside the networks of the cluster.
+    /// Begins to follow the addresses of the node's network namespace.
     pub async fn watch(
-        networks: &ClusterNetwork,
         netns: Option<&Path>,
         unreachable_nodes: &watch::Receiver<BTreeSet<String>>,
         has_proxy: bool,
     ) -> anyhow::Result<Self> {
-        let host_addresses =
-            hostnet::links::watch_addresses(netns, vec![networks.pods()?, networks.services()?]).await?;
+        let host_addresses = hostnet::links::watch_addresses(netns).await?;
         Ok(Self { host_addresses, unreachable_nodes: unreachable_nodes.clone(), has_proxy })
     }
 }

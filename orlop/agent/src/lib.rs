@@ -222,8 +222,7 @@ impl NodeProcess {
         node.spawn("host networks", overlaps);
         let unreachable_nodes = node.spawn_pod_network(name, network, &informers);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
-        let surroundings =
-            Surroundings::watch(&file.networks, netns.as_deref(), &unreachable_nodes, !flags.disable_proxy);
+        let surroundings = Surroundings::watch(netns.as_deref(), &unreachable_nodes, !flags.disable_proxy);
         let gateway = NodeGateway::new(name, *address, settings, surroundings.await?);
         let (networks, runtime, endpoints) = (&file.networks, &node.runtime, gateway.endpoints());
         let policies =

@@ -21,7 +21,7 @@ pub struct NodeArgs {
     /// IP address of this node. Default: the previous one while the host has it, otherwise that used to reach the servers
     #[arg(long, value_name = "IP")]
     pub node_ip: Option<Ipv4Addr>,
-    /// Public IPv4 or IPv6 address of this node, which Ingresses, Gateways and load balancers report. Can be repeated
+    /// Public IPv4 or IPv6 address of this node. Gateways and load balancers are served on it too, and statuses list it. Can be repeated
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub node_external_ip: Vec<IpAddr>,
     /// Label of this node. Can be repeated

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use api_typed::object::{Object, ObjectKey};
 use client_core::reflector::CacheChange;
-use gateway_core::addresses;
+use gateway_core::addresses::{self, OtherAddresses};
 use gateway_core::fragment::{self, Address, Fragment, ServicePort, Source};
 use gateway_core::model::Config;
 use k8s_openapi::api::core::v1::{Secret, Service};
@@ -30,7 +30,7 @@ pub struct GatewayInputs {
     /// Fragments for the load balancers, in the last configuration.
     relays: Vec<Fragment>,
     /// Further addresses of the node, in the last configuration.
-    other_addresses: BTreeSet<IpAddr>,
+    other_addresses: OtherAddresses,
     /// Services that the configuration uses, as `NAMESPACE/NAME`.
     services: BTreeSet<Arc<str>>,
     revision: u64,
@@ -52,7 +52,7 @@ impl GatewayInputs {
             fragments: BTreeMap::new(),
             load_balancers: BTreeMap::new(),
             relays: Vec::new(),
-            other_addresses: BTreeSet::new(),
+            other_addresses: OtherAddresses::default(),
             services: BTreeSet::new(),
             revision: 0,
             is_outdated: true,
@@ -114,9 +114,12 @@ impl GatewayInputs {
     /// Returns the configuration. `slices_of` returns the EndpointSlices of a Service, given as `NAMESPACE/NAME`.
     pub fn build(&mut self, node: &LocalNode, slices_of: impl Fn(&str) -> Vec<Arc<EndpointSlice>>) -> Config {
         let key = |port: &ServicePort| format!("{}/{}", port.namespace, port.name);
-        self.other_addresses = node.host_addresses.iter().copied().filter(|it| *it != self.address).collect();
+        self.other_addresses = OtherAddresses {
+            served: node.served_addresses().filter(|it| *it != self.address).collect(),
+            has_ipv6: node.host_addresses.iter().any(IpAddr::is_ipv6),
+        };
         let served = || self.load_balancers.values().filter(|_| node.load_balancer_address.is_some());
-        self.relays = served().filter_map(|it| it.relays(&node.host_addresses)).collect();
+        self.relays = served().filter_map(|it| it.relays(&self.other_addresses.served)).collect();
         let ports =
             self.fragments.values().chain(&self.relays).flat_map(|fragment| fragment.services.values());
         self.services = ports.map(|port| key(port).into()).collect();
@@ -223,7 +226,7 @@ mod tests {
     fn load_balancer_keeps_its_port_from_ingresses_and_is_relayed_on_ipv6() {
         use gateway_core::model::{Protocol, VirtualHost};
 
-        use crate::services::tests::{load_balancer, node};
+        use crate::services::tests::{load_balancer, public_node};
 
         let host = VirtualHost::new("", Protocol::Http(Vec::new()));
         let hosts = vec![fragment::Host { id: "web".into(), address: Address::All, port: 80, host }];
@@ -231,16 +234,20 @@ mod tests {
         inputs
             .apply_secret(&secret(serde_json::to_vec(&Fragment { hosts, ..Fragment::default() }).unwrap()))
             .unwrap();
-        let node = LocalNode { host_addresses: ["2001:db8::1".parse().unwrap()].into(), ..node() };
-        let mut check = |spec: serde_json::Value, expected: &str| {
+        let mut check = |external: &[&str], spec: serde_json::Value, expected: &str| {
             let new = Arc::new(load_balancer("Proxy", spec));
             inputs.apply_service(&CacheChange::Applied { new, old: None });
-            let listeners = inputs.build(&node, |_| Vec::new()).listeners;
+            let listeners = inputs.build(&public_node(external), |_| Vec::new()).listeners;
             let shown = listeners.iter().map(|it| format!("{} {:?};", it.address, it.hosts[0].source_ranges));
             assert_eq!(shown.collect::<Vec<_>>().concat(), expected);
         };
-        check(json!({"ports": [{"port": 81}]}), "0.0.0.0:80 None;[::]:80 None;");
-        check(json!({"loadBalancerSourceRanges": ["10.0.0.0/8"]}), "[2001:db8::1]:80 Some([10.0.0.0/8]);");
-        check(json!({"externalTrafficPolicy": "Local"}), "");
+        check(&[], json!({}), "");
+        check(&[], json!({"ports": [{"port": 81}]}), "0.0.0.0:80 None;[::]:80 None;");
+        check(
+            &["2001:db8::1"],
+            json!({"loadBalancerSourceRanges": ["10.0.0.0/8"]}),
+            "[2001:db8::1]:80 Some([10.0.0.0/8]);",
+        );
+        check(&["2001:db8::1"], json!({"externalTrafficPolicy": "Local"}), "");
     }
 }

@@ -135,7 +135,9 @@ pub struct LocalNode {
     pub zone: Option<String>,
     /// Main address on which the node serves load balancers. `None` if it serves none.
     pub load_balancer_address: Option<Ipv4Addr>,
-    /// Addresses at which other hosts can reach the node. It serves load balancers on these too.
+    /// Each `InternalIP` and `ExternalIP` in the status of the Node. Empty if it serves no load balancers.
+    pub listed_addresses: BTreeSet<IpAddr>,
+    /// Addresses that the host has.
     pub host_addresses: BTreeSet<IpAddr>,
     /// Addresses on which the node's gateway listens. `None` if they are unknown.
     pub gateway_sockets: Option<BTreeSet<SocketAddr>>,
@@ -146,14 +148,24 @@ pub struct LocalNode {
 impl LocalNode {
     /// Describes the node `name`, whose object may not exist yet.
     pub fn new(name: &str, node: Option<&Node>) -> LocalNode {
+        let serving = node.filter(|node| !is_excluded(node));
+        let entries = serving.and_then(|node| node.status.as_ref()?.addresses.as_ref()).into_iter().flatten();
+        let entries = entries.filter(|entry| matches!(&*entry.type_, "InternalIP" | "ExternalIP"));
         LocalNode {
             name: name.to_owned(),
             zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
-            load_balancer_address: node.filter(|node| !is_excluded(node)).and_then(node_address),
+            load_balancer_address: serving.and_then(node_address),
+            listed_addresses: entries.filter_map(|entry| entry.address.parse().ok()).collect(),
             host_addresses: BTreeSet::new(),
             gateway_sockets: None,
             unreachable_nodes: BTreeSet::new(),
         }
+    }
+
+    /// Returns the addresses for Gateways and load balancers: those that the Node lists, unless they are behind NAT. Any
+    /// other address of the host may be public without anybody having asked for that.
+    pub fn served_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.listed_addresses.intersection(&self.host_addresses).copied()
     }
 }
 

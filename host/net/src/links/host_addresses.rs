@@ -12,22 +12,17 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, Add
 use tokio::sync::watch;
 
 use super::Netlink;
-use crate::{Ipv4Net, NetError};
+use crate::NetError;
 
-/// Maximum number of addresses of each family. A port needs a socket for each.
-const MAX_ADDRESSES: usize = 8;
 /// A single address with at most this lifetime is one of [`Netlink::set_floating_address`].
 const MAX_FLOATING_SECONDS: u32 = 10;
 
 /// Returns the IPv4 and IPv6 addresses of a network namespace (`None`: the current one), and updates them as long as
-/// there is a receiver. Leaves out loopback, link-local, temporary and floating addresses, and those in `excluded`.
+/// there is a receiver. Leaves out loopback, link-local, temporary and floating addresses.
 ///
 /// # Errors
 /// If the addresses cannot be listed.
-pub async fn watch_addresses(
-    netns: Option<&Path>,
-    excluded: Vec<Ipv4Net>,
-) -> Result<watch::Receiver<BTreeSet<IpAddr>>, NetError> {
+pub async fn watch_addresses(netns: Option<&Path>) -> Result<watch::Receiver<BTreeSet<IpAddr>>, NetError> {
     let runtime = tokio::runtime::Handle::current();
     let subscribe = || {
         let _context = runtime.enter();
@@ -39,7 +34,7 @@ pub async fn watch_addresses(
     let subscription =
         Netlink { handle, task: tokio::spawn(connection), dumping: tokio::sync::Mutex::default() };
     let links = Netlink::open(netns)?;
-    let (sender, receiver) = watch::channel(links.host_addresses(&excluded).await?);
+    let (sender, receiver) = watch::channel(links.host_addresses().await?);
     tokio::spawn(async move {
         let _subscription = subscription;
         loop {
@@ -53,7 +48,7 @@ pub async fn watch_addresses(
             }
             while let Some(Some(_)) = messages.next().now_or_never() {}
             // After a failure, the known addresses stay in use until the next change.
-            if let Ok(current) = links.host_addresses(&excluded).await {
+            if let Ok(current) = links.host_addresses().await {
                 sender.send_if_modified(|known| std::mem::replace(known, current.clone()) != current);
             }
         }
@@ -94,18 +89,10 @@ fn lasting_address(message: &AddressMessage) -> Option<IpAddr> {
 }
 
 impl Netlink {
-    async fn host_addresses(&self, excluded: &[Ipv4Net]) -> Result<BTreeSet<IpAddr>, NetError> {
+    async fn host_addresses(&self) -> Result<BTreeSet<IpAddr>, NetError> {
         let failed = NetError::of::<rtnetlink::Error>("list addresses");
         let messages: Vec<_> = self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
-        let is_excluded =
-            |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if excluded.iter().any(|it| it.contains(ip)));
-        // The kernel lists the devices in the order of their creation, so those of other software come last.
-        let (ipv4, ipv6): (Vec<IpAddr>, Vec<IpAddr>) = messages
-            .iter()
-            .filter_map(lasting_address)
-            .filter(|ip| !is_excluded(ip))
-            .partition(IpAddr::is_ipv4);
-        Ok([ipv4, ipv6].into_iter().flat_map(|family| family.into_iter().take(MAX_ADDRESSES)).collect())
+        Ok(messages.iter().filter_map(lasting_address).collect())
     }
 }
 

@@ -1,7 +1,7 @@
 //! What the gateway of a node does for load balancers on the addresses of the nodes.
 //!
 //! Pods have only IPv4, and nftables cannot translate between the families. So the gateway accepts the TCP connections
-//! to the node's IPv6 addresses, and relays them.
+//! to the IPv6 addresses that the Node lists, and relays them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

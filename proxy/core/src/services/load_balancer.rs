@@ -67,8 +67,8 @@ pub(super) fn rules(
 /// Returns the IPv4 addresses on which a node serves the load balancers that have no address of their own.
 fn own_addresses(node: &LocalNode) -> Vec<Ipv4Addr> {
     let Some(main) = node.load_balancer_address else { return Vec::new() };
-    let others = node.host_addresses.iter().filter_map(|address| match address {
-        IpAddr::V4(address) if *address != main => Some(*address),
+    let others = node.served_addresses().filter_map(|address| match address {
+        IpAddr::V4(address) if address != main => Some(address),
         _ => None,
     });
     std::iter::once(main).chain(others).collect()

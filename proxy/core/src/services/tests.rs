@@ -11,10 +11,24 @@ pub(crate) fn node() -> LocalNode {
         name: "a".into(),
         zone: Some("x".into()),
         load_balancer_address: Some([10, 0, 0, 1].into()),
+        listed_addresses: BTreeSet::new(),
         host_addresses: BTreeSet::new(),
         gateway_sockets: Some([([192, 0, 2, 7], 80).into()].into()),
         unreachable_nodes: ["lost".to_owned()].into(),
     }
+}
+
+/// Returns the Node `a` with these `ExternalIP`s.
+pub(crate) fn node_object(external: &[&str]) -> Node {
+    let external = external.iter().map(|address| json!({"type": "ExternalIP", "address": address}));
+    let addresses = Vec::from_iter(external.chain([json!({"type": "InternalIP", "address": "10.0.0.1"})]));
+    serde_json::from_value(json!({"metadata": {"name": "a"}, "status": {"addresses": addresses}})).unwrap()
+}
+
+/// Returns a node with these `ExternalIP`s, whose host has public addresses of both families.
+pub(crate) fn public_node(external: &[&str]) -> LocalNode {
+    let host_addresses = ["10.0.0.1", "203.0.113.1", "2001:db8::1"].map(|it| it.parse().unwrap()).into();
+    LocalNode { host_addresses, ..LocalNode::new("a", Some(&node_object(external))) }
 }
 
 /// Returns a Service with a cluster IP and the port 80, unless `spec` has other ports.
@@ -146,10 +160,10 @@ fn node_serves_only_assigned_ports_on_its_own_address() {
 }
 
 #[test]
-fn load_balancer_is_served_and_restricted_on_each_ipv4_address_of_the_node() {
+fn load_balancer_is_served_and_restricted_on_each_ipv4_address_that_the_node_lists_and_has() {
     let web = load_balancer("Proxy", json!({"loadBalancerSourceRanges": ["172.16.0.0/12"]}));
-    let host_addresses = ["10.0.0.1", "203.0.113.1", "2001:db8::1"].map(|it| it.parse().unwrap()).into();
-    let node = LocalNode { host_addresses, ..node() };
+    assert_eq!(build_service_rules(&web, &[], &public_node(&[])).len(), 1);
+    let node = public_node(&["203.0.113.1", "198.51.100.1", "2001:db8::1"]);
     let rules = build_service_rules(&web, &[], &node);
     assert_eq!(Vec::from_iter(rules.keys().map(|it| it.address.to_string())), ["10.0.0.1", "203.0.113.1"]);
     assert!(rules.values().all(|pool| pool.source_ranges.is_some()));
