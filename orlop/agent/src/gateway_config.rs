@@ -57,6 +57,7 @@ struct Inputs {
     node_name: String,
     nodes: SharedInformer<Node>,
     slices: SharedInformer<EndpointSlice>,
+    node_changes: ChangeStream<Node>,
     secret_changes: ChangeStream<Secret>,
     slice_changes: ChangeStream<EndpointSlice>,
     service_changes: ChangeStream<Service>,
@@ -216,6 +217,7 @@ impl Inputs {
         tokio::join!(secrets.synced(), nodes.synced(), slices.synced(), services.synced());
         let mut inputs = Self {
             node_name,
+            node_changes: nodes.subscribe(),
             secret_changes: secrets.subscribe(),
             slice_changes: slices.subscribe(),
             nodes,
@@ -231,6 +233,7 @@ impl Inputs {
     /// Waits for changes, and applies them. Returns `None` if the informers have stopped.
     async fn changed(&mut self) -> Option<()> {
         tokio::select! {
+            change = self.node_changes.next() => self.state.apply_node(&self.node_name, &change?),
             change = self.secret_changes.next() => self.apply_secret(change?),
             change = self.slice_changes.next() => self.state.apply_slice(&change?),
             change = self.service_changes.next() => self.apply_service(&change?),
@@ -242,6 +245,9 @@ impl Inputs {
     }
 
     fn apply_waiting(&mut self) {
+        while let Some(change) = self.node_changes.try_next() {
+            self.state.apply_node(&self.node_name, &change);
+        }
         while let Some(change) = self.secret_changes.try_next() {
             self.apply_secret(change);
         }

@@ -12,7 +12,7 @@ use client_core::reflector::CacheChange;
 use gateway_core::addresses::{self, OtherAddresses};
 use gateway_core::fragment::{self, Address, Fragment, ServicePort, Source};
 use gateway_core::model::Config;
-use k8s_openapi::api::core::v1::{Secret, Service};
+use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use self::load_balancers::LoadBalancer;
@@ -101,6 +101,16 @@ impl GatewayInputs {
         };
         self.is_outdated |= self.load_balancers.remove(&key) != new;
         self.load_balancers.extend(new.map(|new| (key, new)));
+    }
+
+    /// Applies a change of any Node, on the node `name`.
+    pub fn apply_node(&mut self, name: &str, change: &CacheChange<Node>) {
+        let (old, new) = match change {
+            CacheChange::Applied { new, old } if new.name() == name => (old.as_deref(), Some(new.as_ref())),
+            CacheChange::Deleted { last } if last.name() == name => (Some(last.as_ref()), None),
+            _ => return,
+        };
+        self.is_outdated |= LocalNode::new(name, old) != LocalNode::new(name, new);
     }
 
     /// Applies a change of an EndpointSlice.
@@ -213,6 +223,21 @@ mod tests {
         assert_eq!((inputs.is_outdated(), inputs.revision()), (false, 7));
         inputs.apply_slice(&slice("web", 5));
         assert_eq!((inputs.is_outdated(), inputs.revision()), (true, 7));
+    }
+
+    #[test]
+    fn only_changes_of_the_own_node_require_another_configuration() {
+        let node = |external: &[&str]| Arc::new(crate::services::tests::node_object(external));
+        for (name, old, expected) in [
+            ("a", None, true),
+            ("a", Some(node(&["2001:db8::1"])), true),
+            ("a", Some(node(&[])), false),
+            ("b", None, false),
+        ] {
+            let mut inputs = inputs();
+            inputs.apply_node(name, &CacheChange::Applied { new: node(&[]), old });
+            assert_eq!(inputs.is_outdated(), expected);
+        }
     }
 
     #[test]
