@@ -58,6 +58,7 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
     )));
     let (mut checks, mut interval, mut acks) = (0_u32, CHECK_INTERVAL, node.acks.subscribe());
     let mut changes = node.informers.get::<core::Node>(ListScope::all()).subscribe();
+    let mut has_replaced_addresses = false;
     loop {
         let mismatch = tokio::select! {
             found = wait_for_status_mismatch(&node, &registered, &mut changes, health.not_ready.is_some(), interval) => found,
@@ -76,13 +77,20 @@ pub(crate) async fn run_node_status_loop(node: Arc<KubeletContext>) {
             known_images = images().await;
         }
         health = node.health().await;
-        let status = node_status::status(
+        let mut status = node_status::status(
             &node.machine,
             &health,
             &known_images,
             registered.status.as_ref(),
             Timestamp::now(),
         );
+        if let Some(stored) = &registered.status {
+            // Once the addresses of the previous process are gone, any further one is from another program, and stays.
+            has_replaced_addresses |= stored.addresses == status.addresses;
+            if has_replaced_addresses && node_status::has_addresses(stored, &status) {
+                status.addresses = None;
+            }
+        }
         let changed = registered.status.as_ref().is_none_or(|old| node_status::status_changed(old, &status));
         if (changed || sent_at.is_none_or(|at| at.elapsed() >= STATUS_UPDATE_INTERVAL))
             && let Some(now) = send_status(&node.client, &node.config.node_name, &status).await

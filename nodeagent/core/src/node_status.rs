@@ -250,6 +250,7 @@ pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
             conditions.sort_by(|one, other| one.type_.cmp(&other.type_));
             conditions.iter_mut().for_each(|it| it.last_heartbeat_time = None);
         }
+        status.addresses.take_if(|_| b.addresses.is_none());
         // The API server omits an empty list.
         status.images.take_if(|images| images.is_empty());
         for list in status.capacity.iter_mut().chain(&mut status.allocatable) {
@@ -258,6 +259,11 @@ pub fn status_changed(a: &NodeStatus, b: &NodeStatus) -> bool {
         status
     };
     without_heartbeats(a) != without_heartbeats(b)
+}
+
+/// Returns whether a stored status has all addresses of the node's `own` one. Others may have added further ones.
+pub fn has_addresses(stored: &NodeStatus, own: &NodeStatus) -> bool {
+    own.addresses.iter().flatten().all(|address| stored.addresses.iter().flatten().any(|it| it == address))
 }
 
 #[cfg(test)]
@@ -298,5 +304,16 @@ mod tests {
         assert!(!status_changed(&stored, &own));
         stored.conditions.as_mut().unwrap().pop();
         assert!(status_changed(&stored, &own));
+    }
+
+    #[test]
+    fn addresses_of_others_can_stay() {
+        let own = status(&MachineInfo::default(), &NodeHealth::default(), &[], None, Timestamp::UNIX_EPOCH);
+        let mut stored = own.clone();
+        let external = NodeAddress { address: "203.0.113.1".into(), type_: "ExternalIP".into() };
+        stored.addresses.as_mut().unwrap().push(external);
+        assert!(has_addresses(&stored, &own) && !has_addresses(&own, &stored));
+        assert!(status_changed(&stored, &own));
+        assert!(!status_changed(&stored, &NodeStatus { addresses: None, ..own }));
     }
 }
