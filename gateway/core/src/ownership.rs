@@ -20,6 +20,14 @@ pub const RECORD_ANNOTATION: &str = "orlop.dev/gateway-claims";
 const PRIVATE_DOMAINS: [&str; 9] =
     ["corp", "example", "home", "internal", "invalid", "lan", "local", "localhost", "test"];
 
+/// Start of the types of a load balancer's conditions for single ports; see [`port_condition`].
+pub const PORT_CONDITION_PREFIX: &str = "orlop.dev/Port-";
+
+/// Returns the type of the condition whose transition time says since when a load balancer has a port of the nodes.
+pub fn port_condition(protocol: &str, port: i32) -> String {
+    format!("{PORT_CONDITION_PREFIX}{port}-{protocol}")
+}
+
 /// Something that has an owner.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Name {
@@ -93,6 +101,9 @@ pub struct Record {
     pub held: Vec<(Claim, i64)>,
     /// Refused names, each with the UID of the owner.
     pub refused: BTreeSet<(Name, String)>,
+    /// Ports of the nodes that the object uses, each with the time since which any Ingress or Gateway has used it without
+    /// a break, in seconds since 1970.
+    pub ports_since: Vec<(u16, i64)>,
 }
 
 /// Granted claim.

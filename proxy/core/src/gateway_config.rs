@@ -12,12 +12,13 @@ use client_core::reflector::CacheChange;
 use gateway_core::addresses::{self, OtherAddresses};
 use gateway_core::fragment::{self, Address, Fragment, ServicePort, Source};
 use gateway_core::model::Config;
+use gateway_core::ownership::{RECORD_ANNOTATION, Record};
 use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use self::load_balancers::LoadBalancer;
 use crate::changes::{affected_objects, service_of};
-use crate::port_owners::GatewayPorts;
+use crate::port_owners::{GatewayPorts, UNKNOWN_TIME};
 use crate::services::{LocalNode, addresses_on, cluster_backends};
 
 /// What the configuration of a node's gateway is made of.
@@ -26,6 +27,8 @@ pub struct GatewayInputs {
     address: IpAddr,
     /// Fragments by the key of their Secret.
     fragments: BTreeMap<ObjectKey, Fragment>,
+    /// [`Record::ports_since`] of these Secrets.
+    ports_since: BTreeMap<ObjectKey, Vec<(u16, i64)>>,
     load_balancers: BTreeMap<ObjectKey, LoadBalancer>,
     /// Fragments for the load balancers, in the last configuration.
     relays: Vec<Fragment>,
@@ -50,6 +53,7 @@ impl GatewayInputs {
         Self {
             address,
             fragments: BTreeMap::new(),
+            ports_since: BTreeMap::new(),
             load_balancers: BTreeMap::new(),
             relays: Vec::new(),
             other_addresses: OtherAddresses::default(),
@@ -84,8 +88,14 @@ impl GatewayInputs {
                 let json = new.data.as_ref().and_then(|data| data.get(fragment::SECRET_KEY));
                 let fragment = serde_json::from_slice(json.map(|json| json.0.as_slice()).unwrap_or_default());
                 self.fragments.insert(new.key(), fragment.map_err(|_| InvalidFragment(new.key()))?);
+                let record =
+                    serde_json::from_str::<Record>(new.annotation(RECORD_ANNOTATION).unwrap_or_default());
+                self.ports_since.insert(new.key(), record.unwrap_or_default().ports_since);
             }
-            CacheChange::Deleted { last } => drop(self.fragments.remove(&last.key())),
+            CacheChange::Deleted { last } => {
+                self.fragments.remove(&last.key());
+                self.ports_since.remove(&last.key());
+            }
             CacheChange::Synced | CacheChange::Relisted { .. } => return Ok(()),
         }
         self.is_outdated = true;
@@ -173,9 +183,12 @@ impl GatewayInputs {
     pub fn ports(&self) -> GatewayPorts {
         let mut ports = GatewayPorts::new();
         // Challenges of ACME have no source.
-        for fragment in self.fragments.values().filter(|it| !it.source.uid.is_empty()) {
+        for (key, fragment) in self.fragments.iter().filter(|(_, it)| !it.source.uid.is_empty()) {
             for host in fragment.hosts.iter().filter(|it| !matches!(it.address, Address::Floating(_))) {
-                ports.entry(host.port).or_default().insert(fragment.source.clone());
+                let recorded =
+                    self.ports_since.get(key).into_iter().flatten().find(|(port, _)| *port == host.port);
+                let since = recorded.map_or(UNKNOWN_TIME, |(_, since)| *since);
+                ports.entry(host.port).or_default().insert((since, fragment.source.clone()));
             }
         }
         ports

@@ -1,13 +1,16 @@
 //! Decides who keeps a port of a node that host ports, load balancers and the gateway all want.
 //!
-//! A pod keeps its host port only if it is older than all Services, Ingresses and Gateways that use the port. Between a
-//! load balancer and the gateway, the load balancer controller has decided: a Service keeps the ports in its status.
+//! A pod keeps its host port if it was created before any Service, Ingress or Gateway got the port. The controllers
+//! record that time, because an old object can be edited. Between a load balancer and the gateway, the load balancer
+//! controller has decided: a Service keeps the ports in its status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use api_typed::object::{ObjectKey, TypedObject};
+use api_typed::condition::HasConditions as _;
+use api_typed::object::{Object as _, ObjectKey, TypedObject};
 use gateway_core::fragment::Source;
+use gateway_core::ownership::port_condition;
 use k8s_openapi::api::core::v1::{Pod, Service};
 
 use crate::host_ports::build_host_port_rules;
@@ -17,8 +20,12 @@ use crate::services::{Frontend, LocalNode, Protocol, ServiceRules};
 /// Maximum number of Ingresses and Gateways that are told of one conflict. The oldest come first.
 const MAX_REPORTED: usize = 20;
 
-/// Ingresses and Gateways by the TCP ports that they use on the addresses of a node.
-pub type GatewayPorts = BTreeMap<u16, BTreeSet<Source>>;
+/// Time of a port for which no controller has recorded one yet. Every pod is older.
+pub(crate) const UNKNOWN_TIME: i64 = i64::MAX;
+
+/// Ingresses and Gateways by the TCP ports that they use on the addresses of a node, each after the time since which the
+/// port is in use, in seconds since 1970.
+pub type GatewayPorts = BTreeMap<u16, BTreeSet<(i64, Source)>>;
 
 /// Users of the ports of a node.
 #[derive(Debug, Default)]
@@ -32,7 +39,8 @@ pub struct PortOwners {
 #[derive(Debug, PartialEq, Eq)]
 struct User {
     source: Source,
-    frontends: Vec<Frontend>,
+    /// Each with the time since which the object has it, in seconds since 1970.
+    frontends: BTreeMap<Frontend, i64>,
 }
 
 /// Object that does not get a port. `Display` returns a sentence for both objects.
@@ -64,6 +72,12 @@ fn set(users: &mut BTreeMap<ObjectKey, User>, key: ObjectKey, user: Option<User>
     has_changed
 }
 
+/// Returns the time at which the controller has assigned the port of a frontend to a Service.
+fn assigned_at(service: &Service, frontend: Frontend) -> i64 {
+    let condition = service.condition(&port_condition(frontend.protocol.name(), frontend.port.into()));
+    condition.map_or(UNKNOWN_TIME, |it| it.last_transition_time.0.as_second())
+}
+
 /// Returns whether a host port would take the connections to a frontend.
 fn overlaps(host_port: Frontend, frontend: Frontend) -> bool {
     (host_port.protocol, host_port.port) == (frontend.protocol, frontend.port)
@@ -80,12 +94,21 @@ impl PortOwners {
 
     /// Records a changed or deleted Service. Returns whether its ports have changed.
     pub fn set_service(&mut self, key: ObjectKey, service: Option<&Service>, node: &LocalNode) -> bool {
-        set(&mut self.load_balancers, key, service.and_then(|it| User::new(it, bound_frontends(it, node))))
+        let user = service.and_then(|service| {
+            User::new(
+                service,
+                bound_frontends(service, node).into_iter().map(|it| (it, assigned_at(service, it))),
+            )
+        });
+        set(&mut self.load_balancers, key, user)
     }
 
     /// Records a changed or deleted pod of the node. Returns whether its host ports have changed.
     pub fn set_pod(&mut self, key: ObjectKey, pod: Option<&Pod>) -> bool {
-        let user = pod.and_then(|pod| User::new(pod, build_host_port_rules(pod).into_keys().collect()));
+        let user = pod.and_then(|pod| {
+            let created = pod.creation_timestamp().as_second();
+            User::new(pod, build_host_port_rules(pod).into_keys().map(|it| (it, created)))
+        });
         set(&mut self.pods, key, user)
     }
 
@@ -124,46 +147,48 @@ impl PortOwners {
             if let Some(owner) = self.older_user(pod, frontend) {
                 add(frontend, owner, pod, false);
             } else {
-                self.load_balancers_on(frontend).for_each(|it| add(frontend, pod, it, false));
-                self.gateway_users(frontend).for_each(|it| add(frontend, pod, it, true));
+                self.load_balancers_on(frontend).for_each(|(_, it)| add(frontend, pod, it, false));
+                self.gateway_users(frontend).for_each(|(_, it)| add(frontend, pod, it, true));
             }
         }
         for service in self.load_balancers.values() {
-            for &frontend in &service.frontends {
-                self.gateway_users(frontend).for_each(|it| add(frontend, &service.source, it, true));
+            for &frontend in service.frontends.keys() {
+                self.gateway_users(frontend).for_each(|(_, it)| add(frontend, &service.source, it, true));
             }
         }
         conflicts
     }
 
     fn host_ports(&self) -> impl Iterator<Item = (&Source, Frontend)> {
-        self.pods.values().flat_map(|pod| pod.frontends.iter().map(move |frontend| (&pod.source, *frontend)))
+        self.pods.values().flat_map(|pod| pod.frontends.keys().map(move |frontend| (&pod.source, *frontend)))
     }
 
-    /// Returns the object to which a pod loses a host port. With equal ages the pod loses, because that affects fewer
+    /// Returns the object to which a pod loses a host port. With equal times the pod loses, because that affects fewer
     /// clients.
     fn older_user(&self, pod: &Source, host_port: Frontend) -> Option<&Source> {
         let oldest = self.load_balancers_on(host_port).chain(self.gateway_users(host_port)).min();
-        oldest.filter(|oldest| oldest.created <= pod.created)
+        oldest.filter(|(since, _)| *since <= pod.created).map(|(_, source)| source)
     }
 
-    fn load_balancers_on(&self, host_port: Frontend) -> impl Iterator<Item = &Source> {
-        let users = self.load_balancers.values();
-        users
-            .filter(move |user| user.frontends.iter().any(|it| overlaps(host_port, *it)))
-            .map(|user| &user.source)
+    fn load_balancers_on(&self, host_port: Frontend) -> impl Iterator<Item = (i64, &Source)> {
+        self.load_balancers.values().filter_map(move |user| {
+            let (_, since) = user.frontends.iter().find(|(it, _)| overlaps(host_port, **it))?;
+            Some((*since, &user.source))
+        })
     }
 
-    fn gateway_users(&self, frontend: Frontend) -> impl Iterator<Item = &Source> {
+    fn gateway_users(&self, frontend: Frontend) -> impl Iterator<Item = (i64, &Source)> {
         let can_conflict = frontend.protocol == Protocol::Tcp && !frontend.address.is_loopback();
-        self.gateway.get(&frontend.port).filter(|_| can_conflict).into_iter().flatten().take(MAX_REPORTED)
+        let users = self.gateway.get(&frontend.port).filter(|_| can_conflict).into_iter().flatten();
+        users.take(MAX_REPORTED).map(|(since, source)| (*since, source))
     }
 }
 
 // === impl User ===
 
 impl User {
-    fn new<K: TypedObject>(object: &K, frontends: Vec<Frontend>) -> Option<Self> {
+    fn new<K: TypedObject>(object: &K, frontends: impl Iterator<Item = (Frontend, i64)>) -> Option<Self> {
+        let frontends = BTreeMap::from_iter(frontends);
         (!frontends.is_empty()).then(|| Self { source: source_of(object), frontends })
     }
 }
@@ -174,7 +199,7 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [owner, refused] =
             [&self.owner, &self.refused].map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
-        let (port, protocol) = (self.port, format!("{:?}", self.protocol).to_uppercase());
+        let (port, protocol) = (self.port, self.protocol.name());
         write!(f, "port {port}/{protocol} is not served for {refused}, because {owner} had it first")
     }
 }
@@ -203,21 +228,26 @@ mod tests {
         assert_eq!(shown.collect::<Vec<_>>(), expected);
     }
 
-    fn with_ingress(created: i64) -> PortOwners {
-        let ingress = Source { created, kind: "Ingress".into(), ..Source::default() };
-        PortOwners { gateway: [(80, [ingress].into())].into(), ..PortOwners::default() }
+    /// Returns an Ingress of the second 0, which got the port 80 at this time.
+    fn with_ingress(since: i64) -> PortOwners {
+        let ingress = Source { kind: "Ingress".into(), ..Source::default() };
+        PortOwners { gateway: [(80, [(since, ingress)].into())].into(), ..PortOwners::default() }
     }
 
-    fn with_load_balancer(mut owners: PortOwners, created: i64) -> PortOwners {
+    /// Adds such a Service.
+    fn with_load_balancer(mut owners: PortOwners, since: i64) -> PortOwners {
         let mut service = load_balancer("Proxy", json!({}));
-        let time = format!("1970-01-01T00:00:{created:02}Z");
-        service.metadata.creation_timestamp = serde_json::from_value(json!(time)).unwrap();
+        service.metadata.creation_timestamp = serde_json::from_value(json!("1970-01-01T00:00:00Z")).unwrap();
+        let time = format!("1970-01-01T00:00:{since:02}Z");
+        let condition = json!({"type": "orlop.dev/Port-80-TCP", "lastTransitionTime": time});
+        let conditions = service.status.as_mut().unwrap().conditions.as_mut().unwrap();
+        conditions.push(serde_json::from_value(condition).unwrap());
         owners.set_service(ObjectKey::cluster("s"), Some(&service), &node());
         owners
     }
 
     #[test]
-    fn oldest_user_keeps_a_port() {
+    fn first_user_keeps_a_port_whatever_the_age_of_the_objects() {
         check(with_ingress(9), "", false, &["Ingress > Pod"]);
         check(with_ingress(10), "10.0.0.1", false, &["Ingress > Pod"]);
         check(with_ingress(11), "", true, &["Pod > Ingress"]);

@@ -42,6 +42,15 @@ impl Protocol {
         }
     }
 
+    /// Name in the API.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Protocol::Tcp => "TCP",
+            Protocol::Udp => "UDP",
+            Protocol::Sctp => "SCTP",
+        }
+    }
+
     pub(crate) fn parse(name: Option<&str>) -> Option<Protocol> {
         match name.unwrap_or("TCP") {
             "TCP" => Some(Protocol::Tcp),

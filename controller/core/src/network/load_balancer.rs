@@ -17,6 +17,7 @@ use api_typed::load_balancer::{
     ready_condition,
 };
 use api_typed::object::Object as _;
+use gateway_core::ownership::{PORT_CONDITION_PREFIX, port_condition};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -24,7 +25,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 
-use self::allocations::{Allocations, Claim};
+use self::allocations::{Allocations, Claim, Port};
 use self::assignment::{Assignment, Request};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller, ControllerState};
@@ -88,7 +89,7 @@ impl Controller for LoadBalancerController {
         else {
             allocations.reserve(key, BTreeSet::new());
             if let Some(service) = service.filter(|service| ready_condition(service).is_some()) {
-                plan.push_sequential(set_status(service, &[], None));
+                plan.push_sequential(set_status(service, &[], &[]));
             }
             return plan;
         };
@@ -107,16 +108,23 @@ impl Controller for LoadBalancerController {
             EventInfo::warning(&subject, "SyncLoadBalancerFailed", condition.message.clone())
         };
         let desired = desired_ingress(&assignment, source);
-        if ready_condition(service) != Some(&condition) {
+        let has_changed = ready_condition(service) != Some(&condition);
+        let mut conditions = vec![condition];
+        if source == AddressSource::Nodes && !is_gateway(service) {
+            conditions.extend(assignment.ports.iter().map(|port| condition_of_port(service, port, cx.now)));
+        }
+        if has_changed {
             plan.events.extend(assignment.owners.iter().map(|((protocol, port), owner)| {
                 let message = format!(
                     "Port {port}/{protocol} is not served for Service {key}, because this object had it first"
                 );
                 EventInfo::warning(owner, "PortConflict", message)
             }));
-            plan.push_sequential(set_status(service, &desired, Some(condition)).on_success(event));
-        } else if ingress(service) != desired {
-            plan.push_sequential(set_status(service, &desired, Some(condition)));
+            plan.push_sequential(set_status(service, &desired, &conditions).on_success(event));
+        } else if ingress(service) != desired
+            || !service.conditions().iter().filter(|it| is_own(it)).eq(&conditions)
+        {
+            plan.push_sequential(set_status(service, &desired, &conditions));
         }
         plan
     }
@@ -199,14 +207,21 @@ fn condition(service: &Service, assignment: &Assignment, now: Timestamp) -> Cond
     condition::standard(READY_CONDITION, status, reason, message).replacing(ready_condition(service), now)
 }
 
-/// Returns the write that replaces the addresses and the condition of this controller.
-fn set_status(
-    service: &Service,
-    ingress: &[LoadBalancerIngress],
-    condition: Option<Condition>,
-) -> PlannedWrite {
-    let others = service.conditions().iter().filter(|other| other.type_ != READY_CONDITION);
-    let conditions: Vec<&Condition> = others.chain(&condition).collect();
+/// Returns the condition that tells the nodes since when a Service has a port, so that pods keep their older host ports.
+fn condition_of_port(service: &Service, (protocol, port): &Port, now: Timestamp) -> Condition {
+    let kind = port_condition(protocol, *port);
+    let message = "The Service has this port on the nodes".to_owned();
+    condition::standard(&kind, "True", "Assigned", message).replacing(service.condition(&kind), now)
+}
+
+fn is_own(condition: &Condition) -> bool {
+    condition.type_ == READY_CONDITION || condition.type_.starts_with(PORT_CONDITION_PREFIX)
+}
+
+/// Returns the write that replaces the addresses and the conditions of this controller.
+fn set_status(service: &Service, ingress: &[LoadBalancerIngress], own: &[Condition]) -> PlannedWrite {
+    let others = service.conditions().iter().filter(|other| !is_own(other));
+    let conditions: Vec<&Condition> = others.chain(own).collect();
     let conditions = (!conditions.is_empty()).then(|| to_json(&conditions));
     let ingress = (!ingress.is_empty()).then(|| to_json(&ingress));
     let body = json!({"status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}});

@@ -37,6 +37,10 @@ pub struct Claims {
     stored: BTreeMap<String, Vec<Claim>>,
     /// Objects that have claimed names in this reconcile and are not published yet, by UID.
     pending: BTreeMap<String, Pending>,
+    /// Earliest time of each port in [`Record::ports_since`].
+    ports_since: BTreeMap<u16, i64>,
+    /// Time of the reconcile, in seconds since 1970.
+    now: i64,
 }
 
 struct Pending {
@@ -83,7 +87,8 @@ pub fn remove_hostnames(attachment: &mut Attachment, is_refused: impl Fn(&str) -
 
 impl Claims {
     /// Reads the records in the Secrets with fragments.
-    pub fn new<'a>(secrets: impl Iterator<Item = &'a ObjectMeta>) -> Self {
+    pub fn new<'a>(secrets: impl Iterator<Item = &'a ObjectMeta>, now: i64) -> Self {
+        let mut ports_since = BTreeMap::<u16, i64>::new();
         let (mut owners, mut unrecorded, mut stored) = (Owners::default(), Vec::new(), BTreeMap::new());
         let mut notices = BTreeMap::<String, BTreeSet<String>>::new();
         for secret in secrets {
@@ -94,6 +99,9 @@ impl Claims {
                 continue;
             };
             owners.add(&record);
+            for &(port, since) in &record.ports_since {
+                ports_since.entry(port).and_modify(|it| *it = since.min(*it)).or_insert(since);
+            }
             for (name, owner) in &record.refused {
                 let notice =
                     format!("{} asks for {name} too, and does not get it", record.claimant.description);
@@ -105,7 +113,7 @@ impl Claims {
                 held.filter(|it| matches!(it.name, Name::Hostname(_))).collect(),
             );
         }
-        Self { owners, unrecorded, notices, stored, pending: BTreeMap::new() }
+        Self { owners, unrecorded, notices, stored, pending: BTreeMap::new(), ports_since, now }
     }
 
     /// Claims a name for an object with this metadata.
@@ -225,7 +233,9 @@ impl Claims {
 
     /// Adds the hostnames of an object to its fragment, and the conflicts to its problems. Returns its record as JSON.
     pub fn finish(&mut self, uid: &str, fragment: &mut Fragment, problems: &mut Vec<String>) -> String {
-        let Some(Pending { record, refusals, .. }) = self.pending.remove(uid) else { return "{}".to_owned() };
+        let Some(Pending { mut record, refusals, .. }) = self.pending.remove(uid) else {
+            return "{}".to_owned();
+        };
         problems.extend(refusals.into_iter().take(MAX_REPORTED));
         problems.extend(self.notices.remove(uid).into_iter().flatten().take(MAX_REPORTED));
         for (claim, rank) in record.held.iter().filter(|(claim, _)| claim.is_on_nodes()) {
@@ -238,6 +248,10 @@ impl Claims {
                 let owner = self.owners.older_ingress_wildcard(hostname, *rank);
                 users.extend(owner.filter(|_| claim.gateway.is_none()).map(|it| it.namespace.clone()));
             }
+        }
+        let on_nodes = fragment.hosts.iter().filter(|host| !matches!(host.address, Address::Floating(_)));
+        for port in BTreeSet::from_iter(on_nodes.map(|host| host.port)) {
+            record.ports_since.push((port, self.ports_since.get(&port).copied().unwrap_or(self.now)));
         }
         // Cannot fail: it has no maps.
         serde_json::to_string(&record).unwrap_or_default()

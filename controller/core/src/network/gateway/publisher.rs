@@ -141,7 +141,10 @@ impl Publisher {
         let previous =
             named.filter(|(name, meta)| name.starts_with(self.prefix) && meta.annotation(HASH).is_some());
         let mut publication = Publication {
-            claims: Claims::new(secrets.iter().filter(|meta| meta.annotation(HASH).is_some())),
+            claims: Claims::new(
+                secrets.iter().filter(|meta| meta.annotation(HASH).is_some()),
+                cx.now.as_second(),
+            ),
             prefix: self.prefix,
             previous: previous.collect(),
             used_bytes: BTreeMap::new(),

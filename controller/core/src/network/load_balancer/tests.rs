@@ -234,3 +234,16 @@ fn services_with_the_same_key_share_an_address_but_no_port() {
     check(&mut cluster, "tcp", "192.0.2.5 :53", "");
     check(&mut cluster, "api", "", "used by Service default/tcp");
 }
+
+#[test]
+fn each_port_has_the_time_of_its_assignment() {
+    let mut cluster = cluster(&[], false);
+    add(&mut cluster, service("web", &[80, 81], json!({})));
+    let first = cluster.now;
+    cluster.advance(60);
+    cluster.patch("services", "web", service("web", &[80, 82], json!({})));
+    cluster.settle();
+    let web: Service = serde_json::from_value(cluster.get("services", "web").clone()).unwrap();
+    let since = |port| web.condition(&port_condition("TCP", port)).map(|it| it.last_transition_time.0);
+    assert_eq!([80, 81, 82].map(since), [Some(first), None, Some(cluster.now)]);
+}

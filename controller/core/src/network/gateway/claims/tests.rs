@@ -120,6 +120,30 @@ fn with_tls(mut spec: Value, hosts: &[&str]) -> Value {
 }
 
 #[test]
+fn time_of_a_port_is_that_of_its_first_use() {
+    let mut cluster = cluster();
+    let times = |cluster: &mut FakeCluster| {
+        cluster.settle();
+        let record = |secret: &Value| {
+            serde_json::from_str::<Record>(secret["metadata"]["annotations"][RECORD_ANNOTATION].as_str()?)
+                .ok()
+        };
+        let secrets = cluster.list("secrets");
+        BTreeSet::from_iter(secrets.iter().filter_map(record).flat_map(|record| record.ports_since))
+    };
+    put(&mut cluster, "ingresses", "default/first", ingress("a.example", "/"));
+    let first = (80, cluster.now.as_second());
+    put(&mut cluster, "ingresses", "other/second", ingress("b.example", "/"));
+    cluster.delete("ingresses", "first");
+    put_gateway(&mut cluster, "default", "HTTP", 8080);
+    cluster.advance(60);
+    let listener = json!({"name": "l", "port": 8443, "protocol": "HTTP"});
+    cluster.patch("gateways", "edge", json!({"spec": {"listeners": [listener]}}));
+    let edited = (8443, cluster.now.as_second());
+    assert_eq!(times(&mut cluster), BTreeSet::from([first, edited]));
+}
+
+#[test]
 fn other_namespace_gets_a_path_only_while_the_owner_allows_it() {
     let mut cluster = cluster();
     put(&mut cluster, "ingresses", "default/shop", ingress("a.example", "/"));
