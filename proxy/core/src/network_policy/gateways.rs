@@ -81,9 +81,11 @@ impl GatewayNode {
         addresses.iter().flatten().any(|address| contains(ranges, address))
     }
 
-    /// Whether IP blocks allow the gateway only if it connects from its identity.
+    /// Whether IP blocks allow the gateway, but may lack the address from which its node connects. That depends on
+    /// whether the packets go through a tunnel.
     pub(super) fn needs_identity_for(&self, ranges: &[RangeInclusive<Ipv4Addr>]) -> bool {
-        contains(ranges, &self.identity()) && !self.address.is_some_and(|address| contains(ranges, &address))
+        let sources = [self.pod_cidr.hosts().next(), self.address];
+        self.is_in(ranges) && !sources.iter().all(|it| it.is_some_and(|address| contains(ranges, &address)))
     }
 }
 

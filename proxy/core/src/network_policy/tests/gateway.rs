@@ -26,7 +26,12 @@ fn gateways_of_all_nodes_get_the_same_result() {
         (json!({"namespaceSelector": {}}), (true, true, false)),
         (json!({"namespaceSelector": {}, "podSelector": labels}), (true, true, false)),
         (block("10.244.0.0/16"), (true, true, false)),
-        (block("192.0.2.0/24"), (true, false, true)),
+        (block("192.0.2.0/24"), (true, true, true)),
+        (
+            json!({"ipBlock": {"cidr": "10.244.8.0/23", "except": ["10.244.8.0/32", "10.244.9.0/32"]}}),
+            (true, true, false),
+        ),
+        (block("0.0.0.0/0"), (true, false, true)),
         (block("198.51.100.0/24"), (false, false, false)),
         (json!({"podSelector": {}}), (false, false, false)),
         (json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"a": "b"}}}), (false, false, false)),
