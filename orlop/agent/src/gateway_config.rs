@@ -150,8 +150,9 @@ impl NodeGateway {
                     let (next, users) = (inputs.build(), inputs.state.ports());
                     sources.send_replace(inputs.state.sources());
                     ports.send_if_modified(|sent| std::mem::replace(sent, users.clone()) != users);
+                    let used = next.endpoints();
                     desired.send_replace(next);
-                    endpoints.send_replace(desired.borrow().endpoints());
+                    endpoints.send_if_modified(|sent| std::mem::replace(sent, used.clone()) != used);
                 }
             }
         };

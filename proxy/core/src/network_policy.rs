@@ -187,12 +187,20 @@ pub fn compile(input: &PolicyInput) -> PolicyRuleset {
 fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
     let gateway = input.gateways.local?;
     let mut destinations = BTreeSet::new();
+    // Pods that no policy has selected so far, by namespace.
+    let mut remaining = BTreeMap::<&str, Vec<&PodIdentity>>::new();
     for policy in input.policies.iter() {
         if directions(policy).any(|it| it == Direction::Ingress)
             && rules::needs_identity(input, policy, &gateway)
         {
-            let pods = input.pods.in_namespace(policy.namespace()).filter(|pod| selects(policy, pod));
-            destinations.extend(pods.filter_map(|pod| pod.address()));
+            let namespace = policy.namespace();
+            let all = || input.pods.in_namespace(namespace).map(AsRef::as_ref).collect();
+            let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
+            let selector = selector.map(|selector| label_selector(Some(selector)));
+            let selected = remaining.entry(namespace).or_insert_with(all).extract_if(.., |pod| {
+                selector.as_ref().is_none_or(|selector| selector.matches(&pod.metadata.labels))
+            });
+            destinations.extend(selected.filter_map(PodIdentity::address));
         }
     }
     destinations.retain(|address| input.pod_cidr.contains(address) && !input.local.contains_key(address));
