@@ -36,7 +36,7 @@ pub struct Assignment {
     pub ips: Vec<IpAddr>,
     /// Ports that it may use on these addresses.
     pub ports: BTreeSet<i32>,
-    /// Networks of the clients that its sockets must admit. On an address of the pool, the service rules do that.
+    /// Networks of the clients that its sockets must admit. `None` also if the service rules do that.
     pub source_ranges: Option<Vec<IpNet>>,
 }
 
@@ -67,17 +67,19 @@ pub fn assignment(cache: &Cache, gateway: &Gateway) -> Result<Assignment, Proble
     ips.truncate(MAX_ADDRESSES);
     let ports = service.into_iter().flat_map(load_balancer::assigned_ports);
     let ports = ports.filter_map(|(protocol, port)| (protocol == "TCP").then_some(port)).collect();
-    let source_ranges =
-        service.filter(|_| address == Address::Node).and_then(|it| admitted_networks(gateway, it));
+    let source_ranges = service.and_then(|it| admitted_networks(gateway, it, address));
     Ok(Assignment { address, ips, ports, source_ranges })
 }
 
-/// Returns the source ranges of a Gateway's Service. The annotation is read from the Gateway first, because the API
-/// server keeps an invalid one from reaching the Service.
-fn admitted_networks(gateway: &Gateway, service: &Service) -> Option<Vec<IpNet>> {
+/// Returns the source ranges for the sockets of a Gateway. On an address of the pool, the service rules apply those of its
+/// Service. The annotation is read from the Gateway first, because the API server keeps an invalid one from reaching the
+/// Service.
+fn admitted_networks(gateway: &Gateway, service: &Service, address: Address) -> Option<Vec<IpNet>> {
     let field = service.spec.as_ref().and_then(|spec| spec.load_balancer_source_ranges.as_deref());
     let own = gateway.spec.infrastructure.annotations.get(SOURCE_RANGES_ANNOTATION).map(String::as_str);
-    source_ranges(field, own.or(service.annotation(SOURCE_RANGES_ANNOTATION)))
+    let stored = service.annotation(SOURCE_RANGES_ANNOTATION);
+    let wanted = own.or(stored);
+    source_ranges(field, wanted).filter(|_| address == Address::Node || wanted != stored)
 }
 
 /// Returns the write that gives a Gateway a Service with these ports, unless it has one.
@@ -146,4 +148,21 @@ fn service_name(gateway: &Gateway) -> String {
 /// Returns at most `length` bytes of a name, without a separator at the end.
 fn prefix(name: &str, length: usize) -> &str {
     name.get(..length).unwrap_or(name).trim_end_matches(['-', '.'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sockets_on_a_pool_address_apply_the_ranges_that_the_service_lacks() {
+        let annotations = json!({"annotations": {SOURCE_RANGES_ANNOTATION: "203.0.113.0/24, 198.51.100.7"}});
+        let spec = json!({"gatewayClassName": "orlop", "listeners": [], "infrastructure": annotations});
+        let gateway: Gateway = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        for (metadata, expected) in [(json!({}), Some(1)), (annotations, None)] {
+            let service: Service = serde_json::from_value(json!({"metadata": metadata})).unwrap();
+            let ranges = admitted_networks(&gateway, &service, Address::Floating([192, 0, 2, 7].into()));
+            assert_eq!(ranges.as_ref().map(Vec::len), expected);
+        }
+    }
 }
