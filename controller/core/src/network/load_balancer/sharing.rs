@@ -33,4 +33,5 @@ pub fn may_share(one: &Service, other: &Service) -> bool {
     key(one).is_some()
         && (key(one), one.namespace()) == (key(other), other.namespace())
         && local_pods(one) == local_pods(other)
+        && local_pods(one).is_none_or(|selector| selector.is_some_and(|it| !it.is_empty()))
 }

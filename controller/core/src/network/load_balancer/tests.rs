@@ -247,3 +247,14 @@ fn each_port_has_the_time_of_its_assignment() {
     let since = |port| web.condition(&port_condition("TCP", port)).map(|it| it.last_transition_time.0);
     assert_eq!([80, 81, 82].map(since), [Some(first), None, Some(cluster.now)]);
 }
+
+#[test]
+fn services_with_the_policy_local_share_an_address_only_by_a_selector() {
+    for (selector, expected) in [(json!({"app": "dns"}), true), (Value::Null, false)] {
+        let mut local =
+            service("dns", &[53], json!({"externalTrafficPolicy": "Local", "selector": selector}));
+        local["metadata"]["annotations"] = json!({"metallb.io/allow-shared-ip": "dns"});
+        let local: Service = serde_json::from_value(local).unwrap();
+        assert_eq!(sharing::may_share(&local, &local), expected);
+    }
+}
