@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
-use crate::framework::plan::{Plan, create};
+use crate::framework::plan::{EventInfo, InvolvedObject, Plan, create};
 use crate::framework::watches::Watches;
 
 const NAMESPACE: &str = "kube-system";
@@ -33,16 +33,29 @@ impl Controller for DnsServiceController {
 
     fn reconcile(&self, cache: &Cache, _: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        if cache.named::<Service>(NAMESPACE, SERVICE).is_some() {
-            return plan;
-        }
         // The Service of the API server has the first address of the service CIDR.
         let first = cache.named::<Service>("default", "kubernetes").and_then(|service| cluster_ip(service));
         let address =
             first.and_then(|first| first.to_bits().checked_add(ADDRESS_OFFSET)).map(Ipv4Addr::from_bits);
-        let is_free =
-            |address: &Ipv4Addr| cache.all::<Service>().all(|other| cluster_ip(other) != Some(*address));
-        if let Some(address) = address.filter(is_free) {
+        let Some(address) = address else { return plan };
+        let mut warn = |service: &Service, message: String| {
+            plan.events.push(EventInfo::warning(&InvolvedObject::of(service), "DNSAddressConflict", message));
+        };
+        if let Some(service) = cache.named::<Service>(NAMESPACE, SERVICE) {
+            if cluster_ip(service) != Some(address) {
+                warn(
+                    service,
+                    format!(
+                        "The cluster DNS has the address {address}; delete this Service to get one with it"
+                    ),
+                );
+            }
+        } else if let Some(holder) = cache.all::<Service>().find(|it| cluster_ip(it) == Some(address)) {
+            let message = format!(
+                "{address} is the address of the cluster DNS; delete this Service, so that {NAMESPACE}/{SERVICE} can be created"
+            );
+            warn(holder, message);
+        } else {
             let port = |name: &str, protocol: &str| json!({"name": name, "protocol": protocol, "port": 53});
             let service = json!({
                 "metadata": {"name": SERVICE, "namespace": NAMESPACE, "labels": {"k8s-app": SERVICE}},
@@ -72,9 +85,23 @@ mod tests {
         }
         cluster.settle();
         assert!(!cluster.names("services").contains(SERVICE));
+        assert!(cluster.events.iter().any(|event| event.starts_with("DNSAddressConflict: 10.96.0.10 is")));
         cluster.delete("services", "other");
         cluster.settle();
         assert_eq!(cluster.names("services"), "kubernetes kube-dns");
         assert_eq!(cluster.list("services")[1]["spec"]["clusterIP"], "10.96.0.10");
+    }
+
+    #[test]
+    fn service_with_another_address_is_reported() {
+        let mut cluster = FakeCluster::new(1, &[DnsServiceController::NAME]);
+        for (namespace, name, address) in
+            [(NAMESPACE, SERVICE, "10.96.7.7"), ("default", "kubernetes", "10.96.0.1")]
+        {
+            let metadata = json!({"namespace": namespace, "name": name});
+            cluster.put("services", json!({"metadata": metadata, "spec": {"clusterIP": address}}));
+        }
+        cluster.settle();
+        assert!(cluster.events.iter().any(|event| event.contains("has the address 10.96.0.10")));
     }
 }
