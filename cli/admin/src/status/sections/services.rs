@@ -14,7 +14,7 @@ use crate::status::report::{Finding, Health, Section};
 /// Checks that each Service can be used.
 pub fn check(observation: &Observation) -> Reading<Section> {
     let mut results = Vec::new();
-    for service in observation.objects(SERVICES)?.values() {
+    for service in observation.objects(SERVICES)?.values().filter(|it| !is_cluster_dns(it)) {
         let findings =
             check_endpoints(observation, service)?.into_iter().chain(check_address(observation, service));
         results.push(findings.max_by_key(|it| it.health).map(|it| it.about("Service", service)));
@@ -22,6 +22,12 @@ pub fn check(observation: &Observation) -> Reading<Section> {
     let mut section = Section::counting(results, "ready");
     section.findings.extend(pod_health::unknown_nodes(observation));
     Ok(section)
+}
+
+/// Returns whether a Service only names the cluster DNS, which each node serves without endpoints.
+fn is_cluster_dns(service: &Value) -> bool {
+    (fields::namespace(service), fields::name(service)) == ("kube-system", "kube-dns")
+        && service["spec"]["selector"].is_null()
 }
 
 fn check_address(observation: &Observation, service: &Value) -> Option<Finding> {
