@@ -173,7 +173,7 @@ impl StoredObject {
             let mut content = object.for_creation();
             content["metadata"] = content["metadata"]["labels"].take();
             remove(&mut content, "", &["apiVersion", "kind", "status"]);
-            content
+            (content, self.dns_settings(&object.object))
         };
         match present {
             None if self.is_terminating() => (Outcome::Restored, "it was being deleted, but still existed"),
@@ -190,9 +190,26 @@ impl StoredObject {
         }
     }
 
-    /// Returns the merge patch that gives the ServiceAccount `default` its settings, if it is as a controller creates
-    /// it in each namespace.
+    /// Returns the annotations that configure the cluster DNS in a state of this object, if it is the Service for that.
+    fn dns_settings(&self, state: &Value) -> BTreeMap<&'static str, Value> {
+        let is_dns =
+            self.is_core(Service::KIND) && (self.namespace(), self.name()) == ("kube-system", "kube-dns");
+        let setting = |key: &'static str| Some((key, state["metadata"]["annotations"].get(key)?.clone()));
+        ["orlop.dev/hosts", "orlop.dev/stub-domains"]
+            .into_iter()
+            .filter(|_| is_dns)
+            .filter_map(setting)
+            .collect()
+    }
+
+    /// Returns the merge patch that gives the ServiceAccount `default` or the Service `kube-dns` its settings, if it is as
+    /// a controller creates it.
     pub fn completion_of(&self, present: &Value) -> Option<Value> {
+        let annotations = self.dns_settings(&self.object);
+        if !annotations.is_empty() && self.dns_settings(present).is_empty() {
+            let version = &present["metadata"]["resourceVersion"];
+            return Some(json!({"metadata": {"resourceVersion": version, "annotations": annotations}}));
+        }
         const SETTINGS: [&str; 5] = [
             "/imagePullSecrets",
             "/secrets",
@@ -338,6 +355,19 @@ mod tests {
         assert_eq!(account.completion_of(&changed), None);
         assert!(account.compare(Some(&changed)).1.contains("differs"));
         assert!(account.compare(Some(&account.object)).1.contains("same"));
+    }
+
+    #[test]
+    fn cluster_dns_gets_its_settings_unless_it_has_others() {
+        let mut service = stored("v1", "Service", "kube-dns", None);
+        service.object["metadata"]["namespace"] = json!("kube-system");
+        let (created, mut changed) = (service.object.clone(), service.object.clone());
+        let annotations = json!({"orlop.dev/hosts": "192.0.2.10 nas"});
+        service.object["metadata"]["annotations"] = annotations.clone();
+        changed["metadata"]["annotations"] = json!({"orlop.dev/hosts": "192.0.2.11 nas"});
+        assert_eq!(service.completion_of(&created).unwrap()["metadata"]["annotations"], annotations);
+        assert!(service.compare(Some(&changed)).1.contains("differs"));
+        assert!(service.compare(Some(&service.object)).1.contains("same"));
     }
 
     #[test]
