@@ -75,6 +75,7 @@ impl Forwarder {
             query_metrics::record_rejection();
             return Err(ResponseCode::Refused);
         };
+        let preferred = servers.first().copied();
         let servers = self.health.lock().order(servers);
         for &server in servers.iter().skip(1) {
             if self.health.lock().take_probe(server, self.started.elapsed()) {
@@ -84,7 +85,10 @@ impl Forwarder {
         }
         for server in servers {
             if let Some((mut message, bytes)) = self.ask(server, question).await {
-                self.cache.lock().insert(&key, &bytes, lifetime(&message), self.started.elapsed());
+                // The first server may know internal names that the others lack.
+                if Some(server) == preferred || message.metadata.response_code != ResponseCode::NXDomain {
+                    self.cache.lock().insert(&key, &bytes, lifetime(&message), self.started.elapsed());
+                }
                 reduce_ttls(&mut message, Duration::ZERO);
                 return Ok(message);
             }
@@ -112,11 +116,15 @@ impl Forwarder {
         };
         let response =
             tokio::time::timeout(UPSTREAM_TIMEOUT, exchange).await.unwrap_or_else(|it| Err(it.into()));
+        if response.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::InvalidData) {
+            self.health.lock().record_failure(server, start.duration_since(self.started));
+        } else {
+            self.health.lock().record_response(server, self.started.elapsed());
+        }
         let response =
             response.inspect_err(|error| debug!(%error, %server, "DNS query to upstream server failed")).ok();
         let code = response.as_ref().map(|(message, _)| message.metadata.response_code);
         query_metrics::record_forward(server, code, start.elapsed());
-        self.health.lock().record(server, response.is_some());
         response
     }
 }
@@ -194,15 +202,17 @@ async fn query_udp(server: SocketAddr, request: &Message) -> io::Result<(Message
     loop {
         bytes.clear();
         socket.recv_buf(&mut bytes).await?;
-        if bytes.starts_with(&request.metadata.id.to_be_bytes())
-            && bytes.get(2).is_some_and(|it| it & TRUNCATED != 0)
-        {
+        if !bytes.starts_with(&request.metadata.id.to_be_bytes()) {
+            continue;
+        }
+        if bytes.get(2).is_some_and(|it| it & TRUNCATED != 0) {
             drop(socket);
             return query_tcp(server, request).await;
         }
         if let Some(message) = decode_response(request, &bytes) {
             return Ok((message, bytes));
         }
+        Message::from_vec(&bytes).map_err(|_| io::ErrorKind::InvalidData)?;
     }
 }
 
@@ -210,7 +220,7 @@ async fn query_tcp(server: SocketAddr, request: &Message) -> io::Result<(Message
     let mut stream = TcpStream::connect(server).await?;
     write_message(&mut stream, request).await?;
     let bytes = read_message(&mut stream).await?;
-    let message = decode_response(request, &bytes).ok_or_else(|| io::Error::other("invalid response"))?;
+    let message = decode_response(request, &bytes).ok_or(io::ErrorKind::InvalidData)?;
     Ok((message, bytes))
 }
 
@@ -280,5 +290,64 @@ mod tests {
         assert_ne!(plain.cache_key(&[]), validated.cache_key(&[]));
         assert_ne!(plain.cache_key(&[]), plain.cache_key(&[([192, 0, 2, 1], 53).into()]));
         assert!(validated.message().metadata.authentic_data);
+    }
+
+    /// Starts a server that sends the result of `respond` for each query.
+    async fn server(respond: fn(Message) -> Vec<u8>) -> SocketAddr {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut bytes = [0; 512];
+            while let Ok((length, client)) = socket.recv_from(&mut bytes).await {
+                socket.send_to(&respond(Message::from_vec(&bytes[..length]).unwrap()), client).await.unwrap();
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn dead_server_comes_last_unlike_one_with_an_invalid_response() {
+        // A connected socket refuses the datagrams of others.
+        let closed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let dead = closed.local_addr().unwrap();
+        closed.connect(dead).unwrap();
+        let invalid = server(|query| query.metadata.id.to_be_bytes().into()).await;
+        let working = server(|query| response(query).to_vec().unwrap()).await;
+        let (forwarder, servers) = (Forwarder::new(), vec![dead, invalid, working]);
+        for name in ["a.example.", "b.example."] {
+            forwarder.resolve(&question(name), servers.clone(), dead.ip()).await.unwrap();
+        }
+        assert_eq!(forwarder.health.lock().order(servers), [invalid, working, dead]);
+    }
+
+    #[tokio::test]
+    async fn missing_name_is_cached_only_from_the_first_server() {
+        let invalid = server(|query| query.metadata.id.to_be_bytes().into()).await;
+        let missing = server(|mut message| {
+            message.metadata.message_type = MessageType::Response;
+            message.metadata.response_code = ResponseCode::NXDomain;
+            let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 60);
+            message.authorities.push(Record::from_rdata(Name::root(), 60, RData::SOA(soa)));
+            message.to_vec().unwrap()
+        });
+        let (missing, forwarder, question) = (missing.await, Forwarder::new(), question("a.example."));
+        for (servers, is_cached) in [(vec![invalid, missing], false), (vec![missing, invalid], true)] {
+            forwarder.resolve(&question, servers.clone(), missing.ip()).await.unwrap();
+            assert_eq!(forwarder.cached(&question.cache_key(&servers)).is_some(), is_cached);
+        }
+    }
+
+    #[tokio::test]
+    async fn client_with_too_many_waiting_queries_is_refused() {
+        let working = server(|query| response(query).to_vec().unwrap()).await;
+        let (forwarder, question, client) = (Forwarder::new(), question("a.example."), working.ip());
+        let permits = Vec::from_iter(std::iter::from_fn(|| forwarder.in_flight.acquire(client)));
+        assert_eq!(permits.len(), MAX_CONCURRENT / 2);
+        assert_eq!(
+            forwarder.resolve(&question, vec![working], client).await.err(),
+            Some(ResponseCode::Refused)
+        );
+        drop(permits);
+        forwarder.resolve(&question, vec![working], client).await.unwrap();
     }
 }

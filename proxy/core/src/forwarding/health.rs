@@ -10,13 +10,14 @@ const MAX_FAILURES: u32 = 2;
 /// Minimum time between two probes of a server that is down.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Servers whose last query has failed.
+/// Servers that were asked.
 #[derive(Debug, Default)]
 pub struct ServerHealth(BTreeMap<SocketAddr, Failures>);
 
 #[derive(Debug, Default)]
 struct Failures {
     count: u32,
+    last_response: Duration,
     next_probe: Duration,
 }
 
@@ -33,12 +34,16 @@ impl ServerHealth {
         due.map(|failures| failures.next_probe = now + PROBE_INTERVAL).is_some()
     }
 
-    /// Records whether a server has responded to a query, with any response code.
-    pub fn record(&mut self, server: SocketAddr, has_responded: bool) {
-        if has_responded {
-            self.0.remove(&server);
-        } else {
-            let failures = self.0.entry(server).or_default();
+    /// Records that a server has responded to a query, with any response code.
+    pub fn record_response(&mut self, server: SocketAddr, now: Duration) {
+        self.0.insert(server, Failures { last_response: now, ..Failures::default() });
+    }
+
+    /// Records that a server has not responded to the query of the time `sent`. If it has answered another one since, only
+    /// that name is slow.
+    pub fn record_failure(&mut self, server: SocketAddr, sent: Duration) {
+        let failures = self.0.entry(server).or_default();
+        if failures.last_response <= sent {
             failures.count = failures.count.saturating_add(1);
         }
     }
@@ -52,13 +57,16 @@ mod tests {
     fn failing_server_comes_last_until_it_answers_a_probe() {
         let [first, second] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 53)));
         let (mut health, time) = (ServerHealth::default(), Duration::from_secs);
-        health.record(first, false);
+        health.record_failure(first, time(0));
         assert_eq!(health.order(vec![first, second]), [first, second]);
         assert!(!health.take_probe(first, time(0)));
-        health.record(first, false);
+        health.record_failure(first, time(0));
         assert_eq!(health.order(vec![first, second]), [second, first]);
         assert_eq!([0, 4, 5].map(|now| health.take_probe(first, time(now))), [true, false, true]);
-        health.record(first, true);
+        health.record_response(first, time(6));
+        // Queries for a slow name end after the response to a later one.
+        health.record_failure(first, time(5));
+        health.record_failure(first, time(5));
         assert_eq!(health.order(vec![first, second]), [first, second]);
     }
 }
