@@ -1,7 +1,7 @@
 //! Services of type LoadBalancer in a local cluster with an address pool. The client is the host.
 
-use std::io;
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::cluster::{Cluster, ClusterDir};
 use e2e::kubectl::Kubectl;
-use e2e::wait::eventually;
+use e2e::wait::{DEFAULT_TIMEOUT, eventually};
 use e2e::{harness, manifests, netns};
 use hostnet::links::Netlink;
 use nix::sys::signal::Signal;
 use preconditions::KUBECTL;
+use serde_json::json;
 
 const NODES: [usize; 3] = [1, 2, 3];
 /// Address of the host in the network of the nodes.
@@ -50,6 +51,8 @@ fn load_balancers() -> Result<()> {
     let kubectl = cluster.kubectl()?;
     eventually("the pod is created", || kubectl.apply(POD))?;
     node_addresses(&cluster, &kubectl).context("addresses of the nodes")?;
+    public_addresses(&cluster, &kubectl).context("public addresses")?;
+    host_port(&kubectl).context("host port")?;
     pool_address(&cluster, &kubectl).context("address of the pool")?;
     local_policy(&cluster, &kubectl).context("externalTrafficPolicy: Local")?;
     external_ip(&cluster, &kubectl).context("externalIPs")?;
@@ -142,6 +145,71 @@ fn node_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
 
     kubectl.ok(&["delete", "service", "nodes"])?;
     eventually("the port is released", || listen(cluster, 2, 80)).map(drop)
+}
+
+/// Ingresses are served on all addresses of a host, and load balancers on those that its Node lists.
+fn public_addresses(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
+    let public: [IpAddr; 2] =
+        [Ipv4Addr::new(203, 0, 113, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
+    let node = cluster.netns(1)?;
+    netns::within(&node, move || {
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+            let (connection, handle, _) = rtnetlink::new_connection()?;
+            tokio::spawn(connection);
+            for (address, prefix) in public.into_iter().zip([32, 128]) {
+                handle.address().add(1, address, prefix).execute().await?;
+            }
+            Ok(())
+        })
+    })?;
+    let connect =
+        |address: IpAddr, port: u16| netns::within(&node, move || Ok(TcpStream::connect((address, port))?));
+    kubectl.apply(
+        "apiVersion: v1\nkind: Service\nmetadata: {name: public}\nspec: {type: LoadBalancer, \
+         loadBalancerClass: orlop.dev/nodes, selector: {app: echo}, ports: [{port: 81, targetPort: 8080}]}",
+    )?;
+    kubectl.ok(&["create", "ingress", "public", "--rule=/*=public:81"])?;
+    expect_response(node_address(1), 81, "echo ")?;
+    for address in public {
+        eventually("the Ingress is served", || connect(address, 80))?;
+        ensure!(connect(address, 81).is_err(), "the load balancer is served on {address}");
+    }
+    let entries = public.map(|address| {
+        json!({"op": "add", "path": "/status/addresses/-", "value": {"type": "ExternalIP", "address": address}})
+    });
+    kubectl.ok(&[
+        "patch",
+        "node/node-1",
+        "--subresource=status",
+        "--type=json",
+        "-p",
+        &json!(entries).to_string(),
+    ])?;
+    kubectl.until("service/public", "{.status.loadBalancer.ingress[*].ip}", "203.0.113.1 2001:db8::1")?;
+    public.into_iter().try_for_each(|address| {
+        eventually("the load balancer is served", || {
+            let (mut stream, mut response) = (connect(address, 81)?, String::new());
+            stream.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
+            stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")?;
+            stream.read_to_string(&mut response)?;
+            ensure!(response.contains("echo "), "{response}");
+            Ok(())
+        })
+    })
+}
+
+/// A later pod gets neither the port of the Ingress `public` nor that of the Service.
+fn host_port(kubectl: &Kubectl) -> Result<()> {
+    let ports = "ports: [{containerPort: 8080, hostPort: 80}, {containerPort: 8080, hostPort: 81}], image:";
+    kubectl.apply(&POD.replace("echo", "late").replace("image:", ports))?;
+    eventually("the pod is told of both conflicts", || {
+        let events = kubectl.ok(&["get", "events", "--field-selector", "involvedObject.name=late"])?;
+        let has_lost = |kind: &str| events.contains(&format!("because {kind} default/public had it first"));
+        ensure!(has_lost("Ingress") && has_lost("Service"), "{events}");
+        Ok(())
+    })?;
+    [80, 81].into_iter().try_for_each(|port| expect_response(node_address(1), port, "echo "))?;
+    kubectl.ok(&["delete", "--wait=false", "pod/late", "ingress/public", "service/public"]).map(drop)
 }
 
 fn pool_address(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
