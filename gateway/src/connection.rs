@@ -216,7 +216,9 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
             stream.start_batching();
         }
         let client = client.clone();
-        async move { Ok::<_, Infallible>(request::respond(client, request).await) }
+        // On the heap: hyper and tokio would copy its 3 KiB several times for each stream, and keep them in an idle
+        // connection of HTTP/1.1.
+        Box::pin(async move { Ok::<_, Infallible>(request::respond(client, request).await) })
     });
     let mut connection = pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));

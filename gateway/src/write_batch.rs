@@ -82,7 +82,9 @@ impl AsyncWrite for BatchedStream {
                 ready!(shared.poll_write_batch(cx))?;
             }
             if length < MAX_BYTES {
-                shared.batch.reserve(length);
+                // All at once, because growing would copy the batch.
+                let room = MAX_BYTES - shared.batch.len();
+                shared.batch.reserve_exact(room);
                 slices.iter().for_each(|slice| shared.batch.extend_from_slice(slice));
                 return Poll::Ready(Ok(length));
             }
@@ -148,6 +150,7 @@ mod tests {
             stream.write_all(part).await.unwrap();
             stream.flush().await.unwrap();
         }
+        assert_eq!(stream.0.lock().batch.capacity(), MAX_BYTES);
         let mut received = [0; 2];
         assert!(tokio::time::timeout(Duration::ZERO, peer.read(&mut received)).await.is_err());
         poll_fn(|cx| stream.poll_send(cx)).await.unwrap();
