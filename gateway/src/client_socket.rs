@@ -112,7 +112,7 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let result = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, slices));
+        let result = ready!(crate::tcp::poll_write_vectored(&mut self.stream, cx, slices));
         self.progressed(result)
     }
 

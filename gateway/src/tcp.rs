@@ -1,13 +1,15 @@
 //! Types and options of the TCP connections to clients and backends.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use nix::libc;
 use rustix::net::sockopt;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream};
 
 use crate::socket_memory;
@@ -29,6 +31,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Connection to a backend without TLS, which writes with [`poll_write_vectored`].
+pub(crate) struct PlainStream(pub(crate) TcpStream);
 
 /// Sets the options of a socket. Accepted connections inherit them from the listening socket.
 pub(crate) fn set_options(socket: &impl AsFd) -> io::Result<()> {
@@ -52,4 +57,55 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     set_options(&socket)?;
     sockopt::set_socket_recv_buffer_size(&socket, BACKEND_RECEIVE_BUFFER)?;
     socket.connect(address).await
+}
+
+/// Writes to a socket. hyper and rustls mostly pass one slice, for which `send` is cheaper than `writev`: it avoids the
+/// file layer of the kernel.
+pub(crate) fn poll_write_vectored(
+    stream: &mut TcpStream,
+    cx: &mut Context<'_>,
+    slices: &[IoSlice<'_>],
+) -> Poll<io::Result<usize>> {
+    match slices {
+        [bytes] => Pin::new(stream).poll_write(cx, bytes),
+        _ => Pin::new(stream).poll_write_vectored(cx, slices),
+    }
+}
+
+// === impl PlainStream ===
+
+impl AsyncRead for PlainStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for PlainStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        poll_write_vectored(&mut self.0, cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
 }

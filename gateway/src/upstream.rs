@@ -316,7 +316,7 @@ impl Endpoint {
             let stream = tcp::connect(self.address).await?;
             Ok::<Box<dyn Stream>, _>(match self.tls.as_ref().filter(|_| may_encrypt) {
                 Some(tls) => Box::new(tls.connect(stream, alpn).await?),
-                None => Box::new(stream),
+                None => Box::new(tcp::PlainStream(stream)),
             })
         };
         let result = tokio::time::timeout(CONNECT_TIMEOUT, connect).await.unwrap_or_else(|it| Err(it.into()));
