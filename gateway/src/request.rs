@@ -181,14 +181,15 @@ impl Forward<'_> {
             () = expired(deadline) => return Err(Failure::Timeout),
         };
         let Received { mut response, lease, deadline: attempt_deadline } = received;
-        let protocol = upgrade::accepted(&self.head.headers, response.headers());
+        let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let protocol = is_switching.then(|| upgrade::accepted(&self.head.headers, response.headers()));
         message::remove_hop_by_hop(response.headers_mut());
         if let Some(endpoint) = exchange.endpoint {
             effects.persist_session(self.service, endpoint, response.headers_mut());
         }
         // The version of the backend must not decide whether the connection of the client stays open.
         *response.version_mut() = Version::HTTP_11;
-        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        if let Some(protocol) = protocol {
             let (requested, protocol) = upgrade.zip(protocol).ok_or(Failure::InvalidResponse)?;
             let upgrades = (requested, hyper::upgrade::on(&mut response));
             upgrade::set_headers(response.headers_mut(), protocol);

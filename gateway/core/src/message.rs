@@ -256,6 +256,9 @@ pub(crate) fn is_hop_by_hop(name: &str) -> bool {
 
 /// Removes the headers that apply to one connection only, including those that `Connection` names.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    if !headers.keys().any(|name| is_hop_by_hop(name.as_str())) {
+        return;
+    }
     let named = list_items(headers, &header::CONNECTION).filter(|name| headers.contains_key(*name));
     let named: Vec<HeaderName> = named.filter_map(|name| name.parse().ok()).collect();
     for name in named {
