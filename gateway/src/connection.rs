@@ -32,7 +32,7 @@ use crate::state::{Client, ConnectionGuard, State};
 use crate::tcp::{self, Stream};
 use crate::tls::frontend::acme_config;
 use crate::write_batch::BatchedStream;
-use crate::{BoxError, request};
+use crate::{BoxError, rare_event, request};
 
 /// Maximum time for the header of the PROXY protocol and the TLS handshake together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,7 +86,7 @@ pub(crate) async fn serve(
     tokio::select! {
         biased;
         () = establish_and_serve(guard, stream, listener, peer) => {}
-        () = evicted.cancelled() => {}
+        () = rare_event::wait(evicted.cancelled()) => {}
     }
 }
 
@@ -222,7 +222,7 @@ async fn serve_http(client: Arc<Client>, stream: Box<dyn Stream>) {
     });
     let mut connection = pin!(HTTP.serve_connection_with_upgrades(TokioIo::new(stream.clone()), service));
     let mut check = pin!(tokio::time::sleep(CHECK_INTERVAL));
-    let mut draining = pin!(client.draining.cancelled());
+    let mut draining = pin!(rare_event::wait(client.draining.cancelled()));
     let (mut watchdog, mut is_draining) = (Watchdog::default(), false);
     loop {
         let serve = poll_fn(|cx| match (connection.as_mut().poll(cx), stream.poll_send(cx)) {

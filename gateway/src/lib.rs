@@ -20,6 +20,7 @@ mod gzip;
 mod log_limit;
 mod metrics;
 mod passwords;
+mod rare_event;
 mod rate_limits;
 mod request;
 mod request_body;

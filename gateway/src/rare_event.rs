@@ -1,0 +1,66 @@
+//! Waits for a rare event in a task that is often woken for other reasons.
+//!
+//! A task polls all that it waits for each time it is woken. For a connection that is twice in each request, and polling
+//! a `CancellationToken` takes two locks.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+/// Waker that records that it was used.
+struct Signal {
+    is_woken: AtomicBool,
+    task: Waker,
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, Ordering::Release);
+        self.task.wake_by_ref();
+    }
+}
+
+/// Waits for `event`, and polls it again only when it has itself woken the task.
+pub(crate) async fn wait<F: Future>(event: F) -> F::Output {
+    let mut event = pin!(event);
+    let mut signal: Option<Arc<Signal>> = None;
+    poll_fn(|cx| {
+        signal.take_if(|signal| !signal.task.will_wake(cx.waker()));
+        let signal = signal.get_or_insert_with(|| {
+            Arc::new(Signal { is_woken: AtomicBool::new(true), task: cx.waker().clone() })
+        });
+        if !signal.is_woken.swap(false, Ordering::Acquire) {
+            return Poll::Pending;
+        }
+        event.as_mut().poll(&mut Context::from_waker(&Waker::from(signal.clone())))
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    #[test]
+    fn event_is_polled_for_each_new_task_and_after_it_has_happened() {
+        let task = || Arc::new(Signal { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
+        let (tasks, token, polls) = ([task(), task()], CancellationToken::new(), Cell::new(0));
+        let wakers = tasks.clone().map(Waker::from);
+        let mut cancelled = pin!(token.cancelled());
+        let mut waiting = pin!(wait(poll_fn(|cx| {
+            polls.set(polls.get() + 1);
+            cancelled.as_mut().poll(cx)
+        })));
+        let mut poll = |task: usize| waiting.as_mut().poll(&mut Context::from_waker(&wakers[task]));
+        assert_eq!(([0, 0, 1, 1].map(&mut poll), polls.get()), ([Poll::Pending; 4], 2));
+        token.cancel();
+        assert_eq!(tasks.map(|task| task.is_woken.load(Ordering::Acquire)), [false, true]);
+        assert_eq!(poll(1), Poll::Ready(()));
+    }
+}
