@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use apiserver_core::storage_keys::{NODE_PORTS, SERVICE_IPS};
 use serde_json::Value;
 
 use crate::checkers::replicas::State;
@@ -59,8 +60,9 @@ pub fn orphans(state: &State) -> Vec<String> {
 
 /// Returns reserved addresses and ports that no service uses.
 fn claims(state: &State) -> Vec<String> {
-    let from = bytes::Bytes::from_static(b"/claims/");
-    let claims = state.range(from..).take_while(|(key, _)| key.starts_with(b"/claims/"));
+    let claims = [NODE_PORTS, SERVICE_IPS].into_iter().flat_map(|prefix| {
+        state.range(bytes::Bytes::from_static(prefix)..).take_while(move |(key, _)| key.starts_with(prefix))
+    });
     let services: Vec<Value> = state
         .range(bytes::Bytes::from_static(b"/core/services/")..)
         .take_while(|(key, _)| key.starts_with(b"/core/services/"))
