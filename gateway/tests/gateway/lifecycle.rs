@@ -87,7 +87,7 @@ pub async fn wildcard_and_specific_address_share_a_port() {
         Ok(stream) => exchange(stream, &get("a.test", "/")).await.starts_with(&format!("HTTP/1.1 {status}")),
         Err(_) => false,
     };
-    config.listeners.push(listener("0.0.0.0:80", Vec::new()));
+    config.listeners.push(listener("0.0.0.0:80", vec![("", Protocol::Http(Vec::new()))]));
     gateway.configure(config.clone());
     until(async || has_status("127.0.0.2:80", "404").await).await;
     // The node does not have the second address.
