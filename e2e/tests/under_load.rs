@@ -48,7 +48,7 @@ fn run_tests() -> ExitCode {
         }),
         harness::test("replicas_settle_after_a_load_step", &[KUBECTL], autoscaling::load_step),
         harness::test("annotations_agree_with_nginx", &[NGINX, OPENSSL, PYTHON], nginx::compare),
-        harness::test("oauth2_proxy_keeps_strangers_out", &[OAUTH2_PROXY, PYTHON], nginx::oauth2_proxy),
+        harness::test("oauth2_proxy_protects_an_application", &[OAUTH2_PROXY, PYTHON], nginx::oauth2_proxy),
     ];
     harness::run(Threads::One, tests.map(|test| test.ignored("long tier: cargo xtask nightly --only load")))
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use api_typed::condition::HasConditions as _;
+use api_typed::condition::{Condition, HasConditions as _};
 use api_typed::object::{Object as _, ObjectKey, TypedObject};
 use gateway_core::fragment::Source;
 use gateway_core::ownership::port_condition;
@@ -75,7 +75,7 @@ fn set(users: &mut BTreeMap<ObjectKey, User>, key: ObjectKey, user: Option<User>
 /// Returns the time at which the controller has assigned the port of a frontend to a Service.
 fn assigned_at(service: &Service, frontend: Frontend) -> i64 {
     let condition = service.condition(&port_condition(frontend.protocol.name(), frontend.port.into()));
-    condition.map_or(UNKNOWN_TIME, |it| it.last_transition_time.0.as_second())
+    condition.and_then(Condition::transition_time).map_or(UNKNOWN_TIME, |time| time.as_second())
 }
 
 /// Returns whether a host port would take the connections to a frontend.

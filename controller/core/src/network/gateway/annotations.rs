@@ -74,7 +74,7 @@ pub fn ignored(subject: impl Into<String>, reason: impl std::fmt::Display) -> Fi
     Finding::new(subject, reason, Consequence::Ignored)
 }
 
-/// Returns the filter of a blocked route. Strangers read its text, so it has no details.
+/// Returns the filter of a blocked route. Any client can read its text, so it has no details.
 pub fn unavailable(finding: &Finding) -> Filter {
     Filter::Unavailable(format!(
         "{} cannot be enforced; see `kubectl describe` for the reason",
