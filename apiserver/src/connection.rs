@@ -5,7 +5,7 @@ use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::{User, node_names};
 use bytes::Bytes;
-use http::{Request, Response, Version, header};
+use http::{Method, Request, Response, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -224,7 +224,12 @@ impl ConnectionAcceptor {
                 request.extensions_mut().insert(PeerAddress(address.ip().to_canonical()));
             }
             let (state, peer, cert_identity) = (state.clone(), peer.clone(), cert_identity.clone());
-            async move { Ok::<_, Infallible>(route(&state, &peer, cert_identity, request).await) }
+            // With HTTP/2, hyper would send a body even in the response to a HEAD request.
+            let omits_body = is_http2 && request.method() == Method::HEAD;
+            async move {
+                let response = route(&state, &peer, cert_identity, request).await;
+                Ok::<_, Infallible>(response.map(|body| if omits_body { ServerBody::empty() } else { body }))
+            }
         });
         let io = TokioIo::new(stream);
         // A client that connects during the shutdown is about to send a request: serve one request before closing.

@@ -66,6 +66,18 @@ async fn many_requests_share_one_http2_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn response_to_head_has_no_body_with_http2() {
+    let cluster = Cluster::start().await;
+    let mut sender = cluster.http2(Some(&cluster.admin())).await;
+    for path in ["/livez/ping", "/version", "/missing"] {
+        let request = Request::head(format!("https://kubernetes{path}")).body(Full::default());
+        let response = sender.send_request(request.expect("a request")).await.expect("an answer");
+        assert_eq!(response.into_body().collect().await.expect("a valid response").to_bytes(), "", "{path}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_are_compressed_on_request() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin_client().await;
