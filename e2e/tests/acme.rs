@@ -179,7 +179,7 @@ impl Pebble {
         write("cert", own.cert.pem())?;
         write("key", own.signing_key.serialize_pem())?;
         let hosts = NAMES.iter().zip(addresses).map(|(name, address)| format!("{address} {name}.example\n"));
-        write("hosts", hosts.collect())?;
+        write("hosts", hosts.chain(["127.0.0.1 localhost\n".to_owned()]).collect())?;
         let config = json!({"listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000",
             "certificate": "cert", "privateKey": "key", "httpPort": 80, "tlsPort": 443, "keyAlgorithm": "ecdsa",
             "retryAfter": {"authz": 1, "order": 1}});
