@@ -3,6 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 
+use annotations_core::class::Dialect;
+use annotations_core::reading;
 use gateway_core::forwarded::TrustedProxies;
 use gateway_core::model::{
     AcmeChallenges, Backend, Config, Filter, HeaderModifier, Listener, Match, PathMatch, Protocol, Route,
@@ -58,6 +60,17 @@ pub fn proxy_header(input: &[u8]) {
     while let Some(Parsed::Incomplete(missing)) = input.get(..length).map(proxy_protocol::parse) {
         assert!(missing > 0 && length + missing <= 16 + usize::from(u16::MAX));
         length += missing;
+    }
+}
+
+/// Reads annotations, one `KEY=VALUE` per line, as those of an Ingress and of a Service, in each dialect.
+pub fn annotations(input: &[u8]) {
+    let text = String::from_utf8_lossy(input);
+    let annotations = || text.lines().filter_map(|line| line.split_once('='));
+    for dialect in [Dialect::Orlop, Dialect::Nginx, Dialect::Traefik] {
+        for read in [reading::read(annotations(), dialect), reading::read_service(annotations(), dialect)] {
+            assert!(read.findings.iter().all(|finding| !finding.reason.is_empty()));
+        }
     }
 }
 

@@ -34,6 +34,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "request", run: gateway::request },
     Target { name: "route", run: gateway::route },
     Target { name: "proxy_header", run: gateway::proxy_header },
+    Target { name: "annotations", run: gateway::annotations },
 ];
 
 /// Runs one input with the target `name`.
