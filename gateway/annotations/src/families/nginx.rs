@@ -187,7 +187,8 @@ const ENTRIES: &[Entry] = &[
     // Logs and traces.
     report("enable-access-log", "the access log is a setting of the nodes"),
     harmless("enable-rewrite-log", "it only helps to debug nginx"),
-    report("enable-opentelemetry enable-opentracing opentelemetry-operation-name opentelemetry-trust-incoming-span",
+    report("enable-opentelemetry enable-opentracing opentelemetry-operation-name opentelemetry-trust-incoming-span \
+        opentracing-trust-incoming-span",
         "the gateway creates no spans, and passes trace headers on").unless(is_off),
 ];
 
