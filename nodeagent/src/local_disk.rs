@@ -384,4 +384,18 @@ mod tests {
         nix::mount::umount(dir.path()).unwrap();
         assert_eq!(deleted.map(Result::unwrap), [vec![], vec![file], vec![]]);
     }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn backup_has_room_when_volumes_have_none() {
+        let dir = tempfile::tempdir().unwrap();
+        make_mounts_private();
+        mount(Some("disk"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some("size=10m")).unwrap();
+        std::fs::write(dir.path().join("volumes"), vec![1; 9 << 20]).unwrap();
+        let disk = LocalDisk::new(dir.path());
+        let results =
+            [disk.require_space(1 << 18), disk.require_copy_space(1 << 18), disk.require_copy_space(1 << 19)];
+        nix::mount::umount(dir.path()).unwrap();
+        assert_eq!(results.map(|result| result.is_ok()), [false, true, false]);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use e2e::cluster::ClusterDir;
 use e2e::kubectl::Kubectl;
 use e2e::wait::eventually;
@@ -42,6 +42,18 @@ fn expect(kubectl: &Kubectl, node: &str, row: &str) -> Result<()> {
     let found = exec(kubectl, "db-0", &["cat", "/data/row"])?;
     ensure!(found == row, "the volume has {found:?} instead of {row:?}");
     exec(kubectl, "db-0", &["write", "/data/row", "changed"]).map(drop)
+}
+
+/// Restores the namespace while another client, such as a GitOps controller, keeps applying the database.
+fn restore_while_applied(dir: &ClusterDir, shop: &Kubectl, restore: &str) -> Result<()> {
+    std::thread::scope(|scope| {
+        let restoring = scope.spawn(|| backup(dir, restore));
+        while !restoring.is_finished() {
+            // Fails until the claim has its data.
+            let _ = shop.apply(DATABASE);
+        }
+        restoring.join().map_err(|_| anyhow!("the restore has panicked"))?.map(drop)
+    })
 }
 
 /// Lets the StatefulSet replace its claim by an empty one. The restore must not take that for the claim in the backup,
@@ -97,7 +109,7 @@ pub fn moved_backed_up_and_restored() -> Result<()> {
     let restore = format!("restore-namespace shop --backup {older}");
     ensure!(backup(&dir, &format!("{restore} --dry-run"))?.contains("statefulsets.apps/db"));
     kubectl.fails(&["get", "namespace", "shop"])?;
-    backup(&dir, &restore)?;
+    restore_while_applied(&dir, &shop, &restore)?;
     expect(&shop, &first, "older").context("after the restore of the namespace")?;
     replaced_claim_is_noticed(&dir, &shop, &restore, &first)?;
 

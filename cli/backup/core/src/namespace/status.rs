@@ -70,11 +70,13 @@ fn with_first_generation(object: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::namespace::StoredObject;
 
     fn check(api_version: &str, kind: &str, status: &Value, expected: &Value) {
         let object =
             json!({"apiVersion": api_version, "kind": kind, "metadata": {"generation": 7}, "status": status});
-        assert_eq!(&restored(&object).unwrap_or_default(), expected);
+        let stored = StoredObject { resource: String::new(), object };
+        assert_eq!(&stored.for_creation()["status"], expected);
     }
 
     #[test]
