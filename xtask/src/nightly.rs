@@ -36,7 +36,11 @@ const STAGES: &[Stage] = &[
     },
     Stage { name: "vm", needs: &[&[ROOT, QEMU, DEBOOTSTRAP, E2FSCK]], run: vm },
     Stage { name: "simulator", needs: &[&[GIT]], run: simulator },
-    Stage { name: "load", needs: &[CONTAINERS, &[KUBECTL, NGINX, OAUTH2_PROXY, OPENSSL, PYTHON]], run: load },
+    Stage {
+        name: "load",
+        needs: &[CONTAINERS, &[KUBECTL, NGINX, OAUTH2_PROXY, OPENSSL, PYTHON, IP, UNSHARE]],
+        run: load,
+    },
     Stage {
         name: "operations",
         needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK, MARIADB, PGBENCH, REDIS]],
@@ -46,6 +50,9 @@ const STAGES: &[Stage] = &[
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
 ];
+
+/// Test of the gateway's memory limit, which runs on the host and in the virtual machine.
+const STALLED_DOWNLOADS: &str = "e2e/vm/stalled-downloads";
 
 /// Subcommands of `cargo benchmark`.
 const BENCHMARKS: &[&str] = &[
@@ -157,13 +164,25 @@ fn vm() -> Result<()> {
     }
     let in_machine = |program: &str, command: &str| {
         let mut vm = script("e2e/vm/vm");
-        vm.arg("run").arg(&image).args(["--timeout", "2400", "--put", program, "--"]);
+        vm.arg("run").arg(&image).args([
+            "--timeout",
+            "2400",
+            "--put",
+            program,
+            "--put",
+            STALLED_DOWNLOADS,
+            "--",
+        ]);
         execute(vm.args(["env", "ORLOP_TIMEOUT_FACTOR=10", "bash", "-o", "pipefail", "-c", command]))
     };
     // The machine has cgroup v2, so the test for v1 is skipped. All other tests of the runtime must run.
     let runtime =
         "./runtime-* --skip same_rules_on_cgroup_v2 | tee /tmp/log && ! grep -q 'ignored (needs' /tmp/log";
-    all([in_machine(&orlop, "./orlop demo"), in_machine(tests.as_str(), runtime)])
+    all([
+        in_machine(&orlop, "./orlop demo"),
+        in_machine(&orlop, "unshare --net ./stalled-downloads ./orlop"),
+        in_machine(tests.as_str(), runtime),
+    ])
 }
 
 fn simulator() -> Result<()> {
@@ -179,9 +198,11 @@ fn simulator() -> Result<()> {
 fn load() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "under_load"]);
-    let cluster = execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", orlop));
+    let cluster = execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", &orlop));
+    let downloads =
+        execute(Command::new("unshare").arg("--net").arg(sources::root().join(STALLED_DOWNLOADS)).arg(orlop));
     let mut gateway = cargo::command(&["test", "--release", "-p", "orlop-gateway", "--test", "gateway"]);
-    all([cluster, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
+    all([cluster, downloads, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
 }
 
 /// Runs one test at a time, because each measures time or CPU usage.
