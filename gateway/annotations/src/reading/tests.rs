@@ -108,9 +108,15 @@ fn markdown(family: &Family) -> String {
 
 #[test]
 fn reference_has_the_table() {
-    let page = include_str!("../../../../docs/reference/ingress-annotations.md");
-    let (_, actual) = page.split_once("<!-- The rest is generated from gateway/annotations. -->\n").unwrap();
+    const PAGE: &str = "docs/reference/ingress-annotations.md";
+    const BEGIN: &str = "<!-- The rest is generated from gateway/annotations. -->\n";
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(PAGE);
+    let page = std::fs::read_to_string(&path).unwrap();
+    let (introduction, actual) = page.split_once(BEGIN).unwrap();
     let expected: String =
         FAMILIES.iter().chain([&traefik::SERVICE, &families::others::GKE_SERVICE]).map(markdown).collect();
-    assert!(actual == expected, "docs/reference/ingress-annotations.md must end with:\n{expected}");
+    if actual != expected {
+        std::fs::write(&path, format!("{introduction}{BEGIN}{expected}")).unwrap();
+        panic!("{PAGE} did not match the code, and was updated: commit it");
+    }
 }
