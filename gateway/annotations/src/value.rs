@@ -123,15 +123,20 @@ pub(crate) fn reference(text: &str) -> Parsed<String> {
     Ok(text.to_owned())
 }
 
-/// Parses a network or a single address.
+/// Parses a network or a single address. IPv4-mapped ones (RFC 4291, section 2.5.5.2) become IPv4, like those of clients.
 ///
 /// # Errors
 /// If it is neither.
 pub fn network(text: &str) -> Result<IpNet, Invalid> {
     let network = text.parse::<IpNet>().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
     network
-        .map(|network| network.trunc())
+        .map(|network| unmapped(network).unwrap_or(network).trunc())
         .ok_or(Invalid("an item is no address or network such as 192.0.2.0/24"))
+}
+
+fn unmapped(network: IpNet) -> Option<IpNet> {
+    let IpAddr::V6(address) = network.addr() else { return None };
+    IpNet::new(IpAddr::V4(address.to_ipv4_mapped()?), network.prefix_len().checked_sub(96)?).ok()
 }
 
 pub(crate) fn networks(text: &str) -> Parsed<Vec<IpNet>> {
