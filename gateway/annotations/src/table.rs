@@ -3,10 +3,12 @@
 use crate::settings::Settings;
 use crate::value::Parsed;
 
+/// Prefix of the annotations of Traefik.
+pub(crate) const TRAEFIK_PREFIX: &str = "traefik.ingress.kubernetes.io";
 /// Parts of names that suggest a restriction of access.
 const RESTRICTIVE_WORDS: &str = "access acl allow api-key apikey auth blacklist block cidr client-ca client-cert \
-    csrf deny firewall geo internal jwt ldap login middleware mtls oidc passw plugin polic private protect restrict \
-    saml secur snippet source-range sso verify waf white";
+    csrf deny entry-points entrypoint firewall geo internal jwt ldap login middleware mtls oidc passw plugin polic \
+    private protect restrict saml secur snippet source-range sso verify waf white";
 /// Parts of names that contain such a word, and restrict nothing.
 const UNRESTRICTIVE_WORDS: &str = "access-log cors secure-backends";
 
@@ -97,6 +99,8 @@ impl Family {
     }
 
     pub fn entry(&self, name: &str) -> Option<Entry> {
+        // Traefik ignores the case of names.
+        let name = if self.prefixes == TRAEFIK_PREFIX { name.to_ascii_lowercase() } else { name.to_owned() };
         let matches = |own: &str| own.strip_suffix('*').map_or(own == name, |start| name.starts_with(start));
         self.entries.iter().find(|entry| entry.names.split_whitespace().any(matches)).copied()
     }

@@ -1,24 +1,24 @@
 //! Annotations of Traefik: <https://doc.traefik.io/traefik/reference/routing-configuration/kubernetes/ingress/>.
 
 use crate::settings::{PathMatcher, Settings};
-use crate::table::{Entry, Family, block, enforce, harmless, obey, report};
+use crate::table::{Entry, Family, TRAEFIK_PREFIX, block, enforce, harmless, obey, report};
 use crate::value::{
     Invalid, Parsed, boolean, choice, is_off, items, line, number, once, protocol, same_site, set, token,
 };
 
-const PREFIX: &str = "traefik.ingress.kubernetes.io";
-
 /// Annotations of an Ingress.
-pub(crate) const FAMILY: Family = Family { title: "Traefik", prefixes: PREFIX, entries: INGRESS_ENTRIES };
+pub(crate) const FAMILY: Family =
+    Family { title: "Traefik", prefixes: TRAEFIK_PREFIX, entries: INGRESS_ENTRIES };
 /// Annotations of a Service that is the backend of an Ingress.
 pub(crate) const SERVICE: Family =
-    Family { title: "Traefik, at a Service", prefixes: PREFIX, entries: SERVICE_ENTRIES };
+    Family { title: "Traefik, at a Service", prefixes: TRAEFIK_PREFIX, entries: SERVICE_ENTRIES };
 
 #[rustfmt::skip]
 const INGRESS_ENTRIES: &[Entry] = &[
     enforce("router.middlewares", "Middleware objects, as `NAMESPACE-NAME@kubernetescrd`", middlewares),
     enforce("router.entrypoints", "`web` or `http` is port 80, `websecure` or `https` is port 443; others block the \
         Ingress", entry_points).unless(str::is_empty),
+    enforce("frontend-entry-points", "the same in Traefik 1", entry_points).unless(str::is_empty),
     enforce("router.tls", "`true` serves the paths only over HTTPS",
         |s, v| boolean(v).map(|is_tls| s.routing.omits_http |= is_tls)).unless(str::is_empty),
     enforce("router.pathmatcher", "`Path`, `PathPrefix` or `PathRegexp`", path_matcher).class_bound(),
