@@ -31,7 +31,8 @@ const AT_SERVICE: [Family; 5] =
 
 /// Names that restrict access with any prefix: ingress-nginx can be configured with another one, and users misspell it.
 const RESTRICTIVE_NAMES: &str = "allowlist-source-range auth-secret auth-tls-secret auth-type auth-url \
-    denylist-source-range router.middlewares whitelist-source-range";
+    denylist-source-range router.middlewares whitelist-source-range \
+    allow-source-ranges basic-auth-secret client-ca-secret deny-source-ranges";
 
 /// Returns the entry for a key, or `None` if no Ingress controller reads the annotation.
 pub(crate) fn find(key: &str) -> Option<Entry> {
@@ -39,9 +40,21 @@ pub(crate) fn find(key: &str) -> Option<Entry> {
     if let Some(family) = FAMILIES.iter().find(|family| family.has_prefix(prefix)) {
         return Some(family.entry(name).unwrap_or_else(|| unknown(name)));
     }
-    let is_restrictive = RESTRICTIVE_NAMES.split_whitespace().any(|each| each == name);
-    is_restrictive
-        .then_some(block("", "its prefix is unknown, and its name is that of a restriction of access"))
+    restriction(name, "its prefix is unknown, and its name is that of a restriction of access")
+}
+
+/// Returns the entry that blocks with this reason, if a name restricts access whatever its prefix.
+fn restriction(name: &str, reason: &'static str) -> Option<Entry> {
+    let name = name.to_ascii_lowercase();
+    let of_nginx = nginx::FAMILY.entry(&name);
+    if RESTRICTIVE_NAMES.split_whitespace().any(|each| each == name) {
+        let is_host_wide = of_nginx.is_some_and(|entry| entry.is_host_wide);
+        return Some(Entry { is_host_wide, ..block("", reason) });
+    }
+    // Snippets and the web application firewall.
+    let blocking =
+        of_nginx.filter(|entry| matches!(entry.handling, Handling::Block | Handling::BlockUnless(_)));
+    blocking.map(|entry| Entry { note: reason, ..entry })
 }
 
 /// Returns the entry for the key of a Service's annotation, if that restricts access with another controller than Traefik.
