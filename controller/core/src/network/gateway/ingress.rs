@@ -114,7 +114,8 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
     let (classes, mut sizes, mut served) = (classes::all(cache), BTreeMap::<&str, Size>::new(), Vec::new());
     for ingress in by_age::<Ingress>(cache) {
         match (dialect(&classes, ingress), &ingress.spec) {
-            (Ok(dialect), Some(spec)) if !ingress.is_terminating() => {
+            // Also while it is terminating: a shorter path of another Ingress would get its requests without its restrictions.
+            (Ok(dialect), Some(spec)) => {
                 let references = References { cache: *cache, tls, namespace: ingress.namespace() };
                 let fits = sizes.entry(ingress.namespace()).or_default().try_add(spec);
                 served.push(Served::new(ingress, spec, dialect, references, fits));
@@ -180,7 +181,7 @@ fn dialect(classes: &[Class], ingress: &Ingress) -> Result<Dialect, NotServed> {
 
 /// Whether Orlop serves an Ingress.
 pub fn is_served(cache: &Cache, ingress: &Ingress) -> bool {
-    dialect(&classes::all(cache), ingress).is_ok() && !ingress.is_terminating()
+    dialect(&classes::all(cache), ingress).is_ok()
 }
 
 /// Returns the write that sets the addresses in the status, unless it has them.

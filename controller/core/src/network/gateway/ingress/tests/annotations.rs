@@ -160,6 +160,16 @@ fn basic_auth_follows_its_secret() {
 }
 
 #[test]
+fn terminating_ingress_keeps_its_restrictions() {
+    let mut cluster = prepared_cluster();
+    put_ingress(&mut cluster, "open nginx />web");
+    put_ingress(&mut cluster, "admin nginx /admin>web | N/auth-type=basic | N/auth-secret=users");
+    cluster.patch("ingresses", "admin", json!({"metadata": {"finalizers": ["example.com/hold"]}}));
+    cluster.delete("ingresses", "admin");
+    assert_eq!(send(&config(&mut cluster), "GET /admin"), "401");
+}
+
+#[test]
 fn auth_url_names_a_service_and_sign_in_gets_the_url() {
     let mut cluster = prepared_cluster();
     let url = "N/auth-url=http://auth.default.svc.cluster.local/check";
