@@ -9,7 +9,7 @@ use annotations_core::class::Dialect;
 use annotations_core::reading::Finding;
 use annotations_core::settings::{Limits, Settings};
 use api_typed::object::Object as _;
-use gateway_core::fragment::Attachment;
+use gateway_core::fragment::{Attachment, Fragment};
 use gateway_core::model::{
     Canary, Filter, Page, PathMatch, Protocol, Redirect, RedirectCondition, RedirectTo, Route, ServerTls,
     StreamRoute,
@@ -28,13 +28,21 @@ use crate::network::gateway::solver::is_solver_path;
 const NGINX_MAX_BODY_BYTES: u64 = 1024 * 1024;
 const NGINX_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the filter that redirects requests on port 80 to HTTPS, if they are redirected.
-fn https_redirect(served: &Served<'_>, host: &Host<'_>) -> Option<Filter> {
+/// Returns the filter that redirects requests on port 80 to HTTPS, if they are redirected. `fragment` has the virtual hosts.
+fn https_redirect(served: &Served<'_>, host: &Host<'_>, fragment: &Fragment) -> Option<Filter> {
     let Settings { redirects, routing, .. } = served.settings();
     let is_nginx =
         served.dialect == Dialect::Nginx || (served.dialect == Dialect::Orlop && served.reading.is_for_nginx);
     let is_wanted = redirects.to_https.unwrap_or(is_nginx && host.has_tls());
-    if redirects.forces_https || (is_wanted && routing.omits_http) {
+    let id = host_id(host.hostname, HTTPS_PORT);
+    let has_certificate = fragment.hosts.iter().any(|it| {
+        it.id == id && matches!(&it.host.protocol, Protocol::Https(tls, _) if !tls.certificates.is_empty())
+    });
+    // The loss of a Secret must not make clients send their credentials without TLS.
+    let needs_tls =
+        served.refuses_clients || (served.reading.is_for_nginx && redirects.to_https == Some(true));
+    let omits_http = routing.omits_http || (needs_tls && host.has_tls() && !has_certificate);
+    if redirects.forces_https || (is_wanted && omits_http) {
         return Some(Filter::RedirectTo(RedirectTo::to_https()));
     }
     // The nodes skip this one while the hostname has no certificate.
@@ -134,7 +142,7 @@ impl<'a> Translation<'a> {
         let mut routes: Vec<Route> = self.app_root().into_iter().collect();
         routes
             .extend(served.paths(name).into_iter().filter_map(|path| self.path_route(host, path, template)));
-        let to_https = https_redirect(served, host);
+        let to_https = https_redirect(served, host, &self.fragment);
         self.attach(routes, name, to_https.as_ref(), false);
         if let Some(backend) = &self.spec.default_backend {
             let mut route = template.clone();

@@ -170,6 +170,20 @@ fn terminating_ingress_keeps_its_restrictions() {
 }
 
 #[test]
+fn redirect_to_https_outlasts_the_secret_of_the_certificate() {
+    for ingress in [
+        "app nginx tls />web | N/ssl-redirect=true",
+        "app nginx tls />web | N/auth-type=basic | N/auth-secret=users",
+        "app orlop tls />web | orlop.dev/ssl-redirect=true | orlop.dev/basic-auth-secret=users",
+    ] {
+        let mut cluster = prepared_cluster();
+        put_ingress(&mut cluster, ingress);
+        cluster.delete("secrets", "tls");
+        assert_eq!(send(&config(&mut cluster), "GET /"), "308 https://a.example/", "{ingress}");
+    }
+}
+
+#[test]
 fn auth_url_names_a_service_and_sign_in_gets_the_url() {
     let mut cluster = prepared_cluster();
     let url = "N/auth-url=http://auth.default.svc.cluster.local/check";
