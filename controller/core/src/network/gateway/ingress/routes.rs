@@ -69,6 +69,9 @@ impl<'a> Translation<'a> {
                 hosts.iter().for_each(|host| self.add_blocked(host, &finding));
             }
         }
+        if self.served.is_canary() {
+            hosts.iter().for_each(|host| self.block_paths_without_primary(host));
+        }
         self.add_solver_routes();
         let mut findings = std::mem::take(&mut self.findings);
         findings.sort_by_key(|finding| !finding.blocks());
@@ -367,7 +370,28 @@ impl<'a> Translation<'a> {
         self.attach(routes, host.hostname, None, false);
     }
 
+    /// Keeps the requests for the restricted paths of a canary from shorter paths, if no primary Ingress has them.
+    fn block_paths_without_primary(&mut self, host: &Host<'a>) {
+        let served = self.served;
+        let mut orphans = served.paths(host.hostname);
+        orphans.retain(|&path| host.first_with(path, served).is_none());
+        if !orphans.is_empty() && (served.refuses_clients || served.client_certificate.is_some()) {
+            let reason = "no primary Ingress has the path; create one, or remove the annotation canary";
+            let finding = blocked("the restriction of access of a canary", reason);
+            self.block_paths(host, orphans, &finding);
+            self.findings.push(finding);
+        }
+    }
+
     fn add_blocked(&mut self, host: &Host<'a>, finding: &Finding) {
+        self.block_paths(host, self.served.paths(host.hostname), finding);
+        if self.spec.default_backend.is_some() {
+            let route = Route { filters: vec![annotations::unavailable(finding)], ..self.empty_route() };
+            self.attach(vec![route], host.hostname, None, true);
+        }
+    }
+
+    fn block_paths(&mut self, host: &Host<'a>, listed: Vec<&HTTPIngressPath>, finding: &Finding) {
         let route = Route { filters: vec![annotations::unavailable(finding)], ..self.empty_route() };
         let blocked_path = |path: &HTTPIngressPath| {
             let matched = paths::path_match(path, self.served, host.uses_regex);
@@ -382,11 +406,8 @@ impl<'a> Translation<'a> {
             }
             Route { matches, ..route.clone() }
         };
-        let routes = self.served.paths(host.hostname).into_iter().map(blocked_path).collect();
+        let routes = listed.into_iter().map(blocked_path).collect();
         self.attach(routes, host.hostname, None, false);
-        if self.spec.default_backend.is_some() {
-            self.attach(vec![route], host.hostname, None, true);
-        }
     }
 
     /// Restricts routes to a hostname, and adds them to the route tables of their ports.
