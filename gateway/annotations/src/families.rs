@@ -57,6 +57,15 @@ fn restriction(name: &str, reason: &'static str) -> Option<Entry> {
     blocking.map(|entry| Entry { note: reason, ..entry })
 }
 
+/// Returns the entry that blocks with this reason, if a key of Orlop, ingress-nginx or Traefik restricts access.
+pub(crate) fn find_restriction(key: &str, reason: &'static str) -> Option<Entry> {
+    let (prefix, name) = key.split_once('/')?;
+    if ![orlop::FAMILY, nginx::FAMILY, traefik::FAMILY].iter().any(|family| family.has_prefix(prefix)) {
+        return None;
+    }
+    restriction(name, reason).or_else(|| traefik::is_service_middlewares(key).then_some(block("", reason)))
+}
+
 /// Returns the entry for the key of a Service's annotation, if that restricts access with another controller than Traefik.
 pub(crate) fn find_restriction_at_service(key: &str) -> Option<Entry> {
     let (prefix, name) = key.split_once('/')?;

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::class::Dialect;
+pub use crate::families::traefik::is_service_middlewares;
 use crate::families::{self, nginx, traefik};
 use crate::settings::{Settings, Verification};
 use crate::table::{Entry, Handling, unknown};
@@ -76,6 +77,10 @@ pub fn read_service<'a>(
 ) -> Reading {
     let mut reading = Reading::default();
     for (key, value) in relevant(annotations) {
+        // ingress-nginx has ignored all of them, but a restriction holds in every class.
+        if dialect == Dialect::Nginx && !is_service_middlewares(key) {
+            continue;
+        }
         if let Some((_, name)) = key.split_once('/').filter(|(it, _)| traefik::SERVICE.has_prefix(it)) {
             reading.apply(key, value, &traefik::SERVICE.entry(name).unwrap_or_else(|| unknown(name)));
         } else if let Some(entry) =
@@ -85,6 +90,25 @@ pub fn read_service<'a>(
         }
     }
     reading
+}
+
+/// Returns the first annotation of Orlop, ingress-nginx or Traefik that restricts access, for an object on which it has no
+/// effect. `is_enforced` accepts the keys and values that have their effect all the same. `advice` is the reason.
+pub fn misplaced<'a>(
+    annotations: impl IntoIterator<Item = (&'a str, &'a str)>,
+    is_enforced: impl Fn(&str, &str) -> bool,
+    advice: &'static str,
+) -> Option<Finding> {
+    let mut reading = Reading::default();
+    for (key, value) in relevant(annotations) {
+        if let Some(entry) = families::find_restriction(key, advice)
+            && !value.is_empty()
+            && !is_enforced(key, value)
+        {
+            reading.apply(key, value, &Entry { is_host_wide: false, ..entry });
+        }
+    }
+    reading.findings.into_iter().find(Finding::blocks)
 }
 
 /// Returns the annotations that [`IGNORE`] does not name, sorted by key.

@@ -52,6 +52,13 @@ const SERVICE_ENTRIES: &[Entry] = &[
     obey("service.sticky.cookie.httponly", "its `HttpOnly`", |s, v| once(&mut s.session.http_only, boolean(v))),
 ];
 
+/// Returns whether a key is that of the Middleware objects of a Service.
+pub fn is_service_middlewares(key: &str) -> bool {
+    key.split_once('/').is_some_and(|(prefix, name)| {
+        prefix == TRAEFIK_PREFIX && name.eq_ignore_ascii_case("service.middlewares")
+    })
+}
+
 fn middlewares(settings: &mut Settings, text: &str) -> Parsed {
     for item in items(text) {
         let problem = Invalid("only Middleware objects are supported, as NAMESPACE-NAME@kubernetescrd");

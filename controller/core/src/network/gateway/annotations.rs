@@ -7,13 +7,15 @@ pub mod references;
 use std::time::Duration;
 
 use annotations_core::class::Dialect;
-use annotations_core::reading::{Consequence, Finding, Reading, read};
+use annotations_core::reading::{Consequence, Finding, Reading, misplaced, read, read_service};
 use annotations_core::settings::{self, Limits, Settings};
+use api_typed::object::Object as _;
 use gateway_core::fragment::Fragment;
 use gateway_core::model::{
     Compression, CookieAttributes, Cors, Filter, HeaderModifier, Limit, Page, Quota, RedirectCondition,
     RedirectTo, Rewrite, Route, Session, SourceRanges, Template,
 };
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use self::references::{ReferenceError, References};
@@ -50,9 +52,31 @@ pub fn pairs(meta: &ObjectMeta) -> impl Iterator<Item = (&str, &str)> {
     meta.annotations.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()))
 }
 
-/// Reads Orlop's own annotations of a route of Gateway API.
+/// Returns whether an object has an annotation with this value.
+pub fn has_pair(meta: &ObjectMeta, key: &str, value: &str) -> bool {
+    meta.annotation(key).is_some_and(|own| own.trim() == value)
+}
+
+/// Returns a restriction of access in the annotations of a Service. `is_enforced` accepts those that need no finding.
+pub fn restriction_of(service: &Service, is_enforced: impl Fn(&str, &str) -> bool) -> Option<Finding> {
+    let advice =
+        "it has no effect there; restrict access at the Ingress or route, and remove it from the Service";
+    misplaced(pairs(&service.metadata), is_enforced, advice)
+        .map(|finding| of_service(finding, service.name()))
+}
+
+/// Adds the name of the Service that has the setting to a finding.
+pub fn of_service(finding: Finding, name: &str) -> Finding {
+    Finding { subject: format!("{} of Service {name}", finding.subject), ..finding }
+}
+
+/// Reads Orlop's own annotations of a route of Gateway API. Restrictions of other controllers block it.
 pub fn read_route(meta: &ObjectMeta) -> Reading {
     let mut reading = read(pairs(meta).filter(|(key, _)| key.starts_with("orlop.dev/")), Dialect::Orlop);
+    let advice = "a route obeys only the annotations of orlop.dev; use one of these";
+    let foreign = misplaced(pairs(meta), |key, _| key.starts_with("orlop.dev/"), advice);
+    // The controllers that take restrictions from a Service, such as Kong, take them from a route too.
+    reading.findings.extend(foreign.or_else(|| read_service(pairs(meta), Dialect::Orlop).block().cloned()));
     if reading.settings.access.client.is_enabled() {
         let reason = "use spec.tls.frontend of the Gateway";
         reading.findings.push(blocked("annotation orlop.dev/client-ca-secret", reason));

@@ -1,14 +1,16 @@
 //! Creates the IngressClass and the GatewayClass `orlop`, and the CRD of Traefik's Middleware.
 
-use annotations_core::class::{Class, IS_DEFAULT, OWN_CLASS as CLASS};
+use annotations_core::class::{CLASS_ANNOTATION, Class, IS_DEFAULT, OWN_CLASS as CLASS};
+use annotations_core::reading::{Finding, misplaced};
 use api::rbac::Rule;
 use api_typed::gateway_api::{GROUP, GatewayClass};
 use api_typed::object::{Object as _, Resource as _};
 use api_typed::traefik::Middleware;
-use k8s_openapi::api::networking::v1::IngressClass;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::json;
 
 use super::CONTROLLER_NAME;
+use super::annotations::{has_pair, pairs};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{Plan, PlannedWrite, create, merge_patch_at_revision};
@@ -66,6 +68,22 @@ pub fn all(cache: &Cache) -> Vec<Class> {
         is_default: class.annotation(IS_DEFAULT) == Some("true"),
     });
     classes.collect()
+}
+
+/// Returns a restriction of access in the annotations of the class of an Ingress, unless the Ingress has it too.
+pub fn restriction(cache: &Cache, ingress: &Ingress) -> Option<Finding> {
+    let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    let names = [field, ingress.annotation(CLASS_ANNOTATION)];
+    let advice = "it has no effect there; move it to each Ingress";
+    cache.all::<IngressClass>().find_map(|class| {
+        let is_default = names == [None, None] && class.annotation(IS_DEFAULT) == Some("true");
+        if !is_default && !names.contains(&Some(class.name())) {
+            return None;
+        }
+        let found =
+            misplaced(pairs(&class.metadata), |key, value| has_pair(&ingress.metadata, key, value), advice)?;
+        Some(Finding { subject: format!("{} of IngressClass {}", found.subject, class.name()), ..found })
+    })
 }
 
 fn ingress_class(cache: &Cache) -> Option<PlannedWrite> {

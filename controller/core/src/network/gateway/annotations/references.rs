@@ -30,6 +30,8 @@ pub enum ReferenceError {
     OtherNamespace(String),
     #[error("Secret {0} has no key {1}")]
     NoKey(String, &'static str),
+    #[error("{0} restricts access, and is not enforced for these requests")]
+    Restricted(String),
     #[error("it does not exist")]
     NoMiddleware,
     #[error("its name stands for both {0} and {1}; rename one, or copy it to the namespace of the Ingress")]
@@ -87,10 +89,14 @@ impl<'a> References<'a> {
         Ok(self.tls.data(ObjectRef::of::<ConfigMap>(self.key(reference)?))?)
     }
 
-    /// Adds the first port of a Service to a fragment, and returns its key.
+    /// Adds the first port of a Service to a fragment, and returns its key. It refuses a Service that restricts access.
     pub fn first_port(&self, reference: &str, fragment: &mut Fragment) -> Result<String, ReferenceError> {
         let key = self.key(reference)?;
-        let ports = self.cache.get::<Service>(&key).and_then(|it| it.spec.as_ref()?.ports.as_ref());
+        let service = self.cache.get::<Service>(&key);
+        if let Some(finding) = service.and_then(|it| super::restriction_of(it, |_, _| false)) {
+            return Err(ReferenceError::Restricted(finding.subject));
+        }
+        let ports = service.and_then(|it| it.spec.as_ref()?.ports.as_ref());
         let number = ports.and_then(|ports| ports.first()).map_or(0, |port| port.port);
         Ok(service_port::add(fragment, service_port::find(&self.cache, &key, PortRef::Number(number))?))
     }

@@ -1,11 +1,13 @@
 //! Status of a GatewayClass.
 
+use annotations_core::reading::misplaced;
 use api_typed::gateway_api::GatewayClass;
 use jiff::Timestamp;
 use serde_json::json;
 
 use super::status::{ACCEPTED, Condition, Problem, StatusUpdate, Subject};
 use crate::framework::plan::PlannedWrite;
+use crate::network::gateway::annotations::pairs;
 
 /// Supported features, sorted. The conformance suite tests those that the status lists.
 const FEATURES: &[&str] = &[
@@ -63,7 +65,21 @@ const FEATURES: &[&str] = &[
 /// Returns why a class of Orlop is not accepted.
 pub fn problem(class: &GatewayClass) -> Option<Problem> {
     let message = "Orlop has no parameters; remove spec.parametersRef from the GatewayClass";
-    class.spec.parameters_ref.as_ref().map(|_| Problem::new("InvalidParameters", message))
+    let parameters = class.spec.parameters_ref.as_ref().map(|_| Problem::new("InvalidParameters", message));
+    parameters.or_else(|| restriction(pairs(&class.metadata)))
+}
+
+/// Returns why a GatewayClass, Gateway or ListenerSet with these annotations is not accepted.
+pub fn restriction<'a>(annotations: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Problem> {
+    let found = misplaced(
+        annotations,
+        |_, _| false,
+        "restrict access with the annotations of orlop.dev at each route",
+    )?;
+    Some(Problem::new(
+        "Invalid",
+        format!("{} cannot be enforced on this kind; {}", found.subject, found.reason),
+    ))
 }
 
 /// Returns the write for the status of a class of Orlop, unless it is up to date.

@@ -19,6 +19,7 @@ use super::status::{
     ACCEPTED, Condition, INSECURE_VALIDATION, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, Subject,
 };
 use crate::framework::cache::Cache;
+use crate::network::gateway::annotations::pairs;
 use crate::network::gateway::certificates;
 use crate::network::gateway::claims::{Claims, Refusal};
 use crate::network::gateway::publisher::{Publication, source};
@@ -84,8 +85,11 @@ impl<'a> GatewayState<'a> {
         });
         // A listener without a certificate counts: ACME needs the address to get one.
         let has_listener = own.listeners.iter().any(|listener| listener.rejection.is_none());
+        let infrastructure =
+            gateway.spec.infrastructure.annotations.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         own.rejection = class::problem(class)
             .or(parameters)
+            .or_else(|| class::restriction(pairs(&gateway.metadata).chain(infrastructure)))
             .or_else(|| address::unsupported(gateway))
             .or_else(|| (!has_listener).then(no_valid_listener));
         let reference = gateway.spec.tls.backend.client_certificate_ref.as_ref();
@@ -193,6 +197,7 @@ impl<'a> GatewayState<'a> {
         } else {
             (!self.is_accepted()).then(|| Problem::new("ParentNotAccepted", "the Gateway is not accepted"))
         };
+        let rejection = rejection.or_else(|| class::restriction(pairs(&set.metadata)));
         let parent = match rejection {
             Some(_) => Parent { subject, listeners: Vec::new(), rejection },
             None => {

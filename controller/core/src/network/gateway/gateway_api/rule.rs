@@ -17,6 +17,7 @@ use gateway_core::model::{
     RedirectTo, Retry, Rewrite, Route, StreamRoute, Timeouts, ValueMatch,
 };
 use gateway_core::route_error::RouteError;
+use k8s_openapi::api::core::v1::Service;
 
 use super::backend_tls::Policies;
 use super::gateway::GatewayState;
@@ -176,6 +177,19 @@ impl<'r, 'a> RuleTranslator<'r, 'a> {
     fn service(&mut self, reference: &Reference) -> Option<String> {
         let found = self.resolver.service(&self.route.object, reference);
         let mut port = found.map_err(|problem| self.report(problem)).ok()?;
+        let (service, meta) =
+            (self.resolver.cache.named::<Service>(&port.namespace, &port.name)?, self.route.meta);
+        // Secrets and Services that an annotation names are those of its own namespace.
+        let is_local = port.namespace == self.route.object.namespace;
+        let is_enforced = |key: &str, value: &str| is_local && annotations::has_pair(meta, key, value);
+        if let Some(finding) = annotations::restriction_of(service, is_enforced) {
+            let message = format!(
+                "{} cannot be enforced, so the Service gets no requests: {}",
+                finding.subject, finding.reason
+            );
+            self.report(Problem::new("UnsupportedValue", message));
+            return None;
+        }
         if self.route.object.kind == "GRPCRoute" {
             port.service.protocol = BackendProtocol::Http2;
         }

@@ -473,3 +473,29 @@ fn source_ranges_reach_the_listeners_and_fail_closed() {
         assert_eq!(config.listeners[0].hosts[0].source_ranges.as_ref().map(Vec::len), Some(expected));
     }
 }
+
+#[test]
+fn restriction_on_a_kind_that_cannot_enforce_it_fails_closed() {
+    for (plural, name, key) in [
+        ("gatewayclasses", "orlop", "orlop.dev/allow-source-ranges"),
+        ("gateways", "edge", "orlop.dev/allow-source-ranges"),
+        ("httproutes", "shop", "nginx.ingress.kubernetes.io/whitelist-source-range"),
+        ("httproutes", "shop", "konghq.com/plugins"),
+        ("services", "web", "orlop.dev/allow-source-ranges"),
+        ("services", "web", "traefik.ingress.kubernetes.io/service.middlewares"),
+    ] {
+        let mut cluster = cluster(json!([http("http", "")]));
+        put(&mut cluster, "httproutes", "default/shop", route());
+        cluster.settle();
+        cluster.patch(plural, name, json!({"metadata": {"annotations": {key: "10.0.0.0/8"}}}));
+        if plural.starts_with("gateway") {
+            assert!(served(&mut cluster).is_empty(), "{plural}");
+            assert!(gateway_problems(&mut cluster, "").contains("Accepted=False:Invalid"), "{plural}");
+        } else {
+            let found = http_routes(&mut cluster).remove(0);
+            let is_blocked = matches!(found.filters[..], [Filter::Unavailable(_)]);
+            assert!(is_blocked || found.backends[0].service.is_none(), "{key}");
+            assert_eq!(route_problems(&mut cluster, "default/shop"), "ResolvedRefs=False:UnsupportedValue");
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! Backends of an Ingress, with the settings of the Ingress and of their Service.
 
 use annotations_core::class::Dialect;
-use annotations_core::reading::{Finding, read_service};
+use annotations_core::reading::{is_service_middlewares, read_service};
 use annotations_core::settings::Protocol;
 use api_typed::object::Object as _;
 use gateway_core::fragment::ServicePort;
@@ -40,6 +40,14 @@ impl Translation<'_> {
         vec![Backend { service, weight: 1, filters: Vec::new() }]
     }
 
+    /// Returns the backend for TLS passthrough, which enforces no restriction of its Service.
+    pub(super) fn passthrough_backends(&mut self, backend: &IngressBackend) -> Vec<Backend> {
+        let (cache, namespace) = (self.references.cache, self.ingress.namespace());
+        let service = backend.service.as_ref().and_then(|it| cache.named::<Service>(namespace, &it.name));
+        self.findings.extend(service.and_then(|it| annotations::restriction_of(it, |_, _| false)));
+        self.plain_backends(backend)
+    }
+
     /// Gives a route its backend, and the filters that the Service asks for. `primary` has the settings.
     pub(super) fn add_backend(&mut self, route: &mut Route, backend: &IngressBackend, primary: &Served<'_>) {
         let service = self.service_port(backend).map(|mut port| {
@@ -72,14 +80,13 @@ impl Translation<'_> {
         port: &ServicePort,
         primary: &Served<'_>,
     ) -> Option<Protocol> {
-        let service = self.references.cache.named::<Service>(&port.namespace, &port.name);
-        let mut reading = read_service(
-            pairs(&service.filter(|_| primary.dialect != Dialect::Nginx)?.metadata),
-            primary.dialect,
-        );
-        let of_service =
-            |it: Finding| Finding { subject: format!("{} of Service {}", it.subject, port.name), ..it };
-        self.findings.extend(reading.findings.into_iter().map(of_service));
+        let service = self.references.cache.named::<Service>(&port.namespace, &port.name)?;
+        // Charts can put the same annotations on all their objects.
+        self.findings.extend(annotations::restriction_of(service, |key, value| {
+            is_service_middlewares(key) || annotations::has_pair(&primary.ingress.metadata, key, value)
+        }));
+        let mut reading = read_service(pairs(&service.metadata), primary.dialect);
+        self.findings.extend(reading.findings.into_iter().map(|it| annotations::of_service(it, &port.name)));
         let mut session = std::mem::take(&mut reading.settings.session);
         session.name.get_or_insert_with(|| format!("_{}", port.name));
         FilterBuilder::new(self.references, &route.name.clone(), &mut self.fragment, &mut self.findings)

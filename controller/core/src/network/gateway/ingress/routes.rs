@@ -318,7 +318,7 @@ impl<'a> Translation<'a> {
         if settings.limits != Limits::default() || settings.maintenance_page.is_some() {
             self.report("with ssl-passthrough, rate limits and the maintenance page apply only to port 80");
         }
-        let backends = self.plain_backends(backend);
+        let backends = self.passthrough_backends(backend);
         let route = StreamRoute { name: self.empty_route().name, hostnames: Vec::new(), backends };
         self.add_host(HTTPS_PORT, hostname, Protocol::TlsPassthrough(Vec::new()));
         let attachment = Attachment { hosts: vec![id], stream_routes: vec![route], ..Attachment::default() };

@@ -13,6 +13,7 @@ use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressRule, In
 use crate::network::gateway::annotations::references::References;
 use crate::network::gateway::annotations::{middleware, pairs};
 use crate::network::gateway::certificates::{Fallback, Secrets};
+use crate::network::gateway::classes;
 use crate::network::gateway::solver::is_solver_path;
 
 /// Ingress of one of Orlop's classes.
@@ -84,6 +85,7 @@ impl<'a> Served<'a> {
         fits: bool,
     ) -> Self {
         let mut reading = read(pairs(&ingress.metadata), dialect);
+        reading.findings.extend(classes::restriction(&references.cache, ingress));
         let policy = references.client_certificate(&reading.settings.access.client);
         let client_certificate = policy.unwrap_or_else(|problem| {
             reading.findings.push(Finding::new(

@@ -31,6 +31,14 @@ fn prepared_cluster() -> FakeCluster {
     cluster
 }
 
+/// Parses `KEY=VALUE`.
+fn annotation(pair: &str) -> (String, Value) {
+    let (key, value) = pair.split_once('=').unwrap();
+    let key =
+        key.replace("N/", "nginx.ingress.kubernetes.io/").replace("T/", "traefik.ingress.kubernetes.io/");
+    (key, json!(value))
+}
+
 /// Creates an Ingress for `a.example` from `NAME CLASS [tls] PATH>SERVICE… | KEY=VALUE…`.
 fn put_ingress(cluster: &mut FakeCluster, text: &str) {
     let mut parts = text.split(" | ");
@@ -40,12 +48,6 @@ fn put_ingress(cluster: &mut FakeCluster, text: &str) {
             path.strip_prefix('~').map_or(("Prefix", path), |it| ("ImplementationSpecific", it));
         json!({"pathType": kind, "path": path, "backend": backend(service)})
     });
-    let annotation = |pair: &str| {
-        let (key, value) = pair.split_once('=').unwrap();
-        let key =
-            key.replace("N/", "nginx.ingress.kubernetes.io/").replace("T/", "traefik.ingress.kubernetes.io/");
-        (key, json!(value))
-    };
     let annotations: Map<String, Value> = parts.map(annotation).collect();
     let rule = json!({"host": "a.example", "http": {"paths": paths.collect::<Vec<_>>()}});
     let tls = words.contains(&"tls").then(|| json!([{"hosts": ["a.example"], "secretName": "tls"}]));
@@ -122,6 +124,12 @@ fn requests_have_the_outcome_that_the_annotations_ask_for() {
                     let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
                     let metadata = json!({"namespace": namespace, "name": name});
                     cluster.put("middlewares", json!({"metadata": metadata, "spec": spec}));
+                }
+                ("annotate", text) => {
+                    let words: Vec<&str> = text.splitn(3, ' ').collect();
+                    let (key, value) = annotation(words[2]);
+                    cluster.settle();
+                    cluster.patch(words[0], words[1], json!({"metadata": {"annotations": {key: value}}}));
                 }
                 ("event", text) => {
                     cluster.settle();
