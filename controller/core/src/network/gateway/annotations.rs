@@ -1,6 +1,7 @@
 //! Translates the settings from annotations into filters, for Ingresses and for the routes of Gateway API.
 
 pub mod auth;
+mod isolation;
 pub mod middleware;
 pub mod references;
 

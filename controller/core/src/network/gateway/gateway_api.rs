@@ -21,6 +21,7 @@ use api_typed::gateway_api::{
 use api_typed::object::Object as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 
 use self::backend_tls::Policies;
 use self::gateway::GatewayState;
@@ -49,6 +50,7 @@ impl Controller for GatewayController {
         Rule { group: GROUP, resources: &["*"], verbs: READ },
         Rule { group: GROUP, resources: &["*/status"], verbs: &["patch"] },
         Rule { group: GROUP, resources: &["gateways/finalizers"], verbs: &["update"] },
+        Rule { group: "networking.k8s.io", resources: &["ingresses", "networkpolicies"], verbs: READ },
         Rule { group: "", resources: &["namespaces"], verbs: READ },
         Rule { group: "", resources: &["configmaps"], verbs: &["get"] },
         Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "list", "patch"] },
@@ -72,6 +74,10 @@ impl Controller for GatewayController {
             .maps::<ReferenceGrant>(|_, _| only_key())
             .maps::<BackendTlsPolicy>(|_, _| only_key())
             .maps::<Service>(move |_, change| if_used(&change.cache))
+            // These two can protect the Service of an authentication server.
+            .maps::<NetworkPolicy>(move |_, change| if_used(&change.cache))
+            .maps::<Ingress>(move |_, change| if_used(&change.cache))
+            .when(|change| change.differs(|ingress| (&ingress.spec, &ingress.metadata.annotations)))
             .maps::<Namespace>(move |_, change| if_used(&change.cache))
             .when(|change| change.differs(|namespace| &namespace.metadata.labels));
     }

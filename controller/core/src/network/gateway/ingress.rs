@@ -14,12 +14,13 @@ use std::fmt::Display;
 use annotations_core::class::{self, CLASS_ANNOTATION, Class, Dialect, NotServed};
 use annotations_core::reading::Finding;
 use api::rbac::{READ, Rule};
+use api_typed::gateway_api::{self, GrpcRoute, HttpRoute};
 use api_typed::object::Object as _;
 use api_typed::traefik::{self, Middleware};
 use gateway_core::fragment::{Address, Fragment, Host};
 use gateway_core::model::{Protocol, VirtualHost};
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressSpec};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressSpec, NetworkPolicy};
 use serde_json::json;
 
 use self::served::{Hosts, Served, rule_host};
@@ -81,7 +82,12 @@ impl Default for IngressController {
 impl Controller for IngressController {
     const NAME: &'static str = "ingress-controller";
     const RULES: &'static [Rule] = &[
-        Rule { group: "networking.k8s.io", resources: &["ingressclasses", "ingresses"], verbs: READ },
+        Rule {
+            group: "networking.k8s.io",
+            resources: &["ingressclasses", "ingresses", "networkpolicies"],
+            verbs: READ,
+        },
+        Rule { group: gateway_api::GROUP, resources: &["grpcroutes", "httproutes"], verbs: READ },
         Rule { group: "networking.k8s.io", resources: &["ingresses/status"], verbs: &["patch"] },
         Rule { group: "", resources: &["namespaces", "nodes", "services"], verbs: READ },
         Rule { group: traefik::GROUP, resources: &["middlewares"], verbs: READ },
@@ -95,6 +101,12 @@ impl Controller for IngressController {
             .maps::<Ingress>(|_, _| only_key())
             .maps::<IngressClass>(move |_, change| if_used(&change.cache))
             .maps::<Middleware>(move |_, change| if_used(&change.cache))
+            // These three can protect the Service of an authentication server.
+            .maps::<NetworkPolicy>(move |_, change| if_used(&change.cache))
+            .maps::<HttpRoute>(move |_, change| if_used(&change.cache))
+            .when(|change| change.differs(|route| (route.metadata.generation, &route.metadata.annotations)))
+            .maps::<GrpcRoute>(move |_, change| if_used(&change.cache))
+            .when(|change| change.differs(|route| (route.metadata.generation, &route.metadata.annotations)))
             .maps::<Namespace>(move |_, change| if_used(&change.cache))
             .when(|change| change.differs(|namespace| &namespace.metadata.labels))
             .maps::<Service>(move |_, change| if_used(&change.cache))

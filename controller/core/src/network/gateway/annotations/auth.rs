@@ -6,13 +6,13 @@ use api_typed::object::Object as _;
 use gateway_core::model::{AuthDialect, BasicAuth, Filter, ForwardAuth, Template};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 
-use super::FilterBuilder;
 use super::references::{ReferenceError, set_protocol};
+use super::{FilterBuilder, isolation};
 use crate::framework::cache::Key;
 use crate::network::gateway::service_port::{self, PortRef};
 
-/// Label of the namespaces whose routes may be the authentication server of other namespaces, with the value `true`. Users
-/// of a namespace cannot change its labels.
+/// Label of the namespaces whose routes and protected Services may be the authentication server of other namespaces, with
+/// the value `true`. Users of a namespace cannot change its labels.
 pub const SERVER_LABEL: &str = "orlop.dev/authentication-server";
 
 /// Returns the host and the port of an absolute URL.
@@ -129,6 +129,12 @@ impl FilterBuilder<'_> {
         let uses_tls = url.starts_with("https:");
         let number = port.unwrap_or(if uses_tls { 443 } else { 80 });
         let mut port = service_port::find(&cache, &key, PortRef::Number(number))?;
+        if !self.server_namespaces().contains(&port.namespace)
+            && let Some(protection) = isolation::protection(&cache, self.references.namespace, &key)
+        {
+            let command = format!("kubectl label namespace {} {SERVER_LABEL}=true", port.namespace);
+            return Err(ReferenceError::ProtectedServer { service: key, protection, command });
+        }
         if uses_tls && !may_skip_verification {
             return Err(Invalid("the certificate of a Service cannot be verified; use http://").into());
         }

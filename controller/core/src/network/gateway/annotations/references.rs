@@ -32,6 +32,11 @@ pub enum ReferenceError {
     NoKey(String, &'static str),
     #[error("{0} restricts access, and is not enforced for these requests")]
     Restricted(String),
+    #[error(
+        "Service {service} is in another namespace, and {protection}; to let all namespaces send requests to the \
+         Services there, run `{command}`"
+    )]
+    ProtectedServer { service: Key, protection: &'static str, command: String },
     #[error("it does not exist")]
     NoMiddleware,
     #[error("its name stands for both {0} and {1}; rename one, or copy it to the namespace of the Ingress")]

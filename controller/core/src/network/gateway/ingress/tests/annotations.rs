@@ -221,6 +221,33 @@ fn namespace_that_takes_the_host_of_auth_url_is_asked_only_with_the_label() {
 }
 
 #[test]
+fn protected_service_of_another_namespace_is_asked_only_with_the_label() {
+    let annotations = json!({"orlop.dev/allow-source-ranges": "10.0.0.0/8"});
+    let rules = json!([{"backendRefs": [{"kind": "Service", "name": "server", "port": 80}]}]);
+    for (plural, namespace, spec) in [
+        ("networkpolicies", "sso", json!({"podSelector": {}, "policyTypes": ["Ingress"]})),
+        ("networkpolicies", "default", json!({"podSelector": {}, "policyTypes": ["Egress"]})),
+        ("ingresses", "sso", json!({"defaultBackend": backend("server")})),
+        ("httproutes", "sso", json!({"rules": rules})),
+    ] {
+        let mut cluster = prepared_cluster();
+        put_service(&mut cluster, "sso", "server");
+        put_ingress(&mut cluster, "app nginx />web | N/auth-url=http://server.sso.svc/check");
+        assert_eq!(send(&config(&mut cluster), "GET /"), "auth sso/server:http /check");
+
+        let metadata = json!({"namespace": namespace, "name": "guard", "annotations": annotations});
+        cluster.put(plural, json!({"metadata": metadata, "spec": spec}));
+        assert_eq!(send(&config(&mut cluster), "GET /"), "503", "{plural}");
+        let command = "kubectl label namespace sso orlop.dev/authentication-server=true";
+        assert!(cluster.log.iter().any(|event| event.contains(command)), "{:?}", cluster.log);
+
+        let labels = json!({"orlop.dev/authentication-server": "true"});
+        cluster.put("namespaces", json!({"metadata": {"name": "sso", "labels": labels}}));
+        assert_eq!(send(&config(&mut cluster), "GET /"), "auth sso/server:http /check", "{plural}");
+    }
+}
+
+#[test]
 fn requests_are_buffered_as_in_the_controller_of_the_class() {
     for (ingress, streams) in [
         ("app nginx />web", false),
