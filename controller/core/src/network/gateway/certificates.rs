@@ -174,7 +174,8 @@ impl<'a> Secrets<'a> {
         }
     }
 
-    fn get<'s>(&'s self, namespace: &str, host: &str) -> Option<&'s str> {
+    /// Returns the name of the Secret for exactly this host.
+    pub fn get<'s>(&'s self, namespace: &str, host: &str) -> Option<&'s str> {
         let all: &BTreeMap<(&str, &str), &'s str> = &self.0;
         all.get(&(namespace, host)).copied()
     }

@@ -9,7 +9,7 @@ use annotations_core::class::Dialect;
 use annotations_core::reading::Finding;
 use annotations_core::settings::{Limits, Settings};
 use api_typed::object::Object as _;
-use gateway_core::fragment::{Attachment, Fragment};
+use gateway_core::fragment::Attachment;
 use gateway_core::model::{
     Canary, Filter, Page, PathMatch, Protocol, Redirect, RedirectCondition, RedirectTo, Route, ServerTls,
     StreamRoute,
@@ -19,6 +19,7 @@ use k8s_openapi::api::networking::v1::HTTPIngressPath;
 use super::paths;
 use super::served::{Host, Served, covers, path_text};
 use super::{HTTP_PORT, HTTPS_PORT, Translation, host_id, route_table};
+use crate::framework::cache::Key;
 use crate::network::gateway::annotations::auth::{SERVER_LABEL, authority};
 use crate::network::gateway::annotations::{self, FilterBuilder, blocked, ignored};
 use crate::network::gateway::publisher::MAX_BYTES;
@@ -28,16 +29,12 @@ use crate::network::gateway::solver::is_solver_path;
 const NGINX_MAX_BODY_BYTES: u64 = 1024 * 1024;
 const NGINX_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the filter that redirects requests on port 80 to HTTPS, if they are redirected. `fragment` has the virtual hosts.
-fn https_redirect(served: &Served<'_>, host: &Host<'_>, fragment: &Fragment) -> Option<Filter> {
+/// Returns the filter that redirects requests on port 80 to HTTPS, if they are redirected.
+fn https_redirect(served: &Served<'_>, host: &Host<'_>, has_certificate: bool) -> Option<Filter> {
     let Settings { redirects, routing, .. } = served.settings();
     let is_nginx =
         served.dialect == Dialect::Nginx || (served.dialect == Dialect::Orlop && served.reading.is_for_nginx);
     let is_wanted = redirects.to_https.unwrap_or(is_nginx && host.has_tls());
-    let id = host_id(host.hostname, HTTPS_PORT);
-    let has_certificate = fragment.hosts.iter().any(|it| {
-        it.id == id && matches!(&it.host.protocol, Protocol::Https(tls, _) if !tls.certificates.is_empty())
-    });
     // The loss of a Secret must not make clients send their credentials without TLS.
     let needs_tls =
         served.refuses_clients || (served.reading.is_for_nginx && redirects.to_https == Some(true));
@@ -145,7 +142,7 @@ impl<'a> Translation<'a> {
         let mut routes: Vec<Route> = self.app_root().into_iter().collect();
         routes
             .extend(served.paths(name).into_iter().filter_map(|path| self.path_route(host, path, template)));
-        let to_https = https_redirect(served, host, &self.fragment);
+        let to_https = https_redirect(served, host, self.has_certificate(name));
         self.attach(routes, name, to_https.as_ref(), false);
         if let Some(backend) = &self.spec.default_backend {
             let mut route = template.clone();
@@ -156,6 +153,18 @@ impl<'a> Translation<'a> {
             self.add_redirect_without_paths(name, template);
         }
         self.add_www_redirect(name);
+    }
+
+    /// Returns whether this Ingress, or another one of its namespace, gives a hostname a certificate.
+    fn has_certificate(&self, hostname: &str) -> bool {
+        let (namespace, id) = (self.ingress.namespace(), host_id(hostname, HTTPS_PORT));
+        let has_own = self.fragment.hosts.iter().any(|it| {
+            it.id == id
+                && matches!(&it.host.protocol, Protocol::Https(tls, _) if !tls.certificates.is_empty())
+        });
+        let shared = self.hosts.secrets.get(namespace, hostname);
+        has_own
+            || shared.is_some_and(|name| self.references.tls.certificate(&Key::new(namespace, name)).is_ok())
     }
 
     /// Returns a route that also requires the client certificate of its hostname. Port 80 has no other check for it.
