@@ -7,7 +7,7 @@ use crate::value::Parsed;
 pub(crate) const TRAEFIK_PREFIX: &str = "traefik.ingress.kubernetes.io";
 /// Parts of names that suggest a restriction of access.
 const RESTRICTIVE_WORDS: &str = "access acl allow api-key apikey auth blacklist block cidr client-ca client-cert \
-    csrf deny entry-points entrypoint firewall geo internal jwt ldap login middleware mtls oidc passw plugin polic \
+    csrf deny entry-points firewall geo internal jwt ldap login middleware mtls oidc passw plugin polic \
     private protect restrict saml secur snippet source-range sso verify waf white";
 /// Parts of names that contain such a word, and restrict nothing.
 const UNRESTRICTIVE_WORDS: &str = "access-log cors secure-backends";

@@ -6,7 +6,6 @@
 use annotations_core::class::Dialect;
 use annotations_core::reading::{Reading, read};
 use api_typed::gateway_api::{GrpcRoute, HttpRoute, RouteKind};
-use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 

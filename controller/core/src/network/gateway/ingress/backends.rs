@@ -85,7 +85,10 @@ impl Translation<'_> {
         self.findings.extend(annotations::restriction_of(service, |key, value| {
             is_service_middlewares(key) || annotations::has_pair(&primary.ingress.metadata, key, value)
         }));
-        let mut reading = read_service(pairs(&service.metadata), primary.dialect);
+        let own = pairs(&service.metadata).filter(|(key, value)| {
+            !(key.contains("/router.") && annotations::has_pair(&primary.ingress.metadata, key, value.trim()))
+        });
+        let mut reading = read_service(own, primary.dialect);
         self.findings.extend(reading.findings.into_iter().map(|it| annotations::of_service(it, &port.name)));
         let mut session = std::mem::take(&mut reading.settings.session);
         session.name.get_or_insert_with(|| format!("_{}", port.name));
