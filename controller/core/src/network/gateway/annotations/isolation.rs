@@ -31,7 +31,7 @@ pub fn protection(cache: &Cache, from: &str, service: &Key) -> Option<&'static s
 fn has_policy(cache: &Cache, namespace: &str, direction: &str) -> bool {
     cache.in_namespace::<NetworkPolicy>(namespace).any(|policy| {
         let types = policy.spec.as_ref().and_then(|spec| spec.policy_types.as_ref());
-        types.map_or(direction == "Ingress", |types| types.iter().any(|it| it == direction))
+        types.is_none_or(|types| types.iter().any(|it| it == direction))
     })
 }
 
