@@ -218,7 +218,10 @@ impl Server {
             }
             Command::Configure(config) => {
                 let mut listeners = self.listeners.lock().await;
-                let snapshot = Snapshot::new(config, &self.state.snapshot.load(), self.workers.len());
+                let (current, workers) = (self.state.snapshot.load_full(), self.workers.len());
+                // This thread accepts the connections, so it must not wait for a large configuration.
+                let compile = move || Snapshot::new(config, &current, workers);
+                let snapshot = tokio::task::spawn_blocking(compile).await?;
                 let previous = self.state.snapshot.swap(Arc::new(snapshot));
                 self.state.snapshot.load().abandon_endpoints_of(&previous);
                 *listeners =

@@ -34,7 +34,7 @@ impl Snapshot {
     pub(crate) fn new(config: Arc<Config>, previous: &Snapshot, workers: usize) -> Snapshot {
         let router = match config.has_same_routing(&previous.config) {
             true => previous.router.clone(),
-            false => Arc::new(Router::new(&config)),
+            false => Arc::new(Router::reusing(&config, &previous.router)),
         };
         for problem in router.problems.difference(&previous.router.problems) {
             warn!("{problem}");

@@ -36,6 +36,7 @@ use self::template::Template;
 use crate::cors::CorsPolicy;
 use crate::message::empty_response;
 use crate::model::{self, Compression, Limit, Mirror, PathModifier, Redirect, SourceRanges};
+use crate::pattern::Patterns;
 use crate::route_error::RouteError;
 
 /// Compiled [`model::Filter`].
@@ -80,16 +81,20 @@ impl model::Filter {
     /// # Errors
     /// The first value that is invalid.
     pub fn validate(&self) -> Result<(), RouteError> {
-        Filter::new(self).map(drop)
+        Filter::new(self, &mut Patterns::for_validation()).map(drop)
     }
 }
 
 impl Filter {
     /// Compiles a list of filters. One that makes the route unavailable replaces all others.
-    pub(crate) fn compile(filters: &[model::Filter]) -> Result<Vec<Filter>, RouteError> {
+    pub(crate) fn compile(
+        filters: &[model::Filter],
+        patterns: &mut Patterns,
+    ) -> Result<Vec<Filter>, RouteError> {
         let blocks =
             |it: &&model::Filter| matches!(it, model::Filter::Unavailable(_) | model::Filter::Unknown(_));
-        filters.iter().find(blocks).map_or(filters, std::slice::from_ref).iter().map(Filter::new).collect()
+        let used = filters.iter().find(blocks).map_or(filters, std::slice::from_ref);
+        used.iter().map(|filter| Filter::new(filter, patterns)).collect()
     }
 
     /// Returns the filter that responds with status 503 and this reason.
@@ -101,7 +106,7 @@ impl Filter {
         })
     }
 
-    fn new(filter: &model::Filter) -> Result<Filter, RouteError> {
+    fn new(filter: &model::Filter, patterns: &mut Patterns) -> Result<Filter, RouteError> {
         Ok(match filter {
             model::Filter::RequestHeaders(changes) => Filter::RequestHeaders(HeaderChanges::new(changes)?),
             model::Filter::ResponseHeaders(changes) => Filter::ResponseHeaders(HeaderChanges::new(changes)?),
@@ -109,12 +114,16 @@ impl Filter {
                 Filter::ComputedHeaders(ComputedHeaders::new(headers)?)
             }
             model::Filter::Redirect(redirect) => Filter::Redirect(redirect.clone()),
-            model::Filter::RedirectTo(redirect) => Filter::RedirectTo(Box::new(RedirectTo::new(redirect)?)),
+            model::Filter::RedirectTo(redirect) => {
+                Filter::RedirectTo(Box::new(RedirectTo::new(redirect, patterns)?))
+            }
             model::Filter::Rewrite(rewrite) => Filter::Rewrite {
                 host: rewrite.hostname.as_deref().map(header_value).transpose()?,
                 path: rewrite.path.clone(),
             },
-            model::Filter::RegexRewrite(rewrite) => Filter::RegexRewrite(RegexRewrite::new(rewrite)?),
+            model::Filter::RegexRewrite(rewrite) => {
+                Filter::RegexRewrite(RegexRewrite::new(rewrite, patterns)?)
+            }
             model::Filter::StripPrefix(prefixes) => Filter::StripPrefix(prefixes.clone()),
             model::Filter::Mirror(mirror) => Filter::Mirror(mirror.clone()),
             model::Filter::Cors(cors) => Filter::Cors(Box::new(CorsPolicy::new(cors)?)),
@@ -123,7 +132,7 @@ impl Filter {
             model::Filter::BasicAuth(auth) => Filter::BasicAuth(Box::new(BasicAuth::new(auth)?)),
             model::Filter::ForwardAuth(auth) => Filter::ForwardAuth(Box::new(ForwardAuth::new(auth)?)),
             model::Filter::ClientCertificate(policy) => {
-                Filter::ClientCertificate(Box::new(ClientCertificate::new(policy)?))
+                Filter::ClientCertificate(Box::new(ClientCertificate::new(policy, patterns)?))
             }
             model::Filter::Limit(limit) => Filter::Limit(limit.clone()),
             model::Filter::Respond(page) => Filter::Respond(Page::new(page)?),

@@ -20,7 +20,7 @@ pub mod message;
 pub mod model;
 pub mod ownership;
 mod path;
-mod pattern;
+pub mod pattern;
 pub mod plan;
 pub mod proxy_protocol;
 pub mod retry;

@@ -6,8 +6,9 @@ use regex::bytes::Regex;
 
 use crate::message::join_values;
 use crate::model::{Match, PathMatch, ValueMatch};
+use crate::path;
+use crate::pattern::{self, Patterns};
 use crate::route_error::RouteError;
-use crate::{path, pattern};
 
 /// Compiled [`Match`].
 #[derive(Debug)]
@@ -33,6 +34,8 @@ enum PathMatcher {
 #[derive(Debug)]
 enum ValueMatcher {
     Exact(String),
+    StartsWith(String),
+    StartsWithAnyCase(String),
     Regex(Regex),
 }
 
@@ -44,7 +47,26 @@ impl Match {
     /// # Errors
     /// The first value that is invalid.
     pub fn validate(&self) -> Result<(), RouteError> {
-        Matcher::new(self).map(drop)
+        Matcher::new(self, &mut Patterns::for_validation()).map(drop)
+    }
+}
+
+// === impl PathMatch ===
+
+impl PathMatch {
+    /// Returns the regular expression that a node compiles for this condition. Plain text before `.*` needs none.
+    pub fn expression(&self) -> Option<&str> {
+        match self {
+            PathMatch::Regex(text) if text.ends_with(".*") && pattern::plain_start(text).is_some() => None,
+            PathMatch::RegexPrefix(text) if pattern::plain_start(text).is_some() => None,
+            PathMatch::Regex(text) | PathMatch::RegexPrefix(text) | PathMatch::RegexAnywhere(text) => {
+                Some(text)
+            }
+            PathMatch::Exact(_)
+            | PathMatch::Prefix(_)
+            | PathMatch::StartsWith(_)
+            | PathMatch::GrpcMethod(_) => None,
+        }
     }
 }
 
@@ -52,26 +74,29 @@ impl Match {
 
 impl Matcher {
     /// Compiles a match.
-    pub(crate) fn new(conditions: &Match) -> Result<Matcher, RouteError> {
+    pub(crate) fn new(conditions: &Match, patterns: &mut Patterns) -> Result<Matcher, RouteError> {
         let normal = |text: &String| path::normalize(text).map_or_else(|| text.clone(), String::from);
+        let start = |text: &str| pattern::plain_start(text).unwrap_or_default().to_owned();
+        let is_plain = conditions.path.expression().is_none();
         let path = match &conditions.path {
+            PathMatch::Regex(text) if is_plain => PathMatcher::Whole(ValueMatcher::StartsWith(start(text))),
+            PathMatch::RegexPrefix(text) if is_plain => {
+                PathMatcher::Start(ValueMatcher::StartsWithAnyCase(start(text)))
+            }
             PathMatch::Exact(path) => PathMatcher::Whole(ValueMatcher::Exact(normal(path))),
-            PathMatch::Regex(pattern) => PathMatcher::Whole(ValueMatcher::regex(pattern)?),
+            PathMatch::Regex(pattern) => PathMatcher::Whole(ValueMatcher::regex(pattern, patterns)?),
             PathMatch::Prefix(path) => PathMatcher::Prefix(normal(path).trim_end_matches('/').to_owned()),
             PathMatch::StartsWith(path) if path == "/" => PathMatcher::Prefix(String::new()),
-            PathMatch::StartsWith(path) => {
-                let pattern = format!("{}.*", regex::escape(&normal(path)));
-                PathMatcher::Start(ValueMatcher::regex(&pattern)?)
-            }
+            PathMatch::StartsWith(path) => PathMatcher::Start(ValueMatcher::StartsWith(normal(path))),
             PathMatch::RegexPrefix(text) => {
                 let pattern = pattern::for_normal_path(text)?;
-                ValueMatcher::regex(&pattern)?;
-                PathMatcher::Start(ValueMatcher::regex(&format!("(?i:{pattern}).*"))?)
+                pattern::check(&pattern)?;
+                PathMatcher::Start(ValueMatcher::regex(&format!("(?i:{pattern}).*"), patterns)?)
             }
             PathMatch::RegexAnywhere(text) => {
                 let pattern = pattern::for_normal_path(text)?;
-                ValueMatcher::regex(&pattern)?;
-                PathMatcher::Start(ValueMatcher::regex(&format!(".*(?:{pattern}).*"))?)
+                pattern::check(&pattern)?;
+                PathMatcher::Start(ValueMatcher::regex(&format!(".*(?:{pattern}).*"), patterns)?)
             }
             PathMatch::GrpcMethod(method) => PathMatcher::GrpcMethod(method.clone()),
         };
@@ -87,16 +112,16 @@ impl Matcher {
         let mut matcher = Matcher { path, prefix_text, method, headers: Vec::new(), query: Vec::new() };
         for (name, value) in &conditions.headers {
             let name = name.parse().map_err(|_| RouteError::HeaderName(name.to_owned()))?;
-            matcher.headers.push((name, ValueMatcher::new(value)?));
+            matcher.headers.push((name, ValueMatcher::new(value, patterns)?));
         }
         for (name, value) in &conditions.query {
-            matcher.query.push((name.clone(), ValueMatcher::new(value)?));
+            matcher.query.push((name.clone(), ValueMatcher::new(value, patterns)?));
         }
         Ok(matcher)
     }
 
     /// Compiles a match for paths in the form of [`path::fold`].
-    pub(crate) fn lenient(conditions: &Match) -> Result<Matcher, RouteError> {
+    pub(crate) fn lenient(conditions: &Match, patterns: &mut Patterns) -> Result<Matcher, RouteError> {
         let fold = |text: &str| path::fold(&path::normalize(text).unwrap_or(text.into()));
         let path = match &conditions.path {
             PathMatch::Exact(text) => PathMatch::Exact(fold(text)),
@@ -105,10 +130,13 @@ impl Matcher {
             PathMatch::StartsWith(text) => PathMatch::StartsWith(fold(text)),
             PathMatch::RegexPrefix(_) => conditions.path.clone(),
             PathMatch::RegexAnywhere(pattern) => PathMatch::RegexAnywhere(format!("(?i:{pattern})")),
+            PathMatch::Regex(text) if conditions.path.expression().is_none() => {
+                PathMatch::Regex(text.to_ascii_lowercase())
+            }
             PathMatch::Regex(pattern) => PathMatch::Regex(format!("(?i:{pattern})")),
             PathMatch::GrpcMethod(method) => PathMatch::GrpcMethod(method.to_ascii_lowercase()),
         };
-        Matcher::new(&Match { path, ..conditions.clone() })
+        Matcher::new(&Match { path, ..conditions.clone() }, patterns)
     }
 
     /// Returns the precedence: of two matchers, the greater wins. As in ingress-nginx, the text decides between an
@@ -116,7 +144,7 @@ impl Matcher {
     pub(crate) fn precedence(&self) -> impl Ord + use<'_> {
         let kind = match &self.path {
             PathMatcher::Whole(ValueMatcher::Exact(_)) => 4,
-            PathMatcher::Whole(ValueMatcher::Regex(_)) => 3,
+            PathMatcher::Whole(_) => 3,
             PathMatcher::Prefix(prefix) if prefix.is_empty() => 0,
             PathMatcher::Prefix(_) | PathMatcher::Start(_) => 2,
             PathMatcher::GrpcMethod(_) => 1,
@@ -179,21 +207,25 @@ impl Matcher {
 // === impl ValueMatcher ===
 
 impl ValueMatcher {
-    fn new(value: &ValueMatch) -> Result<ValueMatcher, RouteError> {
+    fn new(value: &ValueMatch, patterns: &mut Patterns) -> Result<ValueMatcher, RouteError> {
         match value {
             ValueMatch::Exact(text) => Ok(ValueMatcher::Exact(text.clone())),
-            ValueMatch::Regex(pattern) => ValueMatcher::regex(pattern),
+            ValueMatch::Regex(pattern) => ValueMatcher::regex(pattern, patterns),
         }
     }
 
-    fn regex(pattern: &str) -> Result<ValueMatcher, RouteError> {
-        let regex = pattern::compile(&format!("^(?:{pattern})$"));
+    fn regex(pattern: &str, patterns: &mut Patterns) -> Result<ValueMatcher, RouteError> {
+        let regex = patterns.compile(&format!("^(?:{pattern})$"));
         regex.map(ValueMatcher::Regex).map_err(|_| RouteError::Regex(pattern.to_owned()))
     }
 
     fn matches(&self, value: &[u8]) -> bool {
         match self {
             ValueMatcher::Exact(text) => text.as_bytes() == value,
+            ValueMatcher::StartsWith(text) => value.starts_with(text.as_bytes()),
+            ValueMatcher::StartsWithAnyCase(text) => {
+                value.get(..text.len()).is_some_and(|start| start.eq_ignore_ascii_case(text.as_bytes()))
+            }
             ValueMatcher::Regex(regex) => regex.is_match(value),
         }
     }

@@ -1,20 +1,121 @@
 //! Regular expressions of routes. They have a bounded size, and match in linear time.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::bytes::{Regex, RegexBuilder};
+use regex_syntax::ast::{self, Ast, RepetitionKind, RepetitionRange};
+use regex_syntax::hir::translate::TranslatorBuilder;
 
 use crate::path;
 use crate::route_error::RouteError;
 
-/// Maximum size of a compiled regular expression, and of its cache in each thread, in bytes.
-const SIZE_LIMIT: usize = 256 << 10;
+/// Maximum [`size`] of a regular expression. It is far below the limit of the crate `regex`, so that whatever passes
+/// [`check`] can be compiled.
+const MAX_SIZE: u64 = 5000;
+/// Cost of a compiled expression besides its [`size`].
+const BASE_COST: u64 = 50;
+/// Maximum size of the cache of a regular expression in each thread, in bytes.
+const CACHE_LIMIT: usize = 256 << 10;
 
-/// Compiles a regular expression, without implied anchors.
-pub(crate) fn compile(pattern: &str) -> Result<Regex, RouteError> {
-    // Paths are ASCII. With Unicode, a few `\w` would exceed the size limit.
-    let mut builder = RegexBuilder::new(pattern);
-    builder.unicode(false).size_limit(SIZE_LIMIT).dfa_size_limit(SIZE_LIMIT);
-    builder.build().map_err(|_| RouteError::Regex(pattern.to_owned()))
+/// Compiled regular expressions of a configuration, by their text.
+#[derive(Debug, Default)]
+pub(crate) struct Patterns {
+    compiled: BTreeMap<String, Arc<Regex>>,
+    /// Those of the previous configuration that were not needed so far.
+    reusable: BTreeMap<String, Arc<Regex>>,
+    only_checks: bool,
+}
+
+// === impl Patterns ===
+
+impl Patterns {
+    /// Returns an instance that finds all errors, but compiles the empty expression in place of each valid one.
+    /// Controllers validate all routes in each reconcile.
+    pub(crate) fn for_validation() -> Patterns {
+        Patterns { only_checks: true, ..Patterns::default() }
+    }
+
+    /// Returns an instance that reuses the expressions of `previous`, until [`Self::finish`].
+    pub(crate) fn reusing(previous: &Patterns) -> Patterns {
+        Patterns { reusable: previous.compiled.clone(), ..Patterns::default() }
+    }
+
+    /// Releases the expressions that only the previous configuration has.
+    pub(crate) fn finish(&mut self) {
+        self.reusable.clear();
+    }
+
+    /// Compiles a regular expression, without implied anchors.
+    pub(crate) fn compile(&mut self, pattern: &str) -> Result<Regex, RouteError> {
+        if let Some(known) = self.compiled.get(pattern) {
+            return Ok(Regex::clone(known));
+        }
+        let regex = if let Some(known) = self.reusable.remove(pattern) {
+            known
+        } else {
+            check(pattern)?;
+            // Paths are ASCII. With Unicode, each `\w` would need tens of kilobytes.
+            let mut builder = RegexBuilder::new(if self.only_checks { "" } else { pattern });
+            builder.unicode(false).dfa_size_limit(CACHE_LIMIT);
+            Arc::new(builder.build().map_err(|_| RouteError::Regex(pattern.to_owned()))?)
+        };
+        self.compiled.insert(pattern.to_owned(), regex.clone());
+        Ok(Regex::clone(&regex))
+    }
+}
+
+/// Checks the syntax and the size of a regular expression, without compiling it.
+pub(crate) fn check(pattern: &str) -> Result<(), RouteError> {
+    let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
+    let is_valid = parse(pattern)
+        .is_some_and(|tree| size(&tree) <= MAX_SIZE && translator.translate(pattern, &tree).is_ok());
+    if is_valid { Ok(()) } else { Err(RouteError::Regex(pattern.to_owned())) }
+}
+
+/// Returns a measure of the time and memory that a node needs to compile a regular expression: 50, and about 1 for each
+/// character after repetitions are written out.
+pub fn cost(pattern: &str) -> u64 {
+    let size_of_text = |text: &str| parse(text).map_or(MAX_SIZE, |tree| size(&tree).min(MAX_SIZE));
+    let as_path = for_normal_path(pattern).ok().filter(|text| text != pattern);
+    BASE_COST + size_of_text(pattern).max(as_path.map_or(0, |text| size_of_text(&text)))
+}
+
+fn parse(pattern: &str) -> Option<Ast> {
+    ast::parse::Parser::new().parse(pattern).ok()
+}
+
+/// Estimates the number of states of an expression. The flag `u` exceeds every limit. The parser limits the depth.
+fn size(tree: &Ast) -> u64 {
+    let is_unicode = |flags: &ast::Flags| flags.flag_state(ast::Flag::Unicode) == Some(true);
+    let sum = |parts: &[Ast]| parts.iter().map(size).fold(0, u64::saturating_add);
+    match tree {
+        Ast::Flags(set) if is_unicode(&set.flags) => u64::MAX,
+        Ast::Group(group) if group.flags().is_some_and(is_unicode) => u64::MAX,
+        Ast::Group(group) => size(&group.ast).saturating_add(2 * u64::from(group.is_capturing())),
+        Ast::Concat(concat) => sum(&concat.asts),
+        Ast::Alternation(alternation) => sum(&alternation.asts).saturating_add(1),
+        Ast::ClassBracketed(class) => 1 + (class.span.end.offset - class.span.start.offset) as u64 / 16,
+        Ast::Repetition(repetition) => {
+            let copies = match repetition.op.kind {
+                RepetitionKind::Range(
+                    RepetitionRange::Exactly(count)
+                    | RepetitionRange::AtLeast(count)
+                    | RepetitionRange::Bounded(_, count),
+                ) => count.max(1),
+                _ => 1,
+            };
+            size(&repetition.ast).saturating_add(1).saturating_mul(u64::from(copies))
+        }
+        _ => 1,
+    }
+}
+
+/// Returns the text of an expression that is only plain text, followed by any number of `.*`.
+pub(crate) fn plain_start(pattern: &str) -> Option<&str> {
+    let start = pattern.trim_end_matches(".*");
+    start.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_~".contains(&byte)).then_some(start)
 }
 
 /// Translates an expression for decoded paths into one for their normal form, in which characters such as a space are
@@ -55,6 +156,40 @@ pub(crate) fn for_normal_path(pattern: &str) -> Result<String, RouteError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn validation_accepts_what_can_be_compiled() {
+        for (pattern, is_valid) in [
+            (r"(?i)/api/[^/]+/\w{1,255}(/|$)(.*)", true),
+            (r"\w{1,2400}", true),
+            (r"\b\B", true),
+            ("(a{1,100}){1,100}", false),
+            (r"(?u)\w", false),
+            (r"\pL", false),
+            ("(?!a)", false),
+        ] {
+            for mut patterns in [Patterns::for_validation(), Patterns::default()] {
+                assert_eq!(patterns.compile(pattern).is_ok(), is_valid, "{pattern}");
+            }
+        }
+    }
+
+    #[test]
+    fn cost_counts_repetitions_in_every_reading() {
+        assert_eq!((cost("/a.*"), cost("(a{1,30}){1,20}")), (54, 1310));
+        assert!(cost("(?x)#a{1000}") > 2000 && cost(")a{1000}(") > 2000);
+    }
+
+    #[test]
+    fn unchanged_expressions_are_reused_and_others_released() {
+        let mut first = Patterns::default();
+        assert!(first.compile("a+").is_ok() && first.compile("b+").is_ok());
+        let mut second = Patterns::reusing(&first);
+        assert!(second.compile("a+").is_ok());
+        second.finish();
+        assert!(Arc::ptr_eq(&first.compiled["a+"], &second.compiled["a+"]));
+        assert_eq!(Arc::strong_count(&first.compiled["b+"]), 1);
+    }
 
     #[test]
     fn literals_get_the_escapes_of_the_normal_form() {

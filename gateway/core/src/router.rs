@@ -11,6 +11,7 @@ use crate::hostname::HostnameMap;
 use crate::hostname_users::{HostnameUsers, is_gateway};
 use crate::matcher::Matcher;
 use crate::model::{self, Match, PathMatch, Protocol, Retry, ServerTls, Timeouts};
+use crate::pattern::Patterns;
 use crate::route_error::RouteError;
 
 /// All listeners of a configuration.
@@ -19,6 +20,7 @@ pub struct Router {
     listeners: BTreeMap<SocketAddr, Listener>,
     node_addresses: BTreeSet<IpAddr>,
     hostname_users: Arc<HostnameUsers>,
+    patterns: Patterns,
     /// Names of the routes, by [`Route::index`]. A name can occur several times.
     pub route_names: Vec<String>,
     /// TLS settings of the virtual hosts, by [`VirtualHost::tls`].
@@ -116,9 +118,15 @@ pub struct Backend {
 impl Router {
     /// Compiles the listeners of a configuration. Invalid parts affect only their own route.
     pub fn new(config: &model::Config) -> Router {
+        Router::reusing(config, &Router::default())
+    }
+
+    /// Like [`Self::new`], but compiles only the regular expressions that `previous` lacks.
+    pub fn reusing(config: &model::Config, previous: &Router) -> Router {
+        let patterns = Patterns::reusing(&previous.patterns);
         let hostname_users = Arc::new(HostnameUsers::new(&config.hostname_users));
         let node_addresses = config.other_node_addresses.iter().copied().chain(config.node_address).collect();
-        let mut router = Router { hostname_users, node_addresses, ..Router::default() };
+        let mut router = Router { hostname_users, node_addresses, patterns, ..Router::default() };
         let tables = config.route_tables.iter().map(|(name, routes)| (name, router.compile_table(routes)));
         let tables: BTreeMap<_, _> = tables.collect();
         for listener in &config.listeners {
@@ -134,6 +142,7 @@ impl Router {
             }
             router.listeners.insert(listener.address, compiled);
         }
+        router.patterns.finish();
         router
     }
 
@@ -187,7 +196,7 @@ impl Router {
             tls = Some(self.server_tls.len());
             self.server_tls.push(settings.clone());
             if let Some(policy) = settings.client_validation.as_ref().and_then(|it| it.policy.clone()) {
-                filters = Filter::compile(&[model::Filter::ClientCertificate(policy)])
+                filters = Filter::compile(&[model::Filter::ClientCertificate(policy)], &mut self.patterns)
                     .unwrap_or_else(|error| vec![Filter::unavailable(&error.to_string())]);
             }
         }
@@ -219,10 +228,10 @@ impl Router {
         let namespace: Option<Arc<str>> = namespace_in(&route.name).filter(|_| !is_exact).map(Arc::from);
         let (all_requests, all_hosts) = ([Match::default()], [String::new()]);
         for conditions in if route.matches.is_empty() { &all_requests[..] } else { &route.matches } {
-            let Some(matcher) = self.check(route, Matcher::new(conditions)) else { continue };
+            let Some(matcher) = self.check(route, |it| Matcher::new(conditions, it)) else { continue };
             let single_label_wildcard = route.single_label_wildcard;
             let is_protected = compiled.is_closed() || !compiled.protections.is_empty();
-            let lenient = is_protected.then(|| self.check(route, Matcher::lenient(conditions)));
+            let lenient = is_protected.then(|| self.check(route, |it| Matcher::lenient(conditions, it)));
             let candidate = Candidate {
                 matcher: Arc::new(matcher),
                 lenient_matcher: lenient.flatten().map(Arc::new),
@@ -239,12 +248,12 @@ impl Router {
     }
 
     fn compile_route(&mut self, route: &model::Route) -> Route {
-        let filters = self.check(route, Filter::compile(&route.filters));
+        let filters = self.check(route, |it| Filter::compile(&route.filters, it));
         let (mut backends, mut cumulative_weight) = (Vec::new(), 0);
         // A filter may protect a backend, so no request is forwarded without it.
         for backend in route.backends.iter().filter(|_| filters.is_some()) {
             cumulative_weight += u64::from(backend.weight);
-            let filters = self.check(route, Filter::compile(&backend.filters));
+            let filters = self.check(route, |it| Filter::compile(&backend.filters, it));
             let service = filters.as_ref().and(backend.service.clone());
             backends.push(Backend { service, cumulative_weight, filters: filters.unwrap_or_default() });
         }
@@ -274,7 +283,7 @@ impl Router {
         let Some(cumulative_weight) = primary.backends.last().map(|it| it.cumulative_weight) else { return };
         if primary.forwards()
             && primary.backends.iter().all(|it| it.filters.is_empty())
-            && let Some(conditions) = self.check(canary, Canary::new(conditions))
+            && let Some(conditions) = self.check(canary, |it| Canary::new(conditions, it))
         {
             primary.backends.push(Backend {
                 service: backend.service.clone(),
@@ -290,8 +299,13 @@ impl Router {
         namespace_in(self.route_names.get(route.index)?)
     }
 
-    /// Records the error of a result as a problem of `route`.
-    fn check<T>(&mut self, route: &model::Route, result: Result<T, RouteError>) -> Option<T> {
+    /// Compiles a part of `route`, and records an error as its problem.
+    fn check<T>(
+        &mut self,
+        route: &model::Route,
+        compile: impl FnOnce(&mut Patterns) -> Result<T, RouteError>,
+    ) -> Option<T> {
+        let result = compile(&mut self.patterns);
         result.map_err(|error| self.problems.insert(format!("{}: {error}", route.name))).ok()
     }
 }

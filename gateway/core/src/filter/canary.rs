@@ -7,7 +7,7 @@ use regex::bytes::Regex;
 use super::headers::header_name;
 use super::matched::cookie;
 use crate::model;
-use crate::pattern;
+use crate::pattern::Patterns;
 use crate::route_error::RouteError;
 
 /// Compiled [`model::Canary`].
@@ -24,15 +24,15 @@ impl model::Canary {
     /// # Errors
     /// The first value that is invalid.
     pub fn validate(&self) -> Result<(), RouteError> {
-        Canary::new(self).map(drop)
+        Canary::new(self, &mut Patterns::for_validation()).map(drop)
     }
 }
 
 impl Canary {
-    pub(crate) fn new(canary: &model::Canary) -> Result<Canary, RouteError> {
+    pub(crate) fn new(canary: &model::Canary, patterns: &mut Patterns) -> Result<Canary, RouteError> {
         Ok(Canary {
             header: canary.header.as_deref().map(header_name).transpose()?,
-            header_pattern: canary.header_pattern.as_deref().map(pattern::compile).transpose()?,
+            header_pattern: canary.header_pattern.as_deref().map(|it| patterns.compile(it)).transpose()?,
             settings: canary.clone(),
         })
     }

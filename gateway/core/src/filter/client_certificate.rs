@@ -13,7 +13,7 @@ use super::matched::{Matched, redirect_response};
 use super::template::COMPONENT;
 use crate::message::{Failure, text_response};
 use crate::model::{self, ClientValidation, Verification};
-use crate::pattern;
+use crate::pattern::Patterns;
 use crate::route_error::RouteError;
 
 /// Certificate whose key a client has, on a virtual host with a [`ClientValidation::policy`].
@@ -39,9 +39,12 @@ pub(crate) struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    pub(super) fn new(settings: &model::ClientCertificate) -> Result<ClientCertificate, RouteError> {
+    pub(super) fn new(
+        settings: &model::ClientCertificate,
+        patterns: &mut Patterns,
+    ) -> Result<ClientCertificate, RouteError> {
         settings.error_page.as_deref().map(header_value).transpose()?;
-        let subject = settings.subject_pattern.as_deref().map(pattern::compile).transpose()?;
+        let subject = settings.subject_pattern.as_deref().map(|it| patterns.compile(it)).transpose()?;
         Ok(ClientCertificate { settings: settings.clone(), subject })
     }
 

@@ -11,7 +11,7 @@ use super::matched::{Matched, redirect_response};
 use super::template::Template;
 use crate::message::{Failure, with_path};
 use crate::model::{self, RedirectCondition};
-use crate::pattern;
+use crate::pattern::{self, Patterns};
 use crate::route_error::RouteError;
 
 /// Maximum number of matches that are replaced. Each replacement can be as long as the head of the request.
@@ -76,9 +76,12 @@ fn replace(pattern: &Regex, text: &[u8], expand: impl Fn(&Captures<'_>) -> Vec<u
 // === impl RegexRewrite ===
 
 impl RegexRewrite {
-    pub(super) fn new(rewrite: &model::RegexRewrite) -> Result<RegexRewrite, RouteError> {
+    pub(super) fn new(
+        rewrite: &model::RegexRewrite,
+        patterns: &mut Patterns,
+    ) -> Result<RegexRewrite, RouteError> {
         Ok(RegexRewrite {
-            pattern: pattern::compile(&pattern::for_normal_path(&rewrite.pattern)?)?,
+            pattern: patterns.compile(&pattern::for_normal_path(&rewrite.pattern)?)?,
             replacement: Template::new(&rewrite.replacement)?,
             replaces_matches: rewrite.replaces_matches,
         })
@@ -107,7 +110,10 @@ impl RegexRewrite {
 // === impl RedirectTo ===
 
 impl RedirectTo {
-    pub(super) fn new(redirect: &model::RedirectTo) -> Result<RedirectTo, RouteError> {
+    pub(super) fn new(
+        redirect: &model::RedirectTo,
+        patterns: &mut Patterns,
+    ) -> Result<RedirectTo, RouteError> {
         let model::RedirectTo { condition, location, status, preserves_method } = redirect;
         if !(300..400).contains(status) {
             return Err(RouteError::Status(*status));
@@ -116,9 +122,9 @@ impl RedirectTo {
         let condition = match condition {
             RedirectCondition::Always => Condition::Always,
             RedirectCondition::Path(text) => {
-                Condition::Path(pattern::compile(&pattern::for_normal_path(text)?)?)
+                Condition::Path(patterns.compile(&pattern::for_normal_path(text)?)?)
             }
-            RedirectCondition::Url(text) => Condition::Url(pattern::compile(text)?),
+            RedirectCondition::Url(text) => Condition::Url(patterns.compile(text)?),
             RedirectCondition::SchemeIsNot(scheme) => Condition::SchemeIsNot(scheme.clone()),
         };
         let location = Template::new(location)?;

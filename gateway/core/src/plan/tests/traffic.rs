@@ -53,6 +53,25 @@ fn expressions_for_the_start_of_a_path_rank_by_length() {
 }
 
 #[test]
+fn plain_text_in_an_expression_keeps_its_meaning() {
+    Fixture::http(vec![
+        route("root", prefix("/")),
+        route("whole", path(PathMatch::Regex("/a".into()))),
+        route("start", path(PathMatch::Regex("/b.*".into()))),
+        route("padded", path(PathMatch::RegexPrefix("/c.*.*".into()))),
+        route("long", prefix("/c/d")),
+    ])
+    .check(&[
+        ("GET /a", "whole"),
+        ("GET /ax", "root"),
+        ("GET /bx", "start"),
+        ("GET /Bx", "root"),
+        ("GET /C", "padded"),
+        ("GET /c/d", "padded"),
+    ]);
+}
+
+#[test]
 fn rewrites_apply_in_order_to_the_normal_path() {
     let strip = || Filter::StripPrefix(vec!["/x".into(), "/api".into()]);
     let nginx = |target| vec![rewrite("(?i)^/api(/|$)(.*)", target, false)];
@@ -198,10 +217,10 @@ fn literal_cors_does_not_reflect_origins_for_a_wildcard() {
 
 #[test]
 fn only_whole_text_is_compressed_for_clients_that_accept_it() {
-    let filters = crate::filter::Filter::compile(&[Filter::Compress(Compression {
-        min_bytes: 10,
-        ..Default::default()
-    })]);
+    let filters = crate::filter::Filter::compile(
+        &[Filter::Compress(Compression { min_bytes: 10, ..Default::default() })],
+        &mut crate::pattern::Patterns::default(),
+    );
     let filters = filters.unwrap();
     let html = "content-type: text/html; charset=utf-8";
     let compress = |accepted: &str, status: u16, response: &str| {
