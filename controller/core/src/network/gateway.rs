@@ -10,6 +10,7 @@ pub mod ingress;
 mod annotations;
 mod certificates;
 mod claims;
+mod expressions;
 mod hostname;
 mod key_match;
 mod publisher;

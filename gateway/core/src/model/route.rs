@@ -267,6 +267,17 @@ impl Filter {
         }
     }
 
+    /// Returns the regular expression of the filter.
+    pub fn expression(&self) -> Option<&str> {
+        use super::RedirectCondition::{Path, Url};
+        match self {
+            Filter::RegexRewrite(RegexRewrite { pattern, .. })
+            | Filter::RedirectTo(RedirectTo { condition: Path(pattern) | Url(pattern), .. }) => Some(pattern),
+            Filter::ClientCertificate(policy) => policy.subject_pattern.as_deref(),
+            _ => None,
+        }
+    }
+
     /// Whether a client could gain something by avoiding the filter. That is assumed unless it is known to be false.
     pub fn is_protection(&self) -> bool {
         !matches!(

@@ -12,6 +12,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::claims::Claims;
+use super::expressions::{Budget, CostError};
 use super::tls_cache::{TlsCache, TlsReader};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::Context;
@@ -51,6 +52,7 @@ pub struct Publication<'a> {
     previous: BTreeMap<&'a str, &'a ObjectMeta>,
     /// Sum of [`bytes_on_node`] of the published fragments, by namespace and kind.
     used_bytes: BTreeMap<(String, String), usize>,
+    expressions: Budget,
     writes: Vec<PlannedWrite>,
     /// Hostnames and ports of the objects. [`Publication::publish`] stores and reports those of its object.
     pub claims: Claims,
@@ -78,6 +80,8 @@ pub enum SizeError {
          configuration on each node; remove some, or move them to another namespace"
     )]
     Namespace,
+    #[error(transparent)]
+    Expressions(#[from] CostError),
 }
 
 /// Returns the source of the fragment of an object, which is also its rank among objects that conflict.
@@ -148,6 +152,7 @@ impl Publisher {
             prefix: self.prefix,
             previous: previous.collect(),
             used_bytes: BTreeMap::new(),
+            expressions: Budget::default(),
             writes: Vec::new(),
         };
         let tls = self.tls.reader(cx.live_reads, cx.now);
@@ -203,7 +208,8 @@ impl Publication<'_> {
     /// Publishes the fragment of an object, and reports `problems` in an event whenever they or the fragment change.
     ///
     /// # Errors
-    /// If the fragment exceeds a limit. An empty one is then published.
+    /// If the fragment exceeds a limit. An empty one is then published, or one whose routes respond with status 503
+    /// if the limit is that of regular expressions.
     pub fn publish(
         &mut self,
         object: &InvolvedObject,
@@ -212,12 +218,14 @@ impl Publication<'_> {
     ) -> Result<(), SizeError> {
         let mut fragment = fragment.clone();
         let record = self.claims.finish(&object.uid, &mut fragment, &mut problems);
+        let admitted = self.expressions.admit(&mut fragment);
+        problems.extend(admitted.as_ref().err().map(ToString::to_string));
         let (fragment, record) = (&fragment, record.as_str());
         match self.encode(fragment) {
             Ok(Encoded { json, used_bytes }) => {
                 self.used_bytes.insert(namespace_and_kind(fragment), used_bytes);
                 self.write_secret(object, "", json, record, &problems);
-                Ok(())
+                admitted.map_err(SizeError::from)
             }
             Err(problem) => {
                 problems.push(format!("nothing is served: {problem}"));

@@ -325,6 +325,17 @@ fn passthrough_and_client_certificates_apply_to_the_whole_hostname() {
 }
 
 #[test]
+fn ingress_with_costly_expressions_is_closed_and_reported() {
+    let mut cluster = prepared_cluster();
+    put_ingress(&mut cluster, "open nginx />web");
+    let paths: Vec<_> = (0..50).map(|number| format!("~/x{number}(a{{1,30}}){{1,20}}>admin")).collect();
+    put_ingress(&mut cluster, &format!("large nginx {} | N/use-regex=true", paths.join(" ")));
+    let config = config(&mut cluster);
+    assert_eq!([send(&config, "GET /X7a"), send(&config, "GET /y")], ["503", "web /y"]);
+    assert!(cluster.log.iter().any(|event| event.contains("its regular expressions cost more than")));
+}
+
+#[test]
 fn restricted_ingress_beyond_a_limit_does_not_fall_through() {
     for (count, length) in [(101, 1), (50, 30_000)] {
         let mut cluster = prepared_cluster();
