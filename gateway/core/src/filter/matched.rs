@@ -82,6 +82,14 @@ impl Matched<'_> {
         })
     }
 
+    /// Returns the URL with host and path in the normal form, if the client has spelled them in another way.
+    pub(super) fn differing_normal_url(&self) -> Option<Vec<u8>> {
+        let port = self.host.as_bytes().strip_prefix(self.host_name.as_bytes());
+        let is_normal =
+            matches!(port, Some([] | [b':', b'1'..=b'9', ..])) && self.sent.path() == self.uri.path();
+        if is_normal { None } else { self.normalized().map(|normal| normal.url()) }
+    }
+
     /// Returns the scheme that the client has used.
     pub(crate) fn client_scheme(&self) -> &'static str {
         self.forwarded_scheme.unwrap_or(self.scheme)

@@ -159,7 +159,11 @@ impl RedirectTo {
             // A redirect to the same URL would never end.
             Condition::Url(pattern) => {
                 let url = matched.url();
-                Some(replace(pattern, &url, expand)).filter(|location| *location != url)
+                Some(replace(pattern, &url, expand)).filter(|location| *location != url).or_else(|| {
+                    // Otherwise `//admin` would avoid a redirect of `/admin`.
+                    let normal = matched.differing_normal_url()?;
+                    Some(replace(pattern, &normal, expand)).filter(|it| *it != normal && *it != url)
+                })
             }
         }
     }
