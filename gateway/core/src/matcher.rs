@@ -54,6 +54,17 @@ impl Match {
 // === impl PathMatch ===
 
 impl PathMatch {
+    /// Returns whether it matches some of the `paths`, and `other` matches all these with a higher precedence. Compiles both.
+    pub fn is_shadowed_by(&self, other: &PathMatch, paths: &[&str]) -> bool {
+        let compile = |path: &PathMatch| {
+            Matcher::new(&Match { path: path.clone(), ..Match::default() }, &mut Patterns::default())
+        };
+        let (Ok(own), Ok(other)) = (compile(self), compile(other)) else { return false };
+        other.precedence() > own.precedence()
+            && paths.iter().any(|path| own.matches_path(path))
+            && paths.iter().all(|path| !own.matches_path(path) || other.matches_path(path))
+    }
+
     /// Returns the regular expression that a node compiles for this condition. Plain text before `.*` needs none.
     pub fn expression(&self) -> Option<&str> {
         match self {
@@ -180,16 +191,20 @@ impl Matcher {
         path::readings(text).len() > 1
     }
 
-    /// Whether a request with this path meets all conditions. The values of a repeated header are joined with commas; of
-    /// a repeated query parameter, the first counts.
-    pub(crate) fn matches(&self, request: &Parts, path: &str) -> bool {
-        let matches_path = match &self.path {
+    #[inline]
+    fn matches_path(&self, path: &str) -> bool {
+        match &self.path {
             PathMatcher::Whole(value) | PathMatcher::Start(value) => value.matches(path.as_bytes()),
             PathMatcher::Prefix(prefix) => path
                 .strip_prefix(prefix.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
             PathMatcher::GrpcMethod(method) => path.split('/').skip(2).eq([method.as_str()]),
-        };
+        }
+    }
+
+    /// Whether a request with this path meets all conditions. The values of a repeated header are joined with commas; of
+    /// a repeated query parameter, the first counts.
+    pub(crate) fn matches(&self, request: &Parts, path: &str) -> bool {
         let matches_header = |(name, value): &(HeaderName, ValueMatcher)| {
             request.headers.contains_key(name) && value.matches(&join_values(&request.headers, name, b","))
         };
@@ -197,7 +212,7 @@ impl Matcher {
             let mut parameters = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
             parameters.find(|(key, _)| key == name).is_some_and(|(_, found)| value.matches(found.as_bytes()))
         };
-        matches_path
+        self.matches_path(path)
             && self.method.as_ref().is_none_or(|method| method == request.method)
             && self.headers.iter().all(matches_header)
             && self.query.iter().all(matches_parameter)

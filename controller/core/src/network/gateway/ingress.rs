@@ -7,6 +7,7 @@ mod backends;
 pub(super) mod paths;
 mod routes;
 mod served;
+mod shadowing;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

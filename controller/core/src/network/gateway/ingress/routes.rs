@@ -87,11 +87,11 @@ impl<'a> Translation<'a> {
         }
     }
 
-    fn is_too_large(&self) -> bool {
+    pub(super) fn is_too_large(&self) -> bool {
         self.route_bytes > MAX_BYTES
     }
 
-    fn empty_route(&self) -> Route {
+    pub(super) fn empty_route(&self) -> Route {
         let name = format!("Ingress/{}/{}", self.ingress.namespace(), self.ingress.name());
         Route { name, single_label_wildcard: true, ..Route::default() }
     }
@@ -139,7 +139,9 @@ impl<'a> Translation<'a> {
             self.findings.push(ignored("annotation router.priority", "the hostname has regular expressions"));
         }
         let template = &self.with_client_certificate_of(host, template);
-        let mut routes: Vec<Route> = self.app_root().into_iter().collect();
+        self.report_shadowed_paths(host);
+        let mut routes = self.outranked_routes(host);
+        routes.extend(self.app_root());
         routes
             .extend(served.paths(name).into_iter().filter_map(|path| self.path_route(host, path, template)));
         let to_https = https_redirect(served, host, self.has_certificate(name));

@@ -1,5 +1,6 @@
 //! Ingresses that Orlop serves, and the settings that concern all Ingresses of a namespace with the same hostname.
 
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +37,8 @@ pub struct Hosts<'a> {
     /// By hostname and namespace.
     all: BTreeMap<&'a str, BTreeMap<&'a str, Host<'a>>>,
     pub secrets: Secrets<'a>,
+    /// Work that the search for shadowed paths has taken, by namespace.
+    pub search_costs: RefCell<BTreeMap<String, u64>>,
 }
 
 /// Ingresses of a namespace with the same hostname. Canaries are omitted: their settings are those of another Ingress.
@@ -45,9 +48,9 @@ pub struct Host<'a> {
     /// Whether the paths in the dialect of ingress-nginx are regular expressions.
     pub uses_regex: bool,
     /// Whether an Ingress has a priority of Traefik.
-    has_priorities: bool,
+    pub has_priorities: bool,
     /// Whether an Ingress has Traefik's matcher for regular expressions.
-    has_traefik_regex: bool,
+    pub has_traefik_regex: bool,
     /// Ingresses, the oldest first.
     ingresses: Vec<&'a Served<'a>>,
     /// Those within the limits, by [`path_key`].
@@ -156,13 +159,13 @@ impl<'a> Served<'a> {
     }
 
     /// Returns whether there is a port on which both Ingresses have their paths.
-    fn shares_port(&self, other: &Served<'_>) -> bool {
+    pub fn shares_port(&self, other: &Served<'_>) -> bool {
         let (own, other) = (&self.settings().routing, &other.settings().routing);
         !(own.omits_http || other.omits_http) || !(own.omits_https || other.omits_https)
     }
 
     /// Returns the priority that Traefik gives to one of its paths.
-    fn priority(&self, hostname: &str, path: &str) -> i64 {
+    pub fn priority(&self, hostname: &str, path: &str) -> i64 {
         let length = "Host(``) && PathPrefix(``)".len() + hostname.len() + path.len();
         self.settings().routing.priority.unwrap_or(i64::try_from(length).unwrap_or(i64::MAX))
     }
@@ -204,13 +207,20 @@ impl<'a> Hosts<'a> {
                 }
             }
         }
-        Self { all: hosts, secrets }
+        Self { all: hosts, secrets, search_costs: RefCell::default() }
     }
 
     /// Returns the hostnames of an Ingress.
     pub fn of(&self, served: &Served<'a>) -> Vec<&Host<'a>> {
         let namespace = served.ingress.namespace();
         served.hostnames().into_iter().filter_map(|name| self.all.get(name)?.get(namespace)).collect()
+    }
+
+    /// Returns the wildcard for a hostname and the rules without a host, as far as a namespace has them.
+    pub fn wider(&self, hostname: &str, namespace: &str) -> Vec<&Host<'a>> {
+        let wildcard = hostname.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+        let names = wildcard.as_deref().into_iter().chain([""]).filter(|name| *name != hostname);
+        names.filter_map(|name| self.all.get(name)?.get(namespace)).collect()
     }
 
     /// Returns the name with or without `www.` that an Ingress redirects to one of its hostnames. Ingresses of other
@@ -246,6 +256,15 @@ impl<'a> Host<'a> {
                 routing.rewrite_target.as_ref().is_some_and(|target| target != path_text(path));
             self.by_path.entry(path_key(path)).or_default().push(served);
         }
+    }
+
+    /// Returns the paths of the Ingresses that are within the limits.
+    pub fn paths(&self) -> Vec<(&'a Served<'a>, &'a HTTPIngressPath)> {
+        let mut all = Vec::new();
+        for each in self.ingresses.iter().copied().filter(|each| each.fits) {
+            all.extend(each.paths(self.hostname).into_iter().map(|path| (each, path)));
+        }
+        all
     }
 
     pub fn has_tls(&self) -> bool {

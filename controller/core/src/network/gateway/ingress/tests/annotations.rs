@@ -39,7 +39,7 @@ fn annotation(pair: &str) -> (String, Value) {
     (key, json!(value))
 }
 
-/// Creates an Ingress for `a.example` from `NAME CLASS [tls] PATH>SERVICE… | KEY=VALUE…`.
+/// Creates an Ingress for `a.example` or `HOST` from `NAME CLASS [tls] [@HOST] PATH>SERVICE… | KEY=VALUE…`.
 fn put_ingress(cluster: &mut FakeCluster, text: &str) {
     let mut parts = text.split(" | ");
     let words: Vec<&str> = parts.next().unwrap().split(' ').collect();
@@ -49,7 +49,9 @@ fn put_ingress(cluster: &mut FakeCluster, text: &str) {
         json!({"pathType": kind, "path": path, "backend": backend(service)})
     });
     let annotations: Map<String, Value> = parts.map(annotation).collect();
-    let rule = json!({"host": "a.example", "http": {"paths": paths.collect::<Vec<_>>()}});
+    let host = words.iter().find_map(|word| word.strip_prefix('@')).unwrap_or("a.example");
+    let rule =
+        json!({"host": (!host.is_empty()).then_some(host), "http": {"paths": paths.collect::<Vec<_>>()}});
     let tls = words.contains(&"tls").then(|| json!([{"hosts": ["a.example"], "secretName": "tls"}]));
     let spec = json!({"ingressClassName": words[1], "rules": [rule], "tls": tls});
     cluster.advance(1);
