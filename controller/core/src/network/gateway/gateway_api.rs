@@ -11,6 +11,7 @@ mod listener;
 mod resolver;
 mod route;
 mod rule;
+mod shadowing;
 mod status;
 
 use api::rbac::{READ, Rule};

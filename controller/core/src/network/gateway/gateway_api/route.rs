@@ -13,6 +13,7 @@ use super::gateway::{GatewayState, Parent};
 use super::listener::Listener;
 use super::resolver::Resolver;
 use super::rule::{RuleProblems, RuleTranslator};
+use super::shadowing::PublicRules;
 use super::status::{ACCEPTED, Condition, PARTIALLY_INVALID, Problem, RESOLVED_REFS, StatusUpdate, Subject};
 use crate::framework::merge_patch::to_json;
 use crate::network::gateway::claims::{Claims, remove_hostnames};
@@ -62,12 +63,18 @@ impl<'a> RouteTranslator<'a> {
 
     /// Adds the fragments and the status of all routes of a kind, and counts them in their listeners.
     pub fn translate_all<K: RouteKind>(&self, publication: &mut Publication<'_>) {
+        let mut public = PublicRules::default();
         for route in by_age::<K>(&self.resolver.cache) {
-            self.translate(route, publication);
+            self.translate(route, &mut public, publication);
         }
     }
 
-    fn translate<K: RouteKind>(&self, object: &'a K, publication: &mut Publication<'_>) {
+    fn translate<K: RouteKind>(
+        &self,
+        object: &'a K,
+        public: &mut PublicRules,
+        publication: &mut Publication<'_>,
+    ) {
         let (route, spec) = (&Subject::of(object), object.spec());
         let mut bindings: Vec<Binding<'a>> =
             spec.parent_refs.iter().filter_map(|reference| self.bind(route, spec, reference)).collect();
@@ -84,7 +91,7 @@ impl<'a> RouteTranslator<'a> {
             let fragment = self.fragment(route, spec, &bindings);
             let mut unsupported = problems.rejection.clone();
             if unsupported.is_none() && !fragment.attachments.is_empty() {
-                let published = publication.publish(&route.object, &fragment, Vec::new());
+                let published = publication.publish(&route.object, &fragment, public.add(&fragment));
                 unsupported = published.err().map(|error| error.to_string());
             }
             rejection = unsupported.map(|message| Problem::new("UnsupportedValue", message));

@@ -256,6 +256,21 @@ fn invalid_rule_that_restricts_access_does_not_fall_through() {
 }
 
 #[test]
+fn restricted_rule_behind_an_equal_public_one_is_reported() {
+    let auth = json!({"type": "ExternalAuth", "externalAuth": {"protocol": "HTTP", "backendRef": web()}});
+    let restricted = json!({"parentRefs": [edge()], "rules": [{"filters": [auth], "backendRefs": [web()]}]});
+    for (older, newer, is_reported) in [(route(), restricted.clone(), true), (restricted, route(), false)] {
+        let mut cluster = cluster(json!([http("http", "")]));
+        put(&mut cluster, "httproutes", "default/older", older);
+        put(&mut cluster, "httproutes", "default/newer", newer);
+        cluster.settle();
+        let has_event =
+            cluster.log.iter().any(|it| it.contains("HTTPRoute/default/older has the same match"));
+        assert_eq!(has_event, is_reported, "{:?}", cluster.log);
+    }
+}
+
+#[test]
 fn each_rule_has_its_own_session() {
     let mut cluster = cluster(json!([http("http", "")]));
     let rules = [
