@@ -14,6 +14,8 @@ use crate::route_error::RouteError;
 /// Maximum [`size`] of a regular expression. It is far below the limit of the crate `regex`, so that whatever passes
 /// [`check`] can be compiled.
 const MAX_SIZE: u64 = 5000;
+/// Maximum number of capture groups. A search needs memory for each group in each state.
+const MAX_GROUPS: usize = 32;
 /// Cost of a compiled expression besides its [`size`].
 const BASE_COST: u64 = 50;
 /// Maximum size of the cache of a regular expression in each thread, in bytes.
@@ -69,8 +71,9 @@ impl Patterns {
 /// Checks the syntax and the size of a regular expression, without compiling it.
 pub(crate) fn check(pattern: &str) -> Result<(), RouteError> {
     let mut translator = TranslatorBuilder::new().unicode(false).utf8(false).build();
-    let is_valid = parse(pattern)
-        .is_some_and(|tree| size(&tree) <= MAX_SIZE && translator.translate(pattern, &tree).is_ok());
+    let tree = parse(pattern).filter(|tree| size(tree) <= MAX_SIZE);
+    let translated = tree.and_then(|tree| translator.translate(pattern, &tree).ok());
+    let is_valid = translated.is_some_and(|it| it.properties().explicit_captures_len() <= MAX_GROUPS);
     if is_valid { Ok(()) } else { Err(RouteError::Regex(pattern.to_owned())) }
 }
 
@@ -172,6 +175,12 @@ mod tests {
                 assert_eq!(patterns.compile(pattern).is_ok(), is_valid, "{pattern}");
             }
         }
+    }
+
+    #[test]
+    fn capture_groups_are_limited() {
+        assert!(check(&"(.?)".repeat(32)).is_ok() && check(&"(?:.?)".repeat(33)).is_ok());
+        assert!(check(&"(.?)".repeat(33)).is_err());
     }
 
     #[test]
