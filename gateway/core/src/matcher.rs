@@ -1,5 +1,7 @@
 //! Conditions of routes, compiled, and their precedence.
 
+use std::sync::Arc;
+
 use http::request::Parts;
 use http::{HeaderName, Method};
 use regex::bytes::Regex;
@@ -36,7 +38,7 @@ enum ValueMatcher {
     Exact(String),
     StartsWith(String),
     StartsWithAnyCase(String),
-    Regex(Regex),
+    Regex(Arc<Regex>),
 }
 
 // === impl Match ===

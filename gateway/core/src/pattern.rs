@@ -49,10 +49,10 @@ impl Patterns {
         self.reusable.clear();
     }
 
-    /// Compiles a regular expression, without implied anchors.
-    pub(crate) fn compile(&mut self, pattern: &str) -> Result<Regex, RouteError> {
+    /// Compiles a regular expression, without implied anchors. All uses share it, because each clone has its own caches.
+    pub(crate) fn compile(&mut self, pattern: &str) -> Result<Arc<Regex>, RouteError> {
         if let Some(known) = self.compiled.get(pattern) {
-            return Ok(Regex::clone(known));
+            return Ok(Arc::clone(known));
         }
         let regex = if let Some(known) = self.reusable.remove(pattern) {
             known
@@ -64,7 +64,7 @@ impl Patterns {
             Arc::new(builder.build().map_err(|_| RouteError::Regex(pattern.to_owned()))?)
         };
         self.compiled.insert(pattern.to_owned(), regex.clone());
-        Ok(Regex::clone(&regex))
+        Ok(regex)
     }
 }
 
@@ -187,6 +187,12 @@ mod tests {
     fn cost_counts_repetitions_in_every_reading() {
         assert_eq!((cost("/a.*"), cost("(a{1,30}){1,20}")), (54, 1310));
         assert!(cost("(?x)#a{1000}") > 2000 && cost(")a{1000}(") > 2000);
+    }
+
+    #[test]
+    fn uses_of_an_expression_share_it() {
+        let mut patterns = Patterns::default();
+        assert!(Arc::ptr_eq(&patterns.compile("a+").unwrap(), &patterns.compile("a+").unwrap()));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Conditions under which a canary gets a request, as in ingress-nginx.
 
+use std::sync::Arc;
+
 use http::HeaderName;
 use http::request::Parts;
 use regex::bytes::Regex;
@@ -14,7 +16,7 @@ use crate::route_error::RouteError;
 #[derive(Debug)]
 pub(crate) struct Canary {
     header: Option<HeaderName>,
-    header_pattern: Option<Regex>,
+    header_pattern: Option<Arc<Regex>>,
     settings: model::Canary,
 }
 

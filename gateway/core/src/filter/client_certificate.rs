@@ -35,7 +35,7 @@ pub struct PeerCertificate {
 #[derive(Debug)]
 pub(crate) struct ClientCertificate {
     settings: model::ClientCertificate,
-    subject: Option<Regex>,
+    subject: Option<Arc<Regex>>,
 }
 
 impl ClientCertificate {

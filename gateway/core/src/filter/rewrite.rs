@@ -1,5 +1,7 @@
 //! Rewrites and redirects with regular expressions and variables.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -21,7 +23,7 @@ const INVALID_PATH: Failure = Failure::BadRequest("the rewritten path is malform
 /// Compiled [`model::RegexRewrite`].
 #[derive(Debug)]
 pub(crate) struct RegexRewrite {
-    pattern: Regex,
+    pattern: Arc<Regex>,
     replacement: Template,
     replaces_matches: bool,
 }
@@ -38,8 +40,8 @@ pub(crate) struct RedirectTo {
 #[derive(Debug)]
 enum Condition {
     Always,
-    Path(Regex),
-    Url(Regex),
+    Path(Arc<Regex>),
+    Url(Arc<Regex>),
     SchemeIsNot(String),
 }
 

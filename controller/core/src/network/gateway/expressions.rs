@@ -8,7 +8,8 @@ use gateway_core::pattern::cost;
 
 use super::ingress::paths::literal_start;
 
-/// Maximum [`cost`] of the different expressions of an object. A usual path costs less than 100.
+/// Maximum [`cost`] of the different expressions of an object, and of all uses in its conditions for one hostname. A usual
+/// path costs less than 100.
 const MAX_PER_OBJECT: u64 = 50_000;
 /// Maximum [`cost`] of the different expressions that one controller publishes for a namespace.
 const MAX_PER_NAMESPACE: u64 = 200_000;
@@ -48,11 +49,20 @@ impl Budget {
     fn add(&mut self, fragment: &Fragment) -> Result<(), CostError> {
         let (known, used) = self.0.entry(fragment.source.namespace.clone()).or_default();
         let (expressions, mut own, mut added) = (expressions(fragment), 0, 0);
+        let mut costs = BTreeMap::new();
         for text in &expressions {
             let amount = cost(text);
+            costs.insert(*text, amount);
             own += amount;
             added += if known.contains(*text) { 0 } else { amount };
             if own > MAX_PER_OBJECT {
+                return Err(CostError::Object);
+            }
+        }
+        // A request is compared with each use in the conditions for its hostname, but passes the filters of one route only.
+        for attachment in &fragment.attachments {
+            let uses = attachment.routes.iter().flat_map(|route| &route.matches).flat_map(of_match);
+            if uses.filter_map(|text| costs.get(text)).sum::<u64>() > MAX_PER_OBJECT {
                 return Err(CostError::Object);
             }
         }
@@ -74,14 +84,7 @@ fn expressions(fragment: &Fragment) -> BTreeSet<&str> {
             backends.extend(&route.backends);
             found.extend(route.filters.iter().filter_map(Filter::expression));
             found.extend(route.canary.as_ref().and_then(|canary| canary.header_pattern.as_deref()));
-            for conditions in &route.matches {
-                found.extend(conditions.path.expression());
-                for (_, value) in conditions.headers.iter().chain(&conditions.query) {
-                    if let ValueMatch::Regex(text) = value {
-                        found.insert(text.as_str());
-                    }
-                }
-            }
+            found.extend(route.matches.iter().flat_map(of_match));
         }
     }
     found.extend(backends.into_iter().flat_map(|backend| &backend.filters).filter_map(Filter::expression));
@@ -92,6 +95,13 @@ fn expressions(fragment: &Fragment) -> BTreeSet<&str> {
         }
     }
     found
+}
+
+fn of_match(conditions: &Match) -> impl Iterator<Item = &str> {
+    let values = conditions.headers.iter().chain(&conditions.query).filter_map(|(_, value)| {
+        if let ValueMatch::Regex(text) = value { Some(text.as_str()) } else { None }
+    });
+    values.chain(conditions.path.expression())
 }
 
 /// Makes all routes refuse their requests. Without the routes, these would go to others that may have no restriction.
@@ -166,6 +176,15 @@ mod tests {
             assert!(expressions(&large).is_empty());
             assert!(matches!(large.attachments[0].routes[19].filters[..], [Filter::Unavailable(_)]));
         }
+    }
+
+    #[test]
+    fn each_use_counts_within_a_hostname() {
+        let uses = |count| fragment("a", (0..count).map(|_| PathMatch::Regex("/a{2000}".to_owned())));
+        assert!(matches!(Budget::default().admit(&mut uses(20)), Err(CostError::Object)));
+        let mut many_hosts = uses(1);
+        many_hosts.attachments = vec![many_hosts.attachments[0].clone(); 20];
+        assert!(Budget::default().admit(&mut many_hosts).is_ok());
     }
 
     #[test]
