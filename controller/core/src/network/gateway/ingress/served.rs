@@ -32,13 +32,18 @@ pub struct Served<'a> {
     pub refuses_clients: bool,
 }
 
+/// Work that a search has taken, by namespace.
+pub type Costs = RefCell<BTreeMap<String, u64>>;
+
 /// Hostnames of the served Ingresses.
 pub struct Hosts<'a> {
     /// By hostname and namespace.
     all: BTreeMap<&'a str, BTreeMap<&'a str, Host<'a>>>,
     pub secrets: Secrets<'a>,
-    /// Work that the search for shadowed paths has taken, by namespace.
-    pub search_costs: RefCell<BTreeMap<String, u64>>,
+    /// Work that the search for shadowed paths has taken.
+    pub search_costs: Costs,
+    /// The same for priorities across hostnames. It is separate, because requests are refused at its limit.
+    pub priority_costs: Costs,
 }
 
 /// Ingresses of a namespace with the same hostname. Canaries are omitted: their settings are those of another Ingress.
@@ -207,7 +212,7 @@ impl<'a> Hosts<'a> {
                 }
             }
         }
-        Self { all: hosts, secrets, search_costs: RefCell::default() }
+        Self { all: hosts, secrets, search_costs: RefCell::default(), priority_costs: RefCell::default() }
     }
 
     /// Returns the hostnames of an Ingress.

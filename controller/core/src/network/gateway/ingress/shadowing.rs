@@ -8,17 +8,22 @@ use k8s_openapi::api::networking::v1::HTTPIngressPath;
 
 use super::Translation;
 use super::paths;
-use super::served::{Host, Served, path_text};
+use super::served::{Costs, Host, Served, path_text};
+use crate::network::gateway::annotations::blocked;
 
-/// Maximum work for a namespace in each reconcile: 1 for each pair of paths, and the cost of the expressions compiled.
+/// Maximum work of a search for a namespace in each reconcile: 1 for each pair of paths, and the cost of the expressions compiled.
 const MAX_SEARCH_COST: u64 = 20_000;
 
 impl<'a> Translation<'a> {
     /// Reports the restricted paths whose requests go to an expression without a restriction. ingress-nginx has the same
     /// order, so they are served.
     pub(super) fn report_shadowed_paths(&mut self, host: &Host<'a>) {
-        let served = self.served;
-        if !served.refuses_clients || !(host.uses_regex || host.has_traefik_regex) || !self.may_spend(1) {
+        let (served, hosts) = (self.served, self.hosts);
+        let costs = &hosts.search_costs;
+        if !served.refuses_clients
+            || !(host.uses_regex || host.has_traefik_regex)
+            || !self.may_spend(costs, 1)
+        {
             return;
         }
         let mut others = Vec::new();
@@ -44,7 +49,7 @@ impl<'a> Translation<'a> {
                     && (is_anywhere || below.to_ascii_lowercase().starts_with(&other_start));
                 let compiled =
                     [&own, other].into_iter().filter(|_| may_shadow).filter_map(PathMatch::expression);
-                if !self.may_spend(1 + compiled.map(pattern::cost).sum::<u64>()) {
+                if !self.may_spend(costs, 1 + compiled.map(pattern::cost).sum::<u64>()) {
                     return;
                 }
                 if may_shadow && own.is_shadowed_by(other, &[start, below.as_str()]) {
@@ -58,8 +63,8 @@ impl<'a> Translation<'a> {
         }
     }
 
-    fn may_spend(&self, cost: u64) -> bool {
-        let mut costs = self.hosts.search_costs.borrow_mut();
+    fn may_spend(&self, costs: &Costs, cost: u64) -> bool {
+        let mut costs = costs.borrow_mut();
         let spent = costs.entry(self.ingress.namespace().to_owned()).or_default();
         *spent += cost;
         *spent <= MAX_SEARCH_COST
@@ -87,6 +92,18 @@ impl<'a> Translation<'a> {
                 let (priority, name) = (other.priority(wider.hostname, other_text), other.ingress.name());
                 let is_closed = other.refuses_clients && other.settings().access != served.settings().access;
                 for path in own_paths.iter().copied() {
+                    // A new route is compared with those so far.
+                    if !self.may_spend(&hosts.priority_costs, 1 + routes.len() as u64 / 16) {
+                        let reason = "the namespace has too many paths to compare it across hostnames; give that \
+                                      Ingress exact hostnames, or move some Ingresses to another namespace";
+                        let subject = format!("the priority of Ingress {name}");
+                        if is_closed {
+                            self.findings.push(blocked(subject, reason));
+                            return routes;
+                        }
+                        self.report(format_args!("{subject} is not checked: {reason}"));
+                        break;
+                    }
                     if self.is_too_large() || priority <= served.priority(host.hostname, path_text(path)) {
                         continue;
                     }

@@ -250,6 +250,23 @@ fn protected_service_of_another_namespace_is_asked_only_with_the_label() {
 }
 
 #[test]
+fn too_many_paths_for_the_comparison_of_priorities_fail_closed() {
+    let paths = |start: &str, count: u8| {
+        (0..count).map(|number| format!("/{start}{number}>web")).collect::<Vec<_>>().join(" ")
+    };
+    for (annotation, expected) in [(" | orlop.dev/deny-source-ranges=192.0.2.9", "503"), ("", "web /a0")] {
+        let mut cluster = prepared_cluster();
+        put_ingress(&mut cluster, &format!("open traefik {}", paths("a", 201)));
+        put_ingress(
+            &mut cluster,
+            &format!("all traefik @ {} | T/router.priority=1{annotation}", paths("b", 100)),
+        );
+        assert_eq!(send(&config(&mut cluster), "GET /a0"), expected);
+        assert!(cluster.log.iter().any(|event| event.contains("too many paths to compare")));
+    }
+}
+
+#[test]
 fn requests_are_buffered_as_in_the_controller_of_the_class() {
     for (ingress, streams) in [
         ("app nginx />web", false),
