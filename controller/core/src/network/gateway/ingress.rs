@@ -33,6 +33,7 @@ use super::{certificates, classes};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::controller::{Context, Controller};
 use crate::framework::plan::{InvolvedObject, Plan, PlannedWrite, merge_patch_at_revision};
+use crate::framework::time::after;
 use crate::framework::watches::Watches;
 use crate::network::public_addresses;
 
@@ -117,6 +118,13 @@ impl Controller for IngressController {
     }
 
     fn reconcile(&self, cache: &Cache, _: &Key, cx: &mut Context) -> Plan {
+        // Without its routes a Service would look unprotected, and without its Middleware an Ingress would be blocked.
+        if cache.is_listing::<HttpRoute>()
+            || cache.is_listing::<GrpcRoute>()
+            || cache.is_listing::<Middleware>()
+        {
+            return Plan { requeue_at: Some(after(cx.now, 1)), ..Plan::default() };
+        }
         self.0.plan(cx, |tls, publication| translate(cache, tls, publication))
     }
 }

@@ -1,5 +1,6 @@
 //! Requests to the router of a node, for the Ingresses in `annotations.txt`.
 
+use api_typed::gateway_api::HttpRoute;
 use gateway_core::forwarded::TrustedProxies;
 use gateway_core::model::{BackendProtocol, Config, Filter, Protocol, Route};
 use gateway_core::plan::{Action, Check, Connection, Context, plan_request};
@@ -264,6 +265,23 @@ fn too_many_paths_for_the_comparison_of_priorities_fail_closed() {
         assert_eq!(send(&config(&mut cluster), "GET /a0"), expected);
         assert!(cluster.log.iter().any(|event| event.contains("too many paths to compare")));
     }
+}
+
+#[test]
+fn service_stays_protected_while_routes_are_being_listed() {
+    let mut cluster = prepared_cluster();
+    put_service(&mut cluster, "sso", "server");
+    let annotations = json!({"orlop.dev/allow-source-ranges": "10.0.0.0/8"});
+    let metadata = json!({"namespace": "sso", "name": "guard", "annotations": annotations});
+    let rules = json!([{"backendRefs": [{"kind": "Service", "name": "server", "port": 80}]}]);
+    cluster.put("httproutes", json!({"metadata": metadata, "spec": {"rules": rules}}));
+    put_ingress(&mut cluster, "open nginx /open>web");
+    put_ingress(&mut cluster, "app nginx />web | N/auth-url=http://server.sso.svc/check");
+    cluster.settle();
+    let _ = cluster.manager.update(cluster.now, |cache| cache.reset::<HttpRoute>(true));
+    put_service(&mut cluster, "default", "other");
+    let config = config(&mut cluster);
+    assert_eq!([send(&config, "GET /"), send(&config, "GET /open")], ["503", "web /open"]);
 }
 
 #[test]
