@@ -130,7 +130,7 @@ impl FilterBuilder<'_> {
         let number = port.unwrap_or(if uses_tls { 443 } else { 80 });
         let mut port = service_port::find(&cache, &key, PortRef::Number(number))?;
         if !self.server_namespaces().contains(&port.namespace)
-            && let Some(protection) = isolation::protection(&cache, self.references.namespace, &key)
+            && let Some(protection) = isolation::protection(self.references, &key, number)
         {
             let command = format!("kubectl label namespace {} {SERVER_LABEL}=true", port.namespace);
             return Err(ReferenceError::ProtectedServer { service: key, protection, command });

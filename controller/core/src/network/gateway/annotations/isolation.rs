@@ -6,18 +6,23 @@
 use annotations_core::class::Dialect;
 use annotations_core::reading::{Reading, read};
 use api_typed::gateway_api::{GrpcRoute, HttpRoute, RouteKind};
+use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy, NetworkPolicyPort, NetworkPolicySpec};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
+use super::references::References;
 use super::{pairs, read_route, restriction_of};
 use crate::framework::cache::{Cache, Key};
+use crate::framework::selector;
 
-/// Returns what protects a Service from the namespace `from`, if anything does.
-pub fn protection(cache: &Cache, from: &str, service: &Key) -> Option<&'static str> {
-    if has_policy(cache, &service.namespace, "Ingress") {
-        return Some("NetworkPolicies isolate that namespace");
+/// Returns what protects a port of a Service from the namespace of `references`, if anything does.
+pub fn protection(references: References<'_>, service: &Key, port: i32) -> Option<&'static str> {
+    let cache = &references.cache;
+    if cache.get::<Service>(service).is_some_and(|it| is_isolated(cache, it, port)) {
+        return Some("NetworkPolicies isolate its pods");
     }
-    if has_policy(cache, from, "Egress") {
+    if restricts_egress(cache, references.namespace) {
         return Some("NetworkPolicies restrict the egress of this one");
     }
     let is_restricted =
@@ -28,11 +33,71 @@ pub fn protection(cache: &Cache, from: &str, service: &Key) -> Option<&'static s
     is_restricted.then_some("access to it is restricted there")
 }
 
-fn has_policy(cache: &Cache, namespace: &str, direction: &str) -> bool {
-    cache.in_namespace::<NetworkPolicy>(namespace).any(|policy| {
-        let types = policy.spec.as_ref().and_then(|spec| spec.policy_types.as_ref());
-        types.is_none_or(|types| types.iter().any(|it| it == direction))
-    })
+fn policies<'a>(cache: &Cache<'a>, namespace: &str, direction: &str) -> Vec<&'a NetworkPolicySpec> {
+    let specs = cache.in_namespace::<NetworkPolicy>(namespace).filter_map(|policy| policy.spec.as_ref());
+    specs
+        .filter(|spec| spec.policy_types.as_ref().is_none_or(|types| types.iter().any(|it| it == direction)))
+        .collect()
+}
+
+/// Returns whether a policy may select the pods of a Service, while none is sure to open the port to all clients.
+fn is_isolated(cache: &Cache, service: &Service, port: i32) -> bool {
+    let Some(spec) = &service.spec else { return false };
+    let mut ports =
+        spec.ports.iter().flatten().filter(|it| it.port == port && is_tcp(it.protocol.as_deref()));
+    let target = ports.find_map(|it| it.target_port.clone()).unwrap_or(IntOrString::Int(port));
+    let labels = spec.selector.clone().unwrap_or_default();
+    let mut may_be_isolated = false;
+    for policy in policies(cache, service.namespace(), "Ingress") {
+        // The pods can have more labels than the Service asks for, so only the requirements for these can be decided.
+        let whole = policy.pod_selector.clone().unwrap_or_default();
+        let mut decidable = whole.clone();
+        if let Some(pairs) = &mut decidable.match_labels {
+            pairs.retain(|key, _| labels.contains_key(key));
+        }
+        if let Some(expressions) = &mut decidable.match_expressions {
+            expressions.retain(|it| labels.contains_key(&it.key));
+        }
+        if !selector::matches(&decidable, Some(&labels)) {
+            continue;
+        }
+        let is_open = policy.ingress.iter().flatten().any(|rule| {
+            let ports = rule.ports.as_deref().unwrap_or_default();
+            rule.from.as_ref().is_none_or(Vec::is_empty)
+                && (ports.is_empty() || ports.iter().any(|it| may_include(it, &target)))
+        });
+        if is_open && decidable == whole {
+            return false;
+        }
+        may_be_isolated |= !is_open;
+    }
+    may_be_isolated
+}
+
+fn is_tcp(protocol: Option<&str>) -> bool {
+    protocol.is_none_or(|it| it == "TCP")
+}
+
+/// Only the pods know whether a name and a number are the same port. Charts often mix them, so they are taken as equal.
+fn may_include(allowed: &NetworkPolicyPort, target: &IntOrString) -> bool {
+    is_tcp(allowed.protocol.as_deref())
+        && match (&allowed.port, target) {
+            (Some(IntOrString::Int(first)), IntOrString::Int(number)) => {
+                (*first..=allowed.end_port.unwrap_or(*first)).contains(number)
+            }
+            (Some(IntOrString::String(own)), IntOrString::String(name)) => own == name,
+            _ => true,
+        }
+}
+
+/// Returns whether all pods of a namespace have restricted egress. Otherwise its users can start one that has not.
+fn restricts_egress(cache: &Cache, namespace: &str) -> bool {
+    let mut for_all = policies(cache, namespace, "Egress");
+    for_all.retain(|policy| policy.pod_selector.as_ref().is_none_or(selector::selects_all));
+    let allows_all = for_all.iter().flat_map(|policy| policy.egress.iter().flatten()).any(|rule| {
+        rule.to.as_ref().is_none_or(Vec::is_empty) && rule.ports.as_ref().is_none_or(Vec::is_empty)
+    });
+    !for_all.is_empty() && !allows_all
 }
 
 fn restricts(reading: &Reading) -> bool {

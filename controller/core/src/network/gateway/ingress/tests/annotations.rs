@@ -284,6 +284,46 @@ fn service_stays_protected_while_routes_are_being_listed() {
     assert_eq!([send(&config, "GET /"), send(&config, "GET /open")], ["503", "web /open"]);
 }
 
+/// Returns whether `auth-url` can name the Service `sso/server`, whose pods have the label `app=sso`, beside these objects.
+fn may_ask_server(objects: &[(&str, &str, Value)]) -> bool {
+    let mut cluster = prepared_cluster();
+    let spec =
+        json!({"selector": {"app": "sso"}, "ports": [{"name": "http", "port": 80, "targetPort": 4180}]});
+    cluster.put("services", json!({"metadata": {"namespace": "sso", "name": "server"}, "spec": spec}));
+    for (number, (plural, namespace, object)) in objects.iter().enumerate() {
+        let mut object = object.clone();
+        object["metadata"]["namespace"] = json!(namespace);
+        object["metadata"]["name"] = json!(format!("o{number}"));
+        cluster.put(plural, object);
+    }
+    put_ingress(&mut cluster, "app nginx />web | N/auth-url=http://server.sso.svc/check");
+    send(&config(&mut cluster), "GET /") == "auth sso/server:http /check"
+}
+
+#[test]
+fn only_network_policies_that_keep_clients_out_protect_a_service() {
+    let policy = |namespace: &'static str, labels: Value, rules: Value| {
+        let selector = json!({"matchLabels": labels});
+        let spec = json!({"podSelector": selector, "policyTypes": ["Ingress", "Egress"], "ingress": rules, "egress": rules});
+        ("networkpolicies", namespace, json!({"spec": spec}))
+    };
+    let deny_all = |namespace: &'static str| policy(namespace, json!({}), json!([]));
+    let port = |number: u16| json!([{"ports": [{"port": number}]}]);
+    for (objects, expected) in [
+        (vec![policy("sso", json!({"app": "redis"}), json!([]))], true),
+        (vec![policy("sso", json!({"tier": "web"}), json!([]))], false),
+        (vec![deny_all("sso"), policy("sso", json!({"app": "sso"}), port(4180))], true),
+        (vec![deny_all("sso"), policy("sso", json!({"tier": "web"}), port(4180))], false),
+        (vec![policy("sso", json!({"app": "sso"}), port(9090))], false),
+        (vec![policy("sso", json!({}), json!([{"from": [{"podSelector": {}}]}]))], false),
+        (vec![policy("default", json!({"app": "web"}), json!([]))], true),
+        (vec![deny_all("default"), policy("default", json!({}), json!([{}]))], true),
+        (vec![policy("default", json!({}), port(53))], false),
+    ] {
+        assert_eq!(may_ask_server(&objects), expected, "{objects:?}");
+    }
+}
+
 #[test]
 fn requests_are_buffered_as_in_the_controller_of_the_class() {
     for (ingress, streams) in [
