@@ -44,6 +44,9 @@ pub struct FilterBuilder<'a> {
     max_body_bytes: Option<u64>,
     /// Whether a Middleware asks for buffering.
     buffers_requests: bool,
+    /// Whether the filters are only inspected. The protection of authentication servers is not checked then: that check
+    /// inspects filters itself, and would never end for two namespaces that name each other.
+    only_inspects: bool,
     /// Location to sign in for the next `forwardAuth`, and the subject of the Middleware `errors` that names it.
     sign_in: Option<(Template, String)>,
 }
@@ -184,6 +187,7 @@ impl<'a> FilterBuilder<'a> {
             filters: Vec::new(),
             max_body_bytes: None,
             buffers_requests: false,
+            only_inspects: false,
             sign_in: None,
         }
     }

@@ -20,6 +20,7 @@ use api_typed::gateway_api::{
     TcpRoute, TlsRoute,
 };
 use api_typed::object::Object as _;
+use api_typed::traefik::{self, Middleware};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
@@ -52,6 +53,7 @@ impl Controller for GatewayController {
         Rule { group: GROUP, resources: &["*/status"], verbs: &["patch"] },
         Rule { group: GROUP, resources: &["gateways/finalizers"], verbs: &["update"] },
         Rule { group: "networking.k8s.io", resources: &["ingresses", "networkpolicies"], verbs: READ },
+        Rule { group: traefik::GROUP, resources: &["middlewares"], verbs: READ },
         Rule { group: "", resources: &["namespaces"], verbs: READ },
         Rule { group: "", resources: &["configmaps"], verbs: &["get"] },
         Rule { group: "", resources: &["secrets"], verbs: &["create", "delete", "get", "list", "patch"] },
@@ -75,7 +77,8 @@ impl Controller for GatewayController {
             .maps::<ReferenceGrant>(|_, _| only_key())
             .maps::<BackendTlsPolicy>(|_, _| only_key())
             .maps::<Service>(move |_, change| if_used(&change.cache))
-            // These two can protect the Service of an authentication server.
+            // These three can protect the Service of an authentication server.
+            .maps::<Middleware>(move |_, change| if_used(&change.cache))
             .maps::<NetworkPolicy>(move |_, change| if_used(&change.cache))
             .maps::<Ingress>(move |_, change| if_used(&change.cache))
             .when(|change| change.differs(|ingress| (&ingress.spec, &ingress.metadata.annotations)))
@@ -102,6 +105,7 @@ fn is_listing(cache: &Cache) -> bool {
         || cache.is_listing::<TcpRoute>()
         || cache.is_listing::<ReferenceGrant>()
         || cache.is_listing::<BackendTlsPolicy>()
+        || cache.is_listing::<Middleware>()
 }
 
 /// Returns the class of a Gateway that Orlop serves; `None` for other Gateways.

@@ -129,7 +129,8 @@ impl FilterBuilder<'_> {
         let uses_tls = url.starts_with("https:");
         let number = port.unwrap_or(if uses_tls { 443 } else { 80 });
         let mut port = service_port::find(&cache, &key, PortRef::Number(number))?;
-        if !self.server_namespaces().contains(&port.namespace)
+        if !self.only_inspects
+            && !self.server_namespaces().contains(&port.namespace)
             && let Some(protection) = isolation::protection(self.references, &key, number)
         {
             let command = format!("kubectl label namespace {} {SERVER_LABEL}=true", port.namespace);

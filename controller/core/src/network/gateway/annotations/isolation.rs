@@ -12,7 +12,7 @@ use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy, NetworkPolicyPort
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::references::References;
-use super::{pairs, read_route, restriction_of};
+use super::{middleware, pairs, read_route, restriction_of};
 use crate::framework::cache::{Cache, Key};
 use crate::framework::selector;
 
@@ -25,11 +25,12 @@ pub fn protection(references: References<'_>, service: &Key, port: i32) -> Optio
     if restricts_egress(cache, references.namespace) {
         return Some("NetworkPolicies restrict the egress of this one");
     }
+    let there = References { namespace: &service.namespace, ..references };
     let is_restricted =
         cache.get::<Service>(service).is_some_and(|it| restriction_of(it, |_, _| false).is_some())
-            || has_restricted_ingress(cache, service)
-            || has_restricted_route::<HttpRoute>(cache, service)
-            || has_restricted_route::<GrpcRoute>(cache, service);
+            || has_restricted_ingress(there, service)
+            || has_restricted_route::<HttpRoute>(there, service)
+            || has_restricted_route::<GrpcRoute>(there, service);
     is_restricted.then_some("access to it is restricted there")
 }
 
@@ -100,28 +101,29 @@ fn restricts_egress(cache: &Cache, namespace: &str) -> bool {
     !for_all.is_empty() && !allows_all
 }
 
-fn restricts(reading: &Reading) -> bool {
-    reading.settings.access.restricts() || reading.block().is_some()
+fn restricts(references: References<'_>, reading: &Reading) -> bool {
+    reading.settings.access.client.is_enabled() || middleware::refuse_clients(references, reading)
 }
 
-fn has_restricted_ingress(cache: &Cache, service: &Key) -> bool {
-    cache.in_namespace::<Ingress>(&service.namespace).any(|ingress| {
+fn has_restricted_ingress(references: References<'_>, service: &Key) -> bool {
+    references.cache.in_namespace::<Ingress>(&service.namespace).any(|ingress| {
         let Some(spec) = &ingress.spec else { return false };
         let paths = spec.rules.iter().flatten().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
         let mut backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
         backends.any(|backend| backend.service.as_ref().is_some_and(|it| *it.name == *service.name))
-            && restricts(&read(pairs(&ingress.metadata), Dialect::Orlop))
+            && restricts(references, &read(pairs(&ingress.metadata), Dialect::Orlop))
     })
 }
 
 /// Routes of other namespaces do not count: anybody could create one to block the users of a server.
-fn has_restricted_route<K: RouteKind>(cache: &Cache, service: &Key) -> bool {
-    cache.in_namespace::<K>(&service.namespace).any(|route| {
+fn has_restricted_route<K: RouteKind>(references: References<'_>, service: &Key) -> bool {
+    references.cache.in_namespace::<K>(&service.namespace).any(|route| {
         let route: &K = route;
         route.spec().rules.iter().any(|rule| {
             let mut filters = rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|it| &it.filters));
             rule.backend_refs.iter().any(|it| *it.reference.name == *service.name)
-                && (filters.any(|it| it.external_auth.is_some()) || restricts(&read_route(route.metadata())))
+                && (filters.any(|it| it.external_auth.is_some())
+                    || restricts(references, &read_route(route.metadata())))
         })
     })
 }

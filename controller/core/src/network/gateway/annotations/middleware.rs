@@ -4,7 +4,7 @@ mod options;
 
 use std::time::Duration;
 
-use annotations_core::reading::Finding;
+use annotations_core::reading::{Finding, Reading};
 use annotations_core::value::{Invalid, duration, network};
 use api_typed::object::Object as _;
 use api_typed::traefik::Middleware;
@@ -123,11 +123,17 @@ fn basic_auth(references: References<'_>, options: options::BasicAuth) -> Transl
     })])
 }
 
-/// Returns whether the Middleware objects with these qualified names keep some clients out, or cannot be enforced.
-pub fn refuse_clients(references: References<'_>, names: &[String]) -> bool {
+/// Returns whether annotations, or the Middleware objects that they name, keep some clients out or cannot be enforced.
+/// Client certificates do not count: they belong to the hostname.
+pub fn refuse_clients(references: References<'_>, reading: &Reading) -> bool {
+    let access = &reading.settings.access;
+    if access.mechanisms() > 0 || reading.block().is_some() {
+        return true;
+    }
     let (mut fragment, mut findings) = (Fragment::default(), Vec::new());
     let mut builder = FilterBuilder::new(references, "", &mut fragment, &mut findings);
-    builder.add_middlewares(names);
+    builder.only_inspects = true;
+    builder.add_middlewares(&access.middlewares);
     builder.filters.iter().any(refuses_clients) || builder.findings.iter().any(Finding::blocks)
 }
 

@@ -115,10 +115,7 @@ impl<'a> Served<'a> {
                 Consequence::BlocksHosts,
             ));
         }
-        let access = &reading.settings.access;
-        let refuses_clients = access.mechanisms() > 0
-            || reading.block().is_some()
-            || middleware::refuse_clients(references, &access.middlewares);
+        let refuses_clients = middleware::refuse_clients(references, &reading);
         Self { ingress, spec, dialect, reading, client_certificate, fits, refuses_clients }
     }
 

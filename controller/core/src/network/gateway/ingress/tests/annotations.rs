@@ -324,6 +324,30 @@ fn only_network_policies_that_keep_clients_out_protect_a_service() {
     }
 }
 
+/// Returns an Ingress in `sso` that gives all paths of a hostname to a Service, and has the annotations `KEY=VALUE`.
+fn ingress_in_sso(host: &str, service: &str, pairs: &[&str]) -> (&'static str, &'static str, Value) {
+    let annotations: Map<String, Value> = pairs.iter().copied().map(annotation).collect();
+    let paths = json!([{"pathType": "Prefix", "path": "/", "backend": backend(service)}]);
+    let spec = json!({"rules": [{"host": host, "http": {"paths": paths}}]});
+    ("ingresses", "sso", json!({"metadata": {"annotations": annotations}, "spec": spec}))
+}
+
+#[test]
+fn only_a_middleware_that_refuses_clients_protects_a_service() {
+    let forward_auth = json!({"forwardAuth": {"address": "http://server.sso.svc/check"}});
+    for (namespace, spec, expected) in [
+        ("sso", json!({"redirectScheme": {"scheme": "https"}}), true),
+        ("sso", json!({"ipAllowList": {"sourceRange": ["10.0.0.0/8"]}}), false),
+        // The check of this one leads back to the same Ingress.
+        ("default", forward_auth, false),
+    ] {
+        let pair = format!("T/router.middlewares={namespace}-o0@kubernetescrd");
+        let portal = ingress_in_sso("sso.example", "server", &[pair.as_str()]);
+        let objects = [("middlewares", namespace, json!({"spec": spec})), portal];
+        assert_eq!(may_ask_server(&objects), expected, "{objects:?}");
+    }
+}
+
 #[test]
 fn requests_are_buffered_as_in_the_controller_of_the_class() {
     for (ingress, streams) in [
