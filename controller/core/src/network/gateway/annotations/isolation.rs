@@ -3,8 +3,10 @@
 //! The author of a route chooses method, path and headers of the request to that server, and sees its response. The request
 //! comes from the gateway, so it passes neither the restrictions of the Service's own routes nor the author's NetworkPolicies.
 
+use std::collections::BTreeSet;
+
 use annotations_core::class::Dialect;
-use annotations_core::reading::{Reading, read};
+use annotations_core::reading::{Consequence, Reading, read};
 use api_typed::gateway_api::{GrpcRoute, HttpRoute, RouteKind};
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::Service;
@@ -106,13 +108,33 @@ fn restricts(references: References<'_>, reading: &Reading) -> bool {
 }
 
 fn has_restricted_ingress(references: References<'_>, service: &Key) -> bool {
-    references.cache.in_namespace::<Ingress>(&service.namespace).any(|ingress| {
-        let Some(spec) = &ingress.spec else { return false };
-        let paths = spec.rules.iter().flatten().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
-        let mut backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
-        backends.any(|backend| backend.service.as_ref().is_some_and(|it| *it.name == *service.name))
-            && restricts(references, &read(pairs(&ingress.metadata), Dialect::Orlop))
+    let all = || references.cache.in_namespace::<Ingress>(&service.namespace);
+    let reading_of = |ingress: &Ingress| read(pairs(&ingress.metadata), Dialect::Orlop);
+    let mut hosts = BTreeSet::<&str>::new();
+    for ingress in all().filter(|ingress| has_backend(ingress, &service.name)) {
+        if restricts(references, &reading_of(ingress)) {
+            return true;
+        }
+        hosts.extend(hostnames(ingress));
+    }
+    // Client certificates hold for all Ingresses of a hostname.
+    all().filter(|ingress| hostnames(ingress).any(|host| hosts.contains(host))).any(|ingress| {
+        let reading = reading_of(ingress);
+        reading.settings.access.client.is_enabled()
+            || reading.block().is_some_and(|it| it.consequence == Consequence::BlocksHosts)
     })
+}
+
+fn has_backend(ingress: &Ingress, name: &str) -> bool {
+    let Some(spec) = &ingress.spec else { return false };
+    let paths = spec.rules.iter().flatten().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
+    let mut backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
+    backends.any(|backend| backend.service.as_ref().is_some_and(|it| it.name == name))
+}
+
+fn hostnames(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+    rules.map(|rule| rule.host.as_deref().unwrap_or_default())
 }
 
 /// Routes of other namespaces do not count: anybody could create one to block the users of a server.

@@ -349,6 +349,18 @@ fn only_a_middleware_that_refuses_clients_protects_a_service() {
 }
 
 #[test]
+fn client_certificates_of_its_hostname_protect_a_service() {
+    for (host, expected) in [("sso.example", false), ("other.example", true)] {
+        let other = ingress_in_sso(host, "other", &["N/auth-tls-secret=sso/ca"]);
+        assert_eq!(
+            may_ask_server(&[ingress_in_sso("sso.example", "server", &[]), other]),
+            expected,
+            "{host}"
+        );
+    }
+}
+
+#[test]
 fn requests_are_buffered_as_in_the_controller_of_the_class() {
     for (ingress, streams) in [
         ("app nginx />web", false),
