@@ -371,6 +371,12 @@ impl CliSession {
         })
     }
 
+    /// Returns a session with an existing client. `namespace` is the default for objects that name none.
+    pub fn with_client(client: Client, namespace: &str) -> Self {
+        let namespace = namespace.to_owned();
+        Self { client, namespace, namespace_given: false, is_local: false, discovery: OnceCell::new() }
+    }
+
     /// Like [`CliSession::open`]. If `is_local` is set, the session needs neither a kubeconfig nor a server.
     pub async fn open_unless_local(
         connection: &GlobalArgs,

@@ -22,7 +22,7 @@ use crate::duration::parse_duration;
 use crate::help::examples;
 
 /// Delay before a rejected eviction is tried again.
-const EVICTION_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+pub const EVICTION_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Annotation of mirror pods (static pods of a node).
 const MIRROR_POD_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
@@ -41,7 +41,7 @@ pub struct UncordonArgs {
 }
 
 /// Flags that `cordon`, `uncordon` and `drain` have in common.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 struct NodeArgs {
     /// Names of the nodes
     #[arg(value_name = "NODE")]
@@ -196,8 +196,24 @@ fn namespaced_name(pod: &Value) -> String {
 // === impl DrainArgs ===
 
 impl DrainArgs {
+    /// Returns the arguments of `drain --ignore-daemonsets`, with `--force` and `--delete-emptydir-data` as given.
+    pub fn ignoring_daemon_sets(force: bool, delete_emptydir_data: bool) -> Self {
+        Self {
+            nodes: NodeArgs::default(),
+            ignore_daemonsets: true,
+            delete_emptydir_data,
+            force,
+            disable_eviction: false,
+            grace_period: -1,
+            timeout: Duration::ZERO,
+            pod_selector: None,
+            skip_wait_for_delete_timeout: 0,
+            chunk_size: PAGE_SIZE,
+        }
+    }
+
     /// Returns the pods of a node that must be evicted. Fails if a pod needs another flag for that.
-    async fn pods_to_evict(&self, session: &CliSession, node: &str) -> Result<Vec<Value>> {
+    pub async fn pods_to_evict(&self, session: &CliSession, node: &str) -> Result<Vec<Value>> {
         let params = ListParams { label_selector: self.pod_selector.clone(), ..ListParams::all() };
         let params = params.fields(format!("spec.nodeName={node}"));
         let (pods, _) =
@@ -310,7 +326,11 @@ impl DrainArgs {
     }
 
     /// Sends one request to evict or delete a pod. A pod that is deleted anyway is no error.
-    async fn request_eviction(&self, session: &CliSession, pod: &Value) -> Result<(), client::ClientError> {
+    pub async fn request_eviction(
+        &self,
+        session: &CliSession,
+        pod: &Value,
+    ) -> Result<(), client::ClientError> {
         let target = pod_lookup::target(pod);
         let grace_period_seconds = (self.grace_period >= 0).then_some(self.grace_period);
         let dry_run = self.nodes.dry_run == DryRun::Server;

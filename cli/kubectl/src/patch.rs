@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::apply::{field_validation, with_last_applied, without_server_fields};
 use super::client_config::{CliSession, GlobalArgs, text_at};
+use super::discovery::ApiResource;
 use super::editor::{edit_text, with_line_endings};
 use super::error::{Error, Result, message};
 use super::flag_help;
@@ -255,17 +256,7 @@ pub async fn edit(arguments: &EditArgs) -> Result<()> {
                 with_last_applied(&manifest)["metadata"]["annotations"].take();
         }
         let version = text_at(&original, "/metadata/resourceVersion").to_owned();
-        let documents =
-            super::three_way_merge::MergeInput { original: &original, modified: &edited, current: &original };
-        let resource = &found.api.resource;
-        let schemas = api::schema::builtin();
-        let id = schemas.type_of(&resource.group, &resource.version, &resource.kind);
-        let kind = merge_kind(&found.api);
-        let body = match (kind, id) {
-            (PatchType::Strategic, Some(id)) => super::three_way_merge::strategic(schemas, id, documents),
-            _ => super::three_way_merge::json_merge(documents),
-        };
-        let Some(mut body) = body else {
+        let Some((kind, mut body)) = edit_patch(&found.api, &original, &edited) else {
             report!("Edit cancelled, no changes made.");
             continue;
         };
@@ -281,4 +272,15 @@ pub async fn edit(arguments: &EditArgs) -> Result<()> {
         print_line(&format!("{}/{} edited", found.api.qualified_kind(), found.target.key.name))?;
     }
     Ok(())
+}
+
+/// Returns the patch that turns `original` into `edited`; `None` if they are equal.
+pub fn edit_patch(api: &ApiResource, original: &Value, edited: &Value) -> Option<(PatchType, Value)> {
+    let documents = super::three_way_merge::MergeInput { original, modified: edited, current: original };
+    let (resource, schemas, kind) = (&api.resource, api::schema::builtin(), merge_kind(api));
+    let body = match (kind, schemas.type_of(&resource.group, &resource.version, &resource.kind)) {
+        (PatchType::Strategic, Some(id)) => super::three_way_merge::strategic(schemas, id, documents),
+        _ => super::three_way_merge::json_merge(documents),
+    };
+    Some((kind, body?))
 }

@@ -180,6 +180,11 @@ async fn pause(
 }
 
 async fn restart(session: &CliSession, found: &ResourceInfo, output: &ObjectPrinter) -> Result<()> {
+    output.print_result(patch(session, found, restart_patch(found)?).await?, "restarted")
+}
+
+/// Returns the strategic merge patch that replaces the pods of a workload. Fails for other kinds, and if it is paused.
+pub fn restart_patch(found: &ResourceInfo) -> Result<Value> {
     if !matches!(&*found.api.resource.kind, "Deployment" | "DaemonSet" | "StatefulSet") {
         return message(format!("{} restarting is not supported", found.api.qualified_plural()));
     }
@@ -187,8 +192,9 @@ async fn restart(session: &CliSession, found: &ResourceInfo, output: &ObjectPrin
         return message("can't restart paused deployment (run rollout resume first)");
     }
     let now = api::time::format(jiff::Timestamp::now());
-    let body = json!({"spec": {"template": {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": now}}}}});
-    output.print_result(patch(session, found, body).await?, "restarted")
+    Ok(
+        json!({"spec": {"template": {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": now}}}}}),
+    )
 }
 
 async fn patch(session: &CliSession, found: &ResourceInfo, body: Value) -> Result<Value> {
@@ -196,6 +202,6 @@ async fn patch(session: &CliSession, found: &ResourceInfo, body: Value) -> Resul
 }
 
 /// Returns the revision of a Deployment or ReplicaSet, or 0.
-fn revision_of(object: &Value) -> i64 {
+pub fn revision_of(object: &Value) -> i64 {
     text_at(object, "/metadata/annotations/deployment.kubernetes.io~1revision").parse().unwrap_or(0)
 }

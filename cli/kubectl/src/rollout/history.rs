@@ -30,10 +30,32 @@ const SKIPPED_ANNOTATIONS: [&str; 6] = [
 
 /// Revision of a workload.
 #[derive(Clone, Debug)]
-struct Revision {
-    number: i64,
+pub struct Revision {
+    /// Number, starting at 1.
+    pub number: i64,
     /// ReplicaSet or ControllerRevision.
-    object: Value,
+    pub object: Value,
+}
+
+/// Change that returns a workload to a revision.
+pub struct Rollback {
+    /// Number of the revision.
+    pub revision: i64,
+    /// Patch of the workload; `None` if it already has the template of the revision.
+    pub patch: Option<(PatchType, Value)>,
+}
+
+impl Revision {
+    /// Returns the pod template.
+    pub fn template(&self) -> Value {
+        let template = self.object.pointer("/data/spec/template").or(self.object.pointer("/spec/template"));
+        template.cloned().unwrap_or_default()
+    }
+
+    /// Returns the annotation `kubernetes.io/change-cause`, or an empty string.
+    pub fn change_cause(&self) -> &str {
+        text_at(&self.object, CHANGE_CAUSE)
+    }
 }
 
 /// Prints the list of revisions, or the pod template of one revision.
@@ -52,19 +74,15 @@ pub async fn show(
         if !output.is_table() {
             return output.print(found.object.clone());
         }
-        let template = match found.object.pointer("/data/spec/template") {
-            Some(template) => template.clone(),
-            None => found.object.pointer("/spec/template").cloned().unwrap_or_default(),
-        };
         print_line(&format!("{name} with revision #{revision}"))?;
-        return print_line(template_text(&template, text_at(&found.object, CHANGE_CAUSE)).trim_end());
+        return print_line(template_text(&found.template(), found.change_cause()).trim_end());
     }
     if !output.is_table() {
         return revisions.into_iter().try_for_each(|revision| output.print(revision.object));
     }
     let mut text = String::from("REVISION\tCHANGE-CAUSE\n");
     for revision in &revisions {
-        let cause = match text_at(&revision.object, CHANGE_CAUSE) {
+        let cause = match revision.change_cause() {
             "" => "<none>",
             cause => cause,
         };
@@ -82,6 +100,17 @@ pub async fn undo(
     dry_run: DryRun,
     output: &ObjectPrinter,
 ) -> Result<()> {
+    let Rollback { revision, patch } = rollback(session, found, to_revision).await?;
+    let Some((kind, body)) = patch else {
+        let result = format!("skipped rollback (current template already matches revision {revision})");
+        return output.print_result(found.value.clone(), &result);
+    };
+    let object = found.patch(session, &dry_run.patch(kind, body), dry_run).await?;
+    output.print_result(object, &format!("rolled back{}", dry_run.suffix()))
+}
+
+/// Returns the change that rolls back to a revision. 0 is the previous one.
+pub async fn rollback(session: &CliSession, found: &ResourceInfo, to_revision: i64) -> Result<Rollback> {
     if found.value.pointer("/spec/paused").and_then(Value::as_bool) == Some(true) {
         return message(format!(
             "you cannot rollback a paused deployment; resume it first with 'orlop rollout resume deployment/{}' and try again",
@@ -102,33 +131,16 @@ pub async fn undo(
             None => return message(format!("unable to find specified revision {number} in history")),
         },
     };
-    let (kind, body) = match &*found.api.resource.kind {
-        "Deployment" => match deployment_patch(&found.value, &target.object) {
-            Some(body) => (PatchType::Json, body),
-            None => {
-                let current = revision_of(&found.value);
-                return output.print_result(
-                    found.value.clone(),
-                    &format!("skipped rollback (current template already matches revision {current})"),
-                );
-            }
-        },
-        _ => match target.object.get("data") {
-            Some(data) if is_current_template(&found.value, data) => {
-                return output.print_result(
-                    found.value.clone(),
-                    &format!(
-                        "skipped rollback (current template already matches revision {})",
-                        target.number
-                    ),
-                );
-            }
-            Some(data) => (PatchType::Strategic, data.clone()),
-            None => return message(format!("revision {} has no data", target.number)),
-        },
+    let patch = match (&*found.api.resource.kind, target.object.get("data")) {
+        ("Deployment", _) => {
+            deployment_patch(&found.value, &target.object).map(|body| (PatchType::Json, body))
+        }
+        (_, Some(data)) => {
+            (!is_current_template(&found.value, data)).then(|| (PatchType::Strategic, data.clone()))
+        }
+        (_, None) => return message(format!("revision {} has no data", target.number)),
     };
-    let object = found.patch(session, &dry_run.patch(kind, body), dry_run).await?;
-    output.print_result(object, &format!("rolled back{}", dry_run.suffix()))
+    Ok(Rollback { revision: target.number, patch })
 }
 
 /// Whether the workload already has the template of the revision.
@@ -167,7 +179,7 @@ fn deployment_patch(deployment: &Value, replica_set: &Value) -> Option<Value> {
 }
 
 /// Returns all revisions, oldest first.
-async fn revisions(session: &CliSession, found: &ResourceInfo) -> Result<Vec<Revision>> {
+pub async fn revisions(session: &CliSession, found: &ResourceInfo) -> Result<Vec<Revision>> {
     let kind = match &*found.api.resource.kind {
         "Deployment" => RestMapping::new("apps", "v1", "ReplicaSet", "replicasets", true),
         "DaemonSet" | "StatefulSet" => {
