@@ -1,9 +1,9 @@
 //! `logs`: prints the logs of containers.
 
-mod container_stream;
+pub mod container_stream;
 mod cursor;
 mod follower;
-mod pod_set;
+pub mod pod_set;
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -111,6 +111,7 @@ pub async fn run(arguments: &LogsArgs) -> Result<()> {
             timestamps: arguments.timestamps,
             skips_verification: arguments.insecure_skip_tls_verify_backend,
             start: Instant::now(),
+            sink: None,
         };
         return pod_set::follow(&session, &selection, &options).await;
     }

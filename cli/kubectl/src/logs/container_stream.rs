@@ -8,7 +8,7 @@ use client::core::object::ObjectRef;
 use client::{Client, ClientError, ResponseBody};
 use http::Method;
 use http_body_util::BodyExt as _;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::follower::{Action, Attempt, Follower, Instance, Outcome};
 use crate::client_config::text_at;
@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::terminal_text::StreamFilter;
 
 /// Flags that apply to all containers.
-pub(super) struct StreamOptions {
+pub struct StreamOptions {
     /// `--since`, counted back from `start`.
     pub since: Option<Duration>,
     /// `--since-time`.
@@ -27,6 +27,26 @@ pub(super) struct StreamOptions {
     pub skips_verification: bool,
     /// Start of the command.
     pub start: Instant,
+    /// Receiver of the lines and warnings, instead of stdout and stderr.
+    pub sink: Option<mpsc::Sender<LogEvent>>,
+}
+
+/// What [`StreamOptions::sink`] receives.
+#[derive(Debug)]
+pub enum LogEvent {
+    /// Line of a container.
+    Line {
+        /// Name of the pod.
+        pod: String,
+        /// Name of the container.
+        container: String,
+        /// Timestamp in RFC 3339.
+        time: String,
+        /// Content, with the control characters that the program has written.
+        content: String,
+    },
+    /// Lines are missing or late.
+    Warning(String),
 }
 
 /// Log of one container of one pod.
@@ -41,6 +61,18 @@ pub(super) struct ContainerStream<'a> {
     pub follower: Follower,
 }
 
+// === impl StreamOptions ===
+
+impl StreamOptions {
+    async fn warn(&self, warning: String) {
+        match &self.sink {
+            // The owner of a closed sink drops the streams.
+            Some(sink) => _ = sink.send(LogEvent::Warning(warning)).await,
+            None => report!("Warning: {warning}"),
+        }
+    }
+}
+
 // === impl ContainerStream ===
 
 impl ContainerStream<'_> {
@@ -53,7 +85,9 @@ impl ContainerStream<'_> {
             self.follower.handle_status(status.borrow_and_update().clone(), is_closed);
             let action = self.follower.poll_action();
             if self.follower.take_gap() {
-                report!("Warning: lines of {name} may be missing: its log is no longer available");
+                self.options
+                    .warn(format!("lines of {name} may be missing: its log is no longer available"))
+                    .await;
                 is_complete = false;
             }
             match action {
@@ -68,7 +102,9 @@ impl ContainerStream<'_> {
                         Err(Error::Server(error)) if is_missing(&error) => Outcome::Missing,
                         Err(Error::Server(error)) if error.is_transient() => {
                             if !was_failing {
-                                report!("Warning: cannot read the log of {name}, retrying: {error}");
+                                self.options
+                                    .warn(format!("cannot read the log of {name}, retrying: {error}"))
+                                    .await;
                             }
                             Outcome::Failed
                         }
@@ -76,7 +112,7 @@ impl ContainerStream<'_> {
                     };
                     was_failing = outcome == Outcome::Failed;
                     self.follower.handle_outcome(outcome);
-                    self.print()?;
+                    self.flush().await?;
                 }
             }
         }
@@ -131,8 +167,23 @@ impl ContainerStream<'_> {
         while let Some(frame) = body.frame().await {
             if let Ok(data) = frame.map_err(ClientError::Transport)?.into_data() {
                 self.follower.handle_data(&data);
-                self.print()?;
+                self.flush().await?;
             }
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<()> {
+        let Some(sink) = &self.options.sink else { return self.print() };
+        for line in self.follower.take_lines() {
+            let (time, content) = line.bytes.split_at(line.content_start);
+            let event = LogEvent::Line {
+                pod: self.pod.key.name.to_string(),
+                container: self.container.clone(),
+                time: String::from_utf8_lossy(time).trim_end().to_owned(),
+                content: String::from_utf8_lossy(content).into_owned(),
+            };
+            sink.send(event).await.map_err(|_| std::io::Error::from(std::io::ErrorKind::BrokenPipe))?;
         }
         Ok(())
     }

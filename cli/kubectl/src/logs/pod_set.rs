@@ -8,7 +8,7 @@ use client::ClientError;
 use client::core::object::ObjectRef;
 use client::params::ListParams;
 use client::watch::OwnedRawWatchEvent;
-use futures::future::LocalBoxFuture;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::Value;
@@ -30,20 +30,24 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pods and containers to follow.
 #[derive(Default)]
-pub(super) struct Selection {
+pub struct Selection {
     /// Label selector.
     pub labels: String,
+    /// Field selector.
+    pub fields: Option<String>,
     /// Job whose end ends the command.
     pub job: Option<ObjectRef>,
     /// Name of the CronJob that has scheduled the pods.
     pub cron_job: Option<String>,
     /// Container to follow instead of the default one.
     pub container: Option<String>,
+    /// Whether to follow all containers of each pod.
     pub all_containers: bool,
     /// Number of existing lines to show.
     pub tail: Option<u64>,
     /// Maximum number of running containers.
     pub max_streams: Option<usize>,
+    /// Whether to continue with the other containers after an error.
     pub ignores_errors: bool,
 }
 
@@ -67,21 +71,17 @@ struct PodSet<'a> {
     has_listed: bool,
     /// Pods by UID.
     pods: BTreeMap<String, FollowedPod>,
-    streams: FuturesUnordered<LocalBoxFuture<'a, Result<bool>>>,
+    streams: FuturesUnordered<BoxFuture<'a, Result<bool>>>,
 }
 
 /// Prints the logs until the command is interrupted, or the Job has finished.
-pub(super) async fn follow(
-    session: &CliSession,
-    selection: &Selection,
-    options: &StreamOptions,
-) -> Result<()> {
+pub async fn follow(session: &CliSession, selection: &Selection, options: &StreamOptions) -> Result<()> {
     let has_colors =
         std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let (pods, streams) = (BTreeMap::new(), FuturesUnordered::new());
     let mut set = PodSet { session, selection, options, has_colors, has_listed: false, pods, streams };
     let (sender, mut events) = mpsc::channel(16);
-    let mut watching = watch_pods(session, selection, sender).boxed_local().fuse();
+    let mut watching = watch_pods(session, selection, sender).boxed().fuse();
     let (mut is_watching, mut is_complete) = (true, true);
     while is_watching || !set.streams.is_empty() {
         tokio::select! {
@@ -111,6 +111,7 @@ async fn watch_pods(
     events: mpsc::Sender<PodEvent>,
 ) -> Result<()> {
     let params = ListParams::all().labels(selection.labels.as_str());
+    let params = ListParams { field_selector: selection.fields.clone(), ..params };
     // A server that is unreachable from the start is an error.
     let first = list(session, &params, &events).await;
     let mut version = Some(first.map_err(|error| session.connection_error(error.into()))?);
@@ -237,7 +238,9 @@ impl PodSet<'_> {
                     self.update(pod);
                 }
                 if !self.has_listed && self.pods.is_empty() {
-                    report!("No pods found in {} namespace, waiting for them.", self.session.namespace);
+                    if self.options.sink.is_none() {
+                        report!("No pods found in {} namespace, waiting for them.", self.session.namespace);
+                    }
                 } else if !self.has_listed && self.streams.is_empty() {
                     return message("no pod has this container; choose another one with -c");
                 }
@@ -290,7 +293,7 @@ impl PodSet<'_> {
                 prefix: prefix(text_at(pod, "/metadata/name"), &container, color),
                 follower: Follower::new(initial, selection.tail),
             };
-            self.streams.push(stream.run(status).boxed_local());
+            self.streams.push(stream.run(status).boxed());
             followed.containers.insert(container, sender);
         }
         for (container, sender) in &followed.containers {
