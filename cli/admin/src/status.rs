@@ -10,23 +10,25 @@ use kubectl::client_config::{CliSession, GlobalArgs};
 use kubectl::error::{Error, Result};
 use kubectl::printers::write_json;
 
-mod fetch;
-mod fields;
+pub mod fetch;
+pub mod fields;
 mod node_liveness;
-mod observation;
-mod pod_health;
-mod report;
-mod sections;
+pub mod observation;
+pub mod pod_health;
+pub mod pod_index;
+pub mod report;
+pub mod sections;
 #[cfg(test)]
 mod tests;
 mod text;
-mod watch;
+pub mod watch;
 
 use fetch::Reader;
+use observation::Observation;
 use report::Report;
 
 /// Time limit of each request, unless `--request-timeout` is set.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Show the health of the cluster
 ///
@@ -86,10 +88,11 @@ impl StatusArgs {
     }
 
     async fn print_changes(&self, reader: Reader) -> Result<()> {
-        let mut watcher = watch::Watcher::start(reader);
+        let mut watcher = watch::Watcher::start(reader, &[]);
         let mut printed = Vec::new();
-        while let Some(report) = watcher.next(sections::report).await {
-            if report.sections != printed {
+        let evaluate = |it: &Observation| (!it.awaits_problems()).then(|| sections::report(it));
+        while let Some(report) = watcher.next(evaluate).await {
+            if let Some(report) = report.filter(|report| report.sections != printed) {
                 self.print(&report)?;
                 printed = report.sections;
             }

@@ -45,20 +45,19 @@ impl Reader {
         let list =
             |source: Source| async move { (source, self.list(source).await.map(|(objects, _)| objects)) };
         let lists = futures::future::join_all(SOURCES.iter().copied().map(list));
-        let (mut observation, lists) = futures::join!(self.observe_server(), lists);
-        observation.lists.extend(lists);
-        observation
+        let (observation, problems, lists) = futures::join!(self.observe_server(), self.problems(), lists);
+        Observation { problems, lists: lists.into_iter().collect(), ..observation }
     }
 
-    /// Returns an observation without lists.
+    /// Returns an observation without lists and problems.
     pub async fn observe_server(&self) -> Observation {
-        let (server, problems) = futures::join!(self.read_server(), self.problems());
+        let server = self.read_server().await;
         Observation {
             url: self.client.server_url().unwrap_or_default().trim_end_matches('/').to_owned(),
             namespace: self.namespace.clone(),
             own_certificate: self.own_certificate.clone(),
             server,
-            problems,
+            problems: Err(ReadFailure::new(Cause::Pending, "the server is still looking for problems")),
             lists: Default::default(),
         }
     }

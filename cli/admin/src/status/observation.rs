@@ -41,7 +41,10 @@ pub enum Scope {
 /// Defines a constant for each source, and the list of all.
 macro_rules! sources {
     ($($constant:ident = $source:expr;)+) => {
-        $(pub const $constant: Source = $source;)+
+        $(
+            /// Source of that name.
+            pub const $constant: Source = $source;
+        )+
         /// All sources.
         pub const SOURCES: &[Source] = &[$($constant),+];
     };
@@ -71,7 +74,8 @@ sources! {
     STANDALONE_COMPONENTS = record(leader_records::STANDALONE_COMPONENTS);
 }
 
-const fn source(group: &'static str, plural: &'static str) -> Source {
+/// Returns the source of all objects of a namespaced resource.
+pub const fn source(group: &'static str, plural: &'static str) -> Source {
     Source { name: plural, group, plural, scope: Scope::Selected, field: None }
 }
 
@@ -95,6 +99,8 @@ pub enum Cause {
     NoQuorum,
     /// The server did not respond in time.
     Timeout,
+    /// The first response has not arrived yet.
+    Pending,
     /// Any other error.
     ReadFailed,
 }
@@ -198,6 +204,11 @@ impl Observation {
     /// Whether the server is known to be another distribution of Kubernetes.
     pub fn is_other_distribution(&self) -> bool {
         self.server.version.as_ref().is_ok_and(|version| !version.contains("orlop"))
+    }
+
+    /// Whether the server is still working on its first list of problems.
+    pub fn awaits_problems(&self) -> bool {
+        self.problems.as_ref().is_err_and(|failure| failure.cause == Cause::Pending)
     }
 
     /// Returns the objects of a source.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use explain_core::Verdict;
 use jiff::Timestamp;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::fields;
@@ -12,7 +14,8 @@ use super::observation::ReadFailure;
 const FORMAT_VERSION: u32 = 1;
 
 /// Health of an object, a section or the cluster, from the best to the worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Health {
     /// Observed to work.
     Healthy,
@@ -27,7 +30,7 @@ pub enum Health {
 }
 
 /// Something that is not healthy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// Severity.
     pub health: Health,
@@ -111,6 +114,18 @@ impl Health {
     }
 }
 
+impl From<Verdict> for Health {
+    fn from(verdict: Verdict) -> Self {
+        match verdict {
+            Verdict::Healthy => Self::Healthy,
+            Verdict::Notice => Self::Warning,
+            Verdict::Starting => Self::Progressing,
+            Verdict::Unknown => Self::Unknown,
+            Verdict::Broken => Self::Problem,
+        }
+    }
+}
+
 // === impl Finding ===
 
 impl Finding {
@@ -122,17 +137,6 @@ impl Finding {
     /// Returns the same finding about something without a namespace.
     pub fn named(self, kind: &str, name: &str) -> Self {
         Self { kind: kind.to_owned(), name: name.to_owned(), ..self }
-    }
-
-    fn to_json(&self) -> Value {
-        json!({
-            "health": self.health.as_str(),
-            "reason": self.reason,
-            "message": self.message,
-            "kind": self.kind,
-            "namespace": self.namespace,
-            "name": self.name,
-        })
     }
 }
 
@@ -186,7 +190,7 @@ impl Report {
                 "health": section.health().as_str(),
                 "summary": section.summary,
                 "counts": section.counts,
-                "findings": section.findings.iter().map(Finding::to_json).collect::<Value>(),
+                "findings": section.findings,
             });
             ((*key).to_owned(), value)
         };

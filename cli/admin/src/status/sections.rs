@@ -12,7 +12,7 @@ mod certificates;
 mod claims;
 mod components;
 mod jobs;
-mod nodes;
+pub mod nodes;
 mod problems;
 mod servers;
 mod services;

@@ -1,52 +1,64 @@
-//! Keeps an observation current for `orlop status --watch`. A list whose watch is broken is unknown.
+//! Keeps an observation current for `status --watch` and the web page. A list whose watch is broken is unknown.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::ClientError;
 use client::params::ListParams;
 use client::watch::{LineStream, OwnedRawWatchEvent};
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::fetch::{Reader, entry};
 use super::fields::text_at;
 use super::observation::{
-    Cause, Objects, Observation, ReadFailure, Reading, SOURCES, ServerReadings, Source,
+    Cause, LEASES, NODE_LEASES, Objects, Observation, ReadFailure, Reading, SOURCES, ServerReadings, Source,
 };
 
 /// Interval at which the paths that cannot be watched are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval at which the server is asked for the problems, for which it looks at all objects.
+/// Interval at which the server is asked for the problems while no object changes.
 const PROBLEMS_INTERVAL: Duration = Duration::from_secs(10);
 /// Time for which changes are collected before they are reported.
-const BATCH_TIME: Duration = Duration::from_millis(250);
-/// Time after which the server ends a watch. One that stays open much longer has a dead connection.
-const WATCH_TIME: Duration = Duration::from_secs(30);
+const BATCH_TIME: Duration = Duration::from_millis(150);
+/// Time after which the server ends a watch. One that stays open much longer has a dead connection. A watch is
+/// only authorized at its start, so this also limits how long it outlasts a permission.
+const WATCH_TIME: Duration = Duration::from_secs(5);
 /// Delay before a broken watch is started again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before a request is repeated that the server has refused.
 const REFUSED_DELAY: Duration = Duration::from_secs(30);
 
-/// Current observation; `None` until the server was read.
-type Shared = watch::Sender<Option<Observation>>;
+/// State of all tasks of a [`Watcher`].
+#[derive(Clone)]
+struct Shared {
+    /// Current observation; `None` until the server was read.
+    observation: watch::Sender<Option<Observation>>,
+    /// Signals a change that can cause or end a problem.
+    changed: Arc<Notify>,
+}
 
 /// Watches of all sources. They stop when this is dropped.
 pub struct Watcher {
     observation: watch::Receiver<Option<Observation>>,
+    source_count: usize,
     _task: JoinSet<()>,
 }
 
 // === impl Watcher ===
 
 impl Watcher {
-    /// Starts the watches.
-    pub fn start(reader: Reader) -> Self {
-        let (shared, observation) = watch::channel(None);
+    /// Starts the watches of [`SOURCES`] and of `additional` ones.
+    pub fn start(reader: Reader, additional: &[Source]) -> Self {
+        let (sender, observation) = watch::channel(None);
+        let shared = Shared { observation: sender, changed: Arc::default() };
+        let sources = [SOURCES, additional].concat();
+        let source_count = sources.len();
         let mut task = JoinSet::new();
-        task.spawn(poll_server(reader, shared));
-        Self { observation, _task: task }
+        task.spawn(poll_server(reader, sources, shared));
+        Self { observation, source_count, _task: task }
     }
 
     /// Waits for a change, and calls `evaluate` with the observation. The first call waits for all sources.
@@ -55,7 +67,7 @@ impl Watcher {
             self.observation.changed().await.ok()?;
             sleep(BATCH_TIME).await;
             let current = self.observation.borrow_and_update();
-            if let Some(observation) = current.as_ref().filter(|it| it.lists.len() == SOURCES.len()) {
+            if let Some(observation) = current.as_ref().filter(|it| it.lists.len() == self.source_count) {
                 return Some(evaluate(observation));
             }
         }
@@ -63,7 +75,7 @@ impl Watcher {
 }
 
 fn update(shared: &Shared, change: impl FnOnce(&mut Observation)) {
-    shared.send_modify(|current| {
+    shared.observation.send_modify(|current| {
         if let Some(observation) = current {
             change(observation);
         }
@@ -72,21 +84,21 @@ fn update(shared: &Shared, change: impl FnOnce(&mut Observation)) {
 
 /// Reads the server again and again, and runs the watches while it is ready. Those of a server that hangs or has no
 /// quorum would stay open, and show the past.
-async fn poll_server(reader: Reader, shared: Shared) {
+async fn poll_server(reader: Reader, sources: Vec<Source>, shared: Shared) {
     let first = reader.observe_server().await;
     let mut server = first.server.clone();
-    shared.send_replace(Some(first));
+    shared.observation.send_replace(Some(first));
     let mut watches = JoinSet::new();
     loop {
         if let Some(failure) = outage(&server) {
             watches.shutdown().await;
             update(&shared, |it| {
-                it.lists = SOURCES.iter().map(|source| (*source, Err(failure.clone()))).collect();
+                it.lists = sources.iter().map(|source| (*source, Err(failure.clone()))).collect();
                 it.problems = Err(failure);
             });
         } else if watches.is_empty() {
             watches.spawn(poll_problems(reader.clone(), shared.clone()));
-            for source in SOURCES {
+            for source in &sources {
                 watches.spawn(follow(reader.clone(), *source, shared.clone()));
             }
         }
@@ -98,9 +110,13 @@ async fn poll_server(reader: Reader, shared: Shared) {
 
 async fn poll_problems(reader: Reader, shared: Shared) {
     loop {
+        let started = Instant::now();
         let problems = reader.problems().await;
         update(&shared, |it| it.problems = problems);
-        sleep(PROBLEMS_INTERVAL).await;
+        // The server looks at all objects, and must not spend more than a third of its time on that.
+        sleep((2 * started.elapsed()).clamp(2 * BATCH_TIME, PROBLEMS_INTERVAL)).await;
+        // Problems also come with time and with observations of nodes.
+        let _ = tokio::time::timeout(PROBLEMS_INTERVAL, shared.changed.notified()).await;
     }
 }
 
@@ -120,6 +136,7 @@ async fn follow(reader: Reader, source: Source, shared: Shared) {
         let Err(failure) = list_and_watch(&reader, source, &shared).await;
         let is_refused = matches!(failure.cause, Cause::Forbidden | Cause::NotFound);
         update(&shared, |it| drop(it.lists.insert(source, Err(failure))));
+        shared.changed.notify_one();
         sleep(if is_refused { REFUSED_DELAY } else { RETRY_DELAY }).await;
     }
 }
@@ -166,6 +183,12 @@ async fn receive(
                 return Err(ClientError::transport(text_at(&object, "/message").to_owned()));
             }
             *version = text_at(&object, "/metadata/resourceVersion").to_owned();
+            if kind == "BOOKMARK" {
+                continue;
+            }
+            if ![LEASES, NODE_LEASES].contains(&source) {
+                shared.changed.notify_one();
+            }
             update(shared, |it| {
                 if let Some(Ok(objects)) = it.lists.get_mut(&source) {
                     apply(objects, &kind, entry(source, object));

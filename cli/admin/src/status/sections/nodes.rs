@@ -94,7 +94,7 @@ fn check_conditions(observation: &Observation, node: &Value, is_alive: bool) -> 
 }
 
 /// Returns the pods that use resources; `None` unless those of all namespaces are known.
-fn pods_by_node(observation: &Observation) -> Option<BTreeMap<&str, Vec<&Value>>> {
+pub fn pods_by_node(observation: &Observation) -> Option<BTreeMap<&str, Vec<&Value>>> {
     let pods = observation.objects(PODS).ok().filter(|_| observation.namespace.is_none())?;
     let mut by_node: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for pod in pods.values().filter(|pod| !json::is_terminal(pod)) {

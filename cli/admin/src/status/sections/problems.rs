@@ -33,12 +33,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
 }
 
 fn finding(problem: &Problem) -> Finding {
-    let health = match problem.verdict {
-        Verdict::Healthy | Verdict::Notice => Health::Warning,
-        Verdict::Starting => Health::Progressing,
-        Verdict::Unknown => Health::Unknown,
-        Verdict::Broken => Health::Problem,
-    };
+    let health = Health::from(problem.verdict).max(Health::Warning);
     let object = &problem.cause.object;
     let finding =
         health.finding(&problem.cause.reason, problem_text(problem)).named(&object.kind, &object.name);

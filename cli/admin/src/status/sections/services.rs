@@ -1,6 +1,9 @@
 //! Section about Services: ready endpoints, and the addresses of load balancers.
 
+use std::collections::BTreeSet;
+
 use api::component::json;
+use api::selector::LabelSelector;
 use serde_json::Value;
 
 use crate::status::fields::{self, items, number, text_at};
@@ -9,14 +12,19 @@ use crate::status::observation::{
     DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, NODES, Observation, PODS, Reading, SERVICES, STATEFUL_SETS,
 };
 use crate::status::pod_health::{self, REACTION_TIME, START_DEADLINE};
+use crate::status::pod_index::{PodIndex, has_labels};
 use crate::status::report::{Finding, Health, Section};
 
 /// Checks that each Service can be used.
 pub fn check(observation: &Observation) -> Reading<Section> {
     let mut results = Vec::new();
+    let (ready, index) = (with_ready_endpoint(observation), observation.objects(PODS).map(PodIndex::new));
     for service in observation.objects(SERVICES)?.values().filter(|it| !is_cluster_dns(it)) {
-        let findings =
-            check_endpoints(observation, service)?.into_iter().chain(check_address(observation, service));
+        let key = (fields::namespace(service), fields::name(service));
+        let is_served =
+            service["spec"]["type"] == "ExternalName" || ready.as_ref().map_err(Clone::clone)?.contains(&key);
+        let unserved = if is_served { None } else { Some(missing_endpoints(observation, &index, service)?) };
+        let findings = unserved.into_iter().chain(check_address(observation, service));
         results.push(findings.max_by_key(|it| it.health).map(|it| it.about("Service", service)));
     }
     let mut section = Section::counting(results, "ready");
@@ -38,20 +46,21 @@ fn check_address(observation: &Observation, service: &Value) -> Option<Finding> 
         .then(|| Health::problem_if(is_overdue).finding("NoAddress", "the load balancer has no address"))
 }
 
-fn check_endpoints(observation: &Observation, service: &Value) -> Reading<Option<Finding>> {
-    if service["spec"]["type"] == "ExternalName" || has_ready_endpoint(observation, service)? {
-        return Ok(None);
-    }
-    let finding = |health: Health, why: &str| {
-        Ok(Some(health.finding("NoEndpoints", format!("no ready endpoint: {why}"))))
-    };
-    let Some(selector) = service["spec"]["selector"].as_object().filter(|it| !it.is_empty()) else {
+/// Returns why a Service has no ready endpoint.
+fn missing_endpoints(
+    observation: &Observation,
+    index: &Reading<PodIndex<'_>>,
+    service: &Value,
+) -> Reading<Finding> {
+    let finding =
+        |health: Health, why: &str| Ok(health.finding("NoEndpoints", format!("no ready endpoint: {why}")));
+    let selector = &service["spec"]["selector"];
+    if selector.as_object().is_none_or(|it| it.is_empty()) {
         return finding(Health::Warning, "it has no selector");
-    };
-    let selects =
-        |object: &Value| selector.iter().all(|(key, value)| object["metadata"]["labels"][key] == *value);
-    let mut pods = observation.in_namespace(PODS, fields::namespace(service))?;
-    pods.retain(|pod| selects(pod) && !json::is_terminal(pod));
+    }
+    let index = index.as_ref().map_err(Clone::clone)?;
+    let mut pods = index.select(fields::namespace(service), selector, &LabelSelector::everything());
+    pods.retain(|pod| !json::is_terminal(pod));
     let of_pods = pods.iter().filter_map(|pod| pod_health::check(observation, pod, START_DEADLINE));
     if let Some(worst) = of_pods.max_by_key(|it| it.health) {
         return finding(worst.health, &worst.message);
@@ -65,7 +74,7 @@ fn check_endpoints(observation: &Observation, service: &Value) -> Reading<Option
     let mut desired = Vec::new();
     for source in [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS] {
         let workloads = observation.in_namespace(source, fields::namespace(service))?;
-        for workload in workloads.into_iter().filter(|it| selects(&it["spec"]["template"])) {
+        for workload in workloads.into_iter().filter(|it| has_labels(&it["spec"]["template"], selector)) {
             desired.push(
                 number(workload, "/spec/replicas") + number(workload, "/status/desiredNumberScheduled"),
             );
@@ -82,15 +91,17 @@ fn check_endpoints(observation: &Observation, service: &Value) -> Reading<Option
     }
 }
 
-fn has_ready_endpoint(observation: &Observation, service: &Value) -> Reading<bool> {
+/// Returns the namespaces and names of the Services that have a ready endpoint.
+fn with_ready_endpoint(observation: &Observation) -> Reading<BTreeSet<(&str, &str)>> {
     let is_on_working_node =
         |endpoint: &Value| match observation.get(NODES, "", text_at(endpoint, "/nodeName")) {
             Ok(Some(node)) => node_liveness::check(observation, node).is_none(),
             Ok(None) | Err(_) => true,
         };
-    let slices = observation.in_namespace(ENDPOINT_SLICES, fields::namespace(service))?;
-    let is_own =
-        |slice: &&Value| slice["metadata"]["labels"]["kubernetes.io/service-name"] == fields::name(service);
-    let mut endpoints = slices.into_iter().filter(is_own).flat_map(|slice| items(&slice["endpoints"]));
-    Ok(endpoints.any(|endpoint| endpoint["conditions"]["ready"] != false && is_on_working_node(endpoint)))
+    let is_ready =
+        |endpoint: &Value| endpoint["conditions"]["ready"] != false && is_on_working_node(endpoint);
+    let slices = observation.objects(ENDPOINT_SLICES)?.values();
+    let ready = slices.filter(|slice| items(&slice["endpoints"]).iter().any(is_ready));
+    let service = "/metadata/labels/kubernetes.io~1service-name";
+    Ok(ready.map(|slice| (fields::namespace(slice), text_at(slice, service))).collect())
 }

@@ -15,6 +15,7 @@ use crate::status::observation::{
     DAEMON_SETS, DEPLOYMENTS, Observation, PODS, Reading, STATEFUL_SETS, Source,
 };
 use crate::status::pod_health::{self, START_DEADLINE};
+use crate::status::pod_index::PodIndex;
 use crate::status::report::{Finding, Health, Section};
 
 /// Time without any change after which a workload that waits for no pod is stuck.
@@ -47,15 +48,14 @@ const KINDS: [Kind; 3] = [
 /// Checks that all workloads are rolled out and have their pods.
 pub fn check(observation: &Observation) -> Reading<Section> {
     let mut results = Vec::new();
+    let index = observation.objects(PODS).map(PodIndex::new);
     for kind in &KINDS {
         for workload in observation.objects(kind.source)?.values() {
             let selector = fields::selector(workload);
-            let mut pods = observation.in_namespace(PODS, fields::namespace(workload))?;
-            pods.retain(|pod| {
-                selector.matches(&pod["metadata"]["labels"])
-                    && controller_kind(pod) == kind.pod_owner
-                    && !json::is_terminal(pod)
-            });
+            let labels = &workload["spec"]["selector"]["matchLabels"];
+            let index = index.as_ref().map_err(Clone::clone)?;
+            let mut pods = index.select(fields::namespace(workload), labels, &selector);
+            pods.retain(|pod| controller_kind(pod) == kind.pod_owner && !json::is_terminal(pod));
             results.push(
                 check_workload(observation, kind, workload, &pods).map(|it| it.about(kind.name, workload)),
             );
