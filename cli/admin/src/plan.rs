@@ -83,7 +83,7 @@ impl PlanArgs {
 }
 
 /// Returns the request that `orlop apply` would send for an object.
-async fn apply_request(client: &Client, manifest: &ManifestObject) -> Result<WriteRequest> {
+pub async fn apply_request(client: &Client, manifest: &ManifestObject) -> Result<WriteRequest> {
     let (resource, key) = (&manifest.target.resource, &manifest.target.key);
     if key.name.is_empty() {
         return message(format!("a {} in {} has no name", resource.kind, manifest.source));
@@ -110,7 +110,8 @@ async fn apply_request(client: &Client, manifest: &ManifestObject) -> Result<Wri
     })
 }
 
-async fn ask(client: &Client, spec: &PlanSpec) -> Result<Report, ClientError> {
+/// Returns the server's report about a scenario.
+pub async fn ask(client: &Client, spec: &PlanSpec) -> Result<Report, ClientError> {
     let body = json!({"apiVersion": "orlop.dev/v1", "kind": "Plan", "spec": spec}).to_string();
     let mut plan: Value =
         client.request(Client::new_request_with_body(Method::POST, PATH, JSON, body)?).await?;

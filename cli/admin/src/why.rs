@@ -1,6 +1,6 @@
 //! `orlop why`: asks the server why something does not work, and prints its answer (docs/guides/why.md).
 
-mod fix;
+pub mod fix;
 
 use std::time::Duration;
 

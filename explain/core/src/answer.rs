@@ -5,6 +5,8 @@ mod problems;
 #[cfg(test)]
 mod tests;
 
+pub use fixes::evident_risk;
+
 use api::registry::Resource;
 use apiserver_core::{ClusterState, User};
 use jiff::Timestamp;

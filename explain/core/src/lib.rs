@@ -17,7 +17,7 @@ pub mod observation;
 pub mod plan;
 pub mod render;
 pub mod review;
-mod shell;
+pub mod shell;
 pub mod simulation;
 pub mod view;
 pub mod write_request;

@@ -134,7 +134,7 @@ async fn confirm() -> Result<()> {
 }
 
 /// Sends a request. With `waits`, a deletion is complete only when the object is gone.
-async fn apply(client: &Client, request: &WriteRequest, waits: bool, timeout: Duration) -> Result<()> {
+pub async fn apply(client: &Client, request: &WriteRequest, waits: bool, timeout: Duration) -> Result<()> {
     let method = Method::from_bytes(request.method.as_bytes()).map_err(local_error)?;
     let waits = waits && method == Method::DELETE;
     let body = request.body.to_string();

@@ -131,7 +131,7 @@ fn missing_permission(view: &View<'_>, request: &WriteRequest) -> Option<Permiss
 }
 
 /// Returns the worst risk that a write has whatever the explanation says.
-fn evident_risk(write: &Write) -> Option<Risk> {
+pub fn evident_risk(write: &Write) -> Option<Risk> {
     let id = &write.object;
     let field = match &write.change {
         Change::Set { field, .. } | Change::Remove { field } => field.as_str(),
