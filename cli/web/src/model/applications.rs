@@ -1,0 +1,236 @@
+//! Applications: each workload with its routes, Services, pods and claims.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use admin::status::fields::{self, items, text_at};
+use admin::status::observation::{
+    CLAIMS, CRON_JOBS, Cause, DAEMON_SETS, DEPLOYMENTS, INGRESSES, JOBS, Observation, PODS, SERVICES,
+    STATEFUL_SETS, Source,
+};
+use admin::status::pod_index::{PodIndex, has_labels};
+use admin::status::report::Health;
+use api::component::revision::POD_TEMPLATE_HASH;
+use api::selector::LabelSelector;
+use explain_core::ObjectId;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::pods::{Pod, images};
+use super::{ADDITIONAL_SOURCES, Item, Marks, id_of, readable, routes};
+
+/// Maximum number of pods of a revision that are drawn.
+const MAX_PODS: usize = 30;
+
+/// Source, kind and section of `status` of each kind of workload.
+const WORKLOADS: [(Source, &str, &str); 5] = [
+    (DEPLOYMENTS, "Deployment", "workloads"),
+    (STATEFUL_SETS, "StatefulSet", "workloads"),
+    (DAEMON_SETS, "DaemonSet", "workloads"),
+    (CRON_JOBS, "CronJob", "jobs"),
+    (JOBS, "Job", "jobs"),
+];
+
+/// Row of the diagram.
+#[derive(Default, Serialize)]
+pub struct Application {
+    services: Vec<Service>,
+    /// `None` for a Service that selects no workload.
+    workload: Option<Item>,
+    /// Pods by revision, the oldest first.
+    revisions: Vec<Revision>,
+    claims: Vec<Item>,
+}
+
+#[derive(Clone, Serialize)]
+struct Service {
+    #[serde(flatten)]
+    item: Item,
+    routes: Vec<Item>,
+}
+
+#[derive(Default, Serialize)]
+struct Revision {
+    images: String,
+    /// At most [`MAX_PODS`] pods, those with a problem first.
+    pods: Vec<Arc<Pod>>,
+    count: usize,
+}
+
+/// Workload with its pods. It has no object if its kind is not watched.
+#[derive(Default)]
+struct Workload<'a> {
+    object: Option<(&'a Value, &'static str)>,
+    pods: Vec<(&'a Arc<Pod>, &'a Value)>,
+    services: Vec<Service>,
+}
+
+impl Application {
+    /// Returns its objects without the pods, the workload first.
+    pub fn items(&self) -> impl Iterator<Item = &Item> {
+        let services = self.services.iter().flat_map(|it| std::iter::once(&it.item).chain(&it.routes));
+        self.workload.iter().chain(services).chain(&self.claims)
+    }
+}
+
+/// Returns why sources of the diagram could not be read. A cluster need not have Gateway API.
+pub(super) fn gaps(observation: &Observation) -> Vec<String> {
+    let sources =
+        [&WORKLOADS.map(|it| it.0)[..], &[PODS, SERVICES, INGRESSES, CLAIMS], &ADDITIONAL_SOURCES].concat();
+    let failures = sources.into_iter().filter_map(|source| observation.objects(source).err());
+    Vec::from_iter(BTreeSet::from_iter(
+        failures.filter(|it| it.cause != Cause::NotFound).map(|it| it.message),
+    ))
+}
+
+/// Returns all applications, those with a problem first.
+pub(super) fn all(observation: &Observation, marks: &Marks<'_>, pods: &[Arc<Pod>]) -> Vec<Application> {
+    let mut workloads: BTreeMap<ObjectId, Workload<'_>> = BTreeMap::new();
+    for (source, kind, section) in WORKLOADS {
+        for object in readable(observation, source).filter(|it| fields::controller_kind(it) != "CronJob") {
+            workloads.entry(id_of(source, kind, object)).or_default().object = Some((object, section));
+        }
+    }
+    for pod in pods {
+        if let Ok(Some(object)) = observation.get(PODS, &pod.item.id.namespace, &pod.item.id.name) {
+            workloads.entry(pod.workload().clone()).or_default().pods.push((pod, object));
+        }
+    }
+    let unattached = attach_services(observation, marks, pods, &mut workloads).into_iter();
+    let mut all: Vec<_> =
+        unattached.map(|it| Application { services: vec![it], ..Application::default() }).collect();
+    all.extend(workloads.into_iter().map(|(id, workload)| Application {
+        revisions: workload.revisions(),
+        claims: workload.claims(observation, marks, &id.namespace),
+        workload: Some(workload.item(marks, id)),
+        services: workload.services,
+    }));
+    all.sort_by_cached_key(|application| {
+        let name = application.items().next().map(|item| (item.id.namespace.clone(), item.id.name.clone()));
+        (application.items().all(|item| item.health != Health::Problem), name)
+    });
+    all
+}
+
+/// Adds each Service to the workloads that it selects. Returns the others, unless they have neither selector nor route.
+fn attach_services(
+    observation: &Observation,
+    marks: &Marks<'_>,
+    pods: &[Arc<Pod>],
+    workloads: &mut BTreeMap<ObjectId, Workload<'_>>,
+) -> Vec<Service> {
+    let index = observation.objects(PODS).map(PodIndex::new).unwrap_or_default();
+    let workload_of: BTreeMap<_, _> =
+        pods.iter().map(|pod| ((&*pod.item.id.namespace, &*pod.item.id.name), pod.workload())).collect();
+    let without_pods = workloads.iter().filter(|(_, workload)| workload.pods.is_empty());
+    let templates: Vec<_> = without_pods.filter_map(|(id, it)| Some((id.clone(), it.template()?))).collect();
+    let (mut routes, mut unattached) = (routes::by_service(observation, marks), Vec::new());
+    for object in readable(observation, SERVICES) {
+        let (id, namespace, selector) =
+            (id_of(SERVICES, "Service", object), fields::namespace(object), &object["spec"]["selector"]);
+        let ports: Vec<String> =
+            items(&object["spec"]["ports"]).iter().map(|it| format!(":{}", it["port"])).collect();
+        let detail = format!("{} {}", text_at(object, "/spec/type"), ports.join(" "));
+        let service = Service {
+            routes: routes.remove(&id).unwrap_or_default(),
+            item: marks.item("services", id, detail),
+        };
+        let has_selector = selector.as_object().is_some_and(|labels| !labels.is_empty());
+        let mut selected: BTreeSet<&ObjectId> = BTreeSet::new();
+        if has_selector {
+            let pods = index.select(namespace, selector, &LabelSelector::everything());
+            selected.extend(
+                pods.into_iter().filter_map(|pod| workload_of.get(&(namespace, fields::name(pod))).copied()),
+            );
+            let matching =
+                templates.iter().filter(|(id, it)| id.namespace == namespace && has_labels(it, selector));
+            selected.extend(matching.map(|(id, _)| id));
+        }
+        for id in &selected {
+            workloads.entry((*id).clone()).or_default().services.push(service.clone());
+        }
+        if selected.is_empty() && (has_selector || !service.routes.is_empty()) {
+            unattached.push(service);
+        }
+    }
+    unattached.extend(
+        routes.into_iter().map(|(id, routes)| Service { item: absent(observation, SERVICES, id), routes }),
+    );
+    unattached
+}
+
+/// Returns the item of an object that is referred to, but is not in the observation.
+fn absent(observation: &Observation, source: Source, id: ObjectId) -> Item {
+    let is_selected = observation.namespace.as_ref().is_none_or(|selected| *selected == id.namespace);
+    let (health, message) = if is_selected && observation.objects(source).is_ok() {
+        (Health::Problem, "does not exist")
+    } else {
+        (Health::Unknown, "was not read")
+    };
+    Item { id, health, message: message.to_owned(), detail: message.to_owned() }
+}
+
+// === impl Workload ===
+
+impl<'a> Workload<'a> {
+    fn template(&self) -> Option<&'a Value> {
+        let (object, _) = self.object?;
+        object.pointer("/spec/template").or(object.pointer("/spec/jobTemplate/spec/template"))
+    }
+
+    fn item(&self, marks: &Marks<'_>, id: ObjectId) -> Item {
+        let pods = || self.pods.iter().map(|(pod, _)| pod);
+        let ready = pods().filter(|pod| pod.item.health == Health::Healthy && !pod.is_terminal).count();
+        let Some((object, section)) = self.object else {
+            let worst = pods().map(|pod| (pod.item.health, pod.item.message.clone())).max();
+            let (health, message) = worst.unwrap_or((Health::Unknown, String::new()));
+            return Item { id, health, message, detail: format!("{ready} running") };
+        };
+        let desired = object.pointer("/spec/replicas").or(object.pointer("/status/desiredNumberScheduled"));
+        let mut item = marks.item(section, id, String::new());
+        item.detail = match (desired, object["spec"]["schedule"].as_str()) {
+            (_, Some(schedule)) => schedule.to_owned(),
+            _ if item.health == Health::Unknown => "state unknown".to_owned(),
+            (Some(desired), _) => format!("{ready} of {desired} ready"),
+            (None, None) => format!("{} succeeded", fields::number(object, "/status/succeeded")),
+        };
+        item
+    }
+
+    fn revisions(&self) -> Vec<Revision> {
+        let mut by_hash: BTreeMap<Option<&str>, Revision> = BTreeMap::new();
+        for (pod, object) in &self.pods {
+            let labels = &object["metadata"]["labels"];
+            let hash = labels[POD_TEMPLATE_HASH].as_str().or(labels["controller-revision-hash"].as_str());
+            let new = || Revision { images: images(object).join(", "), ..Revision::default() };
+            by_hash.entry(hash).or_insert_with(new).pods.push(Arc::clone(pod));
+        }
+        let mut revisions: Vec<Revision> = by_hash.into_values().collect();
+        revisions.sort_by_cached_key(|revision| revision.pods.iter().map(|pod| &pod.created).min().cloned());
+        for revision in &mut revisions {
+            revision.count = revision.pods.len();
+            if revision.count > MAX_PODS {
+                revision.pods.sort_by_key(|pod| std::cmp::Reverse(pod.item.health));
+                revision.pods.truncate(MAX_PODS);
+            }
+        }
+        revisions
+    }
+
+    fn claims(&self, observation: &Observation, marks: &Marks<'_>, namespace: &str) -> Vec<Item> {
+        let running = self.pods.iter().filter(|(pod, _)| !pod.is_terminal).map(|(_, object)| *object);
+        let volumes = running.chain(self.template()).flat_map(|pod| items(&pod["spec"]["volumes"]));
+        let names: BTreeSet<&str> =
+            volumes.filter_map(|it| it["persistentVolumeClaim"]["claimName"].as_str()).collect();
+        let item = |name| {
+            let id = ObjectId::new("", "PersistentVolumeClaim", namespace, name);
+            let Ok(Some(claim)) = observation.get(CLAIMS, namespace, name) else {
+                return absent(observation, CLAIMS, id);
+            };
+            let size =
+                claim["status"]["capacity"]["storage"].as_str().unwrap_or(text_at(claim, "/status/phase"));
+            marks.item("claims", id, size.to_owned())
+        };
+        names.into_iter().map(item).collect()
+    }
+}

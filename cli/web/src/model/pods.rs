@@ -1,0 +1,96 @@
+//! Pods with their health and their workloads.
+
+use std::sync::Arc;
+
+use admin::status::fields::{self, items};
+use admin::status::observation::{JOBS, Observation, PODS, Reading};
+use admin::status::pod_health::{self, START_DEADLINE};
+use admin::status::report::Health;
+use api::component::json;
+use api::component::revision::POD_TEMPLATE_HASH;
+use explain_core::ObjectId;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Node;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{Item, id_of};
+
+/// Pod. The detail of its item is its state in one word.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Pod {
+    #[serde(flatten)]
+    pub item: Item,
+    pub node: String,
+    pub created: String,
+    restarts: i64,
+    /// Whether it has succeeded or failed.
+    pub is_terminal: bool,
+    /// The pod itself, its controller, and that one's controller.
+    #[serde(skip)]
+    owners: Vec<ObjectId>,
+}
+
+impl Pod {
+    /// Whether the pod is this object, is controlled by it, or runs on it.
+    pub fn belongs_to(&self, id: &ObjectId) -> bool {
+        self.owners.contains(id) || (id.is::<Node>() && id.name == self.node)
+    }
+
+    /// Returns its topmost controller, or the pod itself.
+    pub fn workload(&self) -> &ObjectId {
+        self.owners.last().unwrap_or(&self.item.id)
+    }
+}
+
+/// Returns all pods, those with a problem first.
+pub fn all(observation: &Observation) -> Reading<Vec<Arc<Pod>>> {
+    let mut pods: Vec<_> =
+        observation.objects(PODS)?.values().map(|pod| Arc::new(describe(observation, pod))).collect();
+    pods.sort_by_key(|pod| pod.item.health != Health::Problem);
+    Ok(pods)
+}
+
+/// Returns the images of a pod or a template.
+pub fn images(pod: &Value) -> Vec<&str> {
+    items(&pod["spec"]["containers"]).iter().filter_map(|container| container["image"].as_str()).collect()
+}
+
+fn describe(observation: &Observation, pod: &Value) -> Pod {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let finding = pod_health::check(observation, pod, START_DEADLINE);
+    let finding = finding.unwrap_or_else(|| Health::Healthy.finding(&text(&pod["status"]["phase"]), ""));
+    let id = id_of(PODS, "Pod", pod);
+    let statuses =
+        ["initContainerStatuses", "containerStatuses"].iter().flat_map(|list| items(&pod["status"][list]));
+    let controller = controller_of(&id.namespace, pod);
+    let workload = controller.as_ref().and_then(|controller| controller_above(observation, pod, controller));
+    Pod {
+        node: text(&pod["spec"]["nodeName"]),
+        created: text(&pod["metadata"]["creationTimestamp"]),
+        restarts: statuses.filter_map(|status| status["restartCount"].as_i64()).sum(),
+        is_terminal: json::is_terminal(pod),
+        owners: [Some(id.clone()), controller, workload].into_iter().flatten().collect(),
+        item: Item { id, health: finding.health, message: finding.message, detail: finding.reason },
+    }
+}
+
+fn controller_of(namespace: &str, object: &Value) -> Option<ObjectId> {
+    let owner = json::controller_of(object)?;
+    let (group, _) = api::registry::split_api_version(owner["apiVersion"].as_str()?);
+    Some(ObjectId::new(group, owner["kind"].as_str()?, namespace, owner["name"].as_str()?))
+}
+
+/// Returns the Deployment of a pod's ReplicaSet, or the CronJob of its Job.
+fn controller_above(observation: &Observation, pod: &Value, controller: &ObjectId) -> Option<ObjectId> {
+    let ObjectId { namespace, name, .. } = controller;
+    if controller.is::<Job>() {
+        let job = observation.get(JOBS, namespace, name).ok()??;
+        return controller_of(namespace, job).filter(|_| fields::controller_kind(job) == "CronJob");
+    }
+    let hash =
+        pod["metadata"]["labels"][POD_TEMPLATE_HASH].as_str().filter(|_| controller.is::<ReplicaSet>())?;
+    Some(ObjectId::named::<Deployment>(namespace, name.strip_suffix(hash)?.strip_suffix('-')?))
+}

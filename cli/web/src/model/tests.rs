@@ -1,0 +1,110 @@
+//! Tests of the model: how objects are connected, and that nothing unknown is shown as healthy.
+
+use admin::status::fetch::entry;
+use admin::status::observation::{
+    Cause, DEPLOYMENTS, ENDPOINT_SLICES, INGRESSES, NODES, PODS, ReadFailure, SERVICES, SOURCES,
+    ServerReadings,
+};
+use serde_json::json;
+
+use super::*;
+use crate::stream::decode;
+
+fn failure<T>() -> Reading<T> {
+    Err(ReadFailure::new(Cause::Timeout, "timeout"))
+}
+
+fn put(observation: &mut Observation, source: Source, name: &str, mut object: Value) {
+    object["metadata"]["name"] = name.into();
+    object["metadata"]["namespace"] = if source == NODES { "" } else { "shop" }.into();
+    observation.lists.get_mut(&source).unwrap().as_mut().unwrap().extend([entry(source, object)]);
+}
+
+/// Returns a cluster with one application on the node `a`, whose last heartbeat has this age.
+fn shop(heartbeat_millis: u64) -> Observation {
+    let heartbeat = decode(&json!({"node": "a", "ageMillis": heartbeat_millis})).unwrap();
+    let mut it = Observation {
+        url: String::new(),
+        namespace: None,
+        own_certificate: None,
+        server: ServerReadings {
+            now: "2026-01-01T00:00:00Z".parse().unwrap(),
+            clock_offset: Default::default(),
+            version: failure(),
+            failed_checks: failure(),
+            members: failure(),
+            heartbeats: Ok([("a".to_owned(), heartbeat)].into()),
+            ca_bundle: failure(),
+            keys: failure(),
+        },
+        problems: Ok(decode(&json!({"verdict": "Healthy"})).unwrap()),
+        lists: SOURCES
+            .iter()
+            .chain(&ADDITIONAL_SOURCES)
+            .map(|source| (*source, Ok(BTreeMap::new())))
+            .collect(),
+    };
+    let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    put(&mut it, NODES, "a", json!({"status": ready}));
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": {"app": "web"}}});
+    let status = json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1});
+    put(&mut it, DEPLOYMENTS, "web", json!({"spec": spec, "status": status}));
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-h", "controller": true});
+    let metadata = json!({"labels": {"app": "web", "pod-template-hash": "h"}, "ownerReferences": [owner]});
+    put(&mut it, PODS, "web-h-1", json!({"metadata": metadata, "spec": {"nodeName": "a"}, "status": ready}));
+    put(&mut it, SERVICES, "web", json!({"spec": {"selector": {"app": "web"}}}));
+    let metadata = json!({"labels": {"kubernetes.io/service-name": "web"}});
+    put(&mut it, ENDPOINT_SLICES, "web", json!({"metadata": metadata, "endpoints": [{"nodeName": "a"}]}));
+    put(&mut it, INGRESSES, "web", json!({"spec": {"defaultBackend": {"service": {"name": "web"}}}}));
+    it
+}
+
+fn diagram(observation: &Observation) -> Vec<String> {
+    let text = |item: &Item| format!("{} {}", item.id, item.health.as_str());
+    Model::of(observation)
+        .applications
+        .iter()
+        .map(|it| Vec::from_iter(it.items().map(text)).join(", "))
+        .collect()
+}
+
+#[test]
+fn a_route_leads_through_its_service_to_the_workload() {
+    assert_eq!(diagram(&shop(0)), ["deployment/web healthy, service/web healthy, ingress/web healthy"]);
+}
+
+#[test]
+fn broken_references_are_drawn_first() {
+    let mut observation = shop(0);
+    put(&mut observation, SERVICES, "x", json!({"spec": {"selector": {"app": "web", "tier": "x"}}}));
+    put(
+        &mut observation,
+        routes::HTTP_ROUTES,
+        "y",
+        json!({"spec": {"rules": [{"backendRefs": [{"name": "y"}]}]}}),
+    );
+    let affected = [ObjectId::new(routes::HTTP_ROUTES.group, "HTTPRoute", "shop", "y")];
+    observation.problems =
+        Ok(decode(&json!({"problems": [{"verdict": "Broken", "affected": affected}]})).unwrap());
+    assert_eq!(diagram(&observation)[..2], ["service/x problem", "service/y problem, httproute/y problem"]);
+    assert_eq!(Model::of(&observation).overview.state.sentence, "1 problem needs your attention.");
+}
+
+#[test]
+fn a_silent_node_is_shown_before_any_status_changes() {
+    let model = Model::of(&shop(9000));
+    assert_eq!(model.overview.state.sentence, "Node a: no heartbeat for 9s.");
+    assert_eq!(model.items().next().unwrap().detail, "0 of 1 ready");
+    assert_eq!(model.pods.unwrap()[0].item.health, Health::Problem);
+}
+
+#[test]
+fn what_could_not_be_checked_is_not_healthy() {
+    let mut observation = shop(0);
+    observation.problems = failure();
+    observation.lists.extend([(PODS, failure()), (ENDPOINT_SLICES, failure())]);
+    let model = Model::of(&observation);
+    assert_eq!(diagram(&observation), ["service/web unknown, ingress/web unknown", "deployment/web unknown"]);
+    assert_eq!(model.overview.state.sentence, "The state is unknown.");
+    assert!(model.pods.is_err() && model.application_gaps == ["timeout"]);
+}
