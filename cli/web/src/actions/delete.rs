@@ -1,0 +1,30 @@
+//! Action that deletes an object, and never another one with the same name.
+
+use explain_core::Write;
+use explain_core::answer::evident_risk;
+use explain_core::fix::WriteRequest;
+use kubectl::error::Result;
+use serde_json::json;
+
+use super::{Action, Prepared, access_if, id_of};
+use crate::stream::Stream;
+
+pub const ACTION: Action = Action {
+    name: "delete",
+    accesses: |found| access_if(!admin::status::fields::is_terminating(&found.value), "delete", found),
+    prepare: |stream| Box::pin(prepare(stream)),
+};
+
+async fn prepare(stream: &Stream) -> Result<Prepared> {
+    let found = stream.object().await?;
+    let write = WriteRequest {
+        object: id_of(&found),
+        method: "DELETE".to_owned(),
+        path: found.target.path(None),
+        content_type: "application/json".to_owned(),
+        body: json!({"preconditions": {"uid": found.value["metadata"]["uid"]}, "propagationPolicy": "Background"}),
+        changes: Vec::new(),
+    };
+    let risks = evident_risk(&Write::delete(id_of(&found))).into_iter().collect();
+    Ok(Prepared { risks, ..Prepared::new(format!("orlop delete {}", write.object.arguments()), [write]) })
+}

@@ -1,0 +1,45 @@
+//! Action that returns a workload to a `revision`, by default to the previous one.
+
+use client::core::object::RestMapping;
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use kubectl::error::{Result, message};
+use kubectl::resource_builder::ResourceInfo;
+use kubectl::rollout::history::rollback;
+use kubectl::rollout::revision_of;
+
+use super::{Action, Prepared, access_if, id_of, patch};
+use crate::session::Access;
+use crate::stream::Stream;
+
+pub const ACTION: Action = Action { name: "rollback", accesses, prepare: |stream| Box::pin(prepare(stream)) };
+
+/// Returns the permission to list the revisions of an object; `None` if its kind has none.
+pub fn history_access(found: &ResourceInfo) -> Option<Access> {
+    let revisions = match &found.api.resource {
+        it if it.is::<Deployment>() => RestMapping::of::<ReplicaSet>(),
+        it if it.is::<StatefulSet>() || it.is::<DaemonSet>() => RestMapping::of::<ControllerRevision>(),
+        _ => return None,
+    };
+    Some(Access::to_all("list", &revisions, &found.target.key.namespace, ""))
+}
+
+fn accesses(found: &ResourceInfo) -> Option<Vec<Access>> {
+    let is_first = revision_of(&found.value) == 1 || found.value["metadata"]["generation"] == 1;
+    Some([access_if(!is_first, "patch", found)?, vec![history_access(found)?]].concat())
+}
+
+async fn prepare(stream: &Stream) -> Result<Prepared> {
+    let found = stream.object().await?;
+    let change =
+        rollback(&stream.session.cli(""), &found, stream.params["revision"].as_i64().unwrap_or(0)).await?;
+    let Some((kind, body)) = change.patch else {
+        return message(format!(
+            "{} already has the template of revision {}",
+            id_of(&found),
+            change.revision
+        ));
+    };
+    let command =
+        format!("orlop rollout undo {} --to-revision {}", id_of(&found).arguments(), change.revision);
+    Ok(Prepared::new(command, [patch(&found, None, kind, body)]))
+}

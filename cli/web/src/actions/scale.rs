@@ -1,0 +1,26 @@
+//! Action that sets the `replicas` of an object through its subresource `scale`.
+
+use client::core::writes::PatchType;
+use kubectl::error::{Result, message};
+use serde_json::json;
+
+use super::{Action, Prepared, id_of, patch};
+use crate::session::Access;
+use crate::stream::Stream;
+
+pub const ACTION: Action = Action {
+    name: "scale",
+    accesses: |found| {
+        found.value["spec"]["replicas"].is_number().then(|| vec![Access::to("patch", &found.target, "scale")])
+    },
+    prepare: |stream| Box::pin(prepare(stream)),
+};
+
+async fn prepare(stream: &Stream) -> Result<Prepared> {
+    let found = stream.object().await?;
+    let Ok(replicas @ 0..) = stream.text("replicas").parse::<i32>() else {
+        return message("the number of replicas must be a whole number, 0 or more");
+    };
+    let write = patch(&found, Some("scale"), PatchType::Merge, json!({"spec": {"replicas": replicas}}));
+    Ok(Prepared::new(format!("orlop scale {} --replicas {replicas}", id_of(&found).arguments()), [write]))
+}
