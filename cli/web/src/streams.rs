@@ -1,0 +1,46 @@
+//! Registration of the streams that the page can open. To add one, copy a neighbour.
+
+use kubectl::error::{Result, message};
+
+use crate::actions;
+use crate::stream::Stream;
+
+mod cluster;
+mod events;
+mod explanation;
+mod kinds;
+mod logs;
+mod measurements;
+mod object;
+mod revisions;
+mod table;
+mod terminal;
+
+/// Runs a stream until it fails or is complete.
+pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
+    match name {
+        "action" => actions::run(&mut stream).await,
+        "applications" => cluster::applications(&stream).await,
+        "events" => events::run(&stream).await,
+        "history" => measurements::history(&stream).await,
+        "kinds" => kinds::run(&stream).await,
+        "logs" => logs::run(&stream).await,
+        "namespaces" => table::namespaces(&stream).await,
+        "nodeFailure" => explanation::node_failure(&stream).await,
+        "nodeUsage" => measurements::node_usage(&stream).await,
+        "nodes" => cluster::nodes(&stream).await,
+        "object" => object::run(&stream).await,
+        "offers" => object::offers(&stream).await,
+        "overview" => cluster::overview(&stream).await,
+        "pods" => cluster::pods(&stream).await,
+        "revisions" => revisions::run(&stream).await,
+        "search" => cluster::search(&stream).await,
+        "secretValue" => object::secret_value(&stream).await,
+        "state" => cluster::state(&stream).await,
+        "table" => table::run(&stream).await,
+        "terminal" => terminal::run(&mut stream).await,
+        "traffic" => measurements::traffic(&stream).await,
+        "why" => explanation::why(&stream).await,
+        _ => message(format!("there is no stream {name:?}; reload the page")),
+    }
+}

@@ -1,0 +1,52 @@
+//! Stream of the events of an `object`, or without one of a `namespace`, the latest first.
+
+use std::cmp::Reverse;
+
+use admin::status::fields::{items, number, text_at};
+use client::core::object::RestMapping;
+use client::params::ListParams;
+use explain_core::ObjectId;
+use k8s_openapi::api::core::v1::Event;
+use kubectl::describe::event::last_seen;
+use kubectl::error::Result;
+use serde_json::{Value, json};
+
+use crate::session::selected_namespace;
+use crate::stream::{Paging, Refresh, Stream, decode};
+
+pub async fn run(stream: &Stream) -> Result<()> {
+    stream.follow(|| read(stream)).await
+}
+
+async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
+    let (namespace, params) = match decode::<Option<ObjectId>>(&stream.params["object"])? {
+        Some(ObjectId { kind, namespace, name, .. }) => {
+            let name = name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+            (
+                namespace,
+                ListParams::all().fields(format!("involvedObject.kind={kind},involvedObject.name={name}")),
+            )
+        }
+        None => (stream.text("namespace").to_owned(), ListParams::all()),
+    };
+    let resource = RestMapping::of::<Event>();
+    let list = stream.session.client.list_page(&resource, selected_namespace(&namespace)?, &params).await?;
+    let mut events: Vec<&Value> = items(&list["items"]).iter().rev().collect();
+    events.sort_by_cached_key(|event| Reverse(last_seen(event)));
+    let rows = events.into_iter().map(|event| {
+        let involved = |field| event["involvedObject"][field].as_str().unwrap_or_default();
+        let (group, _) = api::registry::split_api_version(involved("apiVersion"));
+        json!({
+            "object": ObjectId::new(group, involved("kind"), involved("namespace"), involved("name")),
+            "time": last_seen(event),
+            "type": event["type"],
+            "reason": event["reason"],
+            "message": event["message"],
+            "count": number(event, "/series/count").max(number(event, "/count")),
+        })
+    });
+    let text =
+        |row: &Value| ["/type", "/reason", "/message", "/object/name"].map(|it| text_at(row, it)).join(" ");
+    let page = decode::<Paging>(&stream.params)?.select(50, rows, text);
+    Ok((page, Refresh::with_list(resource, &namespace, params, &list)))
+}

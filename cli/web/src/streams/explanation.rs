@@ -1,0 +1,36 @@
+//! Streams with the answers of `orlop why` and `orlop plan --lose`.
+
+use std::time::Duration;
+
+use explain_core::plan::PlanSpec;
+use explain_core::render::gaps;
+use kubectl::error::Result;
+use serde_json::json;
+
+use crate::actions::fix::question;
+use crate::model::overview::ShownFix;
+use crate::stream::{Refresh, Stream, decode};
+
+/// Sends the findings about `object`.
+pub async fn why(stream: &Stream) -> Result<()> {
+    let question = question(&stream.session, &decode(&stream.params["object"])?).await?;
+    let read = || async {
+        let mut answer = admin::why::ask(&stream.session.client, &question).await?;
+        let fixes: Vec<ShownFix> = answer.recommended_fixes().into_iter().map(ShownFix::of).collect();
+        answer.findings.iter_mut().for_each(|finding| finding.visit_mut(&mut |it| it.fixes.clear()));
+        let value = json!({"verdict": answer.verdict, "findings": answer.findings, "fixes": fixes, "gaps": gaps(&answer)});
+        // Causes are in other objects and on nodes, so there is nothing to watch.
+        Ok((value, Refresh::After(Duration::from_millis(750))))
+    };
+    stream.follow(read).await
+}
+
+/// Sends what would happen if the node `name` failed.
+pub async fn node_failure(stream: &Stream) -> Result<()> {
+    let spec = PlanSpec { lose: stream.text("name").to_owned(), ..PlanSpec::default() };
+    let read = || async {
+        let report = admin::plan::ask(&stream.session.client, &spec).await?;
+        Ok((json!(report), Refresh::After(Duration::from_secs(5))))
+    };
+    stream.follow(read).await
+}

@@ -1,0 +1,61 @@
+//! Stream of the revisions of a workload, the latest first, each with its difference from the one before.
+
+use std::time::Duration;
+
+use admin::status::fields;
+use api::component::revision::POD_TEMPLATE_HASH;
+use jiff::Timestamp;
+use kubectl::error::Result;
+use kubectl::rollout::history::{Revision, revisions};
+use serde_json::{Value, json};
+use similar::TextDiff;
+
+use crate::model::pods::images;
+use crate::stream::{Refresh, Stream};
+
+/// Time after which a longer difference is accepted instead of the shortest one.
+const DIFF_TIME: Duration = Duration::from_millis(50);
+
+pub async fn run(stream: &Stream) -> Result<()> {
+    stream.follow(|| read(stream)).await
+}
+
+async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
+    let found = stream.object().await?;
+    let all = revisions(&stream.session.cli(""), &found).await?;
+    let describe = |(index, revision): (usize, &Revision)| {
+        json!({
+            "number": revision.number,
+            "created": fields::created(&revision.object),
+            "started": started(&found.value, &all, index),
+            "cause": revision.change_cause(),
+            "images": images(&revision.template()),
+            "difference": index.checked_sub(1).map(|before| difference(&all[before], revision)),
+        })
+    };
+    Ok((all.iter().enumerate().rev().map(describe).collect(), Refresh::with_object(&found)))
+}
+
+/// Returns when the rollout of a revision began, if that is known. A rollback reuses an old object with a new number.
+fn started(workload: &Value, all: &[Revision], index: usize) -> Option<Timestamp> {
+    let created = |revision: &Revision| fields::created(&revision.object);
+    let is_reused = all[..index].iter().any(|earlier| created(earlier) > created(&all[index]));
+    if !is_reused {
+        return created(&all[index]);
+    }
+    let writers = fields::items(&workload["metadata"]["managedFields"]).iter();
+    let of_template = writers.filter(|it| it["fieldsV1"]["f:spec"]["f:template"].is_object());
+    of_template.filter_map(|it| fields::time_at(it, "/time")).max().filter(|_| index + 1 == all.len())
+}
+
+/// Returns the unified diff of two pod templates.
+fn difference(before: &Revision, after: &Revision) -> String {
+    let [before, after] = [before, after].map(|revision| {
+        let mut template = revision.template();
+        if let Some(Value::Object(labels)) = template.pointer_mut("/metadata/labels") {
+            labels.remove(POD_TEMPLATE_HASH);
+        }
+        kubectl::yaml::to_string(&template)
+    });
+    TextDiff::configure().timeout(DIFF_TIME).diff_lines(&before, &after).unified_diff().to_string()
+}
