@@ -1,0 +1,188 @@
+// Registration of the actions, and their dialog: input, plan and command, confirmation, result.
+
+import { Code, Dialog, Loading, Note } from "/components/basics.js";
+import { Plan, RISKS } from "/components/plan.js";
+import { connection, openStream } from "/connection.js";
+import { capitalized, objectName } from "/format.js";
+import { html, store, useLayoutEffect, useRef, useState } from "/html.js";
+
+/** Milliseconds after the last key until a plan is requested. */
+const TYPING_PAUSE = 500;
+
+const ReplicasForm = ({ params, set }) => html`
+  <label class="row">
+    <span>Replicas</span>
+    <input
+      type="number"
+      min="0"
+      autofocus
+      value=${params.replicas}
+      onInput=${(event) => set({ replicas: event.target.value })}
+    />
+  </label>
+`;
+
+const YamlForm = ({ params, set }) => html`
+  <textarea
+    aria-label="YAML"
+    rows="16"
+    wrap="off"
+    autofocus
+    spellcheck=${false}
+    autocapitalize="off"
+    placeholder="Paste one or more manifests"
+    value=${params.yaml}
+    onInput=${(event) => set({ yaml: event.target.value })}
+  />
+`;
+
+const DRAIN_FLAGS = {
+  deleteEmptyDirData: "Evict pods with emptyDir volumes, and delete that data",
+  force: "Evict pods without a controller, which nothing replaces",
+};
+const DrainForm = ({ params, set }) =>
+  Object.entries(DRAIN_FLAGS).map(
+    ([flag, label]) => html`
+      <label class="row">
+        <input
+          type="checkbox"
+          checked=${!!params[flag]}
+          onChange=${(event) => set({ [flag]: event.target.checked })}
+        />
+        ${label}
+      </label>
+    `,
+  );
+
+/** Actions of src/actions.rs, in the order of their buttons. `initial` gets the data of the stream `object`. */
+const ACTIONS = {
+  scale: { label: "Scale", Form: ReplicasForm, initial: ({ object }) => ({ replicas: String(object.spec.replicas) }) },
+  restart: { label: "Restart" },
+  rollback: { label: "Roll back" },
+  cordon: { label: "Cordon" },
+  uncordon: { label: "Uncordon" },
+  drain: { label: "Drain", Form: DrainForm },
+  edit: { label: "Edit", confirm: "Save", Form: YamlForm, initial: ({ yaml }) => ({ original: yaml, yaml }) },
+  delete: { label: "Delete", isDestructive: true },
+  apply: { label: "Apply YAML", confirm: "Apply", Form: YamlForm },
+  fix: { label: "Apply fix" },
+};
+
+const current = store();
+const result = store();
+let resultTimer;
+
+/** Opens the dialog of an action. No address does that, so a link cannot start one. */
+export const startAction = (name, params, title) => current.set({ name, initial: params, title });
+
+export function ActionButton({ name, params, title, children, ...props }) {
+  const start = () => startAction(name, params, title);
+  return html`
+    <button disabled=${!!connection.use().outage} onClick=${start} ...${props}>
+      ${children ?? ACTIONS[name].label}
+    </button>
+  `;
+}
+
+/** Buttons of the `offered` actions of an object. */
+export const ActionButtons = ({ id, data, offered }) =>
+  Object.entries(ACTIONS)
+    .filter(([name]) => offered.includes(name))
+    .map(
+      ([name, { initial }]) =>
+        html`<${ActionButton} key=${name} name=${name} params=${{ object: id, ...initial?.(data) }} />`,
+    );
+
+export function ActionDialog() {
+  const action = current.use();
+  return html`${action && html`<${OpenDialog} ...${action} />`}<div class="toast" role="status">${result.use()}</div>`;
+}
+
+/** Returns the state of an action with these parameters, and the function that confirms its preview. */
+function useAction(params, delay, onDone) {
+  const [state, setState] = useState({});
+  const stream = useRef();
+  useLayoutEffect(() => {
+    setState({});
+    if (!params) return;
+    const handle = ({ data, end, error, isLost }) =>
+      end ? onDone() : setState((state) => ({ ...state, ...data, error, isLost }));
+    const timer = setTimeout(() => (stream.current = openStream("action", params, handle)), delay);
+    return () => {
+      clearTimeout(timer);
+      stream.current?.close();
+    };
+  }, [params]);
+  const confirm = () => {
+    stream.current.send("confirm");
+    setState({ ...state, isConfirmed: true });
+  };
+  return [state, confirm];
+}
+
+function OpenDialog({ name, initial, title }) {
+  const { label, confirm: confirmLabel = label, Form, isDestructive } = ACTIONS[name];
+  const heading = title ?? (initial.object ? `${label} ${objectName(initial.object)}` : label);
+  const [params, setParams] = useState({ name, ...initial });
+  const set = (fields) => setParams({ ...params, ...fields });
+  const isEdited = (params.yaml ?? "") !== (initial.yaml ?? "");
+  const needsInput = Form === YamlForm && !isEdited;
+  const close = () => current.set();
+  const [state, confirm] = useAction(needsInput ? null : params, Form ? TYPING_PAUSE : 0, () => {
+    close();
+    result.set(`Applied: ${heading}`);
+    clearTimeout(resultTimer);
+    resultTimer = setTimeout(() => result.set(), 5000);
+  });
+  const { preview, error, isConfirmed, progress } = state;
+  const isRunning = isConfirmed && !error;
+  const mayConfirm = !connection.use().outage && preview && !error && !isConfirmed;
+  const isHarmful =
+    isDestructive ||
+    preview?.plan.verdict === "Broken" ||
+    preview?.risks.some((risk) => RISKS[risk].health === "problem");
+  const keepOpen = (event) => (isEdited || isRunning) && event.preventDefault();
+  return html`
+    <${Dialog} class="action" aria-labelledby="action-title" onCancel=${keepOpen} onClose=${close}>
+      <h2 id="action-title">${heading} <small>${initial.object?.namespace}</small></h2>
+      <div class="stack" tabindex="0">
+        ${Form && html`
+          <fieldset class="stack" disabled=${isRunning}><${Form} params=${params} set=${set} /></fieldset>
+        `}
+        <div class="stack" aria-live="polite">
+          ${needsInput ? html`
+            <p class="muted">The plan appears as you type. Nothing changes until you confirm it.</p>
+          ` : html`<${Outcome} ...${state} />`}
+        </div>
+      </div>
+      <div class="row buttons">
+        ${error && html`<button onClick=${() => set({})}>Plan again</button>`}
+        <button disabled=${isRunning && !progress} onClick=${close}>
+          ${isRunning && progress ? "Stop" : "Cancel"}
+        </button>
+        <button class=${isHarmful ? "danger" : "primary"} disabled=${!mayConfirm} onClick=${confirm}>
+          ${confirmLabel}
+        </button>
+      </div>
+    <//>
+  `;
+}
+
+function Outcome({ preview, error, isLost, isConfirmed, progress }) {
+  if (isLost && isConfirmed)
+    return html`<${Note} health="unknown">The connection was lost. The change may or may not have been made.<//>`;
+  if (error) return html`<${Note} health="problem">${capitalized(error)}<//>`;
+  if (isConfirmed) return html`<${Loading}>${progress ?? "Applying…"}<//>`;
+  if (!preview) return html`<${Loading}>Trying it on a copy of the cluster…<//>`;
+  const { plan, objects, risks, command } = preview;
+  const changes = plan.changes?.length
+    ? plan.changes
+    : objects.map((object) => ({ object, action: "Passed a dry run", fields: [] }));
+  return html`
+    ${risks.map((risk) => RISKS[risk]).map(({ health, text }) => health && html`
+      <${Note} health=${health}><strong>${text}</strong><//>
+    `)}
+    <${Plan} plan=${{ ...plan, changes }} />
+    <div><small>Equivalent command</small><${Code} text=${command} /></div>
+  `;
+}
