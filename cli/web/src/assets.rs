@@ -1,0 +1,158 @@
+//! Files of the page, which are embedded in the binary, and their Content Security Policies.
+
+use std::io::Read as _;
+use std::sync::OnceLock;
+
+use axum::response::{IntoResponse as _, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use flate2::Compression;
+use flate2::read::GzEncoder;
+use http::{HeaderMap, StatusCode, Uri, header};
+use sha2::{Digest as _, Sha256};
+
+macro_rules! files {
+    ($($path:literal,)+) => { &[$(($path, include_str!(concat!("../assets/", $path))),)+] };
+}
+
+/// Path and content of each file.
+const FILES: &[(&str, &str)] = files![
+    "chevron.svg",
+    "connection.js",
+    "format.js",
+    "html.js",
+    "icon.svg",
+    "index.html",
+    "login.js",
+    "main.js",
+    "route.js",
+    "terminal.html",
+    "terminal.js",
+    "components/actions.js",
+    "components/basics.js",
+    "components/diagram.js",
+    "components/findings.js",
+    "components/lists.js",
+    "components/load.js",
+    "components/plan.js",
+    "components/search.js",
+    "styles/base.css",
+    "styles/components.css",
+    "styles/views.css",
+    "tabs/charts.js",
+    "tabs/events.js",
+    "tabs/failure.js",
+    "tabs/logs.js",
+    "tabs/revisions.js",
+    "tabs/summary.js",
+    "tabs/terminal.js",
+    "tabs/yaml.js",
+    "vendor/NOTICE.txt",
+    "vendor/htm.mjs",
+    "vendor/preact-hooks.mjs",
+    "vendor/preact.mjs",
+    "vendor/uplot.css",
+    "vendor/uplot.js",
+    "vendor/xterm-addon-fit.mjs",
+    "vendor/xterm.css",
+    "vendor/xterm.mjs",
+    "views/applications.js",
+    "views/login.js",
+    "views/nodes.js",
+    "views/object.js",
+    "views/overview.js",
+    "views/resources.js",
+];
+
+/// Directives of both documents. Trusted Types without any policy forbid turning a string into markup or a script.
+const COMMON_POLICY: &str = "default-src 'none'; base-uri 'none'; form-action 'none'; \
+                             require-trusted-types-for 'script'; trusted-types 'none'";
+
+/// Compressed content of each file, from its first request on.
+static COMPRESSED: [OnceLock<Option<Vec<u8>>>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
+
+/// Responds with a file.
+pub async fn serve(uri: Uri, headers: HeaderMap) -> Response {
+    let path =
+        Some(uri.path().trim_start_matches('/')).filter(|path| !path.is_empty()).unwrap_or("index.html");
+    let Some(index) = FILES.iter().position(|(name, _)| *name == path) else {
+        return (StatusCode::NOT_FOUND, "Not found\n").into_response();
+    };
+    let content = FILES[index].1;
+    let media_type = match path.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        Some("js" | "mjs") => "text/javascript; charset=utf-8",
+        _ => "text/plain; charset=utf-8",
+    };
+    let policy = policy(path, content).map(|policy| [(header::CONTENT_SECURITY_POLICY, policy)]);
+    let encodings = headers.get(header::ACCEPT_ENCODING).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let compressed =
+        COMPRESSED[index].get_or_init(|| gzip(content)).as_deref().filter(|_| encodings.contains("gzip"));
+    let encoding = compressed.map(|_| [(header::CONTENT_ENCODING, "gzip")]);
+    ([(header::CONTENT_TYPE, media_type)], policy, encoding, compressed.unwrap_or(content.as_bytes()))
+        .into_response()
+}
+
+/// Returns the policy of a document; `None` for other files.
+fn policy(path: &str, content: &str) -> Option<String> {
+    let directives = match path {
+        "index.html" => {
+            let (import_map, _) =
+                content.split_once(r#"<script type="importmap">"#)?.1.split_once("</script>")?;
+            // A parser of HTML removes carriage returns, which a checkout on Windows adds.
+            let hash = STANDARD.encode(Sha256::digest(import_map.replace('\r', "")));
+            format!(
+                "script-src 'self' 'sha256-{hash}'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                 frame-src 'self'; frame-ancestors 'none'"
+            )
+        }
+        // xterm.js needs inline styles, so it has a document of its own, which cannot connect anywhere.
+        "terminal.html" => {
+            "script-src 'self'; style-src 'self' 'unsafe-inline'; frame-ancestors 'self'".to_owned()
+        }
+        _ => return None,
+    };
+    Some(format!("{COMMON_POLICY}; {directives}"))
+}
+
+fn gzip(content: &str) -> Option<Vec<u8>> {
+    let mut compressed = Vec::new();
+    GzEncoder::new(content.as_bytes(), Compression::default()).read_to_end(&mut compressed).ok()?;
+    Some(compressed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn count_files(directory: &Path) -> usize {
+        let paths = directory.read_dir().expect("a directory").map(|entry| entry.expect("an entry").path());
+        paths.map(|path| if path.is_dir() { count_files(&path) } else { 1 }).sum()
+    }
+
+    #[test]
+    fn each_file_is_registered() {
+        assert_eq!(count_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("assets")), FILES.len());
+    }
+
+    #[test]
+    fn the_page_has_at_most_100_kb_without_the_terminal() {
+        let loaded = FILES.iter().filter(|(path, _)| !path.contains("xterm") && !path.ends_with(".txt"));
+        let bytes: usize = loaded.map(|(_, content)| gzip(content).expect("compression").len()).sum();
+        assert!(bytes <= 100_000, "{bytes} bytes");
+    }
+
+    #[test]
+    fn files_of_other_projects_are_unchanged() {
+        let notice = include_str!("../assets/vendor/NOTICE.txt");
+        for (path, content) in FILES.iter().filter(|(_, content)| *content != notice) {
+            let Some(name) = path.strip_prefix("vendor/") else { continue };
+            let line = format!("{}  {name}", hex::encode(Sha256::digest(content)));
+            assert!(notice.contains(&line), "NOTICE.txt lacks: {line}");
+        }
+    }
+}
