@@ -9,6 +9,7 @@ kubectl::commands! {
     /// Administration commands, in the order of `orlop --help`.
     AdminCommand {
         Status(admin::status::StatusArgs) => admin::status::run,
+        Ui(web::UiArgs) => web::run,
         Why(admin::why::WhyArgs) => admin::why::run,
         Plan(admin::plan::PlanArgs) => admin::plan::run,
         Alerts(admin::alerts::AlertsArgs) => admin::alerts::run,
