@@ -78,6 +78,7 @@ pub async fn run() -> Result<bool> {
     if interrupted {
         bail!("interrupted");
     }
+    println!("next: `orlop up` starts a cluster that stays, and `orlop ui` opens its web page");
     Ok(succeeded)
 }
 

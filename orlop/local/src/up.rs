@@ -158,7 +158,10 @@ pub async fn run(arguments: UpArgs) -> Result<()> {
     let cluster = LocalCluster::start(&arguments).await?;
     let ready = async {
         match cluster.wait_until_ready().await {
-            Ok(line) => println!("{line}"),
+            Ok(line) => {
+                println!("{line}");
+                eprintln!("then open its web page with: orlop ui");
+            }
             Err(error) => eprintln!("error: {error:#}"),
         }
         if crate::sudo::was_used() {
