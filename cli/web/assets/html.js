@@ -8,7 +8,7 @@ export { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "
 
 /** Control characters, and those that reorder the text around them. */
 const INVISIBLE = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g;
-const visible = (child) => (typeof child === "string" ? child.replace(INVISIBLE, "\ufffd") : child);
+export const visible = (child) => (typeof child === "string" ? child.replace(INVISIBLE, "\ufffd") : child);
 
 export const html = htm.bind((type, props, ...children) => {
   // Preact would keep a javascript: URL (CVE-2022-31035).

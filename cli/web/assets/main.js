@@ -5,7 +5,7 @@ import { ActionDialog, startAction } from "/components/actions.js";
 import { Empty, Icon, Mark, Note } from "/components/basics.js";
 import { Search, searchIsOpen } from "/components/search.js";
 import { connect, connection, useNamespace, useStream } from "/connection.js";
-import { html, useEffect, useErrorBoundary, useRef } from "/html.js";
+import { html, useEffect, useErrorBoundary, useRef, visible } from "/html.js";
 import { finishLogin, logOut } from "/login.js";
 import { address, route } from "/route.js";
 import { Applications } from "/views/applications.js";
@@ -52,7 +52,7 @@ function Layout() {
   const viewKey = path.slice(0, 4).join("/");
   const main = useRef();
   useEffect(() => {
-    document.title = `${path[3] ?? path[1] ?? VIEWS.find((it) => it.name === path[0])?.title ?? "Not found"} · Orlop`;
+    document.title = `${visible(path[3] ?? path[1]) ?? VIEWS.find((it) => it.name === path[0])?.title ?? "Not found"} · Orlop`;
     scrollTo(0, 0);
     if (!main.current.contains(document.activeElement)) main.current.focus({ preventScroll: true });
   }, [viewKey]);

@@ -2,7 +2,7 @@
 
 import { clock } from "/connection.js";
 import { capitalized, duration, objectName } from "/format.js";
-import { html, useLayoutEffect, useRef, useState } from "/html.js";
+import { html, useLayoutEffect, useRef, useState, visible } from "/html.js";
 import { objectAddress } from "/route.js";
 
 const CIRCLE = "M1.75 8a6.25 6.25 0 1 0 12.5 0a6.25 6.25 0 1 0-12.5 0";
@@ -84,9 +84,9 @@ export function CopyButton({ text }) {
   `;
 }
 
-/** Text in a fixed width that can be copied, such as a command. */
-export const Code = ({ text }) =>
-  html`<div class="code"><pre tabindex="0">${text}</pre><${CopyButton} text=${text} /></div>`;
+/** Text in a fixed width that can be copied. A control character in a pasted command could start another one. */
+export const Code = ({ text, copied = visible(text) }) =>
+  html`<div class="code"><pre tabindex="0">${text}</pre><${CopyButton} text=${copied} /></div>`;
 
 /** Modal dialog, which is open as long as it is drawn. */
 export function Dialog({ children, ...props }) {

@@ -35,12 +35,14 @@ function Why({ id }) {
 }
 
 function Details({ object: { metadata }, columns, cells }) {
-  const row = (name, value) => value && html`<dt>${name}</dt><dd>${value}</dd>`;
+  const row = (name, value) =>
+    value &&
+    html`<dt>${name}</dt>
+      <dd>${value}</dd>`;
   const chips = (items) => items?.length > 0 && html`<p class="chips">${items}</p>`;
-  const owner = ({ apiVersion, kind, name }) =>
-    html`
-      <${ObjectLink} id=${{ group: apiVersion.replace(/\/?[^/]*$/, ""), kind, name, namespace: metadata.namespace }} />
-    `;
+  const owner = ({ apiVersion, kind, name }) => html`
+    <${ObjectLink} id=${{ group: apiVersion.replace(/\/?[^/]*$/, ""), kind, name, namespace: metadata.namespace }} />
+  `;
   const annotations = Object.entries(metadata.annotations ?? {}).filter(
     ([key]) => !key.endsWith("/last-applied-configuration"),
   );
@@ -49,12 +51,15 @@ function Details({ object: { metadata }, columns, cells }) {
       ${columns.map(({ name }, index) => !METADATA_COLUMNS.includes(name) && row(name, cellText(cells?.[index])))}
       ${row("Created", html`<${Age} time=${metadata.creationTimestamp} /> ago`)}
       ${row("Owned by", chips(metadata.ownerReferences?.map(owner)))}
-      ${row("Labels", chips(Object.entries(metadata.labels ?? {}).map(([key, value]) => html`
-        <span>${key}=${value}</span>
-      `)))}
-      ${row("Annotations", annotations.length > 0 && annotations.map(([key, value]) => html`
-        <p class="cut"><span class="muted">${key}:</span> ${value}</p>
-      `))}
+      ${row(
+        "Labels",
+        chips(Object.entries(metadata.labels ?? {}).map(([key, value]) => html` <span>${key}=${value}</span> `)),
+      )}
+      ${row(
+        "Annotations",
+        annotations.length > 0 &&
+          annotations.map(([key, value]) => html` <p class="cut"><span class="muted">${key}:</span> ${value}</p> `),
+      )}
     </dl>
   `;
 }
@@ -77,15 +82,16 @@ function Conditions({ conditions }) {
 }
 
 function Data({ id, values }) {
-  const row = ([name, text]) =>
-    html`
-      <dt>${name}</dt>
-      <dd>
-        ${id.kind === "Secret" ? html`<${SecretValue} key=${name} id=${id} name=${name} />` : html`
-          <${Code} text=${text} />
-        `}
-      </dd>
-    `;
+  const row = ([name, text]) => html`
+    <dt>${name}</dt>
+    <dd>
+      ${
+        id.kind === "Secret"
+          ? html`<${SecretValue} key=${name} id=${id} name=${name} />`
+          : html` <${Code} text=${text} copied=${text} /> `
+      }
+    </dd>
+  `;
   return html`<${Section} title="Data"><dl class="card facts">${Object.entries(values).map(row)}</dl><//>`;
 }
 
@@ -94,7 +100,7 @@ function SecretValue({ id, name }) {
   const [isRevealed, setRevealed] = useState(false);
   const stream = useStream("secretValue", isRevealed && { object: id, key: name });
   const show = ({ text, base64 }) =>
-    html`<${Code} text=${text ?? base64} />${base64 && html`<small>Binary data, in Base64</small>`}`;
+    html`<${Code} text=${text ?? base64} copied=${text} />${base64 && html`<small>Binary data, in Base64</small>`}`;
   const label = isRevealed ? "Hide" : "Reveal";
   return html`
     <button aria-label="${label} ${name}" onClick=${() => setRevealed(!isRevealed)}>${label}</button>
