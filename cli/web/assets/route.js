@@ -42,5 +42,5 @@ export function parseKind(text) {
 /** Returns the parameters of the list that the address selects. */
 export function usePaging() {
   const { filter = "", page } = route.use().query;
-  return { filter, page: /^[1-9]\d{0,5}$/.test(page) ? page - 1 : 0 };
+  return { filter: filter.slice(0, 200), page: /^[1-9]\d{0,5}$/.test(page) ? page - 1 : 0 };
 }

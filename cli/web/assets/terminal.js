@@ -18,7 +18,7 @@ terminal.parser.registerOscHandler(HYPERLINK, () => true);
 terminal.open(element);
 // Tab belongs to the program, so Shift+Tab is the way out with a keyboard.
 terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
-terminal.onData((keys) => keys.match(/.{1,16000}/gsu)?.forEach(send));
+terminal.onData((keys) => keys.match(/.{1,5000}/gsu)?.forEach(send));
 terminal.focus();
 
 new ResizeObserver(() => {

@@ -35,8 +35,10 @@ use crate::streams;
 
 /// Maximum size of a message of the page. An edit contains an object twice.
 const MAX_MESSAGE_BYTES: usize = 8 << 20;
-/// Maximum size of a message with input.
-const MAX_INPUT_BYTES: usize = 128 << 10;
+/// Maximum size of a message that opens no action.
+const MAX_SMALL_BYTES: usize = 32 << 10;
+/// Maximum number of values in a message. Each needs far more memory than its text.
+const MAX_VALUES: usize = 128;
 /// Maximum number of messages with input that wait for one stream.
 const MAX_INPUTS: usize = 128;
 /// Maximum number of streams of a tab.
@@ -75,11 +77,8 @@ pub async fn serve(upgraded: Upgraded, login: Login) {
         let mut running = Running::new();
         while let Some(Ok(received)) = source.next().await {
             if let Message::Text(text) = received {
-                let Ok(request) = serde_json::from_str::<Request>(&text) else { return };
-                if request.input.is_some() && text.len() > MAX_INPUT_BYTES {
-                    return;
-                }
-                handle(request, &login.session, &sender, &mut running).await;
+                let Some(request) = parse(&text) else { return };
+                handle(request, &login, &sender, &mut running).await;
             }
         }
     };
@@ -93,12 +92,21 @@ pub async fn serve(upgraded: Upgraded, login: Login) {
     let _ = timeout(PROBE_TIMEOUT, sink.close()).await;
 }
 
-async fn handle(
-    request: Request,
-    session: &Arc<Session>,
-    sender: &mpsc::Sender<String>,
-    running: &mut Running,
-) {
+fn parse(text: &str) -> Option<Request> {
+    let (mut bytes, mut is_in_string, mut values) = (text.bytes(), false, 0);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_in_string = !is_in_string,
+            b',' | b'[' | b'{' if !is_in_string => values += 1,
+            _ => {}
+        }
+    }
+    let request: Request = (values <= MAX_VALUES).then(|| serde_json::from_str(text))?.ok()?;
+    (text.len() <= MAX_SMALL_BYTES || request.open.as_deref() == Some("action")).then_some(request)
+}
+
+async fn handle(request: Request, login: &Login, sender: &mpsc::Sender<String>, running: &mut Running) {
     let Request { id, open, params, input } = request;
     let output = Output { id, sender: sender.clone() };
     running.retain(|_, (_, task)| !task.is_finished());
@@ -107,9 +115,18 @@ async fn handle(
             output.end(message("too many streams are open")).await
         }
         (Some(name), _) => {
-            let (inputs, input) = mpsc::channel(MAX_INPUTS);
-            let stream = Stream { session: Arc::clone(session), params, output: output.clone(), input };
-            let task = tokio::spawn(async move { output.end(streams::run(&name, stream).await).await });
+            let permit =
+                streams::has_input(&name).then(|| Arc::clone(&login.quota.with_input).try_acquire_owned());
+            let Ok(permit) = permit.transpose() else {
+                return output.end(message("too many actions and terminals are open; close one")).await;
+            };
+            let (inputs, input) = mpsc::channel(if permit.is_some() { MAX_INPUTS } else { 1 });
+            let stream =
+                Stream { session: Arc::clone(&login.session), params, output: output.clone(), input };
+            let task = tokio::spawn(async move {
+                output.end(streams::run(&name, stream).await).await;
+                drop(permit);
+            });
             running.insert(id, (inputs, AbortOnDropHandle::new(task)));
         }
         (None, Some(input)) => {
@@ -156,4 +173,13 @@ async fn probe(client: &Client) -> Result<Option<jiff::Timestamp>, ClientError> 
     };
     let now = get("/readyz").await?;
     get("/api").await.map(|_| now)
+}
+
+#[test]
+fn only_the_text_of_an_action_is_large() {
+    let accepts =
+        |open, value| parse(&json!({"id": 1, "open": open, "params": {"yaml": value}}).to_string()).is_some();
+    let text = json!("\"[,".repeat(MAX_SMALL_BYTES));
+    assert!(accepts("action", text.clone()) && accepts("state", json!([0, 0])));
+    assert!(!accepts("state", text) && !accepts("action", json!(vec![0; MAX_VALUES])));
 }

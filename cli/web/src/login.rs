@@ -8,6 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kubectl::error::{Result, message};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::session::Session;
@@ -22,10 +23,20 @@ const MAX_PER_OWNER: usize = 16;
 /// Maximum number of logins, and of codes, of all users.
 const MAX_TOTAL: usize = 1024;
 
+/// Permits that all logins of one owner share.
+#[derive(Clone)]
+pub struct Quota {
+    /// One for each tab.
+    pub connections: Arc<Semaphore>,
+    /// One for each action or terminal.
+    pub with_input: Arc<Semaphore>,
+}
+
 /// Access of one browser to a session.
 #[derive(Clone)]
 pub struct Login {
     pub session: Arc<Session>,
+    pub quota: Quota,
     /// Cancelled when the login ends before its time.
     pub ended: CancellationToken,
     /// `None` if the login lasts as long as the process, which has the credentials itself.
@@ -51,6 +62,12 @@ fn random_secret() -> String {
 /// Returns the SHA-256 hash in Base64 for URLs.
 fn hash(secret: &str) -> String {
     URL_SAFE_NO_PAD.encode(Sha256::digest(secret))
+}
+
+impl Default for Quota {
+    fn default() -> Self {
+        Self { connections: Arc::new(Semaphore::new(32)), with_input: Arc::new(Semaphore::new(8)) }
+    }
 }
 
 impl Login {
@@ -108,13 +125,14 @@ impl Table {
     fn add(&self, session: Arc<Session>, time: Option<Duration>) -> Result<String> {
         let mut entries = self.valid();
         let mut own = entries.iter().rev().filter(|(_, login)| login.session.owner() == session.owner());
+        let quota = own.clone().next().map(|(_, login)| login.quota.clone()).unwrap_or_default();
         if let Some((_, oldest)) = own.nth(MAX_PER_OWNER - 1) {
             oldest.ended.cancel();
         } else if entries.len() >= MAX_TOTAL {
             return message("too many users are logged in; try again later");
         }
         let (secret, expires) = (random_secret(), time.map(|time| Instant::now() + time));
-        entries.push((hash(&secret), Login { session, ended: CancellationToken::new(), expires }));
+        entries.push((hash(&secret), Login { session, quota, ended: CancellationToken::new(), expires }));
         Ok(secret)
     }
 

@@ -63,6 +63,10 @@ impl Team {
         if session.user == "system:anonymous" {
             return message("the API server does not accept the token");
         }
+        // Otherwise each pod could log in, and its stolen token would work wherever the page can be reached.
+        if session.is_pod {
+            return message("the token of a pod cannot log in; use `orlop ui link`");
+        }
         Ok(Arc::new(session))
     }
 }
@@ -146,7 +150,7 @@ async fn socket(State(server): State<Arc<Server>>, mut request: Request) -> Resp
     let Some(login) = offered.and_then(|it| server.logins.get(it.rsplit(',').next()?.trim())) else {
         return (StatusCode::FORBIDDEN, "not logged in").into_response();
     };
-    let Ok(permit) = Arc::clone(&login.session.connections).try_acquire_owned() else {
+    let Ok(permit) = Arc::clone(&login.quota.connections).try_acquire_owned() else {
         return (StatusCode::TOO_MANY_REQUESTS, "too many tabs are open").into_response();
     };
     let Ok(mut response) = create_response_with_body(&request, Body::empty) else {

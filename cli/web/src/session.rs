@@ -18,13 +18,11 @@ use kubectl::pod_lookup;
 use kubectl::resource_builder::ResourceInfo;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::model::{self, Model};
 
-/// Maximum number of tabs.
-const MAX_CONNECTIONS: usize = 32;
 /// Maximum number of namespaces that are watched separately at the same time.
 const MAX_MODELS: usize = 4;
 /// Time for which a namespace is still watched after the last tab has left it.
@@ -44,8 +42,8 @@ pub struct Session {
     pub namespace: String,
     /// Client certificate of the user as PEM, whose expiry is shown.
     pub own_certificate: Option<String>,
-    /// One permit for each tab.
-    pub connections: Arc<Semaphore>,
+    /// Whether the credentials are bound to a pod.
+    pub is_pod: bool,
     models: Mutex<BTreeMap<String, WatchedModel>>,
     discovery: tokio::sync::Mutex<Option<(Instant, Arc<Discovery>)>>,
 }
@@ -81,8 +79,7 @@ impl Access {
 impl Session {
     pub fn new(client: Client, user: String) -> Self {
         let (namespace, own_certificate, models, discovery) = Default::default();
-        let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        Self { client, user, namespace, own_certificate, connections, models, discovery }
+        Self { client, user, namespace, own_certificate, is_pod: false, models, discovery }
     }
 
     /// Asks the API server who the user is. Without `namespace`, the page starts with all that the user may see.
@@ -90,6 +87,7 @@ impl Session {
         let mut session = Self::new(client, String::new());
         let review = session.review("authentication.k8s.io/v1/selfsubjectreviews", json!({})).await?;
         session.user = text_at(&review, "/userInfo/username").to_owned();
+        session.is_pod = review["userInfo"]["extra"]["authentication.kubernetes.io/pod-name"].is_array();
         session.namespace = match namespace {
             Some(namespace) => namespace,
             None if session.may(&Access::to_all("list", &pod_lookup::resource(), "", "")).await? => {

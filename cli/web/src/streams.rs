@@ -16,6 +16,11 @@ mod revisions;
 mod table;
 mod terminal;
 
+/// Whether a stream reads input.
+pub fn has_input(name: &str) -> bool {
+    matches!(name, "action" | "terminal")
+}
+
 /// Runs a stream until it fails or is complete.
 pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
     match name {

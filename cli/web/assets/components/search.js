@@ -89,6 +89,7 @@ function OpenSearch({ views, kinds }) {
         aria-activedescendant=${selected >= 0 ? `result-${selected}` : undefined}
         placeholder="Search applications, pods, nodes and kinds"
         autocapitalize="off"
+        maxlength="200"
         value=${text}
         onInput=${(event) => setState({ text: event.target.value })}
         onKeyDown=${onKeyDown}
