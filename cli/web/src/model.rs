@@ -17,6 +17,7 @@ pub mod nodes;
 pub mod overview;
 pub mod pods;
 mod routes;
+mod shortlist;
 #[cfg(test)]
 mod tests;
 
@@ -80,6 +81,12 @@ impl Model {
         let pods = self.pods.iter().flatten().map(|pod| &pod.item);
         let parts = self.applications.iter().flat_map(applications::Application::items);
         parts.chain(nodes).chain(pods).filter(move |item| seen.insert(&item.id))
+    }
+}
+
+impl shortlist::HasHealth for Item {
+    fn health(&self) -> Health {
+        self.health
     }
 }
 

@@ -6,8 +6,6 @@ import { number, objectKey } from "/format.js";
 import { html } from "/html.js";
 import { objectAddress } from "/route.js";
 
-const MAX_BOXES = 4;
-
 const Box = ({ item: { id, health, message, detail }, label = id.kind, children }) => html`
   <a class="box ${health}" href=${objectAddress(id)} title=${message || detail}>
     <small class="cut">${label}</small>
@@ -17,11 +15,7 @@ const Box = ({ item: { id, health, message, detail }, label = id.kind, children 
   </a>
 `;
 
-/** Draws the first items, and all that are not healthy. */
-function some(items, draw) {
-  const shown = items.filter((item, index) => index < MAX_BOXES || item.health !== "healthy");
-  return [shown.map(draw), shown.length < items.length && html`<small>and ${items.length - shown.length} more</small>`];
-}
+const some = ({ shown, omitted }, draw) => [shown.map(draw), omitted > 0 && html`<small>and ${omitted} more</small>`];
 
 function Traffic({ id, traffic }) {
   const { requests, errors } = traffic?.routes[objectKey(id)] ?? {};
@@ -58,16 +52,16 @@ function Revision({ revision: { images, pods, count }, age }) {
 }
 
 function Application({ application: { services, workload, revisions, claims }, traffic }) {
-  const main = workload ?? services[0];
+  const main = workload ?? services.shown[0];
   const label = (item) => (item === main ? `${item.id.kind} in ${item.id.namespace}` : item.id.kind);
   const route = (item) => html`<${Box} item=${item}><${Traffic} id=${item.id} traffic=${traffic} /><//>`;
   const service = (item) => html`
     <div class="entry">
-      <div class="column ${item.routes.length > 0 ? "arrow" : ""}">${some(item.routes, route)}</div>
+      <div class="column ${item.routes.shown.length > 0 ? "arrow" : ""}">${some(item.routes, route)}</div>
       <div class="column arrow"><${Box} item=${item} label=${label(item)} /></div>
     </div>
   `;
-  const parts = [main, ...services, ...services.flatMap((it) => it.routes), ...claims];
+  const parts = [main, ...services.shown.flatMap((it) => [it, ...it.routes.shown]), ...claims.shown];
   const cause = parts.find((it) => it.health === "problem") ?? parts.find((it) => it.message);
   return html`
     <li class="application">
@@ -77,7 +71,7 @@ function Application({ application: { services, workload, revisions, claims }, t
           <small class="box absent">No workload found</small>
         `}
       </div>
-      <div class="column ${claims.length > 0 ? "arrow" : ""}">
+      <div class="column ${claims.shown.length > 0 ? "arrow" : ""}">
         ${revisions.map((revision, index) => html`
           <${Revision}
             revision=${revision}
@@ -93,7 +87,7 @@ function Application({ application: { services, workload, revisions, claims }, t
 }
 
 export function Diagram({ applications, namespace }) {
-  const hasRoutes = applications.some(({ services }) => services.some(({ routes }) => routes.length > 0));
+  const hasRoutes = applications.some(({ services }) => services.shown.some(({ routes }) => routes.shown.length > 0));
   const traffic = useStream("traffic", hasRoutes && { namespace }).data;
   return html`
     <div class="card diagram">
@@ -102,7 +96,7 @@ export function Diagram({ applications, namespace }) {
       </div>
       <ul>
         ${applications.map((it) => html`
-          <${Application} key=${objectKey((it.workload ?? it.services[0]).id)} application=${it} traffic=${traffic} />
+          <${Application} key=${objectKey((it.workload ?? it.services.shown[0]).id)} application=${it} traffic=${traffic} />
         `)}
       </ul>
     </div>

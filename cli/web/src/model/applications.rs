@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::pods::{Pod, images};
+use super::shortlist::{HasHealth, Shortlist};
 use super::{ADDITIONAL_SOURCES, Item, Marks, id_of, readable, routes};
 
 /// Maximum number of pods of a revision that are drawn.
@@ -34,19 +35,19 @@ const WORKLOADS: [(Source, &str, &str); 5] = [
 /// Row of the diagram.
 #[derive(Default, Serialize)]
 pub struct Application {
-    services: Vec<Service>,
+    services: Shortlist<Arc<Service>>,
     /// `None` for a Service that selects no workload.
     workload: Option<Item>,
     /// Pods by revision, the oldest first.
     revisions: Vec<Revision>,
-    claims: Vec<Item>,
+    claims: Shortlist<Item>,
 }
 
-#[derive(Clone, Serialize)]
+#[derive(Serialize)]
 struct Service {
     #[serde(flatten)]
     item: Item,
-    routes: Vec<Item>,
+    routes: Shortlist<Item>,
 }
 
 #[derive(Default, Serialize)]
@@ -62,14 +63,21 @@ struct Revision {
 struct Workload<'a> {
     object: Option<(&'a Value, &'static str)>,
     pods: Vec<(&'a Arc<Pod>, &'a Value)>,
-    services: Vec<Service>,
+    services: Shortlist<Arc<Service>>,
+}
+
+impl HasHealth for Arc<Service> {
+    fn health(&self) -> Health {
+        self.routes.shown.iter().map(Item::health).fold(self.item.health, Health::max)
+    }
 }
 
 impl Application {
     /// Returns its objects without the pods, the workload first.
     pub fn items(&self) -> impl Iterator<Item = &Item> {
-        let services = self.services.iter().flat_map(|it| std::iter::once(&it.item).chain(&it.routes));
-        self.workload.iter().chain(services).chain(&self.claims)
+        let services =
+            self.services.shown.iter().flat_map(|it| std::iter::once(&it.item).chain(&it.routes.shown));
+        self.workload.iter().chain(services).chain(&self.claims.shown)
     }
 }
 
@@ -97,8 +105,9 @@ pub(super) fn all(observation: &Observation, marks: &Marks<'_>, pods: &[Arc<Pod>
         }
     }
     let unattached = attach_services(observation, marks, pods, &mut workloads).into_iter();
-    let mut all: Vec<_> =
-        unattached.map(|it| Application { services: vec![it], ..Application::default() }).collect();
+    let mut all: Vec<_> = unattached
+        .map(|it| Application { services: Shortlist::from_iter([it]), ..Application::default() })
+        .collect();
     all.extend(workloads.into_iter().map(|(id, workload)| Application {
         revisions: workload.revisions(),
         claims: workload.claims(observation, marks, &id.namespace),
@@ -118,7 +127,7 @@ fn attach_services(
     marks: &Marks<'_>,
     pods: &[Arc<Pod>],
     workloads: &mut BTreeMap<ObjectId, Workload<'_>>,
-) -> Vec<Service> {
+) -> Vec<Arc<Service>> {
     let index = observation.objects(PODS).map(PodIndex::new).unwrap_or_default();
     let workload_of: BTreeMap<_, _> =
         pods.iter().map(|pod| ((&*pod.item.id.namespace, &*pod.item.id.name), pod.workload())).collect();
@@ -135,6 +144,7 @@ fn attach_services(
             routes: routes.remove(&id).unwrap_or_default(),
             item: marks.item("services", id, detail),
         };
+        let service = Arc::new(service);
         let has_selector = selector.as_object().is_some_and(|labels| !labels.is_empty());
         let mut selected: BTreeSet<&ObjectId> = BTreeSet::new();
         if has_selector {
@@ -147,14 +157,16 @@ fn attach_services(
             selected.extend(matching.map(|(id, _)| id));
         }
         for id in &selected {
-            workloads.entry((*id).clone()).or_default().services.push(service.clone());
+            workloads.entry((*id).clone()).or_default().services.push(Arc::clone(&service));
         }
-        if selected.is_empty() && (has_selector || !service.routes.is_empty()) {
+        if selected.is_empty() && (has_selector || !service.routes.shown.is_empty()) {
             unattached.push(service);
         }
     }
     unattached.extend(
-        routes.into_iter().map(|(id, routes)| Service { item: absent(observation, SERVICES, id), routes }),
+        routes
+            .into_iter()
+            .map(|(id, routes)| Arc::new(Service { item: absent(observation, SERVICES, id), routes })),
     );
     unattached
 }
@@ -217,7 +229,7 @@ impl<'a> Workload<'a> {
         revisions
     }
 
-    fn claims(&self, observation: &Observation, marks: &Marks<'_>, namespace: &str) -> Vec<Item> {
+    fn claims(&self, observation: &Observation, marks: &Marks<'_>, namespace: &str) -> Shortlist<Item> {
         let running = self.pods.iter().filter(|(pod, _)| !pod.is_terminal).map(|(_, object)| *object);
         let volumes = running.chain(self.template()).flat_map(|pod| items(&pod["spec"]["volumes"]));
         let names: BTreeSet<&str> =

@@ -8,21 +8,30 @@ use explain_core::ObjectId;
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;
 
+use super::shortlist::Shortlist;
 use super::{Item, Marks, id_of, readable};
 
 pub const HTTP_ROUTES: Source = source("gateway.networking.k8s.io", "httproutes");
 pub const GRPC_ROUTES: Source = source("gateway.networking.k8s.io", "grpcroutes");
 
+/// Maximum number of hosts and paths that are named for a route and a Service.
+const MAX_ADDRESSES: usize = 3;
+
 /// Hosts and paths by Service.
 type Backends = BTreeMap<ObjectId, BTreeSet<String>>;
 
 /// Returns the routes of each Service. Their detail has the hosts and paths that lead to it.
-pub(super) fn by_service(observation: &Observation, marks: &Marks<'_>) -> BTreeMap<ObjectId, Vec<Item>> {
-    let mut routes: BTreeMap<ObjectId, Vec<Item>> = BTreeMap::new();
+pub(super) fn by_service(
+    observation: &Observation,
+    marks: &Marks<'_>,
+) -> BTreeMap<ObjectId, Shortlist<Item>> {
+    let mut routes: BTreeMap<ObjectId, Shortlist<Item>> = BTreeMap::new();
     for (source, kind) in [(INGRESSES, "Ingress"), (HTTP_ROUTES, "HTTPRoute"), (GRPC_ROUTES, "GRPCRoute")] {
         for route in readable(observation, source) {
             let backends = if source == INGRESSES { of_ingress(route) } else { of_route(route) };
             for (service, addresses) in backends {
+                let more = (addresses.len() > MAX_ADDRESSES).then(|| "…".to_owned());
+                let addresses = addresses.into_iter().take(MAX_ADDRESSES).chain(more);
                 let item =
                     marks.item("problems", id_of(source, kind, route), Vec::from_iter(addresses).join(", "));
                 routes.entry(service).or_default().push(item);
@@ -79,7 +88,7 @@ fn items_or_null(list: &Value) -> &[Value] {
 
 fn address(host: &Value, path: &Value) -> String {
     format!(
-        "{}{}",
+        "{}{:.100}",
         host.as_str().unwrap_or("*"),
         path.as_str().filter(|path| *path != "/").unwrap_or_default()
     )

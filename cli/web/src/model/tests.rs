@@ -108,3 +108,13 @@ fn what_could_not_be_checked_is_not_healthy() {
     assert_eq!(model.overview.state.sentence, "The state is unknown.");
     assert!(model.pods.is_err() && model.application_gaps == ["timeout"]);
 }
+
+#[test]
+fn many_services_neither_grow_a_row_nor_hide_a_problem() {
+    let mut observation = shop(0);
+    let spec = json!({"type": "ExternalName", "selector": {"app": "web"}});
+    (0..100).for_each(|number| put(&mut observation, SERVICES, &format!("a{number}"), json!({"spec": spec})));
+    put(&mut observation, SERVICES, "z", json!({"spec": {"selector": {"app": "web"}}}));
+    let row = &diagram(&observation)[0];
+    assert!(row.contains("service/z problem") && row.matches("service/").count() == 6, "{row}");
+}
