@@ -3,7 +3,6 @@
 //! An action only prepares requests. The same requests are planned, tried as a dry run, and after the confirmation sent.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::core::writes::PatchType;
 use explain_core::fix::WriteRequest;
@@ -26,6 +25,7 @@ pub mod fix;
 mod restart;
 pub mod rollback;
 mod scale;
+mod writes;
 
 /// All actions. Each also has an entry in `assets/components/actions.js`.
 pub const ACTIONS: &[Action] = &[
@@ -40,9 +40,6 @@ pub const ACTIONS: &[Action] = &[
     rollback::ACTION,
     scale::ACTION,
 ];
-
-/// Time for which a write waits for the deletion before it.
-const DELETION_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Change that the page offers.
 pub struct Action {
@@ -76,9 +73,14 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
         return message("there is no such action; reload the page");
     };
     let session = Arc::clone(&stream.session);
+    // The first preparation only names the objects. The requests must not be older than the states that guard them.
+    let before = writes::desired_states(&session, &(action.prepare)(stream).await?.writes).await?;
     let Prepared { command, writes, risks, drain } = (action.prepare)(stream).await?;
-    let before = desired_states(&session, &writes).await?;
-    dry_run(&session, &writes).await?;
+    let mut objects = Vec::new();
+    for (index, write) in writes.iter().enumerate() {
+        let is_tried = writes::dry_run(&session, &writes[..index], write).await?;
+        objects.push(json!({"object": write.object, "method": write.method, "isTried": is_tried}));
+    }
     let spec = match &drain {
         Some(drain) => PlanSpec { drain: drain.node.clone(), ..PlanSpec::default() },
         None => PlanSpec { writes: writes.clone(), ..PlanSpec::default() },
@@ -88,82 +90,20 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
         Ok(report) => json!(report),
         Err(error) => json!({"verdict": "Unknown", "incomplete": error_text(&error.into())}),
     };
-    let objects: Vec<&ObjectId> = writes.iter().map(|write| &write.object).collect();
-    let preview = json!({"command": command, "risks": risks, "plan": plan, "objects": objects});
+    let evicted = drain.as_ref().map(|drain| &drain.pods);
+    let preview =
+        json!({"command": command, "risks": risks, "plan": plan, "objects": objects, "evicted": evicted});
     stream.output.send(&json!({"preview": preview})).await;
     if stream.input.recv().await != Some(json!("confirm")) {
         return message("nothing was changed");
     }
-    if desired_states(&session, &writes).await? != before {
-        return message("nothing was changed, because the object has changed since this plan was made");
-    }
     // Closing the tab must not leave half of the writes undone.
-    tokio::spawn(write_all(session, writes)).await.map_err(admin::local_error)??;
+    let sending = async move { writes::send_all(&session, &writes, before).await };
+    tokio::spawn(sending).await.map_err(admin::local_error)??;
     match drain {
         Some(drain) => drain.evict(stream).await,
         None => Ok(()),
     }
-}
-
-/// Returns the desired state of each object that is changed or deleted.
-async fn desired_states(session: &Session, writes: &[WriteRequest]) -> Result<Vec<Value>> {
-    let mut states = Vec::new();
-    for write in writes.iter().filter(|write| write.method != "POST") {
-        states.push(desired_state(session.find(&write.object).await?.value));
-    }
-    Ok(states)
-}
-
-/// Returns an object without the fields that change with its status.
-fn desired_state(mut object: Value) -> Value {
-    for (parent, field) in [("", "status"), ("/metadata", "resourceVersion"), ("/metadata", "managedFields")]
-    {
-        if let Some(Value::Object(fields)) = object.pointer_mut(parent) {
-            fields.remove(field);
-        }
-    }
-    object
-}
-
-/// Fails if the API server or a webhook would refuse a write. Writes that depend on an earlier one cannot be tried.
-async fn dry_run(session: &Session, writes: &[WriteRequest]) -> Result<()> {
-    for (index, write) in writes.iter().enumerate() {
-        let earlier = &writes[..index];
-        if earlier.iter().any(|other| other.object == write.object) {
-            continue;
-        }
-        let mut trial = write.clone();
-        trial.path += if write.path.contains('?') { "&dryRun=All" } else { "?dryRun=All" };
-        // The query of a deletion is ignored if it has a body.
-        if write.method == "DELETE" {
-            trial.body["dryRun"] = json!(["All"]);
-        }
-        if let Err(error) = admin::why::fix::apply(&session.client, &trial, false, Duration::ZERO).await {
-            let text = error_text(&error);
-            let is_missing = |other: &WriteRequest| {
-                other.method == "POST" && text.contains(&format!("\"{}\" not found", other.object.name))
-            };
-            if !earlier.iter().any(is_missing) {
-                return Err(error);
-            }
-        }
-    }
-    Ok(())
-}
-
-async fn write_all(session: Arc<Session>, writes: Vec<WriteRequest>) -> Result<()> {
-    let count = writes.len();
-    for (index, write) in writes.iter().enumerate() {
-        if let Err(error) =
-            admin::why::fix::apply(&session.client, write, index + 1 < count, DELETION_TIMEOUT).await
-        {
-            let (object, why) = (&write.object, error_text(&error));
-            return message(format!(
-                "{index} of {count} changes are confirmed; that of {object} is not: {why}"
-            ));
-        }
-    }
-    Ok(())
 }
 
 fn id_of(found: &ResourceInfo) -> ObjectId {

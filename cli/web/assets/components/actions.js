@@ -3,7 +3,7 @@
 import { Code, Dialog, Loading, Note } from "/components/basics.js";
 import { Plan, RISKS } from "/components/plan.js";
 import { connection, openStream } from "/connection.js";
-import { capitalized, objectName } from "/format.js";
+import { capitalized, count, objectName } from "/format.js";
 import { html, store, useLayoutEffect, useRef, useState } from "/html.js";
 
 /** Milliseconds after the last key until a plan is requested. */
@@ -143,7 +143,7 @@ function OpenDialog({ name, initial, title }) {
     preview?.risks.some((risk) => RISKS[risk].health === "problem");
   const keepOpen = (event) => (isEdited || isRunning) && event.preventDefault();
   return html`
-    <${Dialog} class="action" aria-labelledby="action-title" onCancel=${keepOpen} onClose=${close}>
+    <${Dialog} class="action" aria-labelledby="action-title" closedby=${isEdited || isRunning ? "none" : "closerequest"} onCancel=${keepOpen} onClose=${close}>
       <h2 id="action-title">${heading} <small>${initial.object?.namespace}</small></h2>
       <div class="stack" tabindex="0">
         ${Form && html`
@@ -174,15 +174,18 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
   if (error) return html`<${Note} health="problem">${capitalized(error)}<//>`;
   if (isConfirmed) return html`<${Loading}>${progress ?? "Applying…"}<//>`;
   if (!preview) return html`<${Loading}>Trying it on a copy of the cluster…<//>`;
-  const { plan, objects, risks, command } = preview;
-  const changes = plan.changes?.length
-    ? plan.changes
-    : objects.map((object) => ({ object, action: "Passed a dry run", fields: [] }));
+  const { plan, objects, risks, command, evicted } = preview;
+  const unplanned = ({ object, method, isTried }) => {
+    const trial = isTried ? "passed a dry run" : "not tried, because it needs an earlier change";
+    return { object, action: `${{ POST: "Created", PATCH: "Changed", DELETE: "Deleted" }[method]}; ${trial}`, fields: [] };
+  };
+  const changes = plan.changes?.length || evicted ? plan.changes : objects.map(unplanned);
   return html`
     ${risks.map((risk) => RISKS[risk]).map(({ health, text }) => health && html`
       <${Note} health=${health}><strong>${text}</strong><//>
     `)}
     <${Plan} plan=${{ ...plan, changes }} />
+    ${evicted && html`<details><summary>Cordons the node and evicts ${count(evicted.length, "pod")}</summary><ul class="evidence">${evicted.map((pod) => html`<li>${pod}</li>`)}</ul></details>`}
     <div><small>Equivalent command</small><${Code} text=${command} /></div>
   `;
 }

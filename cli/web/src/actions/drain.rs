@@ -18,6 +18,8 @@ pub const ACTION: Action = Action { name: "drain", accesses, prepare: |stream| B
 /// Evictions from one node.
 pub struct Drain {
     pub node: String,
+    /// Pods that would be evicted at the time of the preview.
+    pub pods: Vec<String>,
     flags: DrainArgs,
 }
 
@@ -31,14 +33,15 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let node = stream.object().await?;
     let writes = vec![cordon::request(&node, true)?];
     let [force, deletes_data] = ["force", "deleteEmptyDirData"].map(|flag| stream.params[flag] == true);
-    let drain =
-        Drain { node: id_of(&node).name, flags: DrainArgs::ignoring_daemon_sets(force, deletes_data) };
+    let (node_name, flags) = (id_of(&node).name, DrainArgs::ignoring_daemon_sets(force, deletes_data));
     // This fails if a pod needs one of the flags.
-    drain.flags.pods_to_evict(&stream.session.cli(""), &drain.node).await?;
+    let pods = flags.pods_to_evict(&stream.session.cli(""), &node_name).await?;
+    let pods = pods.iter().map(|pod| format!("{}/{}", namespace(pod), name(pod))).collect();
+    let drain = Drain { node: node_name, pods, flags };
     let mut command = format!("orlop drain {} --ignore-daemonsets", id_of(&node).arguments());
     command.extend(force.then_some(" --force"));
     command.extend(deletes_data.then_some(" --delete-emptydir-data"));
-    let risks = deletes_data.then_some(Risk::DeletesData).into_iter().collect();
+    let risks = (force || deletes_data).then_some(Risk::DeletesData).into_iter().collect();
     Ok(Prepared { command, writes, risks, drain: Some(drain) })
 }
 

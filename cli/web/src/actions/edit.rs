@@ -6,7 +6,8 @@ use kubectl::error::{Result, message};
 use kubectl::patch::edit_patch;
 use serde_json::Value;
 
-use super::{Action, Prepared, access_if, desired_state, id_of, patch};
+use super::writes::desired_state;
+use super::{Action, Prepared, access_if, id_of, patch};
 use crate::secrets::{displayed, is_secret};
 use crate::stream::Stream;
 
