@@ -28,7 +28,7 @@ function Page({ loginError }) {
   const { login, hello, outage } = connection.use();
   if (login && !login.valid)
     return html`<${Login} login=${login} error=${hello ? "your login has ended" : loginError} />`;
-  if (hello) return html`<${Layout} />`;
+  if (hello) return html`<${Layout} loginError=${loginError} />`;
   return (
     outage &&
     html`
@@ -39,8 +39,8 @@ function Page({ loginError }) {
   );
 }
 
-function Layout() {
-  const { outage, since } = connection.use();
+function Layout({ loginError }) {
+  const { hello, outage, since } = connection.use();
   const { path } = route.use();
   const namespace = useNamespace();
   const state = useStream("state", { namespace }).data;
@@ -66,6 +66,7 @@ function Layout() {
           </p>
         `}
         <div class="content ${outage ? "stale" : ""}">
+          ${loginError && html`<${Note} health="warning">You are still logged in as ${hello.user}: ${loginError}.<//>`}
           <${CurrentView} key=${viewKey} path=${path} kinds=${kinds} />
         </div>
       </main>

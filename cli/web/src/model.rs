@@ -31,6 +31,8 @@ pub struct Model {
     pub applications: Vec<applications::Application>,
     /// Why applications or parts of them are missing.
     pub application_gaps: Vec<String>,
+    /// Why a pod that reports to be ready may not be.
+    pub pod_gaps: Vec<String>,
     /// Nodes, those with a problem first.
     pub nodes: Reading<Vec<nodes::Node>>,
     /// Pods, those with a problem first.
@@ -69,6 +71,7 @@ impl Model {
             overview: overview::Overview::of(observation, &report),
             applications: applications::all(observation, &marks, known_pods),
             application_gaps: applications::gaps(observation),
+            pod_gaps: pods::gaps(observation),
             nodes: nodes::all(observation, &marks, known_pods),
             pods,
         }

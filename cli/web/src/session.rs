@@ -1,6 +1,7 @@
 //! Credentials of one user, and all that was read with them. Sessions share nothing (CVE-2025-14269).
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use admin::status::watch::Watcher;
 use client::Client;
 use client::core::object::{ObjectRef, RestMapping};
 use explain_core::ObjectId;
+use futures::FutureExt as _;
 use http::Method;
 use kubectl::client_config::{CliSession, text_at};
 use kubectl::discovery::{ApiResource, Discovery, qualified};
@@ -196,7 +198,8 @@ impl Session {
         let (current, receiver) = watch::channel(None);
         let (session, key, sender) = (Arc::downgrade(self), namespace.to_owned(), current.clone());
         let task = tokio::spawn(async move {
-            update_while_used(reader, &sender).await;
+            // After a panic, the last model must not stay on the page.
+            let _ = AssertUnwindSafe(update_while_used(reader, &sender)).catch_unwind().await;
             // A stream that has subscribed meanwhile fails, and the page opens it again.
             session.upgrade().map(|session| session.models.lock().remove(&key));
         });

@@ -90,6 +90,7 @@ function History({ list: { items, end, stepSeconds, incomplete }, revisions }) {
         format=${format}
         times=${timesOf(values)}
         values=${peaks.map(point)}
+        latest=${values.map(point).at(-2)}
         marks=${marks}
       />
     `;
@@ -132,7 +133,7 @@ function plotOptions(format, onCursor) {
   };
 }
 
-function Chart({ title, format, times, values, marks }) {
+function Chart({ title, format, times, values, latest, marks }) {
   const [element, plot] = [useRef(), useRef()];
   const [cursor, setCursor] = useState(null);
   useLayoutEffect(() => {
@@ -149,7 +150,7 @@ function Chart({ title, format, times, values, marks }) {
   useLayoutEffect(() => plot.current.setData([times, values]), [values]);
   const text = (value) => (typeof value === "number" ? format(value) : "no data");
   const known = values.filter((value) => value !== null);
-  const summary = `${text(values.at(-2))} now${known.length > 0 ? `, at most ${format(Math.max(...known))}` : ""}`;
+  const summary = `${text(latest)} now${known.length > 0 ? `, at most ${format(Math.max(...known))}` : ""}`;
   const shown = marks
     .filter(({ time }) => time >= times[0])
     .map((it) => ({ ...it, label: `${it.label} at ${TIME.format(1000 * it.time)}` }));

@@ -11,11 +11,11 @@ import { html, useState } from "/html.js";
 export function Summary({ id, data, offered }) {
   const { object } = data;
   const namespace = useNamespace(id);
-  const applications = useStream("applications", id.namespace && { namespace, object: id }).data?.items;
+  const { items: applications, gaps, caveats } = useStream("applications", id.namespace && { namespace, object: id }).data ?? {};
   const hasData = !id.group && ["Secret", "ConfigMap"].includes(id.kind) && object.data;
   return html`
     <${Why} id=${id} />
-    ${applications?.length > 0 && html`<${Diagram} applications=${applications} namespace=${id.namespace} />`}
+    ${applications?.length > 0 && html`<${Diagram} applications=${applications} namespace=${id.namespace} /><${Gaps} gaps=${offered.includes("pods") ? gaps : [...gaps, ...caveats]} />`}
     ${offered.includes("pods") && html`<${Section} title="Pods"><${PodTable} object=${id} /><//>`}
     ${hasData && html`<${Data} id=${id} values=${object.data} />`}
     <${Section} title="Details"><${Details} ...${data} /><//>

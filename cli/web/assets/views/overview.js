@@ -38,7 +38,7 @@ function Content({ namespace, state, problems, sections, servers }) {
       </ul>
     `;
   const gaps = [
-    causes.summary.startsWith("unknown") && `Root causes are ${causes.summary}`,
+    causes.health === "unknown" && `Root causes: ${causes.summary}`,
     ...causes.findings.map((it) => it.message),
     forbidden.length > 0 && `You have no permission to see: ${forbidden.join(", ")}.`,
   ];

@@ -53,6 +53,12 @@ pub fn all(observation: &Observation) -> Reading<Vec<Arc<Pod>>> {
     Ok(pods)
 }
 
+/// Returns a caveat if it is unknown whether the nodes of the pods work.
+pub fn gaps(observation: &Observation) -> Vec<String> {
+    let caveat = |why| format!("pods are shown as they last reported, without checking their nodes ({why})");
+    pod_health::unknown_nodes(observation).map(|finding| caveat(finding.message)).into_iter().collect()
+}
+
 /// Returns the images of a pod or a template.
 pub fn images(pod: &Value) -> Vec<&str> {
     items(&pod["spec"]["containers"]).iter().filter_map(|container| container["image"].as_str()).collect()

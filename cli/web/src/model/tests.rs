@@ -118,3 +118,11 @@ fn many_services_neither_grow_a_row_nor_hide_a_problem() {
     let row = &diagram(&observation)[0];
     assert!(row.contains("service/z problem") && row.matches("service/").count() == 6, "{row}");
 }
+
+#[test]
+fn missing_backups_and_alerts_have_no_green_mark() {
+    let overview = json!(Model::of(&shop(0)).overview);
+    let health =
+        |key| &fields::items(&overview["sections"]).iter().find(|it| it["key"] == key).unwrap()["health"];
+    assert_eq!(["backups", "alerts", "nodes"].map(health), [&Value::Null, &Value::Null, &json!("healthy")]);
+}

@@ -35,6 +35,7 @@ pub async fn applications(stream: &Stream) -> Result<()> {
             selected.filter(|it| object.as_ref().is_none_or(|id| it.items().any(|item| item.id == *id)));
         let mut page = paging.select(20, selected, |it| it.items().map(|item| item.search_text()).collect());
         page["gaps"] = json!(model.application_gaps);
+        page["caveats"] = json!(model.pod_gaps);
         Ok(page)
     };
     stream.follow_model(select).await
@@ -55,7 +56,9 @@ pub async fn pods(stream: &Stream) -> Result<()> {
     let select = |model: &Model| {
         let pods =
             read(&model.pods)?.iter().filter(|pod| object.as_ref().is_none_or(|id| pod.belongs_to(id)));
-        Ok(paging.select(50, pods, |pod| pod.item.search_text() + &pod.node))
+        let mut page = paging.select(50, pods, |pod| pod.item.search_text() + &pod.node);
+        page["caveats"] = json!(model.pod_gaps);
+        Ok(page)
     };
     stream.follow_model(select).await
 }
