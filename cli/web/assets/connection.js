@@ -7,17 +7,21 @@ import { route } from "/route.js";
 /** Milliseconds without a message after which the connection counts as lost. */
 const SILENCE = 6000;
 const RETRY_DELAY = 1000;
+/** Milliseconds for which a new filter waits for the next key. */
+const TYPING_PAUSE = 100;
+/** Milliseconds after which a hidden tab stops asking. */
+const IDLE_DELAY = 60_000;
 
 /**
  * State of the connection: `login` from `loginState()`, `hello` of the server, the reason of an `outage` and its start
- * `since`, and `epoch`, which counts the sockets.
+ * `since`, `epoch`, which counts the sockets, and whether the tab `isIdle`.
  */
 export const connection = store({ epoch: 0 });
 /** Time of the API server in milliseconds. The clock of this computer may be wrong. */
 export const clock = store(Date.now());
 
 const streams = new Map();
-let socket, lastMessage;
+let socket, lastMessage, idleTimer;
 let lastId = 0;
 
 const update = (fields) => connection.set({ ...connection.get(), ...fields });
@@ -61,7 +65,12 @@ function receive(message) {
 
 const checkSilence = () => socket && Date.now() - lastMessage > SILENCE && disconnect();
 setInterval(checkSilence, 500);
-document.addEventListener("visibilitychange", checkSilence);
+document.addEventListener("visibilitychange", () => {
+  checkSilence();
+  clearTimeout(idleTimer);
+  if (document.hidden) idleTimer = setTimeout(() => update({ isIdle: true }), IDLE_DELAY);
+  else update({ isIdle: false });
+});
 
 /** Opens a stream, and calls `handle` with each of its messages. */
 export function openStream(name, params, handle) {
@@ -76,8 +85,9 @@ export function openStream(name, params, handle) {
  * Returns the current `data` of a stream, or its `error` and HTTP `code`; nothing while it is loading or has no `params`.
  * A failed stream is opened again. While another page of a list is loading, the last one remains with `isReplaced`.
  */
-export function useStream(name, params) {
-  const { epoch } = connection.use();
+export function useStream(name, wanted) {
+  const { epoch, isIdle } = connection.use();
+  const params = !isIdle && wanted;
   const key = JSON.stringify([name, epoch, params]);
   const subject = JSON.stringify([name, epoch, params && { ...params, filter: "", page: 0 }]);
   const [state, setState] = useState({});
@@ -91,10 +101,11 @@ export function useStream(name, params) {
       if (error) timer = setTimeout(open, code === 403 ? 5 * RETRY_DELAY : RETRY_DELAY);
     };
     const open = () => (stream = openStream(name, params, handle));
-    open();
+    if (state.subject === subject) timer = setTimeout(open, TYPING_PAUSE);
+    else open();
     return () => {
       clearTimeout(timer);
-      stream.close();
+      stream?.close();
     };
   }, [key]);
   return state.subject === subject ? { ...state, isReplaced: state.key !== key } : {};

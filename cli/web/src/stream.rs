@@ -72,6 +72,11 @@ pub fn error_text(error: &Error) -> String {
     }
 }
 
+/// Returns a field selector. The name of a role can contain its separators.
+pub fn field_equals(field: &str, value: &str) -> String {
+    format!("{field}={}", value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\="))
+}
+
 /// Decodes the parameters of a stream or an action.
 pub fn decode<T: DeserializeOwned>(params: &Value) -> Result<T> {
     T::deserialize(params).or_else(|error| message(format!("invalid parameters: {error}")))
@@ -82,7 +87,7 @@ pub fn decode<T: DeserializeOwned>(params: &Value) -> Result<T> {
 pub async fn while_allowed(session: &Session, accesses: &[Access]) -> Result<()> {
     loop {
         sleep(AUTHORIZATION_INTERVAL).await;
-        let Ok(is_allowed) = timeout(READ_TIMEOUT, session.may_all(accesses)).await else {
+        let Ok(is_allowed) = timeout(REFRESH_INTERVAL, session.may_all(accesses)).await else {
             return message("cannot confirm your permission: the API server does not respond");
         };
         if !is_allowed? {
@@ -128,7 +133,7 @@ impl Stream {
             let started = Instant::now();
             let result = timeout(READ_TIMEOUT, read()).await;
             let (value, refresh) = result.or_else(|_| message("the API server does not respond"))??;
-            let pause = started.elapsed().clamp(MIN_PAUSE, REFRESH_INTERVAL);
+            let pause = (3 * started.elapsed()).clamp(MIN_PAUSE, REFRESH_INTERVAL);
             self.output.send_changed(&mut sent, value).await;
             tokio::join!(sleep(pause), refresh.wait(&self.session));
         }
@@ -171,7 +176,8 @@ impl Refresh {
     /// Refreshes when an object changes.
     pub fn with_object(found: &ResourceInfo) -> Self {
         // The version of an object can be too old to start a watch at.
-        let params = Box::new(ListParams::all().fields(format!("metadata.name={}", found.target.key.name)));
+        let params =
+            Box::new(ListParams::all().fields(field_equals("metadata.name", &found.target.key.name)));
         let version = text_at(&found.value, "/metadata/resourceVersion").to_owned();
         let (resource, namespace) = (found.api.resource.clone(), found.target.key.namespace.to_string());
         Self::OnChange { resource, namespace, params, version }

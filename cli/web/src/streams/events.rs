@@ -11,8 +11,9 @@ use kubectl::describe::event::last_seen;
 use kubectl::error::Result;
 use serde_json::{Value, json};
 
+use super::table::{MAX_ROWS, gaps};
 use crate::session::selected_namespace;
-use crate::stream::{Paging, Refresh, Stream, decode};
+use crate::stream::{Paging, Refresh, Stream, decode, field_equals};
 
 pub async fn run(stream: &Stream) -> Result<()> {
     stream.follow(|| read(stream)).await
@@ -21,14 +22,13 @@ pub async fn run(stream: &Stream) -> Result<()> {
 async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let (namespace, params) = match decode::<Option<ObjectId>>(&stream.params["object"])? {
         Some(ObjectId { kind, namespace, name, .. }) => {
-            let name = name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
-            (
-                namespace,
-                ListParams::all().fields(format!("involvedObject.kind={kind},involvedObject.name={name}")),
-            )
+            let fields =
+                [field_equals("involvedObject.kind", &kind), field_equals("involvedObject.name", &name)];
+            (namespace, ListParams::all().fields(fields.join(",")))
         }
         None => (stream.text("namespace").to_owned(), ListParams::all()),
     };
+    let params = ListParams { limit: Some(MAX_ROWS), ..params };
     let resource = RestMapping::of::<Event>();
     let list = stream.session.client.list_page(&resource, selected_namespace(&namespace)?, &params).await?;
     let mut events: Vec<&Value> = items(&list["items"]).iter().rev().collect();
@@ -47,6 +47,7 @@ async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     });
     let text =
         |row: &Value| ["/type", "/reason", "/message", "/object/name"].map(|it| text_at(row, it)).join(" ");
-    let page = decode::<Paging>(&stream.params)?.select(50, rows, text);
+    let mut page = decode::<Paging>(&stream.params)?.select(50, rows, text);
+    page["gaps"] = gaps(&list);
     Ok((page, Refresh::with_list(resource, &namespace, params, &list)))
 }

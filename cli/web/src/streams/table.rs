@@ -13,7 +13,7 @@ use crate::session::{Session, selected_namespace};
 use crate::stream::{Paging, Refresh, Stream, decode};
 
 /// Maximum number of objects that are read.
-const MAX_ROWS: usize = 10_000;
+pub const MAX_ROWS: u32 = 10_000;
 
 /// Sends a page of the objects of `group` and `kind`.
 pub async fn run(stream: &Stream) -> Result<()> {
@@ -47,6 +47,12 @@ pub fn column_names(table: &Value) -> Value {
     items(&table["columnDefinitions"]).iter().map(column).collect()
 }
 
+/// Returns a note if a list is incomplete.
+pub fn gaps(list: &Value) -> Value {
+    let is_cut = !text_at(list, "/metadata/continue").is_empty();
+    json!(is_cut.then(|| [format!("only the first {MAX_ROWS} objects were read; choose a namespace")]))
+}
+
 async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
     let resource = stream.session.resource(stream.text("group"), stream.text("kind")).await?.resource;
     let namespace = stream.text("namespace");
@@ -62,8 +68,6 @@ async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
         paging.select(50, rows, |(namespace, name, _, cells)| format!("{namespace} {name} {cells}"));
     page["columns"] = column_names(&table);
     page["namespaced"] = resource.namespaced.into();
-    if !text_at(&table, "/metadata/continue").is_empty() {
-        page["gaps"] = json!([format!("only the first {MAX_ROWS} objects were read; choose a namespace")]);
-    }
+    page["gaps"] = gaps(&table);
     Ok((page, Refresh::with_list(resource, namespace, ListParams::all(), &table)))
 }
