@@ -52,6 +52,10 @@ function drawLine({ key, time, pod, container, text }, owner, search) {
 export function Logs({ id }) {
   const [attempt, setAttempt] = useState(0);
   const { lines, error, isLive, end } = useLogs(id, attempt);
+  const { outage } = connection.use();
+  useEffect(() => {
+    if (error && !outage) setAttempt(attempt + 1);
+  }, [outage]);
   // Lines would move away from a reader who has scrolled up.
   const [paused, setPaused] = useState();
   const { filter } = usePaging();
