@@ -13,7 +13,7 @@ use kubectl::error::{Result, message};
 use kubectl::resource_builder::ResourceInfo;
 use serde_json::{Value, json};
 
-use crate::session::{Access, Session};
+use crate::session::{Access, with_flags};
 use crate::stream::{Stream, error_text};
 
 mod apply;
@@ -90,6 +90,7 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
         Ok(report) => json!(report),
         Err(error) => json!({"verdict": "Unknown", "incomplete": error_text(&error.into())}),
     };
+    let command = with_flags(&command, &session.flags);
     let evicted = drain.as_ref().map(|drain| &drain.pods);
     let preview =
         json!({"command": command, "risks": risks, "plan": plan, "objects": objects, "evicted": evicted});

@@ -1,6 +1,5 @@
 //! Flags and start of `orlop ui`, `orlop ui serve` and `orlop ui link`.
 
-use std::io::IsTerminal as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use admin::local_error;
 use clap::{Args, Subcommand};
 use client::Client;
 use client::core::object::RestMapping;
+use explain_core::shell::quote;
 use http::Method;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kubectl::client_config::{CliSession, GlobalArgs, text_at};
@@ -111,7 +111,13 @@ async fn dispatch(arguments: &UiArgs) -> Result<()> {
     if arguments.command.is_some() && (arguments.port != 0 || arguments.no_browser) {
         return message("--port and --no-browser are only for `orlop ui` without a subcommand");
     }
-    let mut cli = CliSession::open(&arguments.connection, "orlop-ui").await?;
+    let mut connection = arguments.connection.clone();
+    if matches!(arguments.command, Some(UiCommand::Serve(_)))
+        && connection.namespace.replace("default".to_owned()).is_some()
+    {
+        return message("--namespace does not restrict the page: each user sees what RBAC allows; remove it");
+    }
+    let mut cli = CliSession::open(&connection, "orlop-ui").await?;
     cli.client = cli.client.with_user_agent("orlop-ui");
     match &arguments.command {
         None => serve_locally(arguments, cli).await,
@@ -124,6 +130,7 @@ async fn serve_locally(arguments: &UiArgs, cli: CliSession) -> Result<()> {
     let session = Session::open(cli.client.clone(), arguments.connection.namespace.clone()).await;
     let mut session = session.map_err(|error| cli.connection_error(error))?;
     session.own_certificate = arguments.connection.client_certificate().await?;
+    session.flags = cluster_flags(&arguments.connection);
     let session = Arc::new(session);
     // The cluster is read while the browser starts.
     session.model(&session.namespace)?;
@@ -137,14 +144,30 @@ async fn serve_locally(arguments: &UiArgs, cli: CliSession) -> Result<()> {
         report!("Cannot start a browser; open the link yourself.");
     }
     let router = Arc::clone(&server).router();
-    // Reading from the terminal would stop a process whose output is redirected and that runs in the background.
-    if std::io::stdout().is_terminal() || !std::io::stdin().is_terminal() {
+    if !is_background_job() {
         std::thread::spawn(move || {
             let mut lines = std::io::stdin().lines().map_while(Result::ok);
             lines.try_for_each(|_| print_line(&server.link(Arc::clone(&session))?))
         });
     }
     match listener::serve(listener, None, router).await {}
+}
+
+/// Whether reading from the terminal would stop this process.
+fn is_background_job() -> bool {
+    #[cfg(unix)]
+    return rustix::termios::tcgetpgrp(std::io::stdin())
+        .is_ok_and(|group| group != rustix::process::getpgrp());
+    #[cfg(not(unix))]
+    false
+}
+
+/// Returns the flags that select the cluster, each after a space.
+fn cluster_flags(connection: &GlobalArgs) -> String {
+    let GlobalArgs { kubeconfig, context, cluster, server, .. } = connection;
+    let kubeconfig = kubeconfig.as_ref().map(|path| path.display().to_string());
+    let flags = [("kubeconfig", &kubeconfig), ("context", context), ("cluster", cluster), ("server", server)];
+    flags.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quote(value.as_ref()?)))).collect()
 }
 
 async fn serve_team(arguments: &ServeArgs, cli: &CliSession) -> Result<()> {

@@ -44,6 +44,8 @@ pub struct Session {
     pub namespace: String,
     /// Client certificate of the user as PEM, whose expiry is shown.
     pub own_certificate: Option<String>,
+    /// Flags with which a command reaches the same cluster, each after a space.
+    pub flags: String,
     /// Whether the credentials are bound to a pod.
     pub is_pod: bool,
     models: Mutex<BTreeMap<String, WatchedModel>>,
@@ -80,8 +82,8 @@ impl Access {
 
 impl Session {
     pub fn new(client: Client, user: String) -> Self {
-        let (namespace, own_certificate, models, discovery) = Default::default();
-        Self { client, user, namespace, own_certificate, is_pod: false, models, discovery }
+        let (namespace, own_certificate, flags, models, discovery) = Default::default();
+        Self { client, user, namespace, own_certificate, flags, is_pod: false, models, discovery }
     }
 
     /// Asks the API server who the user is. Without `namespace`, the page starts with all that the user may see.
@@ -227,6 +229,16 @@ pub fn selected_namespace(namespace: &str) -> Result<Option<&str>> {
     if namespace.is_empty() { Ok(None) } else { check_path_segment(namespace).map(|()| Some(namespace)) }
 }
 
+/// Appends flags to each of the commands that `&&` joins.
+pub fn with_flags(commands: &str, flags: &str) -> String {
+    let mut is_quoted = false;
+    let parts = commands.split(" && ").map(|part| {
+        is_quoted ^= part.replace(r"'\''", "").matches('\'').count() % 2 == 1;
+        format!("{part}{}", if is_quoted { "" } else { flags })
+    });
+    parts.collect::<Vec<_>>().join(" && ")
+}
+
 /// Refuses a name that would lead to a collection or a subresource. Names come from links, which anyone can send.
 fn check_path_segment(name: &str) -> Result<()> {
     if matches!(name, "" | "." | "..") || name.contains(['/', '%']) {
@@ -241,4 +253,9 @@ fn a_name_is_one_segment_of_a_path() {
     for name in ["", "..", "web/proxy", "web%2Fproxy"] {
         assert!(check_path_segment(name).is_err(), "{name}");
     }
+}
+
+#[test]
+fn flags_are_not_added_within_quotes() {
+    assert_eq!(with_flags(r"a 'x'\'' && y' && b", " -f"), r"a 'x'\'' && y' -f && b -f");
 }

@@ -143,7 +143,13 @@ function OpenDialog({ name, initial, title }) {
     preview?.risks.some((risk) => RISKS[risk].health === "problem");
   const keepOpen = (event) => (isEdited || isRunning) && event.preventDefault();
   return html`
-    <${Dialog} class="action" aria-labelledby="action-title" closedby=${isEdited || isRunning ? "none" : "closerequest"} onCancel=${keepOpen} onClose=${close}>
+    <${Dialog}
+      class="action"
+      aria-labelledby="action-title"
+      closedby=${isEdited || isRunning ? "none" : "closerequest"}
+      onCancel=${keepOpen}
+      onClose=${close}
+    >
       <h2 id="action-title">${heading} <small>${initial.object?.namespace}</small></h2>
       <div class="stack" tabindex="0">
         ${Form && html`
@@ -177,7 +183,11 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
   const { plan, objects, risks, command, evicted } = preview;
   const unplanned = ({ object, method, isTried }) => {
     const trial = isTried ? "passed a dry run" : "not tried, because it needs an earlier change";
-    return { object, action: `${{ POST: "Created", PATCH: "Changed", DELETE: "Deleted" }[method]}; ${trial}`, fields: [] };
+    return {
+      object,
+      action: `${{ POST: "Created", PATCH: "Changed", DELETE: "Deleted" }[method]}; ${trial}`,
+      fields: [],
+    };
   };
   const changes = plan.changes?.length || evicted ? plan.changes : objects.map(unplanned);
   return html`
@@ -185,7 +195,12 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
       <${Note} health=${health}><strong>${text}</strong><//>
     `)}
     <${Plan} plan=${{ ...plan, changes }} />
-    ${evicted && html`<details><summary>Cordons the node and evicts ${count(evicted.length, "pod")}</summary><ul class="evidence">${evicted.map((pod) => html`<li>${pod}</li>`)}</ul></details>`}
+    ${evicted && html`
+      <details>
+        <summary>Cordons the node and evicts ${count(evicted.length, "pod")}</summary>
+        <ul class="evidence">${evicted.map((pod) => html`<li>${pod}</li>`)}</ul>
+      </details>
+    `}
     <div><small>Equivalent command</small><${Code} text=${command} /></div>
   `;
 }

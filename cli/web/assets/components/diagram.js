@@ -96,7 +96,11 @@ export function Diagram({ applications, namespace }) {
       </div>
       <ul>
         ${applications.map((it) => html`
-          <${Application} key=${objectKey((it.workload ?? it.services.shown[0]).id)} application=${it} traffic=${traffic} />
+          <${Application}
+            key=${objectKey((it.workload ?? it.services.shown[0]).id)}
+            application=${it}
+            traffic=${traffic}
+          />
         `)}
       </ul>
     </div>

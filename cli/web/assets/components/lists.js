@@ -39,7 +39,8 @@ export function List({ stream, empty, show }) {
   const page = (list) => html`
     <${Gaps} gaps=${list.gaps} />
     ${list.total > 0 ? show(list) : !list.gaps?.length && nothing}
-    <${Pager} list=${list} /><${Gaps} gaps=${list.total > 0 && list.caveats} />
+    <${Pager} list=${list} />
+    <${Gaps} gaps=${list.total > 0 && list.caveats} />
   `;
   return html`<${Loaded} stream=${stream} show=${page} />`;
 }

@@ -6,7 +6,7 @@ import { useStream } from "/connection.js";
 import { html } from "/html.js";
 
 export function Failure({ id: { name } }) {
-  const show = (plan) => html`<${Plan} plan=${plan} /><${Code} text="orlop plan --lose ${name}" />`;
+  const show = ({ plan, command }) => html`<${Plan} plan=${plan} /><${Code} text=${command} />`;
   return html`
     <${Section} title="If ${name} failed now">
       <${Loaded} stream=${useStream("nodeFailure", { name })} show=${show} />

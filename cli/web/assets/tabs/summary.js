@@ -11,11 +11,18 @@ import { html, useState } from "/html.js";
 export function Summary({ id, data, offered }) {
   const { object } = data;
   const namespace = useNamespace(id);
-  const { items: applications, gaps, caveats } = useStream("applications", id.namespace && { namespace, object: id }).data ?? {};
+  const {
+    items: applications,
+    gaps,
+    caveats,
+  } = useStream("applications", id.namespace && { namespace, object: id }).data ?? {};
   const hasData = !id.group && ["Secret", "ConfigMap"].includes(id.kind) && object.data;
   return html`
     <${Why} id=${id} />
-    ${applications?.length > 0 && html`<${Diagram} applications=${applications} namespace=${id.namespace} /><${Gaps} gaps=${offered.includes("pods") ? gaps : [...gaps, ...caveats]} />`}
+    ${applications?.length > 0 && html`
+      <${Diagram} applications=${applications} namespace=${id.namespace} />
+      <${Gaps} gaps=${offered.includes("pods") ? gaps : [...gaps, ...caveats]} />
+    `}
     ${offered.includes("pods") && html`<${Section} title="Pods"><${PodTable} object=${id} /><//>`}
     ${hasData && html`<${Data} id=${id} values=${object.data} />`}
     <${Section} title="Details"><${Details} ...${data} /><//>
@@ -35,10 +42,7 @@ function Why({ id }) {
 }
 
 function Details({ object: { metadata }, columns, cells }) {
-  const row = (name, value) =>
-    value &&
-    html`<dt>${name}</dt>
-      <dd>${value}</dd>`;
+  const row = (name, value) => value && html`<dt>${name}</dt><dd>${value}</dd>`;
   const chips = (items) => items?.length > 0 && html`<p class="chips">${items}</p>`;
   const owner = ({ apiVersion, kind, name }) => html`
     <${ObjectLink} id=${{ group: apiVersion.replace(/\/?[^/]*$/, ""), kind, name, namespace: metadata.namespace }} />
@@ -51,15 +55,12 @@ function Details({ object: { metadata }, columns, cells }) {
       ${columns.map(({ name }, index) => !METADATA_COLUMNS.includes(name) && row(name, cellText(cells?.[index])))}
       ${row("Created", html`<${Age} time=${metadata.creationTimestamp} /> ago`)}
       ${row("Owned by", chips(metadata.ownerReferences?.map(owner)))}
-      ${row(
-        "Labels",
-        chips(Object.entries(metadata.labels ?? {}).map(([key, value]) => html` <span>${key}=${value}</span> `)),
-      )}
-      ${row(
-        "Annotations",
-        annotations.length > 0 &&
-          annotations.map(([key, value]) => html` <p class="cut"><span class="muted">${key}:</span> ${value}</p> `),
-      )}
+      ${row("Labels", chips(Object.entries(metadata.labels ?? {}).map(([key, value]) => html`
+        <span>${key}=${value}</span>
+      `)))}
+      ${row("Annotations", annotations.length > 0 && annotations.map(([key, value]) => html`
+        <p class="cut"><span class="muted">${key}:</span> ${value}</p>
+      `))}
     </dl>
   `;
 }
@@ -85,11 +86,9 @@ function Data({ id, values }) {
   const row = ([name, text]) => html`
     <dt>${name}</dt>
     <dd>
-      ${
-        id.kind === "Secret"
-          ? html`<${SecretValue} key=${name} id=${id} name=${name} />`
-          : html` <${Code} text=${text} copied=${text} /> `
-      }
+      ${id.kind === "Secret" ? html`<${SecretValue} key=${name} id=${id} name=${name} />` : html`
+        <${Code} text=${text} copied=${text} />
+      `}
     </dd>
   `;
   return html`<${Section} title="Data"><dl class="card facts">${Object.entries(values).map(row)}</dl><//>`;

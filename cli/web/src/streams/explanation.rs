@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use explain_core::plan::PlanSpec;
 use explain_core::render::gaps;
+use explain_core::shell::quote;
 use kubectl::error::Result;
 use serde_json::json;
 
@@ -28,9 +29,10 @@ pub async fn why(stream: &Stream) -> Result<()> {
 /// Sends what would happen if the node `name` failed.
 pub async fn node_failure(stream: &Stream) -> Result<()> {
     let spec = PlanSpec { lose: stream.text("name").to_owned(), ..PlanSpec::default() };
+    let command = format!("orlop plan --lose {}{}", quote(&spec.lose), stream.session.flags);
     let read = || async {
         let report = admin::plan::ask(&stream.session.client, &spec).await?;
-        Ok((json!(report), Refresh::After(Duration::from_secs(5))))
+        Ok((json!({"plan": report, "command": command}), Refresh::After(Duration::from_secs(5))))
     };
     stream.follow(read).await
 }
