@@ -50,6 +50,7 @@ const STAGES: &[Stage] = &[
         run: operations,
     },
     Stage { name: "backups", needs: &[CONTAINERS, &[GIT, KUBECTL, LOOP_DEVICES]], run: backups },
+    Stage { name: "web", needs: &[CONTAINERS, &[CHROMIUM, GO, NODE]], run: web },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
     Stage { name: "benchmarks", needs: &[CONTAINERS, &[H2LOAD, MAKE]], run: benchmarks },
 ];
@@ -209,10 +210,19 @@ fn load() -> Result<()> {
     all([cluster, downloads, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
 }
 
-/// Runs one test at a time, because each measures time or CPU usage.
 fn operations() -> Result<()> {
+    measurements("operations")
+}
+
+fn web() -> Result<()> {
+    execute(&mut script("e2e/clients/prepare"))?;
+    measurements("web")
+}
+
+/// Runs the ignored tests of a program one at a time, because they measure time or CPU usage.
+fn measurements(program: &str) -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
-    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "operations"]);
+    let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", program]);
     execute(
         tests.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).env("ORLOP_TEST_BINARY", orlop),
     )

@@ -68,6 +68,8 @@ needs! {
 
     /// The shell of the transcripts.
     BASH = "bash", programs::is_installed, "apt-get install bash";
+    /// Web browser.
+    CHROMIUM = "chromium", programs::is_installed, "apt-get install chromium";
     /// HTTP client.
     CURL = "curl", programs::is_installed, "apt-get install curl";
     /// Checker of ext4 file systems.
@@ -154,6 +156,8 @@ needs! {
     PYTHON_CLIENTS = "Python clients", |_| programs::has_clients(&["python/bin/python", "python/bin/kopf"]), PREPARE;
     /// The Kubernetes client for Node.js.
     NODE_CLIENT = "Node.js client", |_| programs::has_clients(&["node/node_modules"]), PREPARE;
+    /// The packages for Node.js that control a browser and check accessibility.
+    PLAYWRIGHT = "Playwright", |_| programs::has_clients(&["browser/node_modules"]), PREPARE;
     /// The ACME server for tests.
     PEBBLE = "Pebble", |_| programs::has_clients(&["pebble/pebble"]), PREPARE;
     /// The controllers, the HTTP-01 solver and the CRDs of cert-manager.
