@@ -1,9 +1,10 @@
 //! Last failure to reach an endpoint, for `orlop why`.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
+use http::StatusCode;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +12,8 @@ use serde::{Deserialize, Serialize};
 const MAX_AGE_SECONDS: u64 = 600;
 /// Maximum length of a message, in characters.
 const MAX_MESSAGE_CHARS: usize = 200;
+/// Number of consecutive responses with a status of 5xx from which an endpoint counts as failing.
+const SERVER_ERROR_THRESHOLD: u64 = 10;
 
 /// Failure of the last attempt to reach an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +30,7 @@ pub struct BackendError {
 #[derive(Default)]
 pub(crate) struct LastError {
     has_failed: AtomicBool,
+    consecutive_server_errors: AtomicU64,
     error: Mutex<Option<(Instant, String)>>,
 }
 
@@ -38,6 +42,23 @@ impl LastError {
             *error = Some((Instant::now(), message.chars().take(MAX_MESSAGE_CHARS).collect()));
             self.has_failed.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Records a response, which is a success unless the endpoint keeps answering with 5xx.
+    pub(crate) fn record_response(&self, status: StatusCode) {
+        let errors = &self.consecutive_server_errors;
+        if status.is_server_error() {
+            let count = errors.fetch_add(1, Ordering::Relaxed) + 1;
+            if count >= SERVER_ERROR_THRESHOLD {
+                return self.set(&format!(
+                    "{count} consecutive server errors, the last with status {}",
+                    status.as_u16()
+                ));
+            }
+        } else if errors.load(Ordering::Relaxed) > 0 {
+            errors.store(0, Ordering::Relaxed);
+        }
+        self.clear();
     }
 
     /// Records a success.
@@ -62,6 +83,17 @@ impl LastError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_consecutive_server_errors_are_a_failure() {
+        let (last, backend) = (LastError::default(), SocketAddr::from(([10, 244, 0, 2], 80)));
+        let fails_after = |count, status| {
+            (0..count).for_each(|_| last.record_response(status));
+            last.get(backend).is_some()
+        };
+        assert!(!fails_after(9, StatusCode::BAD_GATEWAY) && fails_after(1, StatusCode::BAD_GATEWAY));
+        assert!(!fails_after(1, StatusCode::NOT_FOUND) && !fails_after(9, StatusCode::BAD_GATEWAY));
+    }
 
     #[test]
     fn failure_is_bounded_and_ends_with_a_success() {

@@ -238,11 +238,11 @@ impl Forward<'_> {
                 Ok((response, _)) => Outcome::Response(response.status()),
                 Err(error) => error.outcome,
             };
-            match &exchange.error {
-                None => endpoint.last_error.clear(),
+            match &result {
+                Ok((response, _)) => endpoint.last_error.record_response(response.status()),
                 // Neither says anything about the endpoint.
-                Some(_) if outcome == Outcome::ReusedConnectionLost || self.body.failure().is_some() => {}
-                Some(message) => endpoint.last_error.set(message),
+                Err(_) if outcome == Outcome::ReusedConnectionLost || self.body.failure().is_some() => {}
+                Err(_) => endpoint.last_error.set(exchange.error.as_deref().unwrap_or_default()),
             }
             let Some((delay, next)) =
                 retries.after(outcome).and_then(|it| Some((it, self.body.next_attempt()?)))

@@ -32,6 +32,7 @@ enum Stage {
     Certificate,
     Http2,
     Response,
+    Status,
     Timeout,
     Other,
 }
@@ -92,6 +93,12 @@ fn of_error(backend: &Backend<'_>, stage: Stage, setting: Option<&Setting>, age:
             "has a timeout within which the backend has not responded",
             "raise the timeout, or find out why the backend is slow",
         ),
+        (Stage::Status, _) => {
+            let message = format!("gets only server errors (5xx) from a ready endpoint of {id}");
+            let fix = Fix::guess("read the logs of the backend")
+                .command(format!("orlop logs -f {}", id.arguments()));
+            return Finding::broken("BackendAnswersErrors", owner, message).fix(fix);
+        }
         (Stage::Response, _) => {
             let message =
                 format!("gets responses from {id} that are not HTTP/1.1, so clients get status 502");
@@ -261,7 +268,8 @@ fn contradicted_by_probe(
 
 impl Stage {
     fn of(message: &str) -> Self {
-        let stages: [(Self, &[&str]); 6] = [
+        let stages: [(Self, &[&str]); 7] = [
+            (Self::Status, &["consecutive server errors"]),
             (Self::Certificate, &["certificate", "unknownca"]),
             (Self::Handshake, &["corrupt message", "handshake", "fatal alert", "peer is incompatible"]),
             (Self::Http2, &["http2", "http/2", "frame with invalid size"]),
