@@ -1,11 +1,13 @@
-//! Compares pods and Services before and after a scenario.
+//! Compares pods, Services and claims before and after a scenario.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_typed::object::{Object as _, ObjectKey};
 use api_typed::pod::{is_active, is_ready, phase};
-use k8s_openapi::api::core::v1::{Pod, Service};
+use api_typed::storage;
+use apiserver_core::storage_keys;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Service};
 
 use super::report::{Report, ServiceEffect, WorkloadEffect};
 use crate::object_id::ObjectId;
@@ -16,13 +18,18 @@ pub(super) struct Baseline {
     pods: BTreeMap<ObjectKey, Arc<Pod>>,
     /// Owners that could not create their pods anyway.
     failures: BTreeSet<(usize, ObjectKey)>,
+    claims: BTreeMap<String, PersistentVolumeClaim>,
 }
 
 // === impl Baseline ===
 
 impl Baseline {
     pub fn of(cluster: &Cluster<'_>) -> Self {
-        Self { pods: cluster.nodes.pods.clone(), failures: cluster.failures.keys().cloned().collect() }
+        Self {
+            pods: cluster.nodes.pods.clone(),
+            failures: cluster.failures.keys().cloned().collect(),
+            claims: lasting_claims(cluster),
+        }
     }
 
     /// Whether the scenario has created a pod.
@@ -46,6 +53,12 @@ impl Baseline {
             } else if ready_after < ready_before && !is_expected {
                 let pods = count_pods(ready_before - ready_after);
                 report.problems.push(format!("{name} loses {pods} without a replacement"));
+            }
+        }
+        let remaining = lasting_claims(cluster);
+        for (uid, claim) in &self.claims {
+            if !remaining.contains_key(uid) && reclaim_policy(cluster, claim).as_deref() != Some("Retain") {
+                report.problems.push(format!("{} is deleted with its data", ObjectId::of(claim).arguments()));
             }
         }
         for (id, message) in cluster.failures.iter().filter(|(id, _)| !self.failures.contains(*id)) {
@@ -92,6 +105,25 @@ impl Baseline {
         });
         changed.map(|(workload, effect)| WorkloadEffect { workload, ..effect }).collect()
     }
+}
+
+/// Returns the claims that have a volume and are not being deleted, by UID. Those that a pod owns are temporary.
+fn lasting_claims(cluster: &Cluster<'_>) -> BTreeMap<String, PersistentVolumeClaim> {
+    let claims =
+        cluster.api.state().snapshot.prefix(storage_keys::prefix("", "persistentvolumeclaims").as_bytes());
+    let claims =
+        claims.filter_map(|(_, entry)| api_typed::json::decode::<PersistentVolumeClaim>(&entry.value).ok());
+    claims
+        .filter(|claim| !claim.is_terminating() && claim.controller().is_none_or(|owner| owner.kind != "Pod"))
+        .filter(|claim| storage::volume_name(claim).is_some())
+        .map(|claim| (claim.uid().to_owned(), claim))
+        .collect()
+}
+
+/// Returns the reclaim policy of a claim's volume; `None` if there is no volume.
+fn reclaim_policy(cluster: &Cluster<'_>, claim: &PersistentVolumeClaim) -> Option<String> {
+    let json = cluster.api.stored("", "persistentvolumes", "", storage::volume_name(claim)?)?;
+    api_typed::json::decode::<PersistentVolume>(json).ok()?.spec?.persistent_volume_reclaim_policy
 }
 
 /// Returns the object that users manage a pod with.
