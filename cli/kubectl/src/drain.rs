@@ -289,9 +289,9 @@ impl DrainArgs {
         match (controller, self.force) {
             (Some(_), _) => PodDeleteStatus::Evict,
             (None, true) => PodDeleteStatus::EvictWithWarning("deleting Pods that declare no controller"),
-            (None, false) => PodDeleteStatus::Error(
-                "cannot delete Pods that declare no controller (use --force to override)",
-            ),
+            (None, false) => {
+                PodDeleteStatus::Error("Pods that declare no controller (use --force to override)")
+            }
         }
     }
 
@@ -431,7 +431,7 @@ mod tests {
         check(
             json!({}),
             [false; 3],
-            PodDeleteStatus::Error("cannot delete Pods that declare no controller (use --force to override)"),
+            PodDeleteStatus::Error("Pods that declare no controller (use --force to override)"),
         );
         check(
             json!({}),
