@@ -19,6 +19,10 @@ terminal.open(element);
 // Tab belongs to the program, so Shift+Tab is the way out with a keyboard.
 terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
 terminal.onData((keys) => keys.match(/.{1,5000}/gsu)?.forEach(send));
+// For screen readers, xterm.js ignores text that comes without a key, such as that of an emoji picker.
+let isKeyDown = false;
+for (const type of ["keydown", "keyup", "blur"]) addEventListener(type, () => (isKeyDown = type === "keydown"), true);
+addEventListener("input", ({ inputType, data }) => inputType === "insertText" && !isKeyDown && terminal.input(data));
 terminal.focus();
 
 new ResizeObserver(() => {

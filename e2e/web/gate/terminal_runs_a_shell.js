@@ -30,8 +30,8 @@ await scenario(async () => {
   await eventually(async () => assert.ok((await columns()) < before));
 
   await enter("/tool upper");
-  await enter("running");
-  await shows(screen, /RUNNING/);
+  await enter("running 哈!");
+  await shows(screen, /RUNNING 哈!/);
   await tab.page.keyboard.press("Control+c");
   await shows(screen, /\^C.*#/);
 
