@@ -119,7 +119,7 @@ fn policy(path: &str, content: &str) -> Option<String> {
 
 fn gzip(content: &str) -> Option<Vec<u8>> {
     let mut compressed = Vec::new();
-    GzEncoder::new(content.as_bytes(), Compression::default()).read_to_end(&mut compressed).ok()?;
+    GzEncoder::new(content.as_bytes(), Compression::best()).read_to_end(&mut compressed).ok()?;
     Some(compressed)
 }
 

@@ -29,13 +29,16 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 const SUBPROTOCOL: &str = "orlop";
 
 /// Headers of each response that does not set them itself.
-const DEFAULT_HEADERS: [(&str, &str); 6] = [
+const DEFAULT_HEADERS: &[(&str, &str)] = &[
     ("cache-control", "no-store"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+];
+/// Further default headers, which mean nothing for scripts and style sheets.
+const DOCUMENT_HEADERS: &[(&str, &str)] = &[
     ("content-security-policy", "default-src 'none'; frame-ancestors 'none'"),
     ("cross-origin-opener-policy", "same-origin"),
-    ("cross-origin-resource-policy", "same-origin"),
     ("referrer-policy", "same-origin"),
-    ("x-content-type-options", "nosniff"),
 ];
 
 /// State of all routes.
@@ -121,7 +124,11 @@ async fn guard(State(server): State<Arc<Server>>, request: Request, next: Next) 
     } else {
         (StatusCode::FORBIDDEN, "Forbidden: use the address that `orlop ui` has printed\n").into_response()
     };
-    for (name, value) in DEFAULT_HEADERS {
+    let media_type =
+        response.headers().get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok()?.split(';').next());
+    let further =
+        if matches!(media_type, Some("text/javascript" | "text/css")) { &[] } else { DOCUMENT_HEADERS };
+    for &(name, value) in DEFAULT_HEADERS.iter().chain(further) {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
     response
