@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use client::core::writes::PatchType;
 use explain_core::fix::WriteRequest;
-use explain_core::plan::PlanSpec;
+use explain_core::plan::{Action as Outcome, PlanSpec};
 use explain_core::{ObjectId, Risk};
 use futures::future::BoxFuture;
 use kubectl::error::{Result, message};
@@ -87,6 +87,10 @@ pub async fn run(stream: &mut Stream) -> Result<()> {
     };
     // A cluster that is too busy for a plan may need the action most.
     let plan = match admin::plan::ask(&session.client, &spec).await {
+        // Dry runs do not add up, so only the plan finds that a later write exceeds a quota.
+        Ok(report) if report.changes.iter().skip(1).any(|change| change.action == Outcome::Refused) => {
+            return message(format!("only a part of this could be applied: {}", report.problems.join("; ")));
+        }
         Ok(report) => json!(report),
         Err(error) => json!({"verdict": "Unknown", "incomplete": error_text(&error.into())}),
     };
@@ -122,6 +126,12 @@ fn patch(found: &ResourceInfo, subresource: Option<&str>, kind: PatchType, body:
         body,
         changes: Vec::new(),
     }
+}
+
+/// Returns the risk of a StatefulSet that deletes its claims `when` it is scaled or deleted. Not all users get a plan.
+fn retention_risk(found: &ResourceInfo, when: &str) -> Option<Risk> {
+    (found.value["spec"]["persistentVolumeClaimRetentionPolicy"][when] == "Delete")
+        .then_some(Risk::DeletesData)
 }
 
 /// Returns the permission for a verb if the action `applies` to the object.

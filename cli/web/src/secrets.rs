@@ -1,13 +1,16 @@
 //! Removes the values of a Secret before it is sent to a browser.
 
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::core::v1::Secret;
+use kubectl::error::{Result, message};
 use serde_json::Value;
 
-/// Replacement of a value. It is not Base64, so the API server refuses it as the value of a key.
+/// Replacement of a value.
 const HIDDEN: &str = "(hidden)";
 
 /// Whether an object is a Secret.
 pub fn is_secret(object: &Value) -> bool {
-    object["apiVersion"] == "v1" && object["kind"] == "Secret"
+    object["apiVersion"] == "v1" && object["kind"] == Secret::KIND
 }
 
 /// Returns an object as the page shows it: without managed fields, and without the values of a Secret.
@@ -22,6 +25,23 @@ pub fn displayed(object: &Value) -> Value {
         }
     }
     object
+}
+
+/// Refuses a manifest or patch of a Secret that would store the replacement of a value.
+pub fn check_values(written: &Value) -> Result<()> {
+    let maps = ["/data", "/stringData", "/metadata/annotations"].map(|map| written.pointer(map)?.as_object());
+    match maps.into_iter().flatten().flatten().find(|(_, value)| *value == HIDDEN) {
+        Some((key, _)) => {
+            message(format!("the key {key} would be set to the text {HIDDEN}; enter its real value"))
+        }
+        None => Ok(()),
+    }
+}
+
+#[test]
+fn a_hidden_value_is_never_written() {
+    let check = |value| check_values(&serde_json::json!({"stringData": {"key": value}}));
+    assert!(check(HIDDEN).is_err() && check("secret").is_ok());
 }
 
 #[test]

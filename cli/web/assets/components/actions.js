@@ -37,8 +37,8 @@ const YamlForm = ({ params, set }) => html`
 `;
 
 const DRAIN_FLAGS = {
-  deleteEmptyDirData: "Evict pods with emptyDir volumes, and delete that data",
-  force: "Evict pods without a controller, which nothing replaces",
+  deleteEmptyDirData: "Evict pods with emptyDir volumes, and delete that data (--delete-emptydir-data)",
+  force: "Evict pods without a controller, which nothing replaces (--force)",
 };
 const DrainForm = ({ params, set }) =>
   Object.entries(DRAIN_FLAGS).map(
@@ -194,7 +194,7 @@ function Outcome({ preview, error, isLost, isConfirmed, progress }) {
     ${risks.map((risk) => RISKS[risk]).map(({ health, text }) => health && html`
       <${Note} health=${health}><strong>${text}</strong><//>
     `)}
-    <${Plan} plan=${{ ...plan, changes }} />
+    <${Plan} plan=${{ ...plan, changes }} hasRisk=${risks.some((risk) => RISKS[risk].health)} />
     ${evicted && html`
       <details>
         <summary>Cordons the node and evicts ${count(evicted.length, "pod")}</summary>

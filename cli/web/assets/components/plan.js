@@ -25,14 +25,14 @@ function podEffect({ stopped, started, preempted, pending, readyBefore, readyAft
 const serviceEffect = ({ before, after, fewest }) =>
   `${before} → ${count(after, "ready endpoint")}, at least ${fewest} meanwhile`;
 
-export function Plan({ plan }) {
+export function Plan({ plan, hasRisk }) {
   const { verdict, incomplete, quorum, omitted, problems = [], assumptions = [] } = plan;
   const row = (id, text) => html`<dt>${objectName(id)} <small>${id.namespace}</small></dt><dd>${text}</dd>`;
   const fields = (lines) => lines.map((line) => html`<p><code>${line}</code></p>`);
   return html`
     <div class="stack">
-      <${Note} health=${HEALTH[verdict]}>
-        ${verdict === "Healthy" && html`<p>No problem appeared on a copy of the cluster.</p>`}
+      <${Note} health=${hasRisk && verdict === "Healthy" ? "neutral" : HEALTH[verdict]}>
+        ${verdict === "Healthy" && html`<p>No ${hasRisk && "other "}problem appeared on a copy of the cluster.</p>`}
         ${problems.map((problem) => html`<p>${problem}</p>`)}
         ${incomplete && html`<p>The effects are not fully known, because ${incomplete}.</p>`}
       <//>

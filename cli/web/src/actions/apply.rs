@@ -4,6 +4,7 @@ use kubectl::error::{Result, message};
 use kubectl::manifest;
 
 use super::{Action, Prepared};
+use crate::secrets::{check_values, is_secret};
 use crate::session::selected_namespace;
 use crate::stream::Stream;
 
@@ -17,6 +18,9 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let documents = manifest::parse(stream.text("yaml").as_bytes(), "the manifest")?;
     let mut writes = Vec::new();
     for object in manifest::resolve(&cli, documents).await? {
+        if is_secret(&object.value) {
+            check_values(&object.value)?;
+        }
         let write = admin::plan::apply_request(&cli.client, &object).await?;
         if writes.iter().any(|earlier: &super::WriteRequest| earlier.object == write.object) {
             return message(format!("the manifest contains {} twice; remove one", write.object));

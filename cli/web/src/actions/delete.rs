@@ -6,7 +6,7 @@ use explain_core::fix::WriteRequest;
 use kubectl::error::Result;
 use serde_json::json;
 
-use super::{Action, Prepared, access_if, id_of};
+use super::{Action, Prepared, access_if, id_of, retention_risk};
 use crate::stream::Stream;
 
 pub const ACTION: Action = Action {
@@ -25,6 +25,9 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
         body: json!({"preconditions": {"uid": found.value["metadata"]["uid"]}, "propagationPolicy": "Background"}),
         changes: Vec::new(),
     };
-    let risks = evident_risk(&Write::delete(id_of(&found))).into_iter().collect();
+    let risks = evident_risk(&Write::delete(id_of(&found)))
+        .or(retention_risk(&found, "whenDeleted"))
+        .into_iter()
+        .collect();
     Ok(Prepared { risks, ..Prepared::new(format!("orlop delete {}", write.object.arguments()), [write]) })
 }

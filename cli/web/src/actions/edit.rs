@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::writes::desired_state;
 use super::{Action, Prepared, access_if, id_of, patch};
-use crate::secrets::{displayed, is_secret};
+use crate::secrets::{check_values, displayed, is_secret};
 use crate::stream::Stream;
 
 pub const ACTION: Action = Action {
@@ -37,6 +37,9 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
     let Some((kind, body)) = edit_patch(&found.api, &original, &desired_state(edited)) else {
         return message("you have not changed anything");
     };
+    if is_secret(&found.value) {
+        check_values(&body)?;
+    }
     Ok(Prepared::new(format!("orlop edit {}", id_of(&found).arguments()), [patch(&found, None, kind, body)]))
 }
 

@@ -1,6 +1,8 @@
 //! Action that replaces the pods of a workload.
 
 use client::core::writes::PatchType;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::Deployment;
 use kubectl::error::Result;
 use kubectl::rollout::restart_patch;
 
@@ -10,7 +12,11 @@ use crate::stream::Stream;
 pub const ACTION: Action = Action {
     name: "restart",
     accesses: |found| {
-        access_if(found.api.resource.group == "apps" && restart_patch(found).is_ok(), "patch", found)
+        access_if(
+            found.api.resource.group == Deployment::GROUP && restart_patch(found).is_ok(),
+            "patch",
+            found,
+        )
     },
     prepare: |stream| Box::pin(prepare(stream)),
 };

@@ -4,7 +4,7 @@ use client::core::writes::PatchType;
 use kubectl::error::{Result, message};
 use serde_json::json;
 
-use super::{Action, Prepared, id_of, patch};
+use super::{Action, Prepared, id_of, patch, retention_risk};
 use crate::session::Access;
 use crate::stream::Stream;
 
@@ -22,5 +22,8 @@ async fn prepare(stream: &Stream) -> Result<Prepared> {
         return message("the number of replicas must be a whole number, 0 or more");
     };
     let write = patch(&found, Some("scale"), PatchType::Merge, json!({"spec": {"replicas": replicas}}));
-    Ok(Prepared::new(format!("orlop scale {} --replicas {replicas}", id_of(&found).arguments()), [write]))
+    let shrinks = found.value["spec"]["replicas"].as_i64() > Some(replicas.into());
+    let risks = retention_risk(&found, "whenScaled").filter(|_| shrinks).into_iter().collect();
+    let command = format!("orlop scale {} --replicas {replicas}", id_of(&found).arguments());
+    Ok(Prepared { risks, ..Prepared::new(command, [write]) })
 }

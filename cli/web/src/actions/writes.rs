@@ -70,10 +70,12 @@ pub async fn send_all(session: &Session, writes: &[WriteRequest], mut before: St
     let count = writes.len();
     for (index, write) in writes.iter().enumerate() {
         if let Err(error) = send(session, write, before.remove(&write.object), index + 1 < count).await {
-            let (object, why) = (&write.object, error_text(&error));
-            return message(format!(
-                "{index} of {count} changes are confirmed; that of {object} is not: {why}"
-            ));
+            let mut text = format!("the change of {} has failed: {}", write.object, error_text(&error));
+            for (title, others) in [("Applied", &writes[..index]), ("Not sent", &writes[index + 1..])] {
+                let names: Vec<String> = others.iter().map(|other| other.object.to_string()).collect();
+                text.extend((!names.is_empty()).then(|| format!(". {title}: {}", names.join(", "))));
+            }
+            return message(text);
         }
     }
     Ok(())
