@@ -26,6 +26,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
         "cli/kubectl/src/",
         "like kubectl, commands know kinds from discovery, and name those that they support",
     ),
+    ("cli/web/src/streams.rs", "the names of streams look like resources"),
     ("explain/core/src/", "explanations follow references between kinds, and name permissions as roles do"),
     ("nodeagent/src/server/listener.rs", "the kubelet API has the path `/pods`"),
     ("scheduler/core/src/resources.rs", "nodes have the resource `pods`"),

@@ -7,7 +7,7 @@ import { html, useLayoutEffect, useRef, useState } from "/html.js";
 const SHELL = ["sh", "-c", "export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh"];
 const DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container";
 
-export function Terminal({ id }) {
+export function Terminal({ id, offered }) {
   const namespace = useNamespace(id);
   const list = useStream("pods", id.kind !== "Pod" && { namespace, object: id });
   const pods =
@@ -52,7 +52,7 @@ export function Terminal({ id }) {
           value=${form.command}
           onInput=${field("command")}
         />
-        <button class="primary" disabled=${!container}>Start</button>
+        <button class="primary" disabled=${!container || !offered.includes("terminal")}>Start</button>
       </form>
       <${Gaps} gaps=${list.error && [list.error]} />
       ${session ? html`<${Screen} key=${session.key} params=${session.params} />` : html`

@@ -13,6 +13,8 @@ use admin::status::report::Health;
 use api::component::revision::POD_TEMPLATE_HASH;
 use api::selector::LabelSelector;
 use explain_core::ObjectId;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::batch::v1::CronJob;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -95,7 +97,8 @@ pub(super) fn gaps(observation: &Observation) -> Vec<String> {
 pub(super) fn all(observation: &Observation, marks: &Marks<'_>, pods: &[Arc<Pod>]) -> Vec<Application> {
     let mut workloads: BTreeMap<ObjectId, Workload<'_>> = BTreeMap::new();
     for (source, kind, section) in WORKLOADS {
-        for object in readable(observation, source).filter(|it| fields::controller_kind(it) != "CronJob") {
+        for object in readable(observation, source).filter(|it| fields::controller_kind(it) != CronJob::KIND)
+        {
             workloads.entry(id_of(source, kind, object)).or_default().object = Some((object, section));
         }
     }

@@ -107,6 +107,9 @@ fn state(observation: &Observation, report: &Report, problems: &[Problem]) -> St
         (Health::Unknown, _) if observation.objects(PODS).is_err() => format!("The state{place} is unknown."),
         (Health::Unknown, _) => format!("No problem was found{place}, but not everything could be checked."),
         (Health::Progressing, _) => format!("Nothing is broken{place}, but some parts are not ready yet."),
+        (Health::Warning, Some((_, finding))) if finding.reason == "NotChecked" => {
+            format!("Everything is running{place}, but some observations are missing.")
+        }
         (Health::Warning, _) => format!("Everything is running{place}, with warnings."),
         (Health::Healthy, _) => format!("Everything is running{place}."),
     };

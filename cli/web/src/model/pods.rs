@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use admin::status::fields::{self, items};
+use admin::status::fields::items;
 use admin::status::observation::{JOBS, Observation, PODS, Reading};
 use admin::status::pod_health::{self, START_DEADLINE};
 use admin::status::report::Health;
@@ -10,7 +10,7 @@ use api::component::json;
 use api::component::revision::POD_TEMPLATE_HASH;
 use explain_core::ObjectId;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;
 use serde_json::Value;
@@ -94,7 +94,7 @@ fn controller_above(observation: &Observation, pod: &Value, controller: &ObjectI
     let ObjectId { namespace, name, .. } = controller;
     if controller.is::<Job>() {
         let job = observation.get(JOBS, namespace, name).ok()??;
-        return controller_of(namespace, job).filter(|_| fields::controller_kind(job) == "CronJob");
+        return controller_of(namespace, job).filter(ObjectId::is::<CronJob>);
     }
     let hash =
         pod["metadata"]["labels"][POD_TEMPLATE_HASH].as_str().filter(|_| controller.is::<ReplicaSet>())?;

@@ -20,7 +20,8 @@ pub async fn run(stream: &Stream) -> Result<()> {
 }
 
 async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
-    let (namespace, params) = match decode::<Option<ObjectId>>(&stream.params["object"])? {
+    let object: Option<ObjectId> = decode(&stream.params["object"])?;
+    let (namespace, params) = match object.clone() {
         Some(ObjectId { kind, namespace, name, .. }) => {
             let fields =
                 [field_equals("involvedObject.kind", &kind), field_equals("involvedObject.name", &name)];
@@ -45,6 +46,8 @@ async fn read(stream: &Stream) -> Result<(Value, Refresh)> {
             "count": number(event, "/series/count").max(number(event, "/count")),
         })
     });
+    // Kinds of different groups can have the same name.
+    let rows = rows.filter(|row| object.as_ref().is_none_or(|id| row["object"]["group"] == id.group));
     let text =
         |row: &Value| ["/type", "/reason", "/message", "/object/name"].map(|it| text_at(row, it)).join(" ");
     let mut page = decode::<Paging>(&stream.params)?.select(50, rows, text);

@@ -6,6 +6,11 @@ use admin::status::fields::{self, items, text_at};
 use api::url_encoding::encode;
 use client::core::object::RestMapping;
 use explain_core::ObjectId;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::networking::v1::Ingress;
 use kubectl::error::{Result, message};
 use serde_json::{Map, Value, json};
 
@@ -19,7 +24,7 @@ const INTERVAL: Refresh = Refresh::After(Duration::from_secs(5));
 const TRAFFIC_SECONDS: u64 = 60;
 
 fn histories(plural: &'static str) -> RestMapping {
-    RestMapping::new("history.orlop.dev", "v1alpha1", "", plural, plural != "nodehistories")
+    RestMapping::new(api::history::GROUP, "v1alpha1", "", plural, plural != "nodehistories")
 }
 
 /// Returns the resource with the history of an object, and the query that selects it.
@@ -27,13 +32,13 @@ fn history_of(id: &ObjectId) -> Option<(RestMapping, String)> {
     let by_name = format!("fieldSelector={}", encode(&format!("metadata.name={}", id.name)));
     let by_owner = format!("owner={}", encode(&format!("{}/{}", id.kind, id.name)));
     let (plural, query) = match (id.group.as_str(), id.kind.as_str()) {
-        ("", "Node") => ("nodehistories", by_name),
-        ("", "Pod") => ("podhistories", by_name),
-        ("", "PersistentVolumeClaim") => ("volumehistories", by_name),
-        ("apps", "Deployment" | "StatefulSet" | "DaemonSet") | ("batch", _) => {
+        ("", Node::KIND) => ("nodehistories", by_name),
+        ("", Pod::KIND) => ("podhistories", by_name),
+        ("", PersistentVolumeClaim::KIND) => ("volumehistories", by_name),
+        (Deployment::GROUP, Deployment::KIND | StatefulSet::KIND | DaemonSet::KIND) | (Job::GROUP, _) => {
             ("workloadhistories", by_owner)
         }
-        ("networking.k8s.io", "Ingress") | ("gateway.networking.k8s.io", "HTTPRoute" | "GRPCRoute") => {
+        (Ingress::GROUP, Ingress::KIND) | ("gateway.networking.k8s.io", "HTTPRoute" | "GRPCRoute") => {
             ("routehistories", by_owner)
         }
         _ => return None,

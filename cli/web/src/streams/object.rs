@@ -4,6 +4,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::core::object::RestMapping;
 use explain_core::ObjectId;
+use k8s_openapi::Resource as _;
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use kubectl::error::{Result, message};
 use serde_json::json;
@@ -37,7 +40,8 @@ pub async fn offers(stream: &Stream) -> Result<()> {
     let read = || async {
         let found = stream.object().await?;
         let list_pods = || vec![Access::to_all("list", &RestMapping::of::<Pod>(), &id.namespace, "")];
-        let is_workload = matches!(&*id.group, "apps" | "batch") && found.value["spec"].is_object();
+        let is_workload =
+            matches!(&*id.group, Deployment::GROUP | Job::GROUP) && found.value["spec"].is_object();
         let mut candidates = vec![
             ("summary", Some(Vec::new())),
             ("yaml", Some(Vec::new())),

@@ -1,4 +1,4 @@
-//! Stream of the revisions of a workload, the latest first, each with its difference from the one before.
+//! Stream of the revisions of a workload, the latest first, each with its difference from the previous one.
 
 use std::time::Duration;
 
