@@ -2,9 +2,14 @@
 
 pub use super::gateway::certificates::{DEFAULT_SECRET, secret_problem};
 pub use super::gateway::classes::class_of;
+pub use super::gateway::gateway_api::attachment::{
+    allows_kind, listener_protocol, names_listener, shares_hostname,
+};
 pub use super::gateway::gateway_api::resolver::allows_namespace;
-pub use super::gateway::hostname::{contains as hostname_contains, intersect as hostnames_intersect};
-pub use super::gateway::ingress::paths::{has_regex_paths, path_match_in};
+pub use super::gateway::gateway_api::rule::request_match;
+pub use super::gateway::hostname::contains as hostname_contains;
+pub use super::gateway::ingress::dry_run::IngressObjects;
+pub use super::gateway::ingress::paths::path_match_in;
 pub use super::gateway::ingress::served::{covers as ingress_host_covers, path_text};
 pub use super::gateway::ingress::{SECRET_PREFIX as INGRESS_SECRET_PREFIX, dialect};
 pub use super::gateway::publisher::has_problems;

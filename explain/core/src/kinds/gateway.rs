@@ -1,10 +1,11 @@
 //! Gateways: their class, listeners and certificates, and what all requests through the nodes' gateways share.
 
+pub(super) mod routing;
+
 use annotations_core::class::{CONTROLLER_NAME, OWN_CLASS};
 use api_typed::condition::HasConditions;
 use api_typed::gateway_api::{Gateway, GatewayClass, GatewayKind};
 use api_typed::object::Object;
-use gateway_core::model::PathMatch;
 use k8s_openapi::api::core::v1::{Node, Secret};
 use serde_json::Value;
 
@@ -162,12 +163,4 @@ pub fn port_problem(cx: &Context<'_>, id: &ObjectId, ports: &[u16]) -> Option<Fi
 /// Returns the path of a request, without its query.
 pub fn request_path(to: &Destination) -> &str {
     to.path.split('?').next().filter(|path| !path.is_empty()).unwrap_or("/")
-}
-
-/// Returns the candidate that gets a path: the one with the highest precedence, and of these the first.
-pub fn best_match<T>(candidates: Vec<(PathMatch, T)>, path: &str) -> Option<T> {
-    let matching = candidates.into_iter().filter(|(condition, _)| condition.matches(path));
-    matching
-        .reduce(|best, next| if best.0.is_shadowed_by(&next.0, &[path]) { next } else { best })
-        .map(|(_, found)| found)
 }

@@ -8,7 +8,7 @@ use api_typed::gateway_api::{
     GROUP, Gateway, GatewayKind, ListenerSpec, Reference, ReferenceGrant, RouteKind, RouteSpec,
 };
 use api_typed::object::Object;
-use controller_core::network_rules::{PortRef, allows_namespace, hostnames_intersect};
+use controller_core::network_rules::{PortRef, allows_namespace, names_listener, shares_hostname};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use serde_json::{Value, json};
 
@@ -144,7 +144,7 @@ impl<'a> Route<'a> {
         };
         let all = &gateway.spec.listeners;
         let mut listeners: Vec<(usize, &ListenerSpec)> =
-            all.iter().enumerate().filter(|(_, it)| is_named(parent, it)).collect();
+            all.iter().enumerate().filter(|(_, it)| names_listener(parent, it)).collect();
         let Some(&named) = listeners.first() else {
             return Ok(Some(attachment::not_named(&self.id, &id, all, parent, field)));
         };
@@ -160,10 +160,7 @@ impl<'a> Route<'a> {
         let Some(&first) = listeners.first() else {
             return Ok(not_allowed(attachment::kind_refused(&id, named, &self.id.kind)));
         };
-        let has_hostname = |listener: &ListenerSpec| {
-            self.spec.hostnames.is_empty()
-                || self.spec.hostnames.iter().any(|name| hostnames_intersect(name, &listener.hostname))
-        };
+        let has_hostname = |listener: &ListenerSpec| shares_hostname(self.spec, listener);
         let meant = listeners.iter().copied().find(|(_, it)| has_hostname(it)).unwrap_or(first);
         let namespace = cx.get::<Namespace>("", &self.id.namespace)?;
         let is_same = id.namespace == self.id.namespace;
@@ -290,12 +287,6 @@ impl<'a> Route<'a> {
             Fix::simulated("create the ReferenceGrant").write(Write::create(grant, json!({"spec": spec})));
         Finding::broken("RefNotPermitted", self.id.clone(), message).fix(fix)
     }
-}
-
-/// Whether a reference to a Gateway includes a listener.
-fn is_named(parent: &Reference, listener: &ListenerSpec) -> bool {
-    parent.section_name.as_ref().is_none_or(|name| *name == listener.name)
-        && parent.port.is_none_or(|port| port == i32::from(listener.port))
 }
 
 #[test]

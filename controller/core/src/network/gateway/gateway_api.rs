@@ -4,13 +4,14 @@
 //! route becomes attachments to them.
 
 mod address;
+pub(crate) mod attachment;
 mod backend_tls;
 mod class;
 mod gateway;
 mod listener;
 pub(crate) mod resolver;
 mod route;
-mod rule;
+pub(crate) mod rule;
 mod shadowing;
 mod status;
 

@@ -4,6 +4,7 @@
 //! share one route table, so the fragment of an Ingress depends only on those of its namespace that match its hostnames.
 
 mod backends;
+pub(crate) mod dry_run;
 pub(crate) mod paths;
 mod routes;
 pub(crate) mod served;
@@ -134,25 +135,14 @@ impl Controller for IngressController {
 fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) {
     let addresses = public_addresses::select(cache.all::<Node>().map(AsRef::as_ref));
     let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-    let (classes, mut sizes, mut served) = (classes::all(cache), BTreeMap::<&str, Size>::new(), Vec::new());
-    for ingress in by_age::<Ingress>(cache) {
-        match (dialect(&classes, ingress), &ingress.spec) {
-            // Also while it is terminating: a shorter path of another Ingress would get its requests without its restrictions.
-            (Ok(dialect), Some(spec)) => {
-                let references = References { cache: *cache, tls, namespace: ingress.namespace() };
-                let fits = sizes.entry(ingress.namespace()).or_default().try_add(spec);
-                served.push(Served::new(ingress, spec, dialect, references, fits));
-            }
-            (dialect, _) => {
-                if publication.was_published(ingress.uid()) {
-                    publication.write(status(ingress, &[]));
-                }
-                if let Err(problem @ NotServed::MissingClass(_)) = dialect {
-                    publication.report_unserved(&InvolvedObject::of(ingress), problem.to_string());
-                }
-            }
+    let served = served_ingresses(cache, tls, &mut |ingress, reason| {
+        if publication.was_published(ingress.uid()) {
+            publication.write(status(ingress, &[]));
         }
-    }
+        if let Some(problem @ NotServed::MissingClass(_)) = reason {
+            publication.report_unserved(&InvolvedObject::of(ingress), problem.to_string());
+        }
+    });
     let hosts = Hosts::new(&served);
     for each in &served {
         let references = References { cache: *cache, tls, namespace: each.ingress.namespace() };
@@ -167,6 +157,27 @@ fn translate(cache: &Cache, tls: &TlsReader, publication: &mut Publication<'_>) 
         let is_reachable = each.fits && has_host && published.is_ok();
         publication.write(status(each.ingress, if is_reachable { &addresses } else { &[] }));
     }
+}
+
+/// Returns the Ingresses of Orlop's classes, the oldest first. `skip` gets the others.
+fn served_ingresses<'a>(
+    cache: &Cache<'a>,
+    tls: &TlsReader,
+    skip: &mut dyn FnMut(&Ingress, Option<NotServed>),
+) -> Vec<Served<'a>> {
+    let (classes, mut sizes, mut served) = (classes::all(cache), BTreeMap::<&str, Size>::new(), Vec::new());
+    for ingress in by_age::<Ingress>(cache) {
+        match (dialect(&classes, ingress), &ingress.spec) {
+            // Also while it is terminating: a shorter path of another Ingress would get its requests without its restrictions.
+            (Ok(dialect), Some(spec)) => {
+                let references = References { cache: *cache, tls, namespace: ingress.namespace() };
+                let fits = sizes.entry(ingress.namespace()).or_default().try_add(spec);
+                served.push(Served::new(ingress, spec, dialect, references, fits));
+            }
+            (dialect, _) => skip(ingress, dialect.err()),
+        }
+    }
+    served
 }
 
 /// Returns the fragment of an Ingress, and its problems.
@@ -226,6 +237,15 @@ fn route_table(port: u16) -> String {
     format!("ingress:{port}")
 }
 
+fn host(port: u16, hostname: &str, protocol: Protocol) -> Host {
+    let is_http = matches!(protocol, Protocol::Http(_) | Protocol::Https(..));
+    let host = VirtualHost {
+        route_table: is_http.then(|| route_table(port)),
+        ..VirtualHost::new(hostname, protocol)
+    };
+    Host { id: host_id(hostname, port), address: Address::All, port, host }
+}
+
 fn host_id(hostname: &str, port: u16) -> String {
     format!("{hostname}:{port}")
 }
@@ -279,12 +299,7 @@ impl<'a> Translation<'a> {
     }
 
     fn add_host(&mut self, port: u16, hostname: &str, protocol: Protocol) {
-        let is_http = matches!(protocol, Protocol::Http(_) | Protocol::Https(..));
-        let host = VirtualHost {
-            route_table: is_http.then(|| route_table(port)),
-            ..VirtualHost::new(hostname, protocol)
-        };
-        self.fragment.hosts.push(Host { id: host_id(hostname, port), address: Address::All, port, host });
+        self.fragment.hosts.push(host(port, hostname, protocol));
     }
 
     fn report(&mut self, problem: impl Display) {

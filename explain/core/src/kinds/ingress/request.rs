@@ -1,23 +1,31 @@
 //! The way of one request through the Ingresses of a namespace.
 
+use std::sync::Arc;
+
 use annotations_core::class::Dialect;
 use annotations_core::reading::Reading;
 use api_typed::object::Object;
+use api_typed::traefik::{self, Middleware};
+use client_core::object::ObjectRef;
 use controller_core::network_rules::{
-    dialect, has_regex_paths, ingress_host_covers, path_match_in, path_text,
+    IngressObjects, dialect, ingress_host_covers, path_match_in, path_text,
 };
-use gateway_core::model::PathMatch;
-use k8s_openapi::api::networking::v1::Ingress;
+use gateway_core::fragment::Fragment;
+use gateway_core::model::{Filter, PathMatch, Route};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
+use serde_json::json;
 
 use super::{
     Path, annotation_problems, backend_problem, certificate_problems, classes, effects, not_served, paths,
     published, reading,
 };
 use crate::context::{Context, ExplainResult};
+use crate::kinds::gateway::routing::{self, Outcome};
 use crate::kinds::service::or_healthy;
 use crate::kinds::{gateway, tls_secret};
 use crate::near_match::closest;
-use crate::{Destination, Finding, Fix, ObjectId, Verdict, Write};
+use crate::{Destination, Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
 
 /// Ingress that Orlop serves.
 struct Served<'a> {
@@ -50,21 +58,23 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     if is_tls {
         findings.extend(tls_problems(cx, &id, &served, &to.host));
     }
-    let path = gateway::request_path(to);
-    let by_rule = select(&served, &to.host, path)
-        .map(|(each, path)| (each, format!("{}.backend", path.field), &path.spec.backend));
-    let by_default = || {
-        let mut defaults: Vec<_> = served
-            .iter()
-            .filter_map(|each| Some((each, each.ingress.spec.as_ref()?.default_backend.as_ref()?)))
-            .collect();
-        defaults.sort_by_key(|(each, _)| {
-            !paths(each.ingress).iter().any(|path| ingress_host_covers(path.host, &to.host))
-        });
-        defaults.first().map(|&(each, backend)| (each, "spec.defaultBackend".to_owned(), backend))
+    let fragments = fragments(cx, &id.namespace, &all)?;
+    let select = |to: &Destination| routing::select(fragments.clone(), to).map(|it| it.outcome);
+    let outcome = match select(to) {
+        // With TLS passthrough, the backend of the path `/` gets the connection.
+        Some(Outcome::Relayed) => select(&Destination::tcp(&to.host, 80)),
+        outcome => outcome,
     };
-    let Some((winner, field, backend)) = by_rule.or_else(by_default) else {
-        findings.push(no_rule(ingress, &to.host, path));
+    let route = match outcome {
+        Some(Outcome::Route(route)) => Some(route),
+        Some(Outcome::BadRequest(reason)) => return Ok(vec![routing::bad_request(id, to, reason)]),
+        _ => None,
+    };
+    let named = |name: &str| served.iter().find(|each| each.ingress.name() == name);
+    let winner = route.as_ref().and_then(|route| named(route.name.rsplit('/').next()?));
+    let Some((route, winner)) = route.zip(winner) else {
+        let omitted = named(&id.name).and_then(|own| omitted_port(own, is_tls));
+        findings.push(omitted.unwrap_or_else(|| no_rule(ingress, &to.host, gateway::request_path(to))));
         return Ok(findings);
     };
     let owner = ObjectId::of(winner.ingress);
@@ -77,6 +87,17 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     }
     let blocks = annotation_problems(winner.ingress, winner.dialect);
     findings.extend(blocks.into_iter().filter(|finding| finding.verdict == Verdict::Broken));
+    let is_redirect =
+        route.backends.is_empty() && matches!(route.filters.last(), Some(Filter::RedirectTo(_)));
+    if is_redirect {
+        let healthy = Finding::healthy("Redirected", id, format!("responds to {to} with a redirect"));
+        return Ok(or_healthy(findings, Finding { evidence: effects::evidence(winner.ingress), ..healthy }));
+    }
+    let Some((field, backend)) = origin(winner, &route) else {
+        let message = format!("sends {to} to none of its backends; its events have the reason");
+        findings.push(Finding::unknown("NoBackend", owner, message));
+        return Ok(findings);
+    };
     findings.extend(backend_problem(cx, &owner, &field, backend));
     let name = backend.service.as_ref().map_or("", |service| service.name.as_str());
     let healthy =
@@ -85,26 +106,59 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     Ok(or_healthy(findings, Finding { evidence: effects::evidence(winner.ingress), ..healthy.field(field) }))
 }
 
-/// Returns the path that gets a request: the most specific hostname comes first, then the precedence, then the age.
-fn select<'s, 'a>(served: &'s [Served<'a>], host: &str, request: &str) -> Option<(&'s Served<'a>, Path<'a>)> {
-    let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
-    for hostname in [host, wildcard.as_str(), ""] {
-        let mut candidates = Vec::new();
-        for each in served {
-            candidates.extend(
-                paths(each.ingress).into_iter().filter(|path| path.host == hostname).map(|path| (each, path)),
-            );
+/// Translates the Ingresses of a namespace with the objects that the caller may read.
+fn fragments(
+    cx: &Context<'_>,
+    namespace: &str,
+    ingresses: &[Arc<Ingress>],
+) -> Result<Vec<Fragment>, Unreadable> {
+    let read = |object: &ObjectRef| {
+        let (namespace, name) = (&*object.key.namespace, &*object.key.name);
+        if !cx.may(&Permission::new("get", "", &object.resource.plural, namespace), name) {
+            None
+        } else if object.resource.is::<Secret>() {
+            Some(json!(cx.secret_with_values(namespace, name).ok()??))
+        } else {
+            cx.get_json(&ObjectId::named::<ConfigMap>(namespace, name)).ok()?
         }
-        let uses_regex =
-            candidates.iter().any(|(each, path)| has_regex_paths(&each.reading.settings.routing, path.spec));
-        let matches = candidates.into_iter().map(|(each, path)| {
-            (path_match_in(path.spec, &each.reading, each.dialect, uses_regex), (each, path))
-        });
-        if let Some(best) = gateway::best_match(matches.collect(), request) {
-            return Some(best);
-        }
-    }
-    None
+    };
+    let may_list = cx.may(&Permission::new("list", traefik::GROUP, "middlewares", namespace), "");
+    let middlewares =
+        if may_list { cx.list::<Middleware>(namespace).unwrap_or_default() } else { Vec::new() };
+    // The answer names the permission if it is missing.
+    let services = &cx.list::<Service>(namespace).unwrap_or_default();
+    let classes = &cx.list::<IngressClass>("")?;
+    Ok(IngressObjects { ingresses, classes, services, middlewares: &middlewares, read: &read }
+        .fragments(cx.now()))
+}
+
+/// Returns the backend that a route was translated from, with its field.
+fn origin<'a>(served: &Served<'a>, route: &Route) -> Option<(String, &'a IngressBackend)> {
+    let Some(condition) = route.matches.first() else {
+        return Some((
+            "spec.defaultBackend".to_owned(),
+            served.ingress.spec.as_ref()?.default_backend.as_ref()?,
+        ));
+    };
+    let mut all = paths(served.ingress);
+    all.retain(|path| path.host == route.hostnames.first().map_or("", String::as_str));
+    let uses_regex = matches!(condition.path, PathMatch::RegexPrefix(_));
+    let translated = |path: &Path<'_>| path_match_in(path.spec, &served.reading, served.dialect, uses_regex);
+    // The path of cert-manager's solver is exact, whatever its type is.
+    let exact =
+        || all.iter().find(|path| PathMatch::Exact(path_text(path.spec).to_owned()) == condition.path);
+    let path = all.iter().find(|path| translated(path) == condition.path).or_else(exact)?;
+    Some((format!("{}.backend", path.field), &path.spec.backend))
+}
+
+/// Returns the finding that an annotation keeps the paths of an Ingress from the port of a request.
+fn omitted_port(served: &Served<'_>, is_tls: bool) -> Option<Finding> {
+    let routing = &served.reading.settings.routing;
+    let (is_omitted, protocol) =
+        if is_tls { (routing.omits_https, "HTTPS") } else { (routing.omits_http, "HTTP") };
+    let message = format!("is not served over {protocol} because of an annotation, so the response is 404");
+    let id = ObjectId::of(served.ingress);
+    is_omitted.then(|| Finding::broken("PortNotServed", id, message).field("metadata.annotations"))
 }
 
 fn tls_problems(cx: &Context<'_>, id: &ObjectId, served: &[Served<'_>], host: &str) -> Vec<Finding> {

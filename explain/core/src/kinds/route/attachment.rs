@@ -2,8 +2,9 @@
 
 use api_typed::gateway_api::{HttpRoute, ListenerSpec, Reference, RuleSpec};
 use api_typed::object::Object;
+use controller_core::network_rules::{allows_kind, listener_protocol, names_listener};
 
-use super::{Route, is_named};
+use super::Route;
 use crate::near_match::closest;
 use crate::{Context, Finding, Fix, ObjectId, Verdict, Write};
 
@@ -60,15 +61,8 @@ pub(super) fn not_named(
 
 /// Whether the protocol and `allowedRoutes.kinds` of a listener can permit a kind of route.
 pub(super) fn takes_kind(listener: &ListenerSpec, kind: &str) -> bool {
-    let fits = match listener.protocol.as_str() {
-        "HTTP" | "HTTPS" => matches!(kind, "HTTPRoute" | "GRPCRoute"),
-        "TLS" => matches!(kind, "TLSRoute" | "TCPRoute"),
-        "TCP" => kind == "TCPRoute",
-        "UDP" => kind == "UDPRoute",
-        _ => true,
-    };
-    let kinds = &listener.allowed_routes.kinds;
-    fits && (kinds.is_empty() || kinds.iter().any(|it| it.kind == kind))
+    // The status of the Gateway says whether another protocol is served.
+    listener_protocol(listener).is_none_or(|(_, kinds)| kinds.contains(&kind)) && allows_kind(listener, kind)
 }
 
 /// Returns the finding that a listener does not take the kind of a route.
@@ -112,7 +106,7 @@ pub(super) fn redirect_loop(
         other.spec.0.parent_refs.iter().any(|it| {
             it.name == gateway.name
                 && it.namespace_or(other.namespace()) == gateway.namespace
-                && is_named(it, listener)
+                && names_listener(it, listener)
         })
     });
     let verdict = if has_rival || visible.incomplete.is_some() { Verdict::Notice } else { Verdict::Broken };

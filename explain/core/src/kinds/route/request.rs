@@ -1,23 +1,25 @@
 //! The way of one request through a Gateway and its HTTPRoutes.
 
-use api_typed::gateway_api::{Gateway, HttpRoute, ListenerSpec, MatchSpec};
+use api_typed::gateway_api::{GROUP, Gateway, HttpRoute, ListenerSpec};
 use api_typed::object::Object;
-use controller_core::network_rules::hostname_contains;
-use gateway_core::model::PathMatch;
+use controller_core::network_rules::{
+    allows_namespace, hostname_contains, listener_protocol, names_listener, request_match,
+};
+use gateway_core::fragment::{Address, Attachment, Fragment, Host};
+use gateway_core::model::{self, PathMatch, Protocol, VirtualHost};
+use k8s_openapi::api::core::v1::Namespace;
 
-use super::{Route, attachment, is_named};
+use super::{Route, attachment};
 use crate::context::{Context, ExplainResult};
-use crate::kinds::gateway::{self, best_match, request_path};
+use crate::kinds::gateway::routing::{self, Outcome};
+use crate::kinds::gateway::{self, request_path};
 use crate::kinds::service::or_healthy;
 use crate::{Destination, Finding, Fix, ObjectId, Write};
 
 /// Follows a request through the route of a Gateway that gets it.
 pub fn through_gateway(cx: &Context<'_>, gateway: &Gateway, to: &Destination) -> ExplainResult {
     let id = ObjectId::of(gateway);
-    let listeners = gateway.spec.listeners.iter().enumerate().filter(|(_, listener)| accepts(listener, to));
-    let Some((index, listener)) = listeners
-        .max_by_key(|(_, it)| (!it.hostname.is_empty() && !it.hostname.starts_with('*'), it.hostname.len()))
-    else {
+    let Some((index, listener)) = select_listener(gateway, to) else {
         return Ok(vec![
             Finding::broken("NoListener", id, format!("has no listener for {to}"))
                 .field("spec.listeners")
@@ -26,28 +28,24 @@ pub fn through_gateway(cx: &Context<'_>, gateway: &Gateway, to: &Destination) ->
     };
     let mut visible = cx.list_visible::<HttpRoute>();
     visible.items.retain(|route| {
-        let mut parents = route.spec.0.parent_refs.iter();
-        parents.any(|it| {
-            it.name == id.name && it.namespace_or(route.namespace()) == id.namespace && is_named(it, listener)
+        route.spec.0.parent_refs.iter().any(|it| {
+            it.is(GROUP, "Gateway")
+                && (it.namespace_or(route.namespace()), &it.name) == (&id.namespace, &id.name)
+                && names_listener(it, listener)
         })
     });
     visible.items.sort_by_key(|route| route.creation_timestamp());
     let routes: Vec<Route<'_>> = visible.items.iter().map(|route| Route::of::<HttpRoute>(route)).collect();
-    let routes: Vec<&Route<'_>> = routes.iter().filter(|route| has_host(route, &to.host)).collect();
-    // A route with the hostname itself comes before those with a wildcard or without hostnames.
-    let best = |is_exact: bool| {
-        let mut candidates = Vec::new();
-        for route in
-            routes.iter().copied().filter(|route| route.spec.hostnames.contains(&to.host) == is_exact)
-        {
-            candidates.extend(plain_matches(route).into_iter().map(|(path, _)| (path, route)));
-        }
-        best_match(candidates, request_path(to))
-    };
-    if let Some(route) = best(true)
-        .or_else(|| best(false))
-        .or(routes.first().copied().filter(|_| visible.incomplete.is_none()))
-    {
+    let (allowed, refused): (Vec<&Route<'_>>, Vec<_>) = routes.iter().partition(|route| {
+        // The answer names the permission if it is missing.
+        let namespace = cx.get::<Namespace>("", &route.id.namespace).ok().flatten();
+        let is_same = route.id.namespace == id.namespace;
+        allows_namespace(&listener.allowed_routes.namespaces, "Same", is_same, namespace.as_deref())
+    });
+    // If no route gets the request, one that was meant to has the reason.
+    let selected = [allowed, refused].iter().find_map(|routes| Some(select_rule(routes, to).ok()??.0));
+    let meant = || routes.iter().find(|route| visible.incomplete.is_none() && has_host(route, &to.host));
+    if let Some(route) = selected.or_else(meant) {
         return follow(cx, route, to);
     }
     let mut findings = gateway::problems(cx, gateway, &[index]);
@@ -73,24 +71,16 @@ pub fn through_route(cx: &Context<'_>, route: &HttpRoute, to: &Destination) -> E
 fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResult {
     let (id, path) = (route.id.clone(), request_path(to));
     let mut findings = route.parent_problems(cx, Some(to.port));
-    let lacks_listener = route.spec.parent_refs.iter().all(|parent| {
-        let gateway = cx.get::<Gateway>(parent.namespace_or(&id.namespace), &parent.name);
-        matches!(gateway, Ok(Some(gateway)) if !gateway.spec.listeners.iter().any(|it| is_named(parent, it) && accepts(it, to)))
-    });
-    if lacks_listener {
-        findings.push(
-            Finding::broken("NoListener", id.clone(), format!("is attached to no listener for {to}"))
-                .field("spec.parentRefs"),
-        );
-    }
-    if !has_host(route, &to.host) {
-        let message =
-            format!("does not get {}: its hostnames are {}", to.host, route.spec.hostnames.join(", "));
-        findings.push(Finding::broken("NoRuleForHost", id.clone(), message).field("spec.hostnames"));
-    }
-    match best_match(plain_matches(route), path) {
-        Some(index) => findings.extend(route.backend_problems(cx, index)),
-        None => findings.push(no_rule(route, path)),
+    findings.extend(missing_listener(cx, route, to));
+    match select_rule(&[route], to) {
+        Ok(Some((_, index))) => findings.extend(route.backend_problems(cx, index)),
+        Ok(None) if has_host(route, &to.host) => findings.push(no_rule(route, path)),
+        Ok(None) => {
+            let message =
+                format!("does not get {}: its hostnames are {}", to.host, route.spec.hostnames.join(", "));
+            findings.push(Finding::broken("NoRuleForHost", id.clone(), message).field("spec.hostnames"));
+        }
+        Err(reason) => findings.push(routing::bad_request(id.clone(), to, reason)),
     }
     Ok(or_healthy(
         findings,
@@ -98,45 +88,90 @@ fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResul
     ))
 }
 
-fn accepts(listener: &ListenerSpec, to: &Destination) -> bool {
-    let has_scheme = !listener.protocol.starts_with("HTTP")
-        || to.scheme.is_empty()
-        || listener.protocol.eq_ignore_ascii_case(&to.scheme);
-    listener.port == to.port && has_scheme && hostname_contains(&listener.hostname, &to.host)
+/// Returns the finding that no parent gives a request to a listener of the route.
+fn missing_listener(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> Option<Finding> {
+    let message = format!("is attached to no listener for {to}");
+    let mut finding = Finding::broken("NoListener", route.id.clone(), message).field("spec.parentRefs");
+    for parent in &route.spec.parent_refs {
+        let gateway = cx.get::<Gateway>(parent.namespace_or(&route.id.namespace), &parent.name).ok()??;
+        let Some((_, listener)) = select_listener(&gateway, to) else { continue };
+        if names_listener(parent, listener) {
+            return None;
+        }
+        finding
+            .evidence
+            .push(format!("only the listener {} of gateway/{} gets it", listener.name, parent.name));
+    }
+    Some(finding)
+}
+
+/// Returns the listener that gets a request, with its index.
+fn select_listener<'a>(gateway: &'a Gateway, to: &Destination) -> Option<(usize, &'a ListenerSpec)> {
+    let mut on_port = gateway.spec.listeners.iter().enumerate().filter(|(_, it)| it.port == to.port);
+    let hosts = on_port.clone().map(|(_, listener)| {
+        // The status of the Gateway says whether another protocol is served.
+        let protocol =
+            listener_protocol(listener).map_or(Protocol::Tcp(Vec::new()), |(protocol, _)| protocol);
+        let host = VirtualHost::new(&listener.hostname, protocol);
+        Host { id: listener.name.clone(), address: Address::All, port: to.port, host }
+    });
+    let selection = routing::select(vec![Fragment { hosts: hosts.collect(), ..Fragment::default() }], to)?;
+    on_port.find(|(_, listener)| listener.hostname == *selection.hostname)
+}
+
+/// Returns the route of a listener that gets a request, and the index of its rule. The oldest route must be the first.
+///
+/// # Errors
+/// The reason for status 400.
+fn select_rule<'r, 'a>(
+    routes: &[&'r Route<'a>],
+    to: &Destination,
+) -> Result<Option<(&'r Route<'a>, usize)>, &'static str> {
+    let (mut translated, mut origins) = (Vec::new(), Vec::new());
+    // Without a backend, a route would count as one that blocks its path.
+    let backend = model::Backend { service: Some(String::new()), weight: 1, filters: Vec::new() };
+    for route in routes.iter().copied().filter(|route| has_host(route, &to.host)) {
+        for (index, rule) in route.spec.rules.iter().enumerate() {
+            translated.push(model::Route {
+                name: origins.len().to_string(),
+                hostnames: route.spec.hostnames.clone(),
+                matches: rule.matches.iter().map(request_match).collect(),
+                backends: vec![backend.clone()],
+                ..model::Route::default()
+            });
+            origins.push((route, index));
+        }
+    }
+    let host = VirtualHost::new("", Protocol::Http(Vec::new()));
+    let fragment = Fragment {
+        hosts: vec![Host { id: String::new(), address: Address::All, port: to.port, host }],
+        attachments: vec![Attachment {
+            hosts: vec![String::new()],
+            routes: translated,
+            ..Attachment::default()
+        }],
+        ..Fragment::default()
+    };
+    let any_scheme = Destination { scheme: String::new(), ..to.clone() };
+    match routing::select(vec![fragment], &any_scheme).map(|selection| selection.outcome) {
+        Some(Outcome::Route(route)) => {
+            Ok(route.name.parse().ok().and_then(|it: usize| origins.get(it).copied()))
+        }
+        Some(Outcome::BadRequest(reason)) => Err(reason),
+        _ => Ok(None),
+    }
 }
 
 fn has_host(route: &Route<'_>, host: &str) -> bool {
     route.spec.hostnames.is_empty() || route.spec.hostnames.iter().any(|name| hostname_contains(name, host))
 }
 
-fn path_match(spec: &MatchSpec) -> PathMatch {
-    match &spec.path {
-        Some(path) if path.r#type == "Exact" => PathMatch::Exact(path.value.clone()),
-        Some(path) if path.r#type == "RegularExpression" => PathMatch::Regex(path.value.clone()),
-        Some(path) => PathMatch::Prefix(path.value.clone()),
-        None => PathMatch::Prefix("/".to_owned()),
-    }
-}
-
-/// Returns the matches that depend only on the path, each with the index of its rule.
-fn plain_matches(route: &Route<'_>) -> Vec<(PathMatch, usize)> {
-    let mut all = Vec::new();
-    for (index, rule) in route.spec.rules.iter().enumerate() {
-        let plain = rule
-            .matches
-            .iter()
-            .filter(|it| it.method.is_none() && it.headers.is_empty() && it.query_params.is_empty());
-        all.extend(plain.map(|spec| (path_match(spec), index)));
-        all.extend(rule.matches.is_empty().then(|| (path_match(&MatchSpec::default()), index)));
-    }
-    all
-}
-
 fn no_rule(route: &Route<'_>, path: &str) -> Finding {
     let id = route.id.clone();
     for (outer, rule) in route.spec.rules.iter().enumerate() {
         for (inner, spec) in rule.matches.iter().enumerate() {
-            let (field, condition) = (format!("spec.rules[{outer}].matches[{inner}]"), path_match(spec));
+            let (field, condition) =
+                (format!("spec.rules[{outer}].matches[{inner}]"), request_match(spec).path);
             if condition.matches(path) {
                 let message = format!("gets {path} only with certain methods, headers or query parameters");
                 return Finding::unknown("ConditionalMatch", id, message).field(field);

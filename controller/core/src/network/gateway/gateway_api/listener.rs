@@ -8,6 +8,7 @@ use gateway_core::model::{Certificate, ClientValidation, Protocol, ServerTls};
 use gateway_core::ownership::Transport;
 use serde_json::{Value, json};
 
+use super::attachment::{allows_kind, listener_protocol};
 use super::resolver::Resolver;
 use super::status::{
     ACCEPTED, CONFLICTED, Condition, OVERLAPPING_TLS, PROGRAMMED, Problem, RESOLVED_REFS, StatusUpdate, items,
@@ -98,25 +99,17 @@ impl<'a> Listener<'a> {
             is_conflicted: false,
             overlaps: None,
         };
-        let (protocol, kinds): (_, &[&'static str]) = match (&*spec.protocol, &*spec.tls.mode) {
-            ("HTTP", _) => (Protocol::Http(Vec::new()), &["HTTPRoute", "GRPCRoute"]),
-            ("HTTPS", _) => {
-                let mut tls = listener.resolve_certificates(resolver, owner);
-                listener.resolve_client_validation(resolver, gateway, &mut tls);
-                (Protocol::Https(tls, Vec::new()), &["HTTPRoute", "GRPCRoute"])
-            }
-            ("TLS", "Passthrough") => (Protocol::TlsPassthrough(Vec::new()), &["TLSRoute"]),
-            ("TLS", _) => (
-                Protocol::TlsTerminate(listener.resolve_certificates(resolver, owner), Vec::new()),
-                &["TLSRoute"],
-            ),
-            ("TCP", _) => (Protocol::Tcp(Vec::new()), &["TCPRoute"]),
-            (other, _) => {
-                let message = format!("protocol {other} is not supported; use HTTP, HTTPS, TLS or TCP");
-                listener.rejection = Some(Problem::new("UnsupportedProtocol", message));
-                return listener;
-            }
+        let Some((mut protocol, kinds)) = listener_protocol(spec) else {
+            let message = format!("protocol {} is not supported; use HTTP, HTTPS, TLS or TCP", spec.protocol);
+            listener.rejection = Some(Problem::new("UnsupportedProtocol", message));
+            return listener;
         };
+        if let Protocol::Https(tls, _) | Protocol::TlsTerminate(tls, _) = &mut protocol {
+            *tls = listener.resolve_certificates(resolver, owner);
+        }
+        if let Protocol::Https(tls, _) = &mut protocol {
+            listener.resolve_client_validation(resolver, gateway, tls);
+        }
         listener.protocol = Some(protocol);
         listener.select_kinds(kinds);
         if spec.filters.is_some() {
@@ -166,8 +159,7 @@ impl<'a> Listener<'a> {
 
     fn select_kinds(&mut self, supported: &[&'static str]) {
         let allowed = &self.spec.allowed_routes.kinds;
-        let is_allowed = |kind: &&str| allowed.is_empty() || allowed.iter().any(|each| each.is(GROUP, kind));
-        self.kinds = supported.iter().copied().filter(is_allowed).collect();
+        self.kinds = supported.iter().copied().filter(|kind| allows_kind(self.spec, kind)).collect();
         if let Some(other) = allowed.iter().find(|each| !supported.iter().any(|kind| each.is(GROUP, kind))) {
             let (protocol, supported) = (&self.spec.protocol, supported.join(" or "));
             let message =

@@ -8,6 +8,7 @@ use gateway_core::model::Protocol;
 use gateway_core::ownership::Name;
 use jiff::Timestamp;
 
+use super::attachment::{names_listener, shares_hostname};
 use super::backend_tls::Policies;
 use super::gateway::{GatewayState, Parent};
 use super::listener::Listener;
@@ -171,19 +172,13 @@ impl<'a> RouteTranslator<'a> {
             listeners.retain(|listener| is_kept(listener));
             if listeners.is_empty() { Err(Problem::new(reason, message)) } else { Ok(listeners) }
         };
-        let is_named = |listener: &Listener<'_>| {
-            reference.section_name.as_ref().is_none_or(|name| *name == listener.spec.name)
-                && reference.port.is_none_or(|port| port == i32::from(listener.spec.port))
-        };
+        let is_named = |listener: &Listener<'_>| names_listener(reference, listener.spec);
         let allows = |listener: &Listener<'_>| {
             let allowed = &listener.spec.allowed_routes.namespaces;
             listener.kinds.contains(&kind)
                 && self.resolver.allows(allowed, "Same", parent_namespace, namespace)
         };
-        let has_hostname = |listener: &Listener<'_>| {
-            spec.hostnames.is_empty()
-                || spec.hostnames.iter().any(|each| hostname::intersect(each, &listener.spec.hostname))
-        };
+        let has_hostname = |listener: &Listener<'_>| shares_hostname(spec, listener.spec);
         let all = parent.listeners.iter().collect();
         let listeners =
             select(all, &is_named, "NoMatchingParent", "the parent has no listener with this name and port")

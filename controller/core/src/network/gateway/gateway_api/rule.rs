@@ -286,7 +286,8 @@ fn path_modifier(change: &PathChange) -> Option<PathModifier> {
     full.or_else(|| change.replace_prefix_match.clone().map(PathModifier::ReplacePrefix))
 }
 
-fn request_match(spec: &MatchSpec) -> Match {
+/// Translates a match of a rule.
+pub fn request_match(spec: &MatchSpec) -> Match {
     let mut result = Match {
         headers: value_matches(&spec.headers, str::to_ascii_lowercase),
         query: value_matches(&spec.query_params, str::to_owned),
