@@ -46,6 +46,7 @@ mod webhook_client;
 mod worker_pool;
 
 pub use apiserver_core::audit::AuditPolicy;
+pub use apiserver_core::user::ALERTS;
 pub use apiserver_core::{ApiServerConfig, User, node_may_set_label};
 pub use apiserver_core::{
     admin_api as join, authn::bootstrap, authn::oidc, fencing, keyring as keys, node_names,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use apiserver_core::user::{ALERTS, MASTERS};
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User};
 use explain_core::answer::{self, Input, InvalidQuestion, Step};
 use explain_core::observation::Observations;
@@ -28,7 +29,7 @@ const MIN_ROUND_TIME: Duration = Duration::from_millis(250);
 /// Limits of the concurrent questions of one server.
 pub struct Explainer {
     users: Semaphore,
-    /// Other users must not be able to keep administrators, and so the alerts, from asking.
+    /// Other users must not be able to keep administrators and the alerts from asking.
     administrators: Semaphore,
 }
 
@@ -106,13 +107,13 @@ impl Explainer {
     }
 
     fn limit(&self, user: &User) -> &Semaphore {
-        if user.in_group(apiserver_core::user::MASTERS) { &self.administrators } else { &self.users }
+        if user.in_group(MASTERS) || user.name == ALERTS { &self.administrators } else { &self.users }
     }
 }
 
 #[test]
 fn users_leave_room_for_administrators() {
-    let (explainer, masters) = (Explainer::default(), [apiserver_core::user::MASTERS.to_owned()]);
+    let (explainer, masters) = (Explainer::default(), [MASTERS.to_owned()]);
     explainer.limit(&User::authenticated("ann", &[])).forget_permits(MAX_QUESTIONS);
     assert_eq!(explainer.limit(&User::authenticated("admin", &masters)).available_permits(), MAX_QUESTIONS);
 }

@@ -12,6 +12,8 @@ pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 pub const ANONYMOUS: &str = "system:anonymous";
 /// Group that may do everything.
 pub const MASTERS: &str = "system:masters";
+/// User that lists the problems for alerts, and stores their state.
+pub const ALERTS: &str = "system:orlop:alerts";
 /// Group of the node agents.
 pub const NODES: &str = "system:nodes";
 

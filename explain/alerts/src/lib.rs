@@ -19,7 +19,7 @@ use crate::rounds::Rounds;
 /// Time that a round gets after the shutdown, to store which messages it has sent.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// Sends alerts until `shutdown`. `client` is an administrator, with the fencing of the leader election.
+/// Sends alerts until `shutdown`. `client` is the user `system:orlop:alerts`, with the fencing of the leader election.
 pub async fn run(client: Client, informers: InformerFactory, shutdown: CancellationToken) {
     let deadline = async {
         shutdown.cancelled().await;

@@ -1,13 +1,14 @@
 //! Reads and writes the state and the record of alerts. What has not changed is not written.
 
 use api_typed::object::TypedObject;
-use client::params::DeleteOptions;
+use client::core::writes::PatchType;
+use client::params::{DeleteOptions, Patch};
 use client::{Client, ClientError};
 use explain_core::alerts::state::State;
 use explain_core::alerts::{KEY, NAME, NAMESPACE, Record, STATE_NAME};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
 use tracing::warn;
 
 /// Returns the stored state, or an empty one.
@@ -29,9 +30,7 @@ pub(crate) async fn save_state(client: &Client, state: &State) -> Result<(), Cli
     match client.get_opt::<Secret>(Some(NAMESPACE), STATE_NAME).await? {
         Some(stored) if stored.data == data => Ok(()),
         Some(stored) => client.replace(&Secret { data, ..stored }).await.map(drop),
-        None => {
-            client.create(&Secret { data, metadata: named(STATE_NAME), ..Secret::default() }).await.map(drop)
-        }
+        None => create::<Secret>(client, STATE_NAME, json!(data)).await,
     }
 }
 
@@ -42,9 +41,7 @@ pub(crate) async fn save_record(client: &Client, record: &Record) -> Result<(), 
     match client.get_opt::<ConfigMap>(Some(NAMESPACE), NAME).await? {
         Some(stored) if stored.data == data => Ok(()),
         Some(stored) => client.replace(&ConfigMap { data, ..stored }).await.map(drop),
-        None => {
-            client.create(&ConfigMap { data, metadata: named(NAME), ..ConfigMap::default() }).await.map(drop)
-        }
+        None => create::<ConfigMap>(client, NAME, json!(data)).await,
     }
 }
 
@@ -62,6 +59,10 @@ async fn delete<K: TypedObject>(client: &Client, name: &str) -> Result<(), Clien
     client.delete::<K>(Some(NAMESPACE), name, &DeleteOptions::default()).await
 }
 
-fn named(name: &str) -> ObjectMeta {
-    ObjectMeta { namespace: Some(NAMESPACE.to_owned()), name: Some(name.to_owned()), ..ObjectMeta::default() }
+/// Creates an object with server-side apply, because RBAC cannot limit a POST to one name.
+async fn create<K: TypedObject>(client: &Client, name: &str, data: Value) -> Result<(), ClientError> {
+    let object = json!({"apiVersion": "v1", "kind": K::kind(&()), "metadata": {"name": name}, "data": data});
+    let mut patch = Patch::new(PatchType::Apply, object);
+    patch.params.field_manager = Some(NAME.to_owned());
+    client.patch::<K>(Some(NAMESPACE), name, &patch).await.map(drop)
 }

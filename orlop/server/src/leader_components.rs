@@ -45,8 +45,6 @@ pub const SCHEDULER: &str = "system:kube-scheduler";
 const MANIFEST_APPLIER: &str = "system:orlop:manifests";
 /// User that writes the records for `orlop status`, and the events of scheduled backups.
 const STATUS_WRITER: &str = "system:orlop:status";
-/// User that finds the problems for alerts. They concern objects of all kinds, so it is an administrator.
-const ALERTER: &str = "system:orlop:alerts";
 
 /// Components that a server does not run, because they run as separate processes.
 #[derive(Args, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,7 +130,7 @@ impl LeaderComponents {
         let mut running = JoinSet::new();
         let informers = shared_informers(self.client(User::authenticated(MANAGER, &[])));
         running.spawn(backup_metrics::follow_claims(informers.clone(), shutdown.clone()));
-        let alerter = self.client(User::authenticated(ALERTER, &["system:masters".to_owned()]));
+        let alerter = self.client(User::authenticated(apiserver::ALERTS, &[]));
         running.spawn(alerts::run(alerter.with_fencing(term), informers.clone(), shutdown.clone()));
         if !self.disabled.disable_scheduler {
             let client = self.client(User::authenticated(SCHEDULER, &[])).with_fencing(term);

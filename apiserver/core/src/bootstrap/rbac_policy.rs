@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{admin_api, user};
 
+mod alerts;
 mod certificates;
 pub(super) mod namespaced;
 
@@ -136,6 +137,7 @@ const AGGREGATION: ComponentRole = ComponentRole {
 pub(super) fn all(components: &[ComponentRole]) -> Vec<(&'static str, Value)> {
     let mut all = cluster_roles();
     all.extend(bindings());
+    all.extend(alerts::cluster_scoped());
     all.extend(certificates::all());
     all.extend(namespaced::all());
     for ComponentRole { service_account, rules } in components.iter().chain([&AGGREGATION]) {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::TestResult;
 use super::config::Config;
 use crate::finding::Verdict;
+use crate::fix::Fix;
 use crate::object_id::ObjectId;
 use crate::render::{fix_lines, printable, problem_line};
 use crate::review::{Answer, Problem};
@@ -194,13 +195,14 @@ fn is_cut_at(answer: &Answer, verdict: Verdict) -> bool {
 fn text(problem: &Problem, has_evidence: bool) -> String {
     let cause = &problem.cause;
     let mut text = problem_line(problem);
-    let fix = cause.fixes.iter().find(|fix| !fix.requests.is_empty()).or(cause.fixes.first());
+    let fix = cause.fixes.iter().find(|fix| !fix.writes.is_empty()).or(cause.fixes.first());
     let subject = problem.affected.first().unwrap_or(&problem.source);
     let details = printable(&format!("Details: orlop why {}", subject.arguments()), MAX_TEXT_BYTES);
     // Evidence can quote a termination message, which is often the end of a log.
     let evidence = cause.evidence.iter().take(if has_evidence { MAX_EVIDENCE } else { 0 });
     let evidence = evidence.map(|line| format!("- {}", printable(line, MAX_TEXT_BYTES)));
-    let fix = fix.map(|fix| fix_lines(fix).join("\n"));
+    // The caveat is about the sender, which may apply no fix, and not about the reader.
+    let fix = fix.map(|fix| fix_lines(&Fix { caveat: String::new(), ..fix.clone() }).join("\n"));
     for line in fix.into_iter().chain([details]).chain(evidence) {
         // A command is never cut, nor separated from its risks.
         if text.len() + line.len() < MAX_TEXT_BYTES {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use admin::leader_records::{KEY, NAMESPACE};
 use apiserver::pki::CertificateAuthority;
-use apiserver::{Server, ServerOptions, User};
+use apiserver::{ALERTS, Server, ServerOptions, User};
 use client::params::DeleteOptions;
 use client::{Client, InformerFactory};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::in_process_client;
+use super::{MANAGER, in_process_client};
 
 const NAME: &str = "orlop-alerts";
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -62,10 +62,11 @@ async fn record(client: &Client, condition: impl Fn(&str) -> bool) -> String {
 }
 
 /// Runs alerts as a new leader while `work` runs.
-async fn as_leader(client: &Client, work: impl Future<Output = ()>) {
+async fn as_leader(server: &Server, work: impl Future<Output = ()>) {
     let shutdown = CancellationToken::new();
-    let informers = InformerFactory::new(client.clone());
-    let leader = tokio::spawn(alerts::run(client.clone(), informers, shutdown.clone()));
+    let client = |name| in_process_client(server.service(), User::authenticated(name, &[]));
+    let informers = InformerFactory::new(client(MANAGER));
+    let leader = tokio::spawn(alerts::run(client(ALERTS), informers, shutdown.clone()));
     tokio::time::timeout(TIMEOUT, work).await.unwrap();
     shutdown.cancel();
     leader.await.unwrap();
@@ -93,17 +94,17 @@ async fn an_alert_outlasts_a_failing_receiver_and_changes_of_the_leader() {
     let secret = json!({"metadata": {"namespace": NAMESPACE, "name": NAME}, "stringData": keys});
     client.create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
 
-    as_leader(&client, async {
+    as_leader(&server, async {
         let text = record(&client, |text| text.contains("status 503")).await;
         assert!(!text.contains("token"), "{text}");
     })
     .await;
-    as_leader(&client, async {
+    as_leader(&server, async {
         assert_eq!(accepted.recv().await.unwrap()["status"], "firing");
         record(&client, |text| text.contains(r#""errors":[]"#)).await;
     })
     .await;
-    as_leader(&client, async {
+    as_leader(&server, async {
         let tested = admin::alerts::request_test(&client, TIMEOUT).await.unwrap();
         assert!(tested.test.errors.is_empty() && tested.firing > 0, "{tested:?}");
         client.delete::<Node>(None, "down", &DeleteOptions::default()).await.unwrap();

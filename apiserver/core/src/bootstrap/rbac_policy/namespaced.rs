@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{binding, kube_proxy, metadata};
+use super::{alerts, binding, kube_proxy, metadata};
 
 /// Returns the objects, each with its kind.
 pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
@@ -19,5 +19,7 @@ pub(in crate::bootstrap) fn all() -> Vec<(&'static str, Value)> {
     let mut readers = binding("system::extension-apiserver-authentication-reader", READER, components);
     readers["metadata"]["namespace"] = "kube-system".into();
     readers["roleRef"]["kind"] = "Role".into();
-    vec![("RoleBinding", synced_revision), ("Role", reader), ("RoleBinding", readers)]
+    let mut all = vec![("RoleBinding", synced_revision), ("Role", reader), ("RoleBinding", readers)];
+    all.extend(alerts::namespaced());
+    all
 }
