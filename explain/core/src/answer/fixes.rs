@@ -138,7 +138,8 @@ pub fn evident_risk(write: &Write) -> Option<Risk> {
         Change::Create(_) | Change::Delete => "",
     };
     let is_deletion = write.change == Change::Delete;
-    let protects = SECURITY_GROUPS.contains(&id.group.as_str())
+    // At another port, a webhook must still have the certificate of its Service.
+    let protects = (SECURITY_GROUPS.contains(&id.group.as_str()) && !field.ends_with(".service.port"))
         || ["NetworkPolicy", "ReferenceGrant"].contains(&id.kind.as_str())
         || SECURITY_FIELDS.iter().any(|part| field.contains(part))
         // Another user ID than that of root forbids more.

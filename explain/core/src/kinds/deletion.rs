@@ -141,7 +141,7 @@ fn unavailable_apis(cx: &Context<'_>) -> Vec<Finding> {
         let fix = Fix::guess("repair its server, or delete it if that was uninstalled")
             .command(format!("orlop delete {}", id.arguments()));
         let message = format!("is not available: {}", failure["message"].as_str().unwrap_or_default());
-        let causes = service_problems(cx, &api["spec"]["service"]);
+        let causes = service_problems(cx, &id, "spec.service", &api["spec"]["service"]);
         findings.push(Finding::broken("ApiUnavailable", id, message).because(causes).fix(fix));
     }
     findings

@@ -16,11 +16,12 @@ pub const MUTATING: &str = "MutatingWebhookConfiguration";
 pub const VALIDATING: &str = "ValidatingWebhookConfiguration";
 /// Port of a reference to a Service that names none.
 const DEFAULT_PORT: i64 = 443;
+const PORT_NOT_FOUND: &str = "PortNotFound";
 
 pub fn explain(cx: &Context<'_>, id: &ObjectId, configuration: &Value) -> ExplainResult {
     let mut findings = Vec::new();
     for (index, hook) in webhooks(configuration).enumerate() {
-        let causes = backend(cx, hook);
+        let causes = backend(cx, id, index, hook);
         if !causes.is_empty() {
             let finding = unreachable(id, index, hook, causes);
             let ignores = hook["failurePolicy"] == "Ignore";
@@ -67,8 +68,8 @@ pub fn refusal(cx: &Context<'_>, name: &str, message: &str) -> Option<Finding> {
                     Finding::broken("WebhookDenies", id, format!("has denied the last attempt: {message}"));
                 return Some(finding.fix(Fix::guess("change the template as the webhook demands")));
             }
-            let mut finding =
-                unreachable(&id, index, hook, backend(cx, hook)).evidence(format!("last error: {message}"));
+            let mut finding = unreachable(&id, index, hook, backend(cx, &id, index, hook))
+                .evidence(format!("last error: {message}"));
             if ["deadline", "timed out"].iter().any(|sign| message.contains(*sign)) {
                 finding.evidence.push(format!("its timeoutSeconds is {}", hook["timeoutSeconds"]));
             }
@@ -97,14 +98,15 @@ fn unreachable(id: &ObjectId, index: usize, hook: &Value, causes: Vec<Finding>) 
     let fix = Fix::guess("if the webhook was uninstalled, or blocks its own pods, delete its configuration")
         .command(format!("orlop delete {}", id.arguments()))
         .risk(Risk::WeakensSecurity);
-    Finding::new(verdict, "WebhookUnreachable", id.clone(), message)
+    let has_wrong_port = causes.iter().any(|cause| cause.reason == PORT_NOT_FOUND);
+    let finding = Finding::new(verdict, "WebhookUnreachable", id.clone(), message)
         .field(format!("webhooks[{index}].clientConfig"))
-        .because(causes)
-        .fix(fix)
+        .because(causes);
+    if has_wrong_port { finding } else { finding.fix(fix) }
 }
 
-/// Returns what keeps the Service of a webhook or an APIService from responding.
-pub fn service_problems(cx: &Context<'_>, reference: &Value) -> Vec<Finding> {
+/// Returns what keeps the Service of a webhook or an APIService from responding. `owner` has `reference` at `path`.
+pub fn service_problems(cx: &Context<'_>, owner: &ObjectId, path: &str, reference: &Value) -> Vec<Finding> {
     let Some((namespace, name)) = reference["namespace"].as_str().zip(reference["name"].as_str()) else {
         return Vec::new();
     };
@@ -117,26 +119,55 @@ pub fn service_problems(cx: &Context<'_>, reference: &Value) -> Vec<Finding> {
         None => {
             let causes = cx.causes(&id);
             let port = reference["port"].as_i64().unwrap_or(DEFAULT_PORT);
-            if causes.is_empty() { port_problems(cx, id, port) } else { causes }
+            if causes.is_empty() { port_problems(cx, owner, path, id, port) } else { causes }
         }
     }
 }
 
 /// Returns the problems of the port that the API server calls. The Service is healthy if another one works.
-fn port_problems(cx: &Context<'_>, id: ObjectId, number: i64) -> Vec<Finding> {
+fn port_problems(cx: &Context<'_>, owner: &ObjectId, path: &str, id: ObjectId, number: i64) -> Vec<Finding> {
     let found = cx.get::<Service>(&id.namespace, &id.name).ok().flatten();
     let Some(found) = found.filter(|found| external_name(found).is_none()) else { return Vec::new() };
     let Some(index) = ports(&found).iter().position(|port| i64::from(port.port) == number) else {
-        let message =
-            format!("has no port {number}, which the API server calls; its ports are {}", port_list(&found));
-        return vec![Finding::broken("PortNotFound", id, message).field("spec.ports")];
+        return vec![wrong_port(cx, owner, &format!("{path}.port"), &found, number)];
     };
     service::follow(cx, &found, index)
         .map_or_else(|error| vec![error.finding(id)], |traffic| traffic.problems)
 }
 
-fn backend(cx: &Context<'_>, hook: &Value) -> Vec<Finding> {
-    service_problems(cx, &hook["clientConfig"]["service"])
+/// Returns the finding that `field` of `owner` names a port that the Service lacks.
+fn wrong_port(cx: &Context<'_>, owner: &ObjectId, field: &str, found: &Service, number: i64) -> Finding {
+    let message =
+        format!("calls port {number} of {}, whose ports are {}", ObjectId::of(found), port_list(found));
+    let mut finding = Finding::broken(PORT_NOT_FOUND, owner.clone(), message).field(field);
+    let mut working = Vec::new();
+    for (index, port) in ports(found).iter().enumerate().filter(|(_, port)| service::protocol(port) == "TCP")
+    {
+        let Ok(traffic) = service::follow(cx, found, index) else { continue };
+        if traffic.targets.iter().any(|(_, target)| i64::from(*target) == number) {
+            finding
+                .evidence
+                .push(format!("{number} is the port of the pods, to which port {} leads", port.port));
+            working = vec![(port.port, traffic.is_observed)];
+            break;
+        }
+        working.extend(traffic.problems.is_empty().then_some((port.port, traffic.is_observed)));
+    }
+    let [(port, is_observed)] = working[..] else {
+        return finding.fix(Fix::guess(format!("set {field} to the port of the Service that serves HTTPS")));
+    };
+    let summary = format!("call port {port} of the Service");
+    let fix = if is_observed { Fix::observed(summary) } else { Fix::guess(summary) };
+    finding.fix(fix.write(Write::set(owner.clone(), field, port)))
+}
+
+fn backend(cx: &Context<'_>, id: &ObjectId, index: usize, hook: &Value) -> Vec<Finding> {
+    service_problems(
+        cx,
+        id,
+        &format!("webhooks[{index}].clientConfig.service"),
+        &hook["clientConfig"]["service"],
+    )
 }
 
 fn scaled_to_zero(cx: &Context<'_>, service: &ObjectId) -> Option<Finding> {
