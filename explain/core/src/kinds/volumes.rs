@@ -13,7 +13,7 @@ use api_typed::pod::{container_statuses, is_terminal, node_name, phase};
 use api_typed::size::human_size;
 use api_typed::storage::{PodClaim, bound_volume_name, pod_claims};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::core::v1::{Event, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 
 pub(super) use self::unbound::class_problem;
 use super::alternatives;
@@ -218,6 +218,9 @@ fn mount_failure(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
     {
         return None;
     }
+    if let Some(used) = pod_claims(pod).find(|used| used.volume.name == name) {
+        return Some(unmountable_claim(cx, pod.namespace(), &used.name, node).evidence(cause));
+    }
     let template = cx.pod_template(pod);
     let field = template.field(&volume_path(pod, volume));
     let message = format!("has the volume {name}, which {node} cannot mount");
@@ -227,6 +230,27 @@ fn mount_failure(cx: &Context<'_>, pod: &Pod) -> Option<Finding> {
         .as_ref()
         .map(|host| format!("create {} on {node}, or correct the path or its type", host.path));
     Some(advice.map(Fix::guess).into_iter().fold(finding, Finding::fix))
+}
+
+/// Returns the finding that a node cannot mount the volume of a claim. The volume says what is mounted, not the pod.
+fn unmountable_claim(cx: &Context<'_>, namespace: &str, name: &str, node: &str) -> Finding {
+    // The answer names a permission that is missing.
+    let claim = cx.get::<PersistentVolumeClaim>(namespace, name).ok().flatten();
+    let volume = claim.and_then(|claim| cx.get::<PersistentVolume>("", bound_volume_name(&claim)?).ok()?);
+    let Some(volume) = volume else {
+        let id = ObjectId::named::<PersistentVolumeClaim>(namespace, name);
+        return Finding::broken("MountFailed", id, format!("has a volume that {node} cannot mount"));
+    };
+    let message = format!("is the volume of the claim {name}, and {node} cannot mount it");
+    let finding = Finding::broken("MountFailed", ObjectId::of::<PersistentVolume>(&volume), message);
+    let path = volume.spec.as_ref().and_then(|spec| {
+        let local = spec.local.as_ref().map(|local| ("spec.local.path", &local.path));
+        local.or(spec.host_path.as_ref().map(|host| ("spec.hostPath.path", &host.path)))
+    });
+    let Some((field, path)) = path else { return finding };
+    let advice =
+        format!("create {path} on {node} or mount its disk; another path needs a new PersistentVolume");
+    finding.field(field).fix(Fix::guess(advice))
 }
 
 #[test]
