@@ -16,7 +16,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use proxy_core::network_policy::Direction;
 use serde_json::json;
 
-use self::dns::Resolved;
+use self::dns::{Resolved, Trace};
 use super::network_policy::flow::{self, Connection, Peer, uses_host_network};
 use super::service::sockets::{self, Listening};
 use super::service::{self, Traffic, effect, port_list, ports, samples};
@@ -56,18 +56,19 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
         );
         return Ok(vec![effect("NoClient", from.clone(), message, cx.causes(from))]);
     };
-    let mut aliases = Vec::new();
-    let (traffic, way) = match dns::resolve(cx, &client, &to.host, &mut aliases)? {
-        Resolved::Failed(finding) => (failed(*finding), String::new()),
-        Resolved::Service(found) => {
-            (to_service(cx, &client, &found, to)?, format!(" through {}", ObjectId::of::<Service>(&found)))
-        }
-        Resolved::Address(address) => (to_address(cx, &client, address, to)?, String::new()),
-        Resolved::External => (to_outside(cx, &client, None, to)?, String::new()),
+    let mut trace = Trace::default();
+    let (traffic, way) = match to_host(cx, &client, to, &mut trace) {
+        Err(_) if trace.dropped.is_some() => Default::default(),
+        result => result?,
     };
     let mut causes = traffic.problems;
     causes.extend(dropped_by_policies(cx, &client, &traffic.targets, to));
-    let causes = aliases.into_iter().rfold(causes, through_alias);
+    let mut causes = trace.aliases.into_iter().rfold(causes, through_alias);
+    if let Some(dropped) = trace.dropped {
+        // The others are what would fail next.
+        causes.retain(|cause| cause.verdict == Verdict::Broken);
+        causes.insert(0, dropped);
+    }
     Ok(vec![if Verdict::of(&causes) == Verdict::Unknown {
         effect("ConnectionUnknown", from.clone(), format!("may or may not reach {to}"), causes)
     } else if !causes.is_empty() {
@@ -84,6 +85,23 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
         );
         Finding::unknown("PortNotObserved", from.clone(), message)
     }])
+}
+
+/// Follows a connection to the sockets of its host. The text names the Service on the way, if there is one.
+fn to_host(
+    cx: &Context<'_>,
+    client: &Pod,
+    to: &Destination,
+    trace: &mut Trace,
+) -> Result<(Traffic, String), Unreadable> {
+    Ok(match dns::resolve(cx, client, &to.host, trace)? {
+        Resolved::Failed(finding) => (failed(*finding), String::new()),
+        Resolved::Service(found) => {
+            (to_service(cx, client, &found, to)?, format!(" through {}", ObjectId::of::<Service>(&found)))
+        }
+        Resolved::Address(address) => (to_address(cx, client, address, to)?, String::new()),
+        Resolved::External => (to_outside(cx, client, None, to)?, String::new()),
+    })
 }
 
 /// Puts a Service of the type ExternalName before the problems of its target.

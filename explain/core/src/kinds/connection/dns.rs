@@ -29,12 +29,21 @@ pub(super) enum Resolved {
     Failed(Box<Finding>),
 }
 
-/// Resolves a name. Each Service of the type ExternalName that is passed is added to `aliases`, with its target.
+/// What a lookup meets on its way.
+#[derive(Default)]
+pub(super) struct Trace {
+    /// Services of the type ExternalName, each with its target.
+    pub aliases: Vec<(ObjectId, String)>,
+    /// Finding that a policy drops the query.
+    pub dropped: Option<Finding>,
+}
+
+/// Resolves a name, as if no policy dropped the query.
 pub(super) fn resolve(
     cx: &Context<'_>,
     pod: &Pod,
     host: &str,
-    aliases: &mut Vec<(ObjectId, String)>,
+    trace: &mut Trace,
 ) -> Result<Resolved, Unreadable> {
     if let Some(address) = without_dns(pod, host) {
         return Ok(Resolved::Address(address));
@@ -56,9 +65,7 @@ pub(super) fn resolve(
             Resolved::External
         });
     }
-    if let Some(finding) = flow::to_dns(cx, pod)? {
-        return Ok(Resolved::Failed(Box::new(finding)));
-    }
+    trace.dropped = flow::to_dns(cx, pod)?;
     let mut name = host.to_owned();
     for _ in 0..MAX_ALIASES {
         let Some(found) = lookup(cx, &name, &values(&settings, "search "))? else {
@@ -73,7 +80,7 @@ pub(super) fn resolve(
         if own.verdict == Verdict::Broken && own.causes.is_empty() {
             return Ok(Resolved::Failed(Box::new(own)));
         }
-        aliases.push((own.object, target.to_owned()));
+        trace.aliases.push((own.object, target.to_owned()));
         // The search domains do not apply to the target of an alias.
         name = format!("{target}.");
     }

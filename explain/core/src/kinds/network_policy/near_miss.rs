@@ -175,9 +175,15 @@ fn wrong_port(
     // A rule for all peers, such as one for DNS, says nothing about this one.
     (!rule.peers.is_empty()).then(|| {
         let message = format!("{drops}: its rule for this peer allows only other ports or protocols");
+        let mut allowed = format!("it allows {}", describe_ports(&rule.ports));
+        if rule.ports.iter().all(|listed| listed.port == Some(IntOrString::Int(53))) {
+            allowed.push_str(
+                "; the peers and the ports of a rule must both match, so DNS needs a rule of its own",
+            );
+        }
         Finding::broken("PortNotAllowed", id.clone(), message)
             .field(format!("{path}.ports"))
-            .evidence(format!("it allows {}", describe_ports(&rule.ports)))
+            .evidence(allowed)
     })
 }
 
