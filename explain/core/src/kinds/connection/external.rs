@@ -124,8 +124,8 @@ fn without_local_endpoint(
     Ok(Some(finding.fix(fix).fix(Fix::guess("connect to a node that has an endpoint"))))
 }
 
-/// Returns the findings of the policies. They see the addresses before or after their translation, depending on the
-/// node that does it, so a connection is known to fail only if it is dropped with both.
+/// Returns the findings of the policies. If they can see one of several addresses, the result is known only if it is the
+/// same for all.
 fn dropped(
     cx: &Context<'_>,
     client: Option<&Pod>,
@@ -133,31 +133,26 @@ fn dropped(
     (pod, port): (&Pod, u16),
     to: &Destination,
 ) -> Result<Vec<Finding>, Unreadable> {
-    let (protocol, client_port, node) = (to.protocol(), to.port, entry.node.as_deref());
-    let peer = client.map_or(Peer::Address(SOME_ADDRESS), Peer::Pod);
-    let ingress = Connection { pod, direction: Direction::Ingress, peer, protocol, port, client_port };
-    let keeps_source = client.is_none() && has_local_policy(&entry.service);
-    let source = node.and_then(node_address).unwrap_or(SOME_ADDRESS);
-    let translated =
-        if keeps_source { ingress } else { Connection { peer: Peer::Address(source), ..ingress } };
-    // A node always reaches its own pods.
-    let may_pass = !keeps_source && node.is_none_or(|node| node_name(pod) == Some(node.name()));
-    let mut sides = vec![(ingress, translated, may_pass)];
+    let (protocol, client_port) = (to.protocol(), to.port);
+    let ingress = |peer| Connection { pod, direction: Direction::Ingress, peer, protocol, port, client_port };
+    let mut sides = vec![sources(client, entry, pod).into_iter().map(ingress).collect::<Vec<_>>()];
     if let Some(client) = client {
-        let egress =
-            Connection { pod: client, direction: Direction::Egress, peer: Peer::Pod(pod), ..ingress };
-        sides.push((
-            egress,
-            Connection { peer: Peer::Address(entry.address), port: to.port, ..egress },
-            false,
-        ));
+        let translated = Connection { pod: client, direction: Direction::Egress, ..ingress(Peer::Pod(pod)) };
+        let sent = Connection { peer: Peer::Address(entry.address), port: to.port, ..translated };
+        sides.push(match (entry.is_node_port, entry.is_on_node_of(client)) {
+            (true, true) => vec![translated],
+            (true, false) => vec![sent],
+            (false, _) => vec![translated, sent],
+        });
     }
     let mut findings = Vec::new();
-    for (first, second, may_pass) in sides {
-        let results = [flow::check(cx, &first)?, flow::check(cx, &second)?];
+    for side in sides {
+        let Some(first) = side.first() else { continue };
+        let results = side.iter().map(|it| flow::check(cx, it)).collect::<Result<Vec<_>, _>>()?;
+        let are_known =
+            entry.is_node_port && !side.iter().any(|it| matches!(it.peer, Peer::Address(SOME_ADDRESS)));
         let is_certain = results.iter().all(Option::is_some)
-            && !may_pass
-            && !flow::has_ip_blocks(cx, first.pod.namespace(), first.direction)?;
+            && (are_known || !flow::has_ip_blocks(cx, first.pod.namespace(), first.direction)?);
         let Some(finding) = results.into_iter().flatten().next() else { continue };
         let (verdict, drops) =
             if is_certain { (Verdict::Broken, "drops") } else { (Verdict::Unknown, "may drop") };
@@ -167,10 +162,47 @@ fn dropped(
             Finding::new(verdict, "ConnectionDropped", finding.object, message)
                 .field(format!("spec.{}", first.direction.name()))
                 .evidence(
-                    "pods see the address of a node, or with externalTrafficPolicy Local that of the client",
+                    "a connection gets the address of each node that it leaves, and is translated by the node that it is sent to",
                 )
                 .fix(Fix::guess("add a rule with the port, and an ipBlock with these addresses")),
         );
     }
     Ok(findings)
+}
+
+/// Returns the sources that the policies of `target` can see.
+fn sources<'a>(client: Option<&'a Pod>, entry: &Entry, target: &Pod) -> Vec<Peer<'a>> {
+    let address =
+        |text: Option<&str>| Peer::Address(text.and_then(|it| it.parse().ok()).unwrap_or(SOME_ADDRESS));
+    let local = client.filter(|client| entry.is_on_node_of(client));
+    // The node of a pod masquerades its connections to the addresses of other nodes.
+    let arriving = local
+        .map_or_else(|| address(client.and_then(|it| it.status.as_ref()?.host_ip.as_deref())), Peer::Pod);
+    let is_forwarded = !entry.is_on_node_of(target) && (local.is_some() || !has_local_policy(&entry.service));
+    let mut all = Vec::new();
+    if !is_forwarded || local.is_some() || !entry.is_node_port {
+        all.push(arriving);
+    }
+    if is_forwarded {
+        let node = entry.node.as_deref();
+        all.push(Peer::Address(node.and_then(node_address).unwrap_or(SOME_ADDRESS)));
+        all.extend(node.and_then(tunnel_address).map(Peer::Address));
+    }
+    // The node of a pod may translate the other addresses of a Service itself.
+    all.extend(client.filter(|_| !entry.is_node_port).map(Peer::Pod));
+    all
+}
+
+/// Returns the source of a node's connections through VXLAN: the first address of its pod CIDR.
+fn tunnel_address(node: &Node) -> Option<Ipv4Addr> {
+    let network: Ipv4Addr = node.spec.as_ref()?.pod_cidr.as_ref()?.split('/').next()?.parse().ok()?;
+    Some(Ipv4Addr::from_bits(network.to_bits().checked_add(1)?))
+}
+
+// === impl Entry ===
+
+impl Entry {
+    fn is_on_node_of(&self, pod: &Pod) -> bool {
+        self.node.as_ref().is_some_and(|node| node_name(pod) == Some(node.name()))
+    }
 }
