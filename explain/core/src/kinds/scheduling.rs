@@ -229,7 +229,9 @@ pub(super) fn enumerate<'a>(names: impl IntoIterator<Item = &'a str>) -> String 
 
 impl Unschedulable<'_> {
     fn finding(&self, broken_claims: Vec<Finding>) -> Finding {
-        let cost = |reasons: &[Reason]| reasons.iter().map(|reason| Obstacle::of(reason).cost()).sum::<u32>();
+        let cost = |reasons: &[Reason]| {
+            obstacle::decisive(reasons).map(|reason| Obstacle::of(reason).cost()).sum::<u32>()
+        };
         let closest = self.reasons.iter().min_by_key(|(_, reasons)| cost(reasons));
         let mut causes = Vec::new();
         if let Some((node, reasons)) =
@@ -238,8 +240,7 @@ impl Unschedulable<'_> {
             let is_explained =
                 |reason: &&Reason| !broken_claims.is_empty() && Obstacle::of(reason).is_about_volumes();
             causes.extend(
-                reasons
-                    .iter()
+                obstacle::decisive(reasons)
                     .filter(|reason| !is_explained(reason))
                     .flat_map(|reason| self.causes(node, reason)),
             );

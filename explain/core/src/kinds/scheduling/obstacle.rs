@@ -1,5 +1,6 @@
 //! Classes of the scheduler's reasons, and how far each keeps a pod from a node.
 
+use api::component::taints::UNREACHABLE;
 use scheduler_core::Reason;
 
 /// Prefix of the taints that follow the conditions of a node.
@@ -84,6 +85,16 @@ impl Obstacle {
     pub(super) fn is_about_volumes(self) -> bool {
         matches!(self, Self::VolumeElsewhere | Self::Storage)
     }
+}
+
+/// Returns the reasons against a node that do not follow from another one. The pods of an unreachable node are evicted,
+/// but keep their resources until it returns: its lack of room is no second cause.
+pub(super) fn decisive(reasons: &[Reason]) -> impl Iterator<Item = &Reason> {
+    let is_unreachable = reasons.iter().any(|reason| {
+        Obstacle::of(reason) == Obstacle::NodeCondition
+            && reason.subject.as_deref().is_some_and(|it| it.contains(UNREACHABLE))
+    });
+    reasons.iter().filter(move |reason| !(is_unreachable && reason.rule.resolved_by_preemption))
 }
 
 /// Returns a reason as a short statement about nodes. `claims` are the names of the pod's claims.
