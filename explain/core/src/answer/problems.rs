@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use k8s_openapi::api::core::v1::Pod;
+
 use crate::context::Context;
 use crate::finding::{Finding, Verdict};
 use crate::object_id::ObjectId;
@@ -51,7 +53,7 @@ pub(super) fn list(cx: &Context<'_>, namespace: &str) -> Answer {
         .map(|((source, _, _), (problem, affected))| Problem {
             source,
             omitted_affected: affected.len().saturating_sub(MAX_AFFECTED),
-            affected: affected.into_iter().take(MAX_AFFECTED).collect(),
+            affected: most_telling(affected),
             ..problem
         })
         .collect();
@@ -63,6 +65,14 @@ pub(super) fn list(cx: &Context<'_>, namespace: &str) -> Answer {
     let omitted_problems = problems.len().saturating_sub(MAX_PROBLEMS);
     problems.truncate(MAX_PROBLEMS);
     Answer { verdict, problems, omitted_problems, unchecked_namespaces, ..Answer::default() }
+}
+
+/// Returns the affected objects to name. Pods are last: a lost node keeps many that have long been replaced.
+fn most_telling(affected: BTreeSet<ObjectId>) -> Vec<ObjectId> {
+    let mut all = Vec::from_iter(affected);
+    all.sort_by_key(ObjectId::is::<Pod>);
+    all.truncate(MAX_AFFECTED);
+    all
 }
 
 /// Checks the objects of each namespace with its share of the work. Returns the namespaces for which that is too little.
@@ -123,7 +133,6 @@ fn add(cx: &Context<'_>, groups: &mut Groups, id: &ObjectId, finding: &Finding) 
 
 /// Returns the workload of a pod, whose pods share their problems, or else the object itself.
 fn workload_of(cx: &Context<'_>, id: &ObjectId) -> ObjectId {
-    use k8s_openapi::api::core::v1::Pod;
     let pod = if id.is::<Pod>() { cx.get::<Pod>(&id.namespace, &id.name).ok().flatten() } else { None };
     pod.map_or_else(|| id.clone(), |pod| cx.pod_template(&pod).object)
 }

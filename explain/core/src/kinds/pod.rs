@@ -52,9 +52,7 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
     let subject = Subject::new(cx, pod, spec);
     match phase(pod) {
         "Succeeded" => return Ok(vec![Finding::healthy("Completed", subject.id(), "has completed")]),
-        _ if pod.is_terminating() => {
-            return Ok(vec![Finding::starting("Terminating", subject.id(), "is shutting down")]);
-        }
+        _ if pod.is_terminating() => return Ok(vec![terminating(&subject)]),
         "Failed" => return Ok(failed::explain(&subject)),
         _ if is_being_stopped(pod) => return Ok(failed::explain(&subject)),
         _ => {}
@@ -92,6 +90,19 @@ pub fn explain(cx: &Context<'_>, pod: &Pod) -> ExplainResult {
 pub(super) fn is_being_stopped(pod: &Pod) -> bool {
     let reason = pod.status.as_ref().and_then(|status| status.reason.as_deref());
     matches!(reason, Some("Evicted" | "DeadlineExceeded"))
+}
+
+/// Explains a deleted pod. Only its node can confirm that it has stopped.
+fn terminating(subject: &Subject<'_>) -> Finding {
+    let node = node_name(subject.pod).filter(|name| subject.may_get("nodes", "", name));
+    let mut causes =
+        node.map(|name| subject.cx.causes(&ObjectId::named::<Node>("", name))).unwrap_or_default();
+    causes.retain(|cause| cause.reason == "Unreachable");
+    if causes.is_empty() {
+        return Finding::starting("Terminating", subject.id(), "is shutting down");
+    }
+    let message = "stays Terminating until its node confirms that it has stopped";
+    Finding::broken("NodeNotReady", subject.id(), message).because(causes)
 }
 
 /// Returns the last event, except for that of the scheduler, whose time is more precise and can seem later.
