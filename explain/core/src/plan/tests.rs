@@ -9,6 +9,8 @@
 //! | `plan YAML [--- YAML]`, `drain NODE`, `lose NODE` | Plans |
 //! | `verdict VERDICT`, `says TEXT`, `never TEXT`, `same` | Expects the verdict; a text; the report of the plan before |
 
+mod alerts;
+
 use std::time::Instant;
 
 use api::registry::ResourceRegistry;
