@@ -10,6 +10,7 @@
 //! | `verdict VERDICT`, `says TEXT`, `never TEXT`, `same` | Expects the verdict; a text; the report of the plan before |
 
 mod alerts;
+mod leaks;
 
 use std::time::Instant;
 

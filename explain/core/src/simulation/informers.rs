@@ -27,9 +27,10 @@ use crate::view::{Permission, View};
 const UNUSED: [&str; 4] =
     ["certificatesigningrequests", "cronjobs", "horizontalpodautoscalers", "podcertificaterequests"];
 
-/// Resources that admission reads, and no controller.
-const ADMISSION_INPUTS: [(&str, &str); 9] = [
+/// Resources that admission reads, and that no informer of a simulation decodes.
+const ADMISSION_INPUTS: [(&str, &str); 10] = [
     ("", "limitranges"),
+    ("", "serviceaccounts"),
     ("admissionregistration.k8s.io", "mutatingadmissionpolicies"),
     ("admissionregistration.k8s.io", "mutatingadmissionpolicybindings"),
     ("admissionregistration.k8s.io", "mutatingwebhookconfigurations"),
