@@ -75,7 +75,7 @@ impl HistoryCopies {
     pub fn complete(&self, now: u64, node: &str, query: &Query, answer: Option<Report>) -> Vec<Report> {
         let current = answer.as_ref().map(|report| report.run);
         let runs = self.0.get(node).into_iter().flatten().filter(|run| Some(run.id) != current);
-        runs.map(|run| run.history.query(run.clock(now), query)).chain(answer).collect()
+        runs.filter_map(|run| run.query(now, query)).chain(answer).collect()
     }
 
     fn node_bytes(&self) -> usize {
@@ -96,6 +96,17 @@ fn trim(runs: &mut Vec<Run>, now: u64, mut max_bytes: usize) {
 // === impl Run ===
 
 impl Run {
+    /// Returns the selected series. For a namespace, it omits the coarse point in which the period begins: that can have
+    /// data of an earlier namespace with the same name.
+    fn query(&self, now: u64, query: &Query) -> Option<Report> {
+        let (clock, mut query) = (self.clock(now), query.clone());
+        if !query.namespace.is_empty() && !query.coarse && clock > query.seconds {
+            query.seconds =
+                clock.checked_sub((clock - query.seconds).checked_next_multiple_of(COARSE_STEP)?)?;
+        }
+        Some(self.history.query(clock, &query))
+    }
+
     /// Returns the time that the agent's clock would show.
     fn clock(&self, now: u64) -> u64 {
         self.uptime.saturating_add(now.saturating_sub(self.copied_at))

@@ -21,6 +21,9 @@
 #[cfg(test)]
 #[path = "support/harness.rs"]
 mod harness;
+#[cfg(test)]
+#[path = "requests/history_leaks.rs"]
+mod history_leaks;
 
 use harness::check;
 
