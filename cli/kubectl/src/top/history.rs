@@ -71,9 +71,11 @@ pub(super) async fn run(
     let (mut warnings, mut is_complete, mut is_empty) = (Vec::new(), true, true);
     let tables = tables(command)?;
     let name = tables.first().and_then(|table| table.name);
-    for table in &tables {
-        let response: Result<Value, ClientError> =
-            session.client.get_path(&table.path(&session.namespace, seconds)).await;
+    // Each request waits for a silent node, so they must not wait for each other.
+    let paths: Vec<String> = tables.iter().map(|table| table.path(&session.namespace, seconds)).collect();
+    let responses: Vec<Result<Value, ClientError>> =
+        futures::future::join_all(paths.iter().map(|path| session.client.get_path(path))).await;
+    for (table, response) in tables.iter().zip(responses) {
         let list = response.map_err(|error| session.connection_error(Error::Server(error)))?;
         let text = table.draw(&list);
         if !text.is_empty() {
