@@ -31,6 +31,10 @@ mod objects;
 mod output;
 #[path = "cluster/pods.rs"]
 mod pods;
+#[path = "cluster/random_policies.rs"]
+mod random_policies;
+#[path = "cluster/silent_node.rs"]
+mod silent_node;
 #[path = "cluster/streams.rs"]
 mod streams;
 #[path = "cluster/volume_mounts.rs"]
@@ -42,7 +46,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 use e2e::cluster::{Cluster, ClusterDir};
 use e2e::harness::{self, Threads};
 use e2e::kubectl::Kubectl;
@@ -83,6 +87,7 @@ fn main() -> ExitCode {
         workloads::TESTS,
         network::TESTS,
         network_policy::TESTS,
+        random_policies::TESTS,
         streams::TESTS,
         ingress::TESTS,
         access::TESTS,
@@ -95,7 +100,11 @@ fn main() -> ExitCode {
     let tests = with_volumes
         .chain(tests)
         .map(|((name, test), needs)| harness::test(name, needs, move || run_in_namespace(name, *test)));
-    let status = harness::run(Threads::PerCore, tests);
+    // It measures time, and would disturb the other tests.
+    let (name, test) = silent_node::TEST;
+    let silent_node = harness::test(name, &[KUBECTL], move || run_in_namespace(name, test))
+        .ignored("long tier: cargo xtask nightly --only load");
+    let status = harness::run(Threads::PerCore, tests.chain([silent_node]));
     if let Some(Ok(shared)) = SHARED.get()
         && let Err(error) = shared.stop()
     {
@@ -127,6 +136,17 @@ fn run_in_namespace(name: &str, test: fn(&TestContext) -> Result<()>) -> Result<
     })?;
     kubectl.ok(&["delete", "namespace", &namespace, "--wait=false"])?;
     Ok(())
+}
+
+/// Returns the ID of a process that has this argument. Only a process of this test program must have it.
+fn process_with(argument: &str) -> Result<i32> {
+    let mut ids =
+        std::fs::read_dir("/proc")?.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok());
+    let has_argument = |id: &i32| {
+        let line = std::fs::read_to_string(format!("/proc/{id}/cmdline"));
+        line.is_ok_and(|line| line.split('\0').any(|word| word == argument))
+    };
+    ids.find(has_argument).with_context(|| format!("no process has the argument {argument}"))
 }
 
 impl Shared {

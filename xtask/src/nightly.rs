@@ -204,10 +204,20 @@ fn load() -> Result<()> {
     let orlop = cargo::build_orlop("release")?;
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "under_load"]);
     let cluster = execute(tests.args(["--", "--ignored", "--nocapture"]).env("ORLOP_TEST_BINARY", &orlop));
+    let cluster = all([cluster, explanations(&orlop)]);
     let downloads =
         execute(Command::new("unshare").arg("--net").arg(sources::root().join(STALLED_DOWNLOADS)).arg(orlop));
     let mut gateway = cargo::command(&["test", "--release", "-p", "orlop-gateway", "--test", "gateway"]);
     all([cluster, downloads, execute(gateway.args(["--", "--ignored", "--nocapture", "--test-threads=1"]))])
+}
+
+/// Tests `orlop why` with 1,000 random policies, and with a silent node.
+fn explanations(orlop: &str) -> Result<()> {
+    all(["random_policies", "silent_node"].map(|filter| {
+        let mut test = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "cluster"]);
+        test.args(["--", "--include-ignored", "--nocapture", filter]);
+        execute(test.env("ORLOP_TEST_BINARY", orlop).env("ORLOP_TEST_RANDOM_POLICIES", "1000"))
+    }))
 }
 
 fn operations() -> Result<()> {
