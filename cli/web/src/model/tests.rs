@@ -2,7 +2,7 @@
 
 use admin::status::fetch::entry;
 use admin::status::observation::{
-    Cause, DEPLOYMENTS, ENDPOINT_SLICES, INGRESSES, NODES, PODS, ReadFailure, SERVICES, SOURCES,
+    Cause, DEPLOYMENTS, ENDPOINT_SLICES, INGRESSES, LEASES, NODES, PODS, ReadFailure, SERVICES, SOURCES,
     ServerReadings,
 };
 use serde_json::json;
@@ -44,6 +44,7 @@ fn shop(heartbeat_millis: u64) -> Observation {
             .map(|source| (*source, Ok(BTreeMap::new())))
             .collect(),
     };
+    it.lists.insert(LEASES, failure());
     let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
     put(&mut it, NODES, "a", json!({"status": ready}));
     let spec = json!({"replicas": 1, "selector": {"matchLabels": {"app": "web"}}});
