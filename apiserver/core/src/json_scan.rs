@@ -75,12 +75,14 @@ struct FieldIter<'a> {
     bytes: &'a [u8],
     /// Offset from which to look for the next name or the closing brace; `None` at the end.
     at: Option<usize>,
+    /// Whether the last member's value comes first. It is skipped only on demand, because a path leads into it.
+    is_at_value: bool,
 }
 
 impl<'a> FieldIter<'a> {
     fn of(bytes: &'a [u8], at: usize) -> Option<FieldIter<'a>> {
         let at = space(bytes, at);
-        (bytes.get(at) == Some(&b'{')).then_some(FieldIter { bytes, at: Some(at + 1) })
+        (bytes.get(at) == Some(&b'{')).then_some(FieldIter { bytes, at: Some(at + 1), is_at_value: false })
     }
 }
 
@@ -88,7 +90,8 @@ impl<'a> Iterator for FieldIter<'a> {
     type Item = (Cow<'a, str>, usize);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut at = space(self.bytes, self.at.take()?);
+        let at = self.at.take()?;
+        let mut at = space(self.bytes, if self.is_at_value { skip(self.bytes, at)? } else { at });
         if self.bytes.get(at) == Some(&b',') {
             at = space(self.bytes, at + 1);
         }
@@ -102,7 +105,7 @@ impl<'a> Iterator for FieldIter<'a> {
             return None;
         }
         let value = space(self.bytes, colon + 1);
-        self.at = skip(self.bytes, value);
+        (self.at, self.is_at_value) = (Some(value), true);
         Some((key, value))
     }
 }
