@@ -41,6 +41,11 @@ const ADMISSION_INPUTS: [(&str, &str); 10] = [
     ("scheduling.k8s.io", "priorityclasses"),
 ];
 
+/// Starts of the keys that are loaded last: Services, and what refers to them. Otherwise the controllers would match each
+/// pod against all Services of its namespace.
+const AFTER_PODS: [&str; 4] =
+    ["/core/services/", "/discovery.k8s.io/", "/gateway.networking.k8s.io/", "/networking.k8s.io/"];
+
 /// Decoded object of any type.
 pub(super) type Decoded = Arc<dyn Any + Send + Sync>;
 
@@ -122,10 +127,15 @@ impl Informers {
         served
     }
 
-    /// Returns the prefixes of the keys to load. Pods are last, so that their owners and nodes are known.
+    /// Returns the prefixes of the keys to load. Pods are late, so that their owners and nodes are known.
     pub fn prefixes(&self) -> Vec<String> {
         let mut prefixes: Vec<String> = self.typed.keys().chain(self.metadata.keys()).cloned().collect();
-        prefixes.sort_by_key(|prefix| prefix.as_bytes() == storage_keys::PODS);
+        prefixes.sort_by_key(|prefix| {
+            (
+                AFTER_PODS.iter().any(|start| prefix.starts_with(start)),
+                prefix.as_bytes() == storage_keys::PODS,
+            )
+        });
         prefixes
     }
 
