@@ -1,14 +1,16 @@
 //! Alternates between passes of the core and the collection of observations, within limits.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use apiserver_core::user::{ALERTS, MASTERS};
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User};
+use explain_core::ObjectCache;
 use explain_core::answer::{self, Input, InvalidQuestion, Step};
 use explain_core::observation::Observations;
 use explain_core::review::{Answer, Question};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use store_core::Snapshot;
 use tokio::sync::Semaphore;
 
@@ -25,12 +27,17 @@ const MAX_ROUNDS: usize = 3;
 const OBSERVATION_TIME: Duration = Duration::from_secs(2);
 /// Time that a round gets even if a silent node has used up [`OBSERVATION_TIME`].
 const MIN_ROUND_TIME: Duration = Duration::from_millis(250);
+/// Time for which an unused object stays decoded, at least. Twice as much is less than the interval of alerts, so that
+/// they hold no memory between their rounds.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Limits of the concurrent questions of one server.
 pub struct Explainer {
     users: Semaphore,
     /// Other users must not be able to keep administrators and the alerts from asking.
     administrators: Semaphore,
+    /// Exists only while questions are asked.
+    cache: Mutex<Weak<ObjectCache>>,
 }
 
 /// State from which a question is answered. Cheap to clone.
@@ -64,7 +71,11 @@ pub enum ExplainError {
 
 impl Default for Explainer {
     fn default() -> Self {
-        Self { users: Semaphore::new(MAX_QUESTIONS), administrators: Semaphore::new(MAX_QUESTIONS) }
+        Self {
+            users: Semaphore::new(MAX_QUESTIONS),
+            administrators: Semaphore::new(MAX_QUESTIONS),
+            cache: Mutex::default(),
+        }
     }
 }
 
@@ -84,12 +95,20 @@ impl Explainer {
         let mut observations = Observations::new();
         for round in 0..=MAX_ROUNDS {
             let owned = (cluster.clone(), user.clone(), question.clone(), observations.clone());
+            let cache = self.cache();
             let job: Job = Box::new(move || {
                 let (Cluster { snapshot, indexes, config }, user, question, observations) = owned;
                 let state = ClusterState { snapshot: &snapshot, derived: &indexes, config: &config };
                 let can_observe = round < MAX_ROUNDS;
                 answer::answer(
-                    Input { state, user: &user, now, observations: &observations, can_observe },
+                    Input {
+                        state,
+                        user: &user,
+                        now,
+                        observations: &observations,
+                        can_observe,
+                        cache: &cache,
+                    },
                     &question,
                 )
             });
@@ -106,8 +125,30 @@ impl Explainer {
         Err(ExplainError::Aborted)
     }
 
+    fn cache(&self) -> Arc<ObjectCache> {
+        let mut current = self.cache.lock();
+        current.upgrade().unwrap_or_else(|| {
+            let cache = Arc::default();
+            *current = Arc::downgrade(&cache);
+            tokio::spawn(evict_until_unused(Arc::clone(&cache)));
+            cache
+        })
+    }
+
     fn limit(&self, user: &User) -> &Semaphore {
         if user.in_group(MASTERS) || user.name == ALERTS { &self.administrators } else { &self.users }
+    }
+}
+
+async fn evict_until_unused(cache: Arc<ObjectCache>) {
+    loop {
+        tokio::time::sleep(EVICTION_INTERVAL).await;
+        // Freeing thousands of objects would delay requests.
+        let shared = Arc::clone(&cache);
+        let has_entries = tokio::task::spawn_blocking(move || shared.evict_unused()).await.unwrap_or(false);
+        if !has_entries && Arc::strong_count(&cache) == 1 {
+            return;
+        }
     }
 }
 

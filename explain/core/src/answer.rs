@@ -5,12 +5,13 @@ mod problems;
 #[cfg(test)]
 mod tests;
 
-pub use fixes::evident_risk;
+use std::sync::Arc;
 
 use api::registry::Resource;
 use apiserver_core::{ClusterState, User};
 use jiff::Timestamp;
 
+pub use self::fixes::evident_risk;
 use crate::context::{Context, Registry};
 use crate::destination::{Destination, InvalidDestination};
 use crate::finding::{Finding, Verdict};
@@ -19,7 +20,7 @@ use crate::object_id::ObjectId;
 use crate::observation::{Observation, ObservationRequest, Observations};
 use crate::render::printable;
 use crate::review::{Answer, Question};
-use crate::view::View;
+use crate::view::{ObjectCache, View};
 
 /// Maximum number of characters of a message or a line of evidence.
 const MAX_TEXT_CHARS: usize = 500;
@@ -41,6 +42,8 @@ pub struct Input<'a> {
     pub observations: &'a Observations,
     /// Whether further observations can be collected. Otherwise the result is always an answer.
     pub can_observe: bool,
+    /// Objects that earlier answers have decoded. They only save time.
+    pub cache: &'a Arc<ObjectCache>,
 }
 
 /// Result of [`answer`].
@@ -91,7 +94,8 @@ pub fn answer_with(
     input: Input<'_>,
     question: &Question,
 ) -> Result<Step, InvalidQuestion> {
-    let cx = Context::new(View::new(input.state, input.user), input.now, registry, input.observations);
+    let view = View::with_cache(input.state, input.user, Arc::clone(input.cache));
+    let cx = Context::new(view, input.now, registry, input.observations);
     let subject = Subject::of(&cx, question)?;
     let mut answer = match &subject {
         Some(subject) => {

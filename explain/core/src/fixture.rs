@@ -17,6 +17,7 @@
 mod leaks;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api::registry::{ResourceRegistry, split_api_version};
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User, storage_keys};
@@ -30,7 +31,7 @@ use crate::object_id::ObjectId;
 use crate::observation::{Observation, ObservationRequest, Observations, Unavailable};
 use crate::render::{MAX_LINES, render};
 use crate::review::{Answer, Question};
-use crate::view::View;
+use crate::view::{ObjectCache, View};
 
 const NOW: &str = "2026-01-01T01:00:00Z";
 
@@ -40,6 +41,8 @@ struct Cluster {
     observed: Vec<(String, Observation)>,
     is_restricted: bool,
     answer: Answer,
+    /// Shared by all cases and callers, none of which may notice that.
+    cache: Arc<ObjectCache>,
 }
 
 /// Runs a fixture.
@@ -200,11 +203,18 @@ impl Cluster {
     }
 
     fn ask(&self, registry: &Registry, subject: &str, to: &str) -> Answer {
+        let answer = self.ask_with(&self.cache, registry, &question(subject, to));
+        let uncached = self.ask_with(&Arc::default(), registry, &question(subject, to));
+        assert_eq!(answer, uncached, "the cache changes the answer");
+        answer
+    }
+
+    fn ask_with(&self, cache: &Arc<ObjectCache>, registry: &Registry, question: &Question) -> Answer {
         self.with_state(|state, user| {
             let (now, mut observations) = (NOW.parse().expect("time"), Observations::new());
             loop {
-                let input = Input { state, user, now, observations: &observations, can_observe: true };
-                match answer::answer_with(registry, input, &question(subject, to)).expect("valid question") {
+                let input = Input { state, user, now, observations: &observations, can_observe: true, cache };
+                match answer::answer_with(registry, input, question).expect("valid question") {
                     Step::Done(answer) => return *answer,
                     Step::Observe(requests) => {
                         observations

@@ -31,4 +31,4 @@ pub use finding::{Finding, Verdict};
 pub use fix::{Confidence, Fix, Risk, Write};
 pub use object_id::ObjectId;
 pub use observation::Unavailable;
-pub use view::{Permission, Unreadable, View};
+pub use view::{ObjectCache, Permission, Unreadable, View};

@@ -3,6 +3,8 @@
 //! Each read is authorized before the store is looked at, so an object that the caller may not read has no influence
 //! on any result, not even by its existence.
 
+mod cache;
+mod changes;
 mod index;
 mod permission;
 mod related;
@@ -21,6 +23,8 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 
+pub use self::cache::ObjectCache;
+pub(crate) use self::changes::{Change, Listed};
 pub use self::permission::{Permission, Unreadable};
 pub use self::related::PodTemplate;
 use crate::object_id::ObjectId;
@@ -38,7 +42,8 @@ type Decoded = Arc<dyn Any + Send + Sync>;
 pub struct View<'a> {
     state: ClusterState<'a>,
     user: &'a User,
-    decoded: RefCell<BTreeMap<Bytes, Decoded>>,
+    decoded: RefCell<BTreeMap<cache::Identity, Decoded>>,
+    pub(crate) cache: Arc<ObjectCache>,
     indexes: index::Indexes,
     decisions: RefCell<BTreeMap<Permission, bool>>,
     missing: RefCell<BTreeSet<Permission>>,
@@ -62,10 +67,16 @@ type Stored<'a> = (&'a Bytes, &'a Bytes);
 impl<'a> View<'a> {
     /// Returns the view of a user.
     pub fn new(state: ClusterState<'a>, user: &'a User) -> Self {
+        Self::with_cache(state, user, Arc::default())
+    }
+
+    /// Like [`View::new`], with the objects that other views have decoded.
+    pub fn with_cache(state: ClusterState<'a>, user: &'a User, cache: Arc<ObjectCache>) -> Self {
         Self {
             state,
             user,
             decoded: RefCell::default(),
+            cache,
             indexes: index::Indexes::default(),
             decisions: RefCell::default(),
             missing: RefCell::default(),
@@ -241,29 +252,35 @@ impl<'a> View<'a> {
     fn list_where<K: TypedObject>(
         &self,
         namespace: &str,
-        filter: &dyn Fn(&[u8]) -> bool,
+        filter: &dyn Fn(&Bytes) -> bool,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
         let stored = self.stored_list(&K::group(&()), &K::plural(&()), namespace)?;
         stored.into_iter().filter(|(_, value)| filter(value)).map(|stored| self.decode(stored)).collect()
     }
 
     fn decode<K: TypedObject>(&self, stored: Stored<'_>) -> Result<Arc<K>, Unreadable> {
-        let key = stored.0;
-        let known = self.decoded.borrow().get(key).cloned();
+        let id = cache::identity::<K>(stored.1);
+        let known = self.decoded.borrow().get(&id).cloned();
         if let Some(object) = known.and_then(|object| object.downcast::<K>().ok()) {
             return Ok(object);
         }
         api::work::charge(stored.1.len());
-        let json = served_json(&K::group(&()), &K::version(&()), &K::plural(&()), stored)?;
-        // Scheduling needs all pods and nodes, and nothing reads their managed fields.
-        let json = match (&*K::group(&()), &*K::plural(&())) {
-            ("", "nodes" | "pods") => client_core::transform::without_managed_fields(&json),
-            _ => Cow::Borrowed(&*json),
-        };
-        let object = Arc::new(K::from_json(&json).map_err(|_| undecodable(key))?);
-        let shared: Decoded = object.clone();
-        self.decoded.borrow_mut().insert(key.clone(), shared);
+        let object = self.decode_shared::<K>(stored)?;
+        self.decoded.borrow_mut().insert(id, object.clone());
         Ok(object)
+    }
+
+    /// Like [`View::decode`], but the caller charges for the work.
+    fn decode_shared<K: TypedObject>(&self, stored: Stored<'_>) -> Result<Arc<K>, Unreadable> {
+        self.cache.get_or_decode(stored.1, || {
+            let json = served_json(&K::group(&()), &K::version(&()), &K::plural(&()), stored)?;
+            // Scheduling needs all pods and nodes, and nothing reads their managed fields.
+            let json = match (&*K::group(&()), &*K::plural(&())) {
+                ("", "nodes" | "pods") => client_core::transform::without_managed_fields(&json),
+                _ => Cow::Borrowed(&*json),
+            };
+            K::from_json(&json).map_err(|_| undecodable(stored.0))
+        })
     }
 }
 
@@ -285,14 +302,18 @@ fn served_json<'v>(
 ) -> Result<Cow<'v, str>, Unreadable> {
     match ResourceRegistry::builtin().resource(group, version, plural) {
         Some(resource) if resource.is("", "secrets") || !api::conversion::is_storage_version(resource) => {
-            Ok(Cow::Owned(parse(resource, stored)?.to_string()))
+            Ok(Cow::Owned(served_value(resource, stored)?.to_string()))
         }
         _ => std::str::from_utf8(stored.1).map(Cow::Borrowed).map_err(|_| undecodable(stored.0)),
     }
 }
 
-fn parse(resource: &Resource, (key, value): Stored<'_>) -> Result<Value, Unreadable> {
-    api::work::charge(value.len());
+fn parse(resource: &Resource, stored: Stored<'_>) -> Result<Value, Unreadable> {
+    api::work::charge(stored.1.len());
+    served_value(resource, stored)
+}
+
+fn served_value(resource: &Resource, (key, value): Stored<'_>) -> Result<Value, Unreadable> {
     let mut object: Value = serde_json::from_slice(value).map_err(|_| undecodable(key))?;
     if !api::conversion::is_storage_version(resource) {
         api::conversion::from_storage_version(resource, &mut object);

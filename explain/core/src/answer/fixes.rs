@@ -217,7 +217,7 @@ impl Trial<'_> {
         }
         let result = simulation::simulate(cx, requests, cx.now()).map(|after| {
             // Observations stay valid for pods that the fix does not change.
-            let view = View::new(after.state(cx.config()), cx.user());
+            let view = View::with_cache(after.state(cx.config()), cx.user(), cx.cache.clone());
             subject.explain(&Context::new(view, after.now, cx.registry(), self.observations))
         });
         self.results.push((requests.to_vec(), result.clone()));

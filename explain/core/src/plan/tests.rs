@@ -11,14 +11,11 @@
 
 mod alerts;
 mod leaks;
-
-use std::time::Instant;
+mod speed;
 
 use api::registry::ResourceRegistry;
 use apiserver_core::jwt::SigningKey;
-use apiserver_core::{
-    ApiServerConfig, ClusterState, IdGenerator, StateIndexes, User, bootstrap, storage_keys,
-};
+use apiserver_core::{ApiServerConfig, ClusterState, IdGenerator, StateIndexes, User, bootstrap};
 use client_core::object::RestMapping;
 use jiff::Timestamp;
 use rand::SeedableRng as _;
@@ -27,12 +24,8 @@ use store_core::Snapshot;
 use store_core::state::StateMachine;
 
 use super::{Input, PlanSpec, Report, Voter, plan, render};
-use crate::answer::{self, Step};
-use crate::context::Context;
 use crate::fix::WriteRequest;
 use crate::object_id::ObjectId;
-use crate::observation::Observations;
-use crate::review::Question;
 use crate::simulation::simulate;
 use crate::view::View;
 
@@ -69,49 +62,37 @@ fn endless_work_does_not_settle() {
     fixture.step("node", "a 1");
     let job = "{apiVersion: batch/v1, kind: Job, metadata: {name: loop}, spec: {completions: 1000000, \
         template: {spec: {restartPolicy: Never, containers: [{name: a, image: a}]}}}}";
-    let writes = [apply(yaml(job))];
+    assert_does_not_settle(&fixture, yaml(job));
+}
+
+#[test]
+fn cycle_of_controllers_does_not_settle() {
+    let mut fixture = Fixture::new();
+    let [node, deployment] = eviction_cycle();
+    fixture.apply(vec![node]);
+    assert_does_not_settle(&fixture, deployment);
+}
+
+/// Returns a node and a Deployment, whose pods one controller creates on that node and another one evicts.
+fn eviction_cycle() -> [Value; 2] {
+    let (mut node, [mut deployment, _]) = (node("tainted", "1"), app("cycle", 1, "1"));
+    node["spec"] = json!({"taints": [{"key": "reserved", "effect": "NoExecute"}]});
+    deployment["spec"]["template"]["spec"]["nodeName"] = "tainted".into();
+    [node, deployment]
+}
+
+/// Uses a lower limit than a plan, which an unoptimised build would take minutes to reach.
+fn assert_does_not_settle(fixture: &Fixture, object: Value) {
+    let writes = [apply(object)];
     let (derived, user) = (StateIndexes::build(&fixture.snapshot), admin());
     let view = View::new(
         ClusterState { snapshot: &fixture.snapshot, derived: &derived, config: &fixture.config },
         &user,
     );
     let mut cluster = crate::simulation::Cluster::start(&view, &writes, fixture.now).unwrap();
-    cluster.write(&writes[0]).unwrap();
     cluster.max_work = cluster.api.work + 2000;
-    assert_eq!(cluster.settle().unwrap_err().to_string(), "the cluster does not settle");
-}
-
-#[test]
-#[ignore = "measures time: cargo test --release -p orlop-explain-core -- --ignored --nocapture large_cluster"]
-fn large_cluster() {
-    let mut fixture = Fixture::new();
-    let nodes: Vec<Value> = (0..1000).map(|number| node(&format!("node-{number}"), "8")).collect();
-    nodes.chunks(250).for_each(|nodes| fixture.apply(nodes.to_vec()));
-    for batch in 0..10 {
-        fixture.apply((0..50).flat_map(|number| app(&format!("app-{batch}-{number}"), 10, "1")).collect());
-    }
-    assert_eq!(fixture.snapshot.count_prefix(storage_keys::PODS), 5000);
-    let [mut deployment, _] = app("app-0-0", 10, "1");
-    deployment["spec"]["template"]["spec"]["containers"][0]["image"] = "other".into();
-    deployment["patch"] = true.into();
-    for (verb, rest) in [("plan", deployment.to_string().as_str()), ("drain", "node-7"), ("lose", "node-7")] {
-        let start = Instant::now();
-        fixture.step(verb, rest);
-        println!("{verb}: {:?}\n{}", start.elapsed(), render(&fixture.report).join("\n"));
-        assert_eq!(fixture.report.incomplete, "");
-    }
-
-    // The pods of one Deployment wait for a ConfigMap, a Service selects no pod, and a pod fits on no node.
-    let [mut broken, mut service] = app("broken", 10, "1");
-    broken["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
-        json!([{"configMapRef": {"name": "missing"}}]);
-    service["spec"]["selector"]["app"] = "nothing".into();
-    let container = json!({"name": "app", "image": "app:1", "resources": {"requests": {"cpu": "9"}}});
-    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "large"}, "spec": {"containers": [container]}});
-    fixture.apply(vec![broken, service, pod]);
-    for (resource, name) in [("deployment", "broken"), ("service", "broken"), ("pod", "large"), ("", "")] {
-        fixture.print_times(resource, name);
-    }
+    let result = cluster.write(&writes[0]).and_then(|_| cluster.settle());
+    assert_eq!(result.unwrap_err().to_string(), "the cluster does not settle");
 }
 
 // === impl Fixture ===
@@ -167,26 +148,6 @@ impl Fixture {
         let writes: Vec<WriteRequest> = objects.into_iter().map(apply).collect();
         let after = simulate(&View::new(state, &user), &writes, self.now).unwrap();
         (self.snapshot, self.now) = (after.snapshot, after.now);
-    }
-
-    /// Prints how long the findings about an object take, and the answer with its fixes. Without one, the list.
-    fn print_times(&self, resource: &str, name: &str) {
-        let (derived, observations) = (StateIndexes::build(&self.snapshot), Observations::new());
-        let state = ClusterState { snapshot: &self.snapshot, derived: &derived, config: &self.config };
-        let (user, now) = (&self.user, self.now);
-        let mut question = Question { resource: resource.into(), name: name.into(), ..Question::default() };
-        if !name.is_empty() {
-            question.namespace = "default".into();
-            let (start, registry) = (Instant::now(), crate::kinds::registry());
-            let cx = Context::new(View::new(state, user), now, &registry, &observations);
-            let kind = answer::resolve(&cx, resource).unwrap();
-            let findings = cx.explain(&ObjectId::new(&kind.group, &kind.kind, "default", name));
-            println!("{} findings about {resource}/{name}: {:?}", findings.len(), start.elapsed());
-        }
-        let input = answer::Input { state, user, now, observations: &observations, can_observe: false };
-        let start = Instant::now();
-        let Ok(Step::Done(answer)) = answer::answer(input, &question) else { panic!("no answer") };
-        println!("why {resource} {name}: {:?}\n{}", start.elapsed(), crate::render::render(&answer));
     }
 
     fn plan(&mut self, spec: &PlanSpec) {

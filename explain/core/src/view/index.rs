@@ -1,7 +1,7 @@
 //! Indexes of stored objects by labels and by references. They keep a question about all objects from being quadratic.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,14 +20,16 @@ const WORK_PER_MATCH: usize = 16;
 
 /// Keys and values of stored objects, ordered by their keys.
 type Objects = Vec<(Bytes, Bytes)>;
-/// Objects with equal labels, ordered by their first keys.
-type ByLabels = Vec<(BTreeMap<String, String>, Objects)>;
+/// Keys of objects with equal labels, ordered by their first keys.
+type ByLabels = Vec<(BTreeMap<String, String>, Vec<Bytes>)>;
 
 /// Indexes by resource and namespace, built when they are first needed.
 #[derive(Default)]
 pub(super) struct Indexes {
     labels: RefCell<BTreeMap<String, Rc<ByLabels>>>,
     references: RefCell<BTreeMap<String, References>>,
+    /// Namespaces with pods that the caller may list.
+    pod_namespaces: OnceCell<BTreeSet<String>>,
 }
 
 #[derive(Default)]
@@ -45,26 +47,32 @@ impl View<'_> {
         namespace: &str,
         selector: &LabelSelector,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
-        let index = self.by_labels(&K::group(&()), &K::plural(&()), Some(namespace))?;
+        let index = self.by_labels(&K::group(&()), &K::plural(&()), namespace)?;
         let matching = index.iter().filter(|(labels, _)| selector.matches(labels));
         let mut stored: Vec<_> = matching.flat_map(|(_, objects)| objects).collect();
         stored.sort();
-        stored.into_iter().map(|(key, json)| self.decode((key, json))).collect()
+        self.decode_keys(stored.into_iter())
     }
 
     /// Returns one object for each different set of labels in a namespace.
     pub fn one_per_label_set<K: TypedObject>(&self, namespace: &str) -> Result<Vec<Arc<K>>, Unreadable> {
-        let index = self.by_labels(&K::group(&()), &K::plural(&()), Some(namespace))?;
+        let index = self.by_labels(&K::group(&()), &K::plural(&()), namespace)?;
         let first = index.iter().filter_map(|(_, objects)| objects.first());
-        first.map(|(key, json)| self.decode((key, json))).collect()
+        self.decode_keys(first)
     }
 
     /// Returns a namespace other than `own` in which the caller may list a pod whose labels match.
     pub fn other_namespace_with_pods(&self, own: &str, selector: &LabelSelector) -> Option<String> {
-        let index = self.by_labels("", "pods", None).ok()?;
-        let pods =
-            index.iter().filter(|(labels, _)| selector.matches(labels)).flat_map(|(_, objects)| objects);
-        pods.map(|(key, _)| split_key(key).0).filter(|namespace| *namespace != own).min().map(str::to_owned)
+        let namespaces = self.indexes.pod_namespaces.get_or_init(|| {
+            let mut pods = self.stored_visible("", "pods").items;
+            pods.dedup_by_key(|&mut (key, _)| memchr::memrchr(b'/', key).and_then(|end| key.get(..end)));
+            pods.into_iter().map(|(key, _)| split_key(key).0.to_owned()).collect()
+        });
+        let has_match = |namespace: &str| {
+            let index = self.by_labels("", "pods", namespace);
+            index.is_ok_and(|index| index.iter().any(|(labels, _)| selector.matches(labels)))
+        };
+        namespaces.iter().find(|namespace| *namespace != own && has_match(namespace)).cloned()
     }
 
     /// Returns the objects of a namespace that have a label anywhere, such as in a template. Only these are decoded.
@@ -85,7 +93,7 @@ impl View<'_> {
         &self,
         namespace: &str,
         uid: &str,
-        reference: fn(&[u8]) -> Option<String>,
+        reference: &dyn Fn(&Bytes) -> Option<String>,
     ) -> Result<Vec<Arc<K>>, Unreadable> {
         let (group, plural) = (K::group(&()), K::plural(&()));
         let mut indexes = self.indexes.references.borrow_mut();
@@ -110,24 +118,23 @@ impl View<'_> {
         stored.map(|(key, json)| self.decode((key, json))).collect()
     }
 
-    /// Returns the index of a namespace; without one, that of all visible objects.
-    fn by_labels(
+    /// Decodes objects of an index, whose list was authorized.
+    fn decode_keys<'k, K: TypedObject>(
         &self,
-        group: &str,
-        plural: &str,
-        namespace: Option<&str>,
-    ) -> Result<Rc<ByLabels>, Unreadable> {
-        let scope = format!("{group}/{plural}/{namespace:?}");
+        keys: impl Iterator<Item = &'k Bytes>,
+    ) -> Result<Vec<Arc<K>>, Unreadable> {
+        keys.filter_map(|key| Some(self.decode((key, &self.state.snapshot.get(key)?.value)))).collect()
+    }
+
+    /// Returns the index of a namespace.
+    fn by_labels(&self, group: &str, plural: &str, namespace: &str) -> Result<Rc<ByLabels>, Unreadable> {
+        let scope = format!("{group}/{plural}/{namespace}");
         let known = self.indexes.labels.borrow().get(&scope).cloned();
         if let Some(index) = known {
             api::work::charge(index.len() * WORK_PER_MATCH);
             return Ok(index);
         }
-        let stored = match namespace {
-            Some(namespace) => self.stored_list(group, plural, namespace)?,
-            None => self.stored_visible(group, plural).items,
-        };
-        let index = Rc::new(group_by_labels(stored));
+        let index = Rc::new(group_by_labels(self.stored_list(group, plural, namespace)?));
         self.indexes.labels.borrow_mut().insert(scope, Rc::clone(&index));
         Ok(index)
     }
@@ -136,9 +143,15 @@ impl View<'_> {
 fn group_by_labels(stored: Vec<Stored<'_>>) -> ByLabels {
     let mut index = ByLabels::new();
     let mut positions: BTreeMap<&[u8], usize> = BTreeMap::new();
+    let mut previous = None;
     for (key, json) in stored {
         let text = json_scan::locate(json, &["metadata", "labels"]).and_then(|range| json.get(range));
-        let position = *positions.entry(text.unwrap_or_default()).or_insert(index.len());
+        // Replicas are neighbours.
+        let position = match previous {
+            Some((other, position)) if other == text => position,
+            _ => *positions.entry(text.unwrap_or_default()).or_insert(index.len()),
+        };
+        previous = Some((text, position));
         if position == index.len() {
             let labels = json_scan::strings(json, &["metadata", "labels"]).into_iter();
             index.push((
@@ -146,7 +159,7 @@ fn group_by_labels(stored: Vec<Stored<'_>>) -> ByLabels {
                 Vec::new(),
             ));
         }
-        index[position].1.push((key.clone(), json.clone()));
+        index[position].1.push(key.clone());
     }
     index
 }

@@ -1,10 +1,12 @@
 //! Reads that follow selectors, owners and nodes. They decode only the objects that they return.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use api_typed::object::{Object, TypedObject};
 use apiserver_core::json_scan;
+use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use scheduler_core::PodInfo;
@@ -26,6 +28,12 @@ pub struct PodTemplate {
     pub prefix: &'static str,
 }
 
+/// Metadata that is needed of objects that are not decoded.
+struct Lifecycle {
+    controller: Option<OwnerReference>,
+    is_terminating: bool,
+}
+
 // === impl PodTemplate ===
 
 impl PodTemplate {
@@ -40,13 +48,15 @@ impl PodTemplate {
 impl View<'_> {
     /// Returns the objects whose controller is `owner`.
     pub fn controlled_by<K: TypedObject>(&self, owner: &dyn Object) -> Result<Vec<Arc<K>>, Unreadable> {
-        self.referring_to(owner.namespace(), owner.uid(), |json| controller_reference(json).map(|it| it.uid))
+        self.referring_to(owner.namespace(), owner.uid(), &|json| {
+            self.lifecycle(json).controller.as_ref().map(|it| it.uid.clone())
+        })
     }
 
     /// Returns the events about an object, oldest first. They are evidence only: they expire, and outlive their cause.
     pub fn events(&self, object: &dyn Object) -> Result<Vec<Arc<Event>>, Unreadable> {
         let namespace = if object.namespace().is_empty() { "default" } else { object.namespace() };
-        let mut events = self.referring_to::<Event>(namespace, object.uid(), |json| {
+        let mut events = self.referring_to::<Event>(namespace, object.uid(), &|json| {
             json_scan::text(json, &["involvedObject", "uid"]).map(Cow::into_owned)
         })?;
         events.sort_by_key(|event| {
@@ -104,7 +114,7 @@ impl View<'_> {
             if json_scan::text(json, &["metadata", "uid"]).as_deref() != Some(reference.uid.as_str()) {
                 break;
             }
-            owner = controller_reference(json);
+            owner.clone_from(&self.lifecycle(json).controller);
             template = PodTemplate { object, prefix };
         }
         template
@@ -121,8 +131,7 @@ impl View<'_> {
     pub fn is_terminating(&self, id: &ObjectId) -> Result<bool, Unreadable> {
         let Some(resource) = self.resource(&id.group, &id.kind) else { return Ok(false) };
         let stored = self.stored(&id.group, &resource.plural, &id.namespace, &id.name)?;
-        Ok(stored
-            .is_some_and(|(_, json)| json_scan::text(json, &["metadata", "deletionTimestamp"]).is_some()))
+        Ok(stored.is_some_and(|(_, json)| self.lifecycle(json).is_terminating))
     }
 
     /// Returns the name of an object that is probably meant by the missing one.
@@ -143,14 +152,19 @@ impl View<'_> {
         let mut ids = Vec::new();
         for (key, json) in stored {
             let (namespace, name) = split_key(key);
-            ids.push((ObjectId::new(group, kind, namespace, name), controller(namespace, json)));
+            let owner = self.lifecycle(json).controller.as_ref().map(|it| ObjectId::of_owner(namespace, it));
+            ids.push((ObjectId::new(group, kind, namespace, name), owner));
         }
         ids
     }
-}
 
-fn controller(namespace: &str, json: &[u8]) -> Option<ObjectId> {
-    Some(ObjectId::of_owner(namespace, &controller_reference(json)?))
+    fn lifecycle(&self, json: &Bytes) -> Arc<Lifecycle> {
+        let Ok(lifecycle) = self.cache.get_or_decode(json, || {
+            let is_terminating = json_scan::text(json, &["metadata", "deletionTimestamp"]).is_some();
+            Ok::<_, Infallible>(Lifecycle { controller: controller_reference(json), is_terminating })
+        });
+        lifecycle
+    }
 }
 
 fn controller_reference(json: &[u8]) -> Option<OwnerReference> {

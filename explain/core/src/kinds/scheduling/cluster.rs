@@ -1,11 +1,12 @@
-//! The scheduler's cache, filled from the view once for each answer.
+//! The scheduler's cache, which each answer updates with the changes since the last one.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use api_typed::object::{Object as _, TypedObject};
+use api_typed::object::{Object as _, ObjectKey, TypedObject};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use scheduler_core::node::NodeInfo;
@@ -13,7 +14,7 @@ use scheduler_core::selector::Labels;
 use scheduler_core::{PodInfo, Reason, SchedulerCache, StorageChange, StorageObject};
 
 use crate::context::Context;
-use crate::view::Unreadable;
+use crate::view::{Change, Listed, ObjectCache, Permission, Unreadable};
 
 /// Taint that follows `spec.unschedulable` with a delay.
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
@@ -25,17 +26,30 @@ const MAX_READ_WORK: u64 = 1 << 30;
 /// Reasons against each node, or the reason why the pod fits on no node at all.
 type Rejections = Result<BTreeMap<Arc<str>, Vec<Reason>>, Reason>;
 
-/// Nodes and pods, as they will be when the deleted pods have stopped.
+/// [`State`] of one answer. When it is dropped, the next answer gets it.
 pub(super) struct Cluster {
+    state: State,
+    /// Result of updating the storage objects, which only pods with claims need.
+    storage: OnceCell<Result<(), Unreadable>>,
+    /// Whether a check has begun and not ended.
+    is_checking: Cell<bool>,
+    shared: Arc<ObjectCache>,
+}
+
+/// Nodes and pods, as they will be when the deleted pods have stopped.
+#[derive(Default)]
+pub(super) struct State {
     pub(super) nodes: BTreeMap<Arc<str>, NodeInfo>,
     /// Pods that use the resources of a node.
-    pub(super) placed: Vec<PlacedPod>,
+    pub(super) placed: BTreeMap<ObjectKey, PlacedPod>,
     pub(super) namespaces: BTreeMap<String, Labels>,
     /// Whether pods were left out, because they are about to be gone.
     pub(super) has_stopping_pods: bool,
+    /// Deleted pods. Whether they count depends on the time.
+    terminating: BTreeMap<ObjectKey, Arc<Pod>>,
     cache: RefCell<SchedulerCache>,
-    /// Result of loading the storage objects, which only pods with claims need.
-    storage: OnceCell<Result<(), Unreadable>>,
+    /// Objects that were applied, by kind.
+    listed: RefCell<BTreeMap<String, Listed>>,
 }
 
 /// Pod on a node.
@@ -56,71 +70,149 @@ impl Cluster {
     /// Runs all filters on every node.
     pub(super) fn check(&self, cx: &Context<'_>, pod: &PodInfo) -> Result<Rejections, Unreadable> {
         if !pod.claims.is_empty() {
-            self.storage.get_or_init(|| with_own_limit(|| self.read_storage(cx))).clone()?;
+            self.storage.get_or_init(|| with_own_limit(|| self.update_storage(cx))).clone()?;
         }
-        Ok(self.cache.borrow_mut().check_all_nodes(pod))
+        let was_checking = self.is_checking.replace(true);
+        let rejections = self.cache.borrow_mut().check_all_nodes(pod);
+        self.is_checking.set(was_checking);
+        Ok(rejections)
     }
 
     pub(super) fn has_pod_of_scheduler(&self, scheduler: &str) -> bool {
-        self.placed.iter().any(|pod| pod.info.scheduler == scheduler)
+        self.placed.values().any(|pod| pod.info.scheduler == scheduler)
     }
 
     fn read(cx: &Context<'_>) -> Result<Self, Unreadable> {
-        let mut cache = SchedulerCache::new();
-        let (mut nodes, mut namespaces, mut placed) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        for node in cx.list::<Node>("")? {
-            // Images only affect scores.
-            let mut info = NodeInfo { images: BTreeMap::new(), ..NodeInfo::read(&node) };
-            info.taints.retain(|taint| taint.key != CORDON_TAINT);
-            cache.set_node_info(info.clone());
-            nodes.insert(Arc::clone(&info.name), info);
+        // A caller who cannot update the state must not take it from the others.
+        for resource in ["nodes", "namespaces", "pods"] {
+            cx.require(Permission::new("list", "", resource, ""), "")?;
         }
-        for namespace in cx.list::<Namespace>("")? {
-            let labels = namespace.metadata.labels.clone().unwrap_or_default();
-            cache.set_namespace(namespace.name(), labels.clone());
-            namespaces.insert(namespace.name().to_owned(), labels);
-        }
-        let mut has_stopping_pods = false;
-        for object in cx.list::<Pod>("")? {
-            if object.metadata.deletion_timestamp.as_ref().is_some_and(|end| cx.age(end.0) < STOP_DELAY) {
-                has_stopping_pods = true;
-                continue;
-            }
-            let info = cache.pod_info(&object);
-            cache.set_pod(Arc::clone(&info));
-            if let Some(node) = info.node.clone().filter(|_| info.uses_node_resources()) {
-                placed.push(PlacedPod { object, info, node });
-            }
-        }
+        let mut state: State = cx.cache.take().unwrap_or_default();
+        state.update_nodes(cx)?;
+        state.update_namespaces(cx)?;
+        state.update_pods(cx)?;
         Ok(Self {
-            nodes,
-            placed,
-            namespaces,
-            has_stopping_pods,
-            cache: RefCell::new(cache),
+            state,
             storage: OnceCell::new(),
+            is_checking: Cell::new(false),
+            shared: Arc::clone(&cx.cache),
         })
     }
+}
 
-    fn read_storage(&self, cx: &Context<'_>) -> Result<(), Unreadable> {
-        self.add(cx, StorageObject::Claim)?;
-        self.add(cx, StorageObject::Volume)?;
-        self.add(cx, StorageObject::Class)?;
-        self.add(cx, StorageObject::Driver)?;
-        self.add(cx, StorageObject::CsiNode)?;
-        self.add(cx, StorageObject::Capacity)?;
-        self.add(cx, StorageObject::Attachment)
+impl Deref for Cluster {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // Unwinding can leave the scheduler's cache in the middle of a change.
+        if !self.is_checking.get() {
+            self.shared.put(std::mem::take(&mut self.state));
+        }
+    }
+}
+
+// === impl State ===
+
+impl State {
+    fn changes<K: TypedObject>(&self, cx: &Context<'_>) -> Result<Vec<Change<K>>, Unreadable> {
+        cx.changes(self.listed.borrow_mut().entry(K::kind(&()).into_owned()).or_default())
     }
 
-    fn add<K: TypedObject>(
+    fn update_nodes(&mut self, cx: &Context<'_>) -> Result<(), Unreadable> {
+        for Change { before, after } in self.changes::<Node>(cx)? {
+            if let Some(node) = after {
+                // Images only affect scores.
+                let mut info = NodeInfo { images: BTreeMap::new(), ..NodeInfo::read(&node) };
+                info.taints.retain(|taint| taint.key != CORDON_TAINT);
+                self.cache.get_mut().set_node_info(info.clone());
+                self.nodes.insert(Arc::clone(&info.name), info);
+            } else if let Some(node) = before {
+                self.cache.get_mut().remove_node(node.name());
+                self.nodes.remove(node.name());
+            }
+        }
+        Ok(())
+    }
+
+    fn update_namespaces(&mut self, cx: &Context<'_>) -> Result<(), Unreadable> {
+        for Change { before, after } in self.changes::<Namespace>(cx)? {
+            if let Some(namespace) = after {
+                let labels = namespace.metadata.labels.clone().unwrap_or_default();
+                self.cache.get_mut().set_namespace(namespace.name(), labels.clone());
+                self.namespaces.insert(namespace.name().to_owned(), labels);
+            } else if let Some(namespace) = before {
+                self.cache.get_mut().remove_namespace(namespace.name());
+                self.namespaces.remove(namespace.name());
+            }
+        }
+        Ok(())
+    }
+
+    fn update_pods(&mut self, cx: &Context<'_>) -> Result<(), Unreadable> {
+        for Change { before, after } in self.changes::<Pod>(cx)? {
+            // The scheduler would prefer the nominated node that it knows to that in the status.
+            if let Some(pod) = before {
+                self.remove_pod(&pod.key());
+                self.terminating.remove(&pod.key());
+            }
+            match after {
+                Some(pod) if pod.is_terminating() => drop(self.terminating.insert(pod.key(), pod)),
+                Some(pod) => self.add_pod(pod),
+                None => {}
+            }
+        }
+        self.has_stopping_pods = false;
+        for (key, pod) in self.terminating.clone() {
+            self.remove_pod(&key);
+            if pod.metadata.deletion_timestamp.as_ref().is_some_and(|end| cx.age(end.0) < STOP_DELAY) {
+                self.has_stopping_pods = true;
+            } else {
+                self.add_pod(pod);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_pod(&mut self, object: Arc<Pod>) {
+        let info = self.cache.get_mut().pod_info(&object);
+        self.cache.get_mut().set_pod(Arc::clone(&info));
+        if let Some(node) = info.node.clone().filter(|_| info.uses_node_resources()) {
+            self.placed.insert(info.key.clone(), PlacedPod { object, info, node });
+        }
+    }
+
+    fn remove_pod(&mut self, key: &ObjectKey) {
+        self.cache.get_mut().remove_pod(key);
+        self.placed.remove(key);
+    }
+
+    fn update_storage(&self, cx: &Context<'_>) -> Result<(), Unreadable> {
+        self.update(cx, StorageObject::Claim)?;
+        self.update(cx, StorageObject::Volume)?;
+        self.update(cx, StorageObject::Class)?;
+        self.update(cx, StorageObject::Driver)?;
+        self.update(cx, StorageObject::CsiNode)?;
+        self.update(cx, StorageObject::Capacity)?;
+        self.update(cx, StorageObject::Attachment)
+    }
+
+    fn update<K: TypedObject>(
         &self,
         cx: &Context<'_>,
         variant: fn(Arc<K>) -> StorageObject,
     ) -> Result<(), Unreadable> {
-        for object in cx.list::<K>("")? {
-            self.cache
-                .borrow_mut()
-                .apply_storage(&StorageChange { object: variant(object), is_deleted: false });
+        for Change { before, after } in self.changes::<K>(cx)? {
+            for (object, is_deleted) in [(before, true), (after, false)] {
+                if let Some(object) = object.map(variant) {
+                    self.cache.borrow_mut().apply_storage(&StorageChange { object, is_deleted });
+                }
+            }
         }
         Ok(())
     }

@@ -172,7 +172,7 @@ impl Unschedulable<'_> {
     }
 
     fn placed(&self, filter: impl Fn(&PlacedPod) -> bool) -> Vec<&PlacedPod> {
-        self.cluster.placed.iter().filter(|pod| filter(pod)).collect()
+        self.cluster.placed.values().filter(|pod| filter(pod)).collect()
     }
 
     fn selects(&self, selector: &PodSelector, pod: &PlacedPod) -> bool {

@@ -63,7 +63,7 @@ impl Unschedulable<'_> {
     pub(super) fn insufficient(&self, node: &NodeInfo, resource: &str) -> Finding {
         let requested = |pod: &PlacedPod| amount(&pod.info.requests.exact, resource);
         let mut used: BTreeMap<&str, i64> = BTreeMap::new();
-        for pod in &self.cluster.placed {
+        for pod in self.cluster.placed.values() {
             let sum = used.entry(&*pod.node).or_default();
             *sum = sum.saturating_add(requested(pod));
         }
@@ -78,7 +78,7 @@ impl Unschedulable<'_> {
         let node =
             candidates.filter(|node| free(node) < wanted).max_by_key(|node| free(node)).unwrap_or(node);
         let mut others: Vec<&PlacedPod> =
-            self.cluster.placed.iter().filter(|pod| pod.node == node.name).collect();
+            self.cluster.placed.values().filter(|pod| pod.node == node.name).collect();
         others.sort_by_key(|pod| Reverse(requested(pod)));
         let largest = others
             .iter()

@@ -169,6 +169,7 @@ fn round(cluster: &Cluster<'_>) -> Round {
         now,
         observations: &Observations::new(),
         can_observe: false,
+        cache: &Default::default(),
     };
     let Ok(Step::Done(answer)) = answer::answer(input, &Question::default()) else { panic!("no answer") };
     assert_eq!(answer.missing_permissions, []);

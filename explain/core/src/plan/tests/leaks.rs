@@ -155,8 +155,14 @@ fn answers(fixture: &mut Fixture) -> Vec<String> {
     let question = Question { resource, namespace, name, ..Question::default() };
     answers.push(read(fixture, |view| {
         let (state, observations) = (view.unrestricted(&[]).unwrap(), &Observations::new());
-        let input =
-            answer::Input { state, user: view.user(), now: fixture.now, observations, can_observe: false };
+        let input = answer::Input {
+            state,
+            user: view.user(),
+            now: fixture.now,
+            observations,
+            can_observe: false,
+            cache: &Default::default(),
+        };
         let Ok(Step::Done(answer)) = answer::answer(input, &question) else { panic!("no answer") };
         json!(answer).to_string()
     }));

@@ -1,0 +1,54 @@
+//! Differences between two lists of a kind, for values that are updated from one answer to the next.
+
+use std::sync::Arc;
+
+use api_typed::object::TypedObject;
+use bytes::Bytes;
+
+use super::{Unreadable, View};
+
+/// Keys and values of the last list of a kind, ordered by their keys.
+#[derive(Default)]
+pub(crate) struct Listed(Vec<(Bytes, Bytes)>);
+
+/// Object that was created, updated or deleted.
+pub(crate) struct Change<K> {
+    pub before: Option<Arc<K>>,
+    pub after: Option<Arc<K>>,
+}
+
+// === impl View ===
+
+impl View<'_> {
+    /// Lists a kind in the whole cluster, and returns how it differs from `listed`, which is updated on success.
+    pub(crate) fn changes<K: TypedObject>(&self, listed: &mut Listed) -> Result<Vec<Change<K>>, Unreadable> {
+        let stored = self.stored_list(&K::group(&()), &K::plural(&()), "")?;
+        // The work must not depend on the questions of others.
+        api::work::charge(stored.iter().map(|(_, json)| json.len()).sum());
+        let is_same = |one: &Bytes, other: &Bytes| std::ptr::eq::<[u8]>(one.as_ref(), other.as_ref());
+        let mut known = listed.0.iter().map(|(key, json)| (key, json)).peekable();
+        let mut changed = Vec::new();
+        for &(key, json) in &stored {
+            if known.next_if(|(_, other)| is_same(other, json)).is_some() {
+                continue;
+            }
+            while let Some(deleted) = known.next_if(|(other, _)| *other < key) {
+                changed.push((Some(deleted), None));
+            }
+            let before = known.next_if(|(other, _)| *other == key);
+            if before.is_none_or(|(_, other)| other != json) {
+                changed.push((before, Some((key, json))));
+            }
+        }
+        changed.extend(known.map(|deleted| (Some(deleted), None)));
+        let mut changes = Vec::new();
+        for (before, after) in changed {
+            let [before, after] = [before, after].map(|stored| stored.map(|it| self.decode_shared(it)));
+            changes.push(Change { before: before.transpose()?, after: after.transpose()? });
+        }
+        if !changes.is_empty() {
+            listed.0 = stored.into_iter().map(|(key, json)| (key.clone(), json.clone())).collect();
+        }
+        Ok(changes)
+    }
+}
