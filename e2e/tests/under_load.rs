@@ -1,4 +1,4 @@
-//! Autoscaling, drains, rollouts and gateway crashes while clients send requests at a fixed rate.
+//! Autoscaling, drains, rollouts, plans and gateway crashes while clients send requests at a fixed rate.
 //!
 //! The measurements are ignored unless they are requested; see `docs/contributing/setup-and-tests.md`.
 
@@ -12,6 +12,8 @@ mod disruptions;
 mod load;
 #[path = "under_load/nginx.rs"]
 mod nginx;
+#[path = "under_load/plans.rs"]
+mod plans;
 #[path = "under_load/protocol.rs"]
 mod protocol;
 #[path = "under_load/workload.rs"]
@@ -47,6 +49,7 @@ fn run_tests() -> ExitCode {
             disruptions::through_service(1000)
         }),
         harness::test("replicas_settle_after_a_load_step", &[KUBECTL], autoscaling::load_step),
+        harness::test("plans_delay_no_write", &[], plans::beside_writes),
         harness::test("annotations_agree_with_nginx", &[NGINX, OPENSSL, PYTHON], nginx::compare),
         harness::test("oauth2_proxy_protects_an_application", &[OAUTH2_PROXY, PYTHON], nginx::oauth2_proxy),
     ];
