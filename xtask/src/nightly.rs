@@ -197,7 +197,9 @@ fn simulator() -> Result<()> {
         std::fs::remove_file(&journal).with_context(|| format!("cannot remove {}", journal.display()))?;
     }
     let flags = ["--journal".to_owned(), journal.display().to_string()];
-    all([sim::sweep(&[]).and_then(no_violations), sim::mutants(&flags).and_then(no_violations)])
+    let mut plans = cargo::command(&["test", "--profile", "sim", "-p", "orlop-sim", "--test", "sweep"]);
+    let plans = execute(plans.args(["--", "--nocapture", "plans_predict"]).env("ORLOP_PLAN_SEEDS", "10000"));
+    all([plans, sim::sweep(&[]).and_then(no_violations), sim::mutants(&flags).and_then(no_violations)])
 }
 
 fn load() -> Result<()> {
@@ -262,7 +264,7 @@ fn fuzz() -> Result<()> {
     no_violations(fuzz::run(&[])?)
 }
 
-/// Fails only if a benchmark cannot finish: the figures depend on the machine.
+/// Fails only if a benchmark cannot finish, or `why` or `plan` misses its limit: the figures depend on the machine.
 fn benchmarks() -> Result<()> {
     execute(&mut cargo::command(&["build", "-p", "orlop", "--features", "jemalloc", "--profile", "dist"]))?;
     let mut scheduler =

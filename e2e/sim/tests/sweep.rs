@@ -43,12 +43,19 @@ fn clock_steps_change_no_duration() {
     sweep(Level::ClockSteps, 100..102, 60);
 }
 
-/// `ORLOP_PLAN_SEEDS=10000` runs more seeds. At most one in a thousand may differ.
+/// `ORLOP_PLAN_SEEDS=10000` runs more seeds, from `ORLOP_PLAN_FIRST_SEED` on. At most one in a thousand may differ.
 #[test]
 fn plans_predict_the_simulated_cluster() {
-    let seeds: u64 = std::env::var("ORLOP_PLAN_SEEDS").map_or(4, |seeds| seeds.parse().expect("a number"));
-    let difference = |seed: u64| sim::run::plans::compare(seed).map(|text| format!("seed {seed}: {text}"));
-    let differences: Vec<String> = (0..seeds).filter_map(difference).collect();
-    println!("{} of {seeds} plans differ", differences.len());
-    assert!(differences.len() as u64 <= seeds / 1000, "{differences:#?}");
+    let number =
+        |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
+    let (first, seeds) = (number("ORLOP_PLAN_FIRST_SEED", 0), number("ORLOP_PLAN_SEEDS", 4));
+    let mut differences = 0;
+    for seed in first..first + seeds {
+        if let Some(text) = sim::run::plans::compare(seed) {
+            println!("seed {seed}: {text}");
+            differences += 1;
+        }
+    }
+    println!("{differences} of {seeds} plans differ");
+    assert!(differences <= seeds / 1000);
 }
