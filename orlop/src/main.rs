@@ -82,7 +82,11 @@ fn main() -> ExitCode {
         return code;
     }
     let arguments = kubectl::boolean_flags::normalize(&cli, arguments);
-    match run(parse(cli, arguments).command) {
+    let command = parse(cli, arguments).command;
+    // The definitions of all commands and flags took megabytes, which an idle process would never use again.
+    #[cfg(runs_clusters)]
+    memory::release();
+    match run(command) {
         Ok(code) => code,
         Err(error) => {
             #[cfg(runs_clusters)]
