@@ -132,6 +132,10 @@ fn send(targets: &FaultTargets, writes: Vec<WriteRequest>) {
                 client.send(method.clone(), &write.path, content_type, body.clone().into()).await
                 && !error.is_already_exists()
             {
+                // An eviction with an unknown outcome may have removed the pod.
+                if error.is_not_found() && write.path.ends_with("/eviction") {
+                    break;
+                }
                 client.cluster.sim.sleep(SECOND).await;
             }
         }
