@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::url_encoding::encode;
 use apiserver_core::admin_api::{self, MemberInfo};
 use client::core::object::RestMapping;
 use client::core::reflector::PAGE_SIZE;
@@ -10,6 +11,8 @@ use client::{Client, ClientError};
 use explain_core::review::{Answer, Question};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -35,6 +38,28 @@ pub struct Reader {
     pub timeout: Duration,
     /// Client certificate of the user as PEM.
     pub own_certificate: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct PodList {
+    metadata: Value,
+    items: Vec<Pod>,
+}
+
+#[derive(Deserialize)]
+struct Pod {
+    metadata: PodMetadata,
+    spec: Value,
+    #[serde(default)]
+    status: Value,
+}
+
+#[derive(Deserialize)]
+struct PodMetadata {
+    #[serde(default, rename = "managedFields")]
+    _managed_fields: IgnoredAny,
+    #[serde(flatten)]
+    others: Value,
 }
 
 // === impl Reader ===
@@ -135,6 +160,9 @@ impl Reader {
     /// Returns the objects of a source and their resource version.
     pub async fn list(&self, source: Source) -> Reading<(Objects, String)> {
         let (resource, namespace, params) = self.request_for(source);
+        if source == PODS {
+            return self.list_pods(&resource.collection_path(namespace)).await;
+        }
         let mut params = ListParams { limit: Some(PAGE_SIZE), ..params };
         let mut objects = Objects::new();
         loop {
@@ -146,6 +174,22 @@ impl Reader {
             match text_at(&page, "/metadata/continue") {
                 "" => return Ok((objects, text_at(&page, "/metadata/resourceVersion").to_owned())),
                 token => params.continue_token = Some(token.to_owned()),
+            }
+        }
+    }
+
+    /// Lists pods without decoding their managed fields, which no section reads.
+    async fn list_pods(&self, collection: &str) -> Reading<(Objects, String)> {
+        let (mut objects, mut path) = (Objects::new(), format!("{collection}?limit={PAGE_SIZE}"));
+        loop {
+            let page: PodList = self.read(PODS.name, self.client.get_path(&path)).await?;
+            for Pod { metadata, spec, status } in page.items {
+                let fields = [("metadata", metadata.others), ("spec", spec), ("status", status)];
+                objects.extend([entry(PODS, Value::from_iter(fields))]);
+            }
+            match text_at(&page.metadata, "/continue") {
+                "" => return Ok((objects, text_at(&page.metadata, "/resourceVersion").to_owned())),
+                token => path = format!("{collection}?limit={PAGE_SIZE}&continue={}", encode(token)),
             }
         }
     }

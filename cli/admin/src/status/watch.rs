@@ -44,6 +44,8 @@ struct Shared {
 pub struct Watcher {
     observation: watch::Receiver<Option<Observation>>,
     source_count: usize,
+    /// Zero until the first observation, for which a user is waiting.
+    batch_time: Duration,
     _task: JoinSet<()>,
 }
 
@@ -58,16 +60,17 @@ impl Watcher {
         let source_count = sources.len();
         let mut task = JoinSet::new();
         task.spawn(poll_server(reader, sources, shared));
-        Self { observation, source_count, _task: task }
+        Self { observation, source_count, batch_time: Duration::ZERO, _task: task }
     }
 
     /// Waits for a change, and calls `evaluate` with the observation. The first call waits for all sources.
     pub async fn next<T>(&mut self, evaluate: impl Fn(&Observation) -> T) -> Option<T> {
         loop {
             self.observation.changed().await.ok()?;
-            sleep(BATCH_TIME).await;
+            sleep(self.batch_time).await;
             let current = self.observation.borrow_and_update();
             if let Some(observation) = current.as_ref().filter(|it| it.lists.len() == self.source_count) {
+                self.batch_time = BATCH_TIME;
                 return Some(evaluate(observation));
             }
         }
@@ -186,14 +189,17 @@ async fn receive(
             if kind == "BOOKMARK" {
                 continue;
             }
-            if ![LEASES, NODE_LEASES].contains(&source) {
-                shared.changed.notify_one();
-            }
-            update(shared, |it| {
-                if let Some(Ok(objects)) = it.lists.get_mut(&source) {
+            // The Leases of many nodes change all the time. They are evaluated after the next poll.
+            let is_urgent = ![LEASES, NODE_LEASES].contains(&source);
+            shared.observation.send_if_modified(|current| {
+                if let Some(Ok(objects)) = current.as_mut().and_then(|it| it.lists.get_mut(&source)) {
                     apply(objects, &kind, entry(source, object));
                 }
+                is_urgent
             });
+            if is_urgent {
+                shared.changed.notify_one();
+            }
         }
     }
     Ok(())
