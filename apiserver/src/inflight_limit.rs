@@ -33,8 +33,6 @@ const MAX_QUEUED: usize = 2 * MAX_INFLIGHT;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// With this many users, idle ones are removed before another is added.
 const CLEANUP_THRESHOLD: usize = 1024;
-/// Group whose members have no limit.
-const EXEMPT_GROUP: &str = "system:masters";
 
 /// Limits of all users.
 #[derive(Default)]
@@ -62,7 +60,7 @@ struct QueuedGuard<'p>(&'p AtomicUsize);
 impl InflightLimiter {
     /// Returns the limit of a user.
     pub(crate) fn user_limit(&self, user: &User) -> UserLimit {
-        if user.groups.iter().any(|group| group == EXEMPT_GROUP) {
+        if user.is_exempt_from_limits() {
             return UserLimit(None);
         }
         let mut users = self.0.lock();
@@ -196,7 +194,8 @@ mod tests {
     #[tokio::test]
     async fn administrators_have_no_limit() {
         let limiter = InflightLimiter::default();
-        let admin = limiter.user_limit(&User::authenticated("admin", &[EXEMPT_GROUP.to_owned()]));
+        let admin =
+            limiter.user_limit(&User::authenticated("admin", &[apiserver_core::user::MASTERS.to_owned()]));
         let held = fill(&admin).await;
         assert!(admin.acquire().await.is_some());
         drop(held);

@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use apiserver_core::user::{ALERTS, MASTERS};
 use apiserver_core::{ApiServerConfig, ClusterState, StateIndexes, User};
 use explain_core::ObjectCache;
 use explain_core::answer::{self, Input, InvalidQuestion, Step};
@@ -136,7 +135,7 @@ impl Explainer {
     }
 
     fn limit(&self, user: &User) -> &Semaphore {
-        if user.in_group(MASTERS) || user.name == ALERTS { &self.administrators } else { &self.users }
+        if user.is_exempt_from_limits() { &self.administrators } else { &self.users }
     }
 }
 
@@ -154,7 +153,9 @@ async fn evict_until_unused(cache: Arc<ObjectCache>) {
 
 #[test]
 fn users_leave_room_for_administrators() {
+    use apiserver_core::user::{ALERTS, MASTERS};
     let (explainer, masters) = (Explainer::default(), [MASTERS.to_owned()]);
     explainer.limit(&User::authenticated("ann", &[])).forget_permits(MAX_QUESTIONS);
+    assert_eq!(explainer.limit(&User::authenticated(ALERTS, &[])).available_permits(), MAX_QUESTIONS);
     assert_eq!(explainer.limit(&User::authenticated("admin", &masters)).available_permits(), MAX_QUESTIONS);
 }

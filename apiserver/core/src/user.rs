@@ -60,6 +60,11 @@ impl User {
         )
     }
 
+    /// Whether the load of other users must not delay this one: an administrator, or the sender of alerts.
+    pub fn is_exempt_from_limits(&self) -> bool {
+        self.in_group(MASTERS) || self.name == ALERTS
+    }
+
     /// Whether the user belongs to `group`.
     pub fn in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)

@@ -9,7 +9,7 @@ use store_core::Snapshot;
 
 use super::flow_schema::{self, FlowSchema};
 use crate::request::RequestInfo;
-use crate::user::{MASTERS, User};
+use crate::user::User;
 use crate::{object, storage_keys};
 
 /// Seats of a server: the sum of kube-apiserver's default `--max-requests-inflight` and
@@ -131,7 +131,7 @@ impl FlowConfig {
         let level = schema.map_or(CATCH_ALL, |schema| schema.level.as_str());
         let spec = self.levels.get(level);
         // No change of the objects can lock out the administrators who would have to undo it.
-        let is_exempt = spec.is_some_and(|spec| spec.is_exempt) || user.in_group(MASTERS);
+        let is_exempt = spec.is_some_and(|spec| spec.is_exempt) || user.is_exempt_from_limits();
         Classification {
             schema: schema.map_or(CATCH_ALL, |schema| schema.name.as_str()),
             level,
