@@ -94,10 +94,12 @@ fn of_error(backend: &Backend<'_>, stage: Stage, setting: Option<&Setting>, age:
             "raise the timeout, or find out why the backend is slow",
         ),
         (Stage::Status, _) => {
-            let message = format!("gets only server errors (5xx) from a ready endpoint of {id}");
+            // One client can cause this with one path, so it must not raise an alert.
+            let message =
+                format!("has got only server errors (5xx) for its last requests to an endpoint of {id}");
             let fix = Fix::guess("read the logs of the backend")
                 .command(format!("orlop logs -f {}", id.arguments()));
-            return Finding::broken("BackendAnswersErrors", owner, message).fix(fix);
+            return Finding::notice("BackendAnswersErrors", owner, message).fix(fix);
         }
         (Stage::Response, _) => {
             let message =
