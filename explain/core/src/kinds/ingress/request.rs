@@ -39,7 +39,7 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     if let Err(reason) = dialect(&classes, ingress) {
         return Ok(vec![not_served(ingress, &reason, &classes)]);
     }
-    let is_tls = to.scheme == "https" || (to.scheme.is_empty() && to.port == 443);
+    let is_tls = matches!(&*to.scheme, "https" | "wss") || (to.scheme.is_empty() && to.port == 443);
     if to.port != if is_tls { 443 } else { 80 } {
         let message = format!("does not get {to}: Ingresses have HTTP on port 80, and HTTPS on port 443");
         return Ok(vec![Finding::broken("PortNotServed", id, message)]);
@@ -60,7 +60,7 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     }
     let fragments = fragments(cx, &id.namespace, &all)?;
     let select = |to: &Destination| routing::select(fragments.clone(), to).map(|it| it.outcome);
-    let outcome = match select(to) {
+    let outcome = match select(&Destination { scheme: String::new(), ..to.clone() }) {
         // With TLS passthrough, the backend of the path `/` gets the connection.
         Some(Outcome::Relayed) => select(&Destination::tcp(&to.host, 80)),
         outcome => outcome,
