@@ -107,7 +107,7 @@ impl Baseline {
     }
 }
 
-/// Returns the claims that have a volume and are not being deleted, by UID. Those that a pod owns are temporary.
+/// Returns the claims that are bound and are not being deleted, by UID. Those that a pod owns are temporary.
 fn lasting_claims(cluster: &Cluster<'_>) -> BTreeMap<String, PersistentVolumeClaim> {
     let claims =
         cluster.api.state().snapshot.prefix(storage_keys::prefix("", "persistentvolumeclaims").as_bytes());
@@ -115,7 +115,7 @@ fn lasting_claims(cluster: &Cluster<'_>) -> BTreeMap<String, PersistentVolumeCla
         claims.filter_map(|(_, entry)| api_typed::json::decode::<PersistentVolumeClaim>(&entry.value).ok());
     claims
         .filter(|claim| !claim.is_terminating() && claim.controller().is_none_or(|owner| owner.kind != "Pod"))
-        .filter(|claim| storage::volume_name(claim).is_some())
+        .filter(|claim| claim.status.as_ref().is_some_and(|it| it.phase.as_deref() == Some("Bound")))
         .map(|claim| (claim.uid().to_owned(), claim))
         .collect()
 }
