@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use super::Decoded;
 
-/// Maximum size of the JSON of all entries. Further objects are decoded for each answer.
+/// Maximum size of the JSON of all objects. Further objects are decoded for each answer. Decoded objects are larger
+/// than their JSON, and aggregates are not counted: there is one of each type, with at most one copy of the cluster.
 const MAX_BYTES: usize = 64 << 20;
 
 /// Address and length of a stored value, and the type that it is decoded to. Snapshots share the memory of unchanged
