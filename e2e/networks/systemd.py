@@ -1,0 +1,262 @@
+"""`systemctl` and `journalctl` for the hosts of a lab. They run the services in /etc/systemd/system.
+
+Each active service has a supervisor process. Commands and flags that are not implemented fail.
+"""
+import argparse, glob, json, os, re, shlex, shutil, signal, subprocess, sys, threading, time
+
+UNITS, RUN, JOURNAL = '/etc/systemd/system', '/run/systemd/lab', '/var/log/units'
+WANTS = f'{UNITS}/multi-user.target.wants'
+PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
+INACTIVE = {'ActiveState': 'inactive', 'SubState': 'dead', 'MainPID': 0, 'NRestarts': 0, 'ExecMainStatus': 0}
+# Signals after which systemd counts an exit as clean.
+CLEAN_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGPIPE)
+
+
+def fail(message, status=1):
+    print(message, file=sys.stderr)
+    sys.exit(status)
+
+
+def full_name(unit):
+    return unit if '.' in unit else f'{unit}.service'
+
+
+def assignments(path):
+    with open(path) as file:
+        lines = [line.strip() for line in file.read().replace('\\\n', ' ').splitlines()]
+    return [[word.strip() for word in line.split('=', 1)] for line in lines if '=' in line and line[0] not in '#;']
+
+
+def load(path):
+    try:
+        with open(path) as file:
+            return json.load(file)
+    except FileNotFoundError:
+        return None
+
+
+def save(path, value):
+    with open(f'{path}.{os.getpid()}', 'w') as file:
+        json.dump(value, file)
+    os.rename(file.name, path)
+
+
+def settings(unit, reload=False):
+    """Returns the values of each key, or None without a unit file. As in systemd, changes need `daemon-reload`."""
+    cache = f'{RUN}/{unit}.settings'
+    if not reload and (cached := load(cache)):
+        return cached
+    if not os.path.exists(f'{UNITS}/{unit}'):
+        return None
+    values = {}
+    for path in [f'{UNITS}/{unit}', *sorted(glob.glob(f'{UNITS}/{unit}.d/*.conf'))]:
+        for key, value in assignments(path):
+            values[key] = [*values.get(key, []), value] if value else []
+    save(cache, values)
+    return values
+
+
+def state(unit):
+    return load(f'{RUN}/{unit}.state') or INACTIVE
+
+
+# === Supervisor ===
+
+class Supervisor:
+    """Runs one service until SIGTERM. Unless KillMode is `process`, it also kills the process group of the service."""
+
+    def __init__(self, unit):
+        self.unit, self.settings, self.child, self.stopping = unit, settings(unit), None, False
+        self.state = {**INACTIVE, 'Supervisor': os.getpid()}
+
+    def setting(self, key, default):
+        return (self.settings.get(key) or [default])[-1]
+
+    def report(self, active, sub, **fields):
+        self.state.update(ActiveState=active, SubState=sub, **fields)
+        save(f'{RUN}/{self.unit}.state', self.state)
+
+    def environment(self):
+        values = {'PATH': PATH, 'INVOCATION_ID': os.urandom(16).hex()}
+        values.update(word.split('=', 1) for line in self.settings.get('Environment', []) for word in shlex.split(line))
+        for path in self.settings.get('EnvironmentFile', []):
+            if path[0] != '-' or os.path.exists(path[1:]):
+                values.update((key, ' '.join(shlex.split(value))) for key, value in assignments(path.lstrip('-')))
+        return values
+
+    def execute(self, line, is_main):
+        """Runs a command line, and returns its status. `$NAME` is split into words, `${NAME}` is not."""
+        environment, words = self.environment(), []
+        for word in shlex.split(line.lstrip('-')):
+            if re.fullmatch(r'\$\w+', word):
+                words += shlex.split(environment.get(word[1:], ''))
+            else:
+                words.append(re.sub(r'\$\$|\$\{(\w+)\}', lambda it: environment.get(it[1], '') if it[1] else '$', word))
+        words[0] = shutil.which(words[0], path=PATH) or words[0]
+        self.child = subprocess.Popen(words, env=environment, cwd='/', start_new_session=True)
+        if is_main:
+            self.report('active', 'running', MainPID=self.child.pid)
+        if self.stopping:
+            self.stop()
+        status = self.child.wait()
+        if self.setting('KillMode', 'control-group') != 'process':
+            try:
+                os.killpg(self.child.pid, signal.SIGKILL)
+            except ProcessLookupError:
+                pass
+        return 0 if line[0] == '-' else status
+
+    def run_once(self):
+        self.settings = settings(self.unit) or self.settings
+        try:
+            for line in self.settings.get('ExecStartPre', []):
+                if (status := self.execute(line, False)) or self.stopping:
+                    return status
+            return self.execute(self.setting('ExecStart', ''), True)
+        except OSError as error:
+            print(f'{self.unit}: Failed to execute: {error}', flush=True)
+            return 203
+
+    def stop(self, *_):
+        self.stopping = True
+        if self.child:
+            self.child.terminate()
+            timer = threading.Timer(float(self.setting('TimeoutStopSec', '90').rstrip('s')), self.child.kill)
+            timer.daemon = True
+            timer.start()
+
+    def run(self):
+        signal.signal(signal.SIGTERM, self.stop)
+        while not self.stopping:
+            status = self.run_once()
+            print(f'{self.unit}: Main process exited, status={status}', flush=True)
+            failed, restart = status != 0 and -status not in CLEAN_SIGNALS, self.setting('Restart', 'no')
+            if self.stopping or not (restart == 'always' or restart == 'on-failure' and failed):
+                break
+            self.report('activating', 'auto-restart', MainPID=0, ExecMainStatus=abs(status))
+            time.sleep(float(self.setting('RestartSec', '0.1').rstrip('s')))
+            self.state['NRestarts'] += 1
+        else:
+            failed, status = False, 0
+        ended = ('failed', 'failed') if failed else ('inactive', 'dead')
+        self.report(*ended, MainPID=0, Supervisor=0, ExecMainStatus=abs(status))
+
+
+# === systemctl ===
+
+def start(unit):
+    if not (settings(unit) or {}).get('ExecStart'):
+        fail(f'Failed to start {unit}: Unit {unit} not found.', 5)
+    if state(unit).get('Supervisor'):
+        return
+    with open(f'{JOURNAL}/{unit}', 'a') as log:
+        supervisor = subprocess.Popen([sys.executable, __file__, 'supervise', unit], stdin=subprocess.DEVNULL,
+                                      stdout=log, stderr=log, cwd='/', start_new_session=True)
+    while state(unit).get('Supervisor') != supervisor.pid and supervisor.poll() is None:
+        time.sleep(0.02)
+    if supervisor.returncode:
+        fail(f'Job for {unit} failed. See "journalctl -u {unit}" for details.')
+
+
+def stop(unit):
+    if pid := state(unit).get('Supervisor'):
+        os.kill(pid, signal.SIGTERM)
+        while state(unit).get('Supervisor') == pid:
+            time.sleep(0.02)
+    elif not settings(unit):
+        fail(f'Failed to stop {unit}: Unit {unit} not loaded.', 5)
+
+
+def restart(unit):
+    stop(unit)
+    start(unit)
+
+
+def enablement(unit):
+    if not os.path.exists(f'{UNITS}/{unit}'):
+        return 'not-found'
+    return 'enabled' if os.path.islink(f'{WANTS}/{unit}') else 'disabled'
+
+
+def set_enabled(unit, verb):
+    if enablement(unit) == 'not-found':
+        fail(f'Failed to {verb} unit: Unit file {unit} does not exist.')
+    os.makedirs(WANTS, exist_ok=True)
+    if enablement(unit) == 'enabled':
+        os.unlink(f'{WANTS}/{unit}')
+    if verb == 'enable':
+        os.symlink(f'{UNITS}/{unit}', f'{WANTS}/{unit}')
+    daemon_reload()
+
+
+def daemon_reload():
+    for cache in glob.glob(f'{RUN}/*.settings'):
+        if not settings(os.path.basename(cache).removesuffix('.settings'), reload=True):
+            os.unlink(cache)
+
+
+def show(unit, flags):
+    values = {**state(unit), 'Id': unit, 'LoadState': 'loaded' if settings(unit) else 'not-found',
+              'UnitFileState': enablement(unit).replace('not-found', '')}
+    values.pop('Supervisor', None)
+    for name in [name for names in flags.property for name in names.split(',')] or values:
+        if name not in values:
+            fail(f'the systemctl of the lab has no property {name}')
+        print(values[name] if flags.value else f'{name}={values[name]}')
+
+
+def systemctl(words):
+    parser = argparse.ArgumentParser('systemctl')
+    for names in (['--now'], ['-q', '--quiet'], ['--value'], ['--no-pager'], ['--no-block']):
+        parser.add_argument(*names, action='store_true')
+    parser.add_argument('-p', '--property', action='append', default=[])
+    parser.add_argument('verb', choices='''daemon-reload default disable enable is-active is-enabled is-system-running
+        reset-failed restart show start stop'''.split())
+    parser.add_argument('units', nargs='*', type=full_name)
+    flags = parser.parse_intermixed_args(words)
+    verb, units = flags.verb, flags.units
+    if verb == 'daemon-reload':
+        daemon_reload()
+    elif verb == 'is-system-running':
+        print('running')
+    elif verb == 'default':
+        verb, units = 'start', sorted(os.path.basename(path) for path in glob.glob(f'{WANTS}/*'))
+    elif verb in ('is-active', 'is-enabled'):
+        answers = [enablement(unit) if verb == 'is-enabled' else state(unit)['ActiveState'] for unit in units]
+        if not flags.quiet:
+            print(*answers, sep='\n')
+        sys.exit(0 if verb.removeprefix('is-') in answers else 3 if verb == 'is-active' else 1)
+    for unit in units:
+        if verb == 'show':
+            show(unit, flags)
+        elif verb in ('enable', 'disable'):
+            set_enabled(unit, verb)
+            if flags.now:
+                (start if verb == 'enable' else stop)(unit)
+        elif verb == 'reset-failed':
+            if state(unit)['ActiveState'] == 'failed':
+                save(f'{RUN}/{unit}.state', INACTIVE)
+        else:
+            {'start': start, 'stop': stop, 'restart': restart}[verb](unit)
+
+
+def journalctl(words):
+    parser = argparse.ArgumentParser('journalctl')
+    parser.add_argument('-u', '--unit', action='append', type=full_name)
+    parser.add_argument('-n', '--lines', type=int, default=sys.maxsize)
+    parser.add_argument('-o', '--output', choices=['cat'])
+    for names in (['-q', '--quiet'], ['--no-pager']):
+        parser.add_argument(*names, action='store_true')
+    flags, lines = parser.parse_args(words), []
+    for unit in sorted(os.listdir(JOURNAL)):
+        if not flags.unit or unit in flags.unit:
+            with open(f'{JOURNAL}/{unit}', errors='replace') as file:
+                lines += file
+    sys.stdout.writelines(lines[max(0, len(lines) - flags.lines):])
+
+
+if __name__ == '__main__':
+    for directory in (RUN, JOURNAL):
+        os.makedirs(directory, exist_ok=True)
+    programs = {'systemctl': systemctl, 'journalctl': journalctl, 'supervise': lambda words: Supervisor(*words).run()}
+    programs[sys.argv[1]](sys.argv[2:])
