@@ -3,15 +3,20 @@
 use std::io;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, TlsStream};
 use tonic::transport::{Channel, Endpoint};
+
+use crate::peer_addresses::PeerAddresses;
 
 /// ALPN protocol of Raft message streams ([`Store::accept_peer`](crate::Store::accept_peer)). The server for peer
 /// connections must offer it in addition to `h2`.
@@ -21,8 +26,12 @@ const GRPC_PROTOCOL: &[u8] = b"h2";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time without a response after which a connection counts as dead.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Placeholder for invalid peer addresses. Connections to it fail.
-const UNREACHABLE_URL: &str = "http://0.0.0.0:0";
+/// Time for the answer to a ping of HTTP/2, in addition to its round trip.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time after which the other addresses of a member are tried too.
+const FIRST_ADDRESS_LEAD: Duration = Duration::from_millis(100);
+/// URL of all gRPC requests. The connector selects the address, and adds TLS.
+const PEER_URL: &str = "http://member";
 
 /// TLS configuration for connections to other members. The caller owns the certificates; the store knows the
 /// addresses.
@@ -32,6 +41,17 @@ pub trait Connector: Send + Sync + 'static {
     /// Called for each connection, so that renewed certificates are used. Must not block. The store sets the ALPN
     /// protocols itself.
     fn tls(&self) -> io::Result<PeerTls>;
+
+    /// Returns further addresses (`HOST:PORT`) at which a member may be reachable, such as that in an overlay network.
+    /// Must not block.
+    fn other_addresses(&self, _member: u64) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns whether a verified server certificate belongs to another member than `member`.
+    fn is_other_member(&self, _certificate: &CertificateDer<'_>, _member: u64) -> bool {
+        false
+    }
 }
 
 /// Shared connector.
@@ -46,44 +66,97 @@ pub struct PeerTls {
     pub name: ServerName<'static>,
 }
 
+/// Other end of a connection.
+#[derive(Clone, Debug)]
+pub(crate) enum Target {
+    /// The member with this id, at any of its addresses.
+    Member(u64),
+    /// Whichever member has this address.
+    Address(String),
+}
+
 /// Opens a connection for a Raft message stream.
-pub(crate) async fn dial(connector: SharedConnector, address: String) -> io::Result<TlsStream<TcpStream>> {
-    connect(&*connector, &address, PEER_PROTOCOL).await
+pub(crate) async fn dial(
+    connector: SharedConnector,
+    addresses: Arc<PeerAddresses>,
+    member: u64,
+) -> io::Result<TlsStream<TcpStream>> {
+    connect(&*connector, &addresses, &Target::Member(member), PEER_PROTOCOL).await
 }
 
 /// Creates a gRPC channel. It connects on first use.
-pub(crate) fn channel(connector: &SharedConnector, address: &str) -> Channel {
-    // The scheme is `http` because the connector below adds TLS.
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap_or_else(|error| {
-        tracing::warn!(address, %error, "invalid peer address");
-        Endpoint::from_static(UNREACHABLE_URL)
-    });
-    let (connector, address) = (connector.clone(), address.to_owned());
-    let endpoint = endpoint
+pub(crate) fn channel(
+    connector: &SharedConnector,
+    addresses: &Arc<PeerAddresses>,
+    target: Target,
+) -> Channel {
+    let (connector, addresses) = (connector.clone(), addresses.clone());
+    let endpoint = Endpoint::from_static(PEER_URL)
         .http2_keep_alive_interval(Duration::from_secs(1))
-        .keep_alive_timeout(Duration::from_secs(1))
+        .keep_alive_timeout(PING_TIMEOUT + 2 * addresses.longest_rtt())
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20);
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
-        let (connector, address) = (connector.clone(), address.clone());
-        async move { connect(&*connector, &address, GRPC_PROTOCOL).await.map(TokioIo::new) }
+        let (connector, addresses, target) = (connector.clone(), addresses.clone(), target.clone());
+        async move { connect(&*connector, &addresses, &target, GRPC_PROTOCOL).await.map(TokioIo::new) }
     }))
 }
 
+/// Connects to the first address at which the target answers.
 async fn connect(
     connector: &dyn Connector,
-    address: &str,
+    addresses: &PeerAddresses,
+    target: &Target,
     protocol: &[u8],
 ) -> io::Result<TlsStream<TcpStream>> {
     let PeerTls { mut config, name } = connector.tls()?;
     config.alpn_protocols = vec![protocol.to_vec()];
-    let connecting = async {
-        let stream = TcpStream::connect(address).await?;
-        configure_socket(&stream)?;
-        TlsConnector::from(Arc::new(config)).connect(name, stream).await
+    let (tls, name) = (&TlsConnector::from(Arc::new(config)), &name);
+    let member = match target {
+        Target::Member(member) => *member,
+        Target::Address(address) => return Ok(connect_to(address, tls, name).await?.0),
     };
-    let timeout_error = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out after 1s");
-    tokio::time::timeout(CONNECT_TIMEOUT, connecting).await.map_err(timeout_error)?.map(TlsStream::from)
+    let attempt = |(index, address): (usize, String)| async move {
+        if index > 0 {
+            tokio::time::sleep(FIRST_ADDRESS_LEAD).await;
+        }
+        let (stream, rtt) = connect_to(&address, tls, name).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        // Members in different networks can have the same private address.
+        if certificate.is_some_and(|certificate| connector.is_other_member(certificate, member)) {
+            return Err(io::Error::other(format!("{address} is the address of another member")));
+        }
+        Ok((stream, address, rtt))
+    };
+    let candidates = addresses.candidates(member, connector.other_addresses(member));
+    let mut attempts: FuturesUnordered<_> = candidates.into_iter().enumerate().map(attempt).collect();
+    let mut error = io::ErrorKind::AddrNotAvailable.into();
+    while let Some(outcome) = attempts.next().await {
+        match outcome {
+            Ok((stream, address, rtt)) => {
+                addresses.set_reached(member, &address, rtt);
+                return Ok(stream);
+            }
+            Err(failure) => error = failure,
+        }
+    }
+    Err(error)
+}
+
+/// Connects to one address. Also returns the round-trip time: each of the two handshakes takes at least one.
+async fn connect_to(
+    address: &str,
+    tls: &TlsConnector,
+    name: &ServerName<'static>,
+) -> io::Result<(TlsStream<TcpStream>, Duration)> {
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
+    let start = Instant::now();
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(timed_out)??;
+    let tcp_time = start.elapsed();
+    configure_socket(&stream)?;
+    let handshake = timeout(CONNECT_TIMEOUT + tcp_time, tls.connect(name.clone(), stream));
+    let stream = handshake.await.map_err(timed_out)??;
+    Ok((stream.into(), tcp_time.min(start.elapsed() - tcp_time)))
 }
 
 /// Configures a socket: no delay for small messages, and keep-alives and timeouts to detect dead peers.

@@ -17,9 +17,10 @@ use tokio::sync::{oneshot, watch};
 use tokio_rustls::TlsStream;
 
 use crate::cluster_status::{self, CallerId, LeaderStatus, MemberStatus, MembershipError};
-use crate::connector::SharedConnector;
+use crate::connector::{SharedConnector, Target};
 use crate::driver::{self, StoreHandles};
-use crate::peer_client::{self, PeerAddresses};
+use crate::peer_addresses::PeerAddresses;
+use crate::peer_client;
 use crate::peer_service::PeerService;
 use crate::shared_state::{Observer, SharedState};
 use crate::store_request::StoreRequest;
@@ -178,7 +179,12 @@ impl Store {
         self.inner.service.take_stream(peer, stream);
     }
 
-    /// Returns the status of all members, ordered by id. Queries the other members, for at most one second.
+    /// Returns the members in the newest applied state. Never waits.
+    pub fn membership(&self) -> Arc<store_core::membership::Membership> {
+        self.inner.service.membership()
+    }
+
+    /// Returns the status of all members, ordered by id. Queries the other members, for about one second at most.
     pub async fn members(&self) -> Vec<MemberStatus> {
         let (reply, response) = oneshot::channel();
         if self.inner.requests.send(StoreRequest::Status { reply }).is_err() {
@@ -221,7 +227,9 @@ impl Store {
     /// nothing if no member of this cluster answers.
     pub async fn suggest_peer_address(&self, address: String) {
         let Some(connector) = &self.inner.connector else { return };
-        let Some(reply) = peer_client::fetch_status(connector, &address).await else { return };
+        let status =
+            peer_client::fetch_status(connector, &self.inner.addresses, Target::Address(address.clone()));
+        let Some(reply) = status.await else { return };
         let is_own = reply.member == self.inner.leadership.borrow().member;
         if !is_own && self.fetch_status(reply.member).await.is_none_or(|known| known.member != reply.member) {
             tracing::info!(target: "orlop::membership", member = reply.member, address, "member found at another address");
@@ -230,8 +238,8 @@ impl Store {
     }
 
     async fn fetch_status(&self, id: u64) -> Option<proto::peer::StatusResponse> {
-        let address = self.inner.addresses.get(id)?;
-        peer_client::fetch_status(self.inner.connector.as_ref()?, &address).await
+        peer_client::fetch_status(self.inner.connector.as_ref()?, &self.inner.addresses, Target::Member(id))
+            .await
     }
 
     /// Adds a member as a learner and returns its new id. The member itself must start with

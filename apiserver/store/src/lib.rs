@@ -16,6 +16,7 @@ mod framing;
 mod handle;
 pub mod offline;
 mod options;
+mod peer_addresses;
 mod peer_client;
 mod peer_service;
 mod peer_stream_server;

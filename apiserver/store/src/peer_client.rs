@@ -4,7 +4,7 @@
 //! The store thread never waits for a slow member: messages that do not fit into its queue are dropped and reported
 //! as lost, and Raft sends them again.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,8 +31,9 @@ use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio_rustls::TlsStream;
 use tonic::Status;
 
-use crate::connector::{self, SharedConnector};
+use crate::connector::{self, SharedConnector, Target};
 use crate::framing::{self, FrameReader};
+use crate::peer_addresses::PeerAddresses;
 use crate::store_request::StoreRequest;
 
 /// Maximum size of the messages that wait for one member.
@@ -49,14 +50,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(2);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(8);
 /// Timeout for sending a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout of a status request, in addition to the round trips of TCP, TLS and HTTP/2.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Peer addresses: from the replicated membership, or, newer, as reported by the members themselves.
-#[derive(Debug, Default)]
-pub(crate) struct PeerAddresses {
-    from_log: Mutex<HashMap<u64, String>>,
-    reported: Mutex<HashMap<u64, String>>,
-}
+const STATUS_ROUND_TRIPS: u32 = 5;
 
 /// Connections to the other members. Used by the store thread.
 pub(crate) struct PeerClients {
@@ -112,26 +108,6 @@ enum StreamEnd {
     Removed,
     /// The store has closed the connection.
     Closed,
-}
-
-// === impl PeerAddresses ===
-
-impl PeerAddresses {
-    pub(crate) fn set_from_log(&self, members: &Membership) {
-        let addresses = members.iter().map(|(id, member)| (id, member.address.clone()));
-        *self.from_log.lock() = addresses.filter(|(_, address)| !address.is_empty()).collect();
-    }
-
-    pub(crate) fn set_reported(&self, member: u64, address: String) {
-        if !address.is_empty() {
-            self.reported.lock().insert(member, address);
-        }
-    }
-
-    pub(crate) fn get(&self, member: u64) -> Option<String> {
-        let reported = self.reported.lock().get(&member).cloned();
-        reported.or_else(|| self.from_log.lock().get(&member).cloned())
-    }
 }
 
 // === impl PeerClients ===
@@ -195,9 +171,14 @@ impl PeerClients {
 }
 
 /// Requests the cluster status from another member.
-pub(crate) async fn fetch_status(connector: &SharedConnector, address: &str) -> Option<StatusResponse> {
-    let mut client = RaftPeerClient::new(connector::channel(connector, address));
-    let response = tokio::time::timeout(STATUS_TIMEOUT, client.status(StatusRequest {})).await;
+pub(crate) async fn fetch_status(
+    connector: &SharedConnector,
+    addresses: &Arc<PeerAddresses>,
+    target: Target,
+) -> Option<StatusResponse> {
+    let mut client = RaftPeerClient::new(connector::channel(connector, addresses, target));
+    let timeout = STATUS_TIMEOUT + STATUS_ROUND_TRIPS * addresses.longest_rtt();
+    let response = tokio::time::timeout(timeout, client.status(StatusRequest {})).await;
     response.ok()?.ok().map(tonic::Response::into_inner)
 }
 
@@ -340,9 +321,10 @@ impl PeerContext {
 
     /// Opens a connection and moves it to the runtime of the store thread.
     async fn dial(&self, member: u64) -> io::Result<TlsStream<TcpStream>> {
-        let address = self.addresses.get(member).ok_or(io::ErrorKind::AddrNotAvailable)?;
-        let dialing = self.runtimes.shared.spawn(connector::dial(self.connector.clone(), address));
-        let mut stream = dialing.await.map_err(io::Error::other)??;
+        let dialing = connector::dial(self.connector.clone(), self.addresses.clone(), member);
+        let mut stream = self.runtimes.shared.spawn(dialing).await.map_err(io::Error::other)??;
+        let millis = i64::try_from(self.addresses.longest_rtt().as_millis()).unwrap_or(i64::MAX);
+        self.send_event(RaftEvent::RoundTripTime { millis });
         connector::move_to_runtime(&mut stream)?;
         Ok(stream)
     }
@@ -353,9 +335,8 @@ impl PeerContext {
         message: Bytes,
         checkpoint: CheckpointData,
     ) -> Result<(), Status> {
-        let address = self.addresses.get(member);
-        let address = address.ok_or_else(|| Status::unavailable("unknown peer address"))?;
-        let mut client = RaftPeerClient::new(connector::channel(&self.connector, &address));
+        let channel = connector::channel(&self.connector, &self.addresses, Target::Member(member));
+        let mut client = RaftPeerClient::new(channel);
         let (chunks, stream) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let head = SnapshotHeader { member: self.member, message, version: checkpoint::VERSION };
         tokio::task::spawn_blocking(move || {

@@ -23,7 +23,7 @@ use tonic::{Code, Request as Call, Response, Status, Streaming};
 
 use crate::cluster_status::{CallerId, MemberView, Role};
 use crate::framing::MESSAGE_LIMIT;
-use crate::peer_client::PeerAddresses;
+use crate::peer_addresses::PeerAddresses;
 use crate::store_request::StoreRequest;
 
 /// Received snapshot chunks that wait for the disk.
@@ -58,6 +58,10 @@ impl PeerService {
     ) -> Self {
         let snapshot_permit = Semaphore::new(1);
         Self { inner: Arc::new(Inner { member, requests, members, addresses, runtime, snapshot_permit }) }
+    }
+
+    pub(crate) fn membership(&self) -> Arc<Membership> {
+        self.inner.members.load_full()
     }
 
     pub(crate) fn server(self) -> RaftPeerServer<Self> {

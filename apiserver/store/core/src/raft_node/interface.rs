@@ -59,6 +59,11 @@ pub enum RaftEvent {
         /// Member id.
         member: u64,
     },
+    /// A connection has shown the round-trip time to the most distant member.
+    RoundTripTime {
+        /// Time in milliseconds.
+        millis: i64,
+    },
     /// Another member reports that this member was removed from the cluster.
     Removed,
     /// The disk of this member was slow: the last batch took at least half of the minimum election timeout.
@@ -203,7 +208,7 @@ pub enum ConfChangeError {
 pub struct RaftSettings {
     /// Id of this member, at least 1.
     pub member: u64,
-    /// Length of a Raft tick in milliseconds. Leaders send a heartbeat with every tick.
+    /// Length of a Raft tick in milliseconds, unless members are far apart. Leaders send a heartbeat with every tick.
     pub tick_ms: i64,
     /// Minimum election timeout in ticks.
     pub election_ticks: usize,

@@ -38,11 +38,18 @@ impl RaftNode {
         !self.halted && !is_settled
     }
 
+    /// Makes ticks long enough that the election timeout is about three round trips. They stay below half of the election
+    /// timeout of any other member, which may not have measured the same time.
+    pub(super) fn set_round_trip_time(&mut self, millis: i64) {
+        let longest = self.settings.tick_ms * self.settings.election_ticks as i64 / 2;
+        self.tick_ms = (millis / 2).min(longest).max(self.settings.tick_ms);
+    }
+
     pub(super) fn advance_clock(&mut self, now_ms: i64) {
         // If the clock was set back, continue ticking.
-        let due = now_ms >= self.next_tick_ms || self.next_tick_ms > now_ms + self.settings.tick_ms;
+        let due = now_ms >= self.next_tick_ms || self.next_tick_ms > now_ms + self.tick_ms;
         if due && self.needs_ticks() {
-            self.next_tick_ms = now_ms + self.settings.tick_ms;
+            self.next_tick_ms = now_ms + self.tick_ms;
             self.tick();
         }
         if self.is_leader() && self.poll_expiry(now_ms) {
