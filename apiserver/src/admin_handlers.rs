@@ -9,7 +9,7 @@ use apiserver_core::admin_api::{
 };
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::node_keys::{self, NodeAccess};
-use apiserver_core::{IdGenerator, ParsedRequest, Response as CoreResponse, node_names};
+use apiserver_core::{IdGenerator, ParsedRequest, Response as CoreResponse, node_names, overlay_hosts};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::StreamBody;
@@ -26,6 +26,7 @@ use crate::http_response::IntoHttp as _;
 use crate::http_response::commit_failure;
 use crate::key_rotation;
 use crate::pki::{PkiError, Subject};
+use crate::planned_writes::commit_until_done;
 use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{AuthenticatedUser, ServerState};
 
@@ -105,6 +106,8 @@ impl ServerState {
             (&Method::POST, admin_api::JOIN_NODE, _) => self.join_node(&parse_body(request)?, caller).await,
             (&Method::POST, admin_api::JOIN_SERVER, _) => self.join_server(parse_body(request)?).await,
             (&Method::POST, admin_api::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
+            (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.network_status())),
+            (&Method::POST, admin_api::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
             (&Method::GET, _, Some("")) => Ok(json_response(
                 &self.store.members().await.into_iter().map(to_member_info).collect::<Vec<_>>(),
             )),
@@ -118,6 +121,8 @@ impl ServerState {
                 | admin_api::JOIN_NODE
                 | admin_api::JOIN_SERVER
                 | admin_api::CERTIFICATE
+                | admin_api::ROTATE_WIREGUARD_KEYS
+                | overlay::status::PATH
                 | admin_api::BACKUP,
                 _,
             )
@@ -277,6 +282,14 @@ impl ServerState {
             _ => return Err(errors::no_such_path()),
         }
         Ok(success())
+    }
+
+    /// Requests new WireGuard keys. The response has the generation that they will have.
+    async fn rotate_wireguard_keys(&self) -> Result<CoreResponse, ApiError> {
+        let rotate =
+            commit_until_done(self, |snapshot, _, _| vec![overlay_hosts::request_key_rotation(snapshot)]);
+        rotate.await.map_err(|error| api::status::Status::unavailable(error.to_string()))?;
+        Ok(json_response(&overlay_hosts::key_generation(&*self.latest().await?)))
     }
 
     /// Addresses (`HOST:PORT`) of all servers.

@@ -27,7 +27,7 @@ use crate::response_body::{BodyError, ServerBody};
 use crate::server_state::{ConnectionLimits, ServerState};
 use crate::tunnel::{self, NodeName};
 use crate::unauthenticated::{UnauthenticatedConnection, UnauthenticatedConnections};
-use crate::{peer_tls, tls};
+use crate::{peer_tls, relay, tls};
 
 /// Maximum size of the request headers.
 const MAX_HEADER_BYTES: usize = 64 * 1024;
@@ -191,7 +191,30 @@ impl ConnectionAcceptor {
         Some(ConnectionIdentity::Known(caller))
     }
 
-    /// Serves HTTP, or passes the stream to the store if another server opened it. A stopping server closes the
+    /// Serves the connection of a node's WireGuard process.
+    async fn serve_relay(&self, stream: TlsStream<TcpStream>, peer: ConnectionIdentity) {
+        let user = match peer {
+            ConnectionIdentity::Known(caller) => caller.user,
+            // Renewing an expired certificate needs a quorum, and the quorum may need the relay.
+            ConnectionIdentity::OutOfDateNode(caller, unauthenticated) => {
+                let (snapshot, now) = (self.state.store.snapshot(), Timestamp::now());
+                let access =
+                    caller.node_certificate.map(|it| node_keys::access(&snapshot, &caller.user, &it, now));
+                if access != Some(NodeAccess::Renewal) {
+                    return;
+                }
+                drop(unauthenticated);
+                caller.user
+            }
+            ConnectionIdentity::Unknown(_) => return,
+        };
+        let serving = relay::serve(&self.state.relay, &user, stream);
+        if let Some(Err(error)) = self.state.stop.run_until_cancelled(serving).await {
+            tracing::debug!(user = user.name, %error, "relay connection closed");
+        }
+    }
+
+    /// Serves HTTP, or passes the stream to the store or the relay. A stopping server closes the
     /// connection when `drain_timeout` completes.
     async fn serve_http(
         &self,
@@ -203,10 +226,14 @@ impl ConnectionAcceptor {
         let address = self.state.audit_log.as_ref().and_then(|_| socket.peer_addr().ok());
         let is_http2 = session.alpn_protocol() == Some(b"h2");
         let is_peer_stream = session.alpn_protocol() == Some(PEER_PROTOCOL);
+        let is_relay = session.alpn_protocol() == Some(overlay::protocol::ALPN);
         let certificate = session.peer_certificates().and_then(|chain| chain.first());
         let Some(peer) = self.identify(certificate, unauthenticated) else {
             return tracing::debug!("closed a resumed TLS session: the client certificate has expired");
         };
+        if is_relay {
+            return self.serve_relay(stream, peer).await;
+        }
         let cert_identity = match &peer {
             ConnectionIdentity::Known(caller) => CertIdentity::from_user(&caller.user),
             ConnectionIdentity::OutOfDateNode(..) | ConnectionIdentity::Unknown(_) => CertIdentity::default(),

@@ -22,7 +22,7 @@ pub(crate) async fn reconcile(state: &ServerState) -> Result<(), PlannedWriteErr
     if members.len() > 1 {
         return Ok(());
     }
-    write_endpoints(state, &state.config.load().advertise).await
+    write_endpoints(state, &endpoints(state, members, &mut BTreeMap::new())).await
 }
 
 /// Updates the endpoints until the server stops.
@@ -40,11 +40,27 @@ pub(crate) async fn run(state: Arc<ServerState>) {
             continue;
         }
         let members = state.store.members().await;
-        let addresses = reachable_servers(&state.config.load().advertise, &members, &mut missed);
+        let addresses = endpoints(&state, members, &mut missed);
         if let Err(error) = write_endpoints(&state, &addresses).await {
             tracing::debug!(%error, "cannot update the endpoints of default/kubernetes, will retry");
         }
     }
+}
+
+/// Returns the endpoints. A server has its overlay address if it has one: pods in other networks may not reach the
+/// address that it announces.
+fn endpoints(
+    state: &ServerState,
+    mut members: Vec<MemberStatus>,
+    missed: &mut BTreeMap<u64, u32>,
+) -> Vec<(IpAddr, u16)> {
+    let mut own = state.config.load().advertise.clone();
+    for member in &mut members {
+        if let Some(address) = state.relay.api_address(&member.name) {
+            (member.address, own) = (address.to_string(), vec![(address.ip(), address.port())]);
+        }
+    }
+    reachable_servers(&own, &members, missed)
 }
 
 /// Returns the addresses of the reachable servers. A single member returns `own`, its advertised addresses, because the

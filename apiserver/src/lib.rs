@@ -31,6 +31,7 @@ mod peer_tls;
 pub mod pki;
 mod planned_writes;
 mod plans;
+mod relay;
 mod request_body;
 mod response_body;
 mod server;
@@ -46,7 +47,8 @@ mod webhook_client;
 mod worker_pool;
 
 pub use apiserver_core::audit::AuditPolicy;
-pub use apiserver_core::user::ALERTS;
+pub use apiserver_core::overlay_hosts::OverlayConfig;
+pub use apiserver_core::user::{ALERTS, MASTERS};
 pub use apiserver_core::{ApiServerConfig, User, node_may_set_label};
 pub use apiserver_core::{
     admin_api as join, authn::bootstrap, authn::oidc, fencing, keyring as keys, node_names,

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use apiserver_core::User;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use store::{CallerId, Connector, PeerTls};
+use x509_parser::extensions::GeneralName;
 
 use crate::pki::CertificateAuthority;
 
@@ -16,11 +17,17 @@ const GROUP: &str = "system:orlop:servers";
 const USER_PREFIX: &str = "system:orlop:server:";
 /// Name that every server's certificate contains.
 const SERVER_NAME: &str = "kubernetes";
+/// End of the DNS name with which the certificate of a server names its member id.
+const MEMBER_SUFFIX: &str = ".member.orlop.invalid";
+
+/// Function that returns further addresses of a member.
+type AddressSource = Box<dyn Fn(u64) -> Vec<String> + Send + Sync>;
 
 /// Connects to other servers, with a client certificate that the CA issues for each connection.
 pub struct PeerConnector {
     ca: Arc<CertificateAuthority>,
     member: u64,
+    other_addresses: AddressSource,
 }
 
 /// Error while preparing a connection.
@@ -37,7 +44,16 @@ enum ConnectError {
 impl PeerConnector {
     /// Returns the connector of a member.
     pub fn new(ca: Arc<CertificateAuthority>, member: u64) -> PeerConnector {
-        PeerConnector { ca, member }
+        PeerConnector { ca, member, other_addresses: Box::new(|_| Vec::new()) }
+    }
+
+    /// Sets the source of [`Connector::other_addresses`].
+    #[must_use]
+    pub fn with_other_addresses(
+        self,
+        source: impl Fn(u64) -> Vec<String> + Send + Sync + 'static,
+    ) -> PeerConnector {
+        PeerConnector { other_addresses: Box::new(source), ..self }
     }
 
     fn config(&self) -> Result<ClientConfig, ConnectError> {
@@ -57,6 +73,24 @@ impl Connector for PeerConnector {
         let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
         Ok(PeerTls { config, name })
     }
+
+    fn other_addresses(&self, member: u64) -> Vec<String> {
+        (self.other_addresses)(member)
+    }
+
+    fn is_other_member(&self, certificate: &CertificateDer<'_>, member: u64) -> bool {
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return true };
+        let extension = parsed.subject_alternative_name().ok().flatten();
+        // The certificates of earlier versions name no member.
+        extension.iter().flat_map(|it| &it.value.general_names).any(|name| {
+            matches!(name, GeneralName::DNSName(name) if name.ends_with(MEMBER_SUFFIX) && *name != member_name(member))
+        })
+    }
+}
+
+/// Returns the DNS name with which the certificate of a server names its member id.
+pub(crate) fn member_name(member: u64) -> String {
+    format!("{member}{MEMBER_SUFFIX}")
 }
 
 /// Returns the member that a client certificate's user identifies.
@@ -68,6 +102,17 @@ pub(crate) fn member(user: &User) -> Option<CallerId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn server_at_the_address_of_another_is_recognised() {
+        let dir = tempfile::tempdir().unwrap();
+        let ca = Arc::new(CertificateAuthority::load_or_create(dir.path()).unwrap());
+        let connector = PeerConnector::new(ca.clone(), 1);
+        let is_other =
+            |names: &[String]| connector.is_other_member(&ca.issue_server(names).unwrap().cert_der, 2);
+        assert!(is_other(&[member_name(1)]) && is_other(&[member_name(12)]));
+        assert!(!is_other(&[member_name(2)]) && !is_other(&[]));
+    }
 
     #[test]
     fn members_need_the_server_group() {

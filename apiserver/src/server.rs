@@ -12,9 +12,11 @@ use std::{
 };
 
 use apiserver_core::authn::oidc::OidcIssuer;
+use apiserver_core::overlay_hosts::OverlayConfig;
 use apiserver_core::{ApiServerConfig, StateIndexes, bootstrap};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use socket2::SockRef;
 use store::{KvEvent, MemberStatus, Observer, ReadError, Snapshot, Store};
 use store_core::history::EventsSince;
 use tokio::net::{TcpListener, TcpSocket};
@@ -37,6 +39,7 @@ use crate::oidc_authenticator::{OidcAuthenticator, OidcSetupError};
 use crate::openapi::OpenApiCache;
 use crate::pki::CertificateAuthority;
 use crate::planned_writes::{PlannedWriteError, commit_until_done};
+use crate::relay::{self, Relay};
 use crate::server_state::{ConnectionLimits, ServerState};
 use crate::stats_client::StatsCache;
 use crate::tls::{TlsConfig, TlsError};
@@ -44,7 +47,7 @@ use crate::tunnel::TunnelRegistry;
 use crate::unauthenticated::UnauthenticatedConnections;
 use crate::watch_hub::{EventSource, HistoryExpired, WatchHub};
 use crate::webhook_client::WebhookClients;
-use crate::{api_service_checker, bootstrap_reconciler, endpoint_reconciler, key_rotation};
+use crate::{api_service_checker, bootstrap_reconciler, endpoint_reconciler, key_rotation, peer_tls};
 
 /// How long connections and streams have to end when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -54,6 +57,9 @@ const QUORUM_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const WAITING_LOG_DELAY: Duration = Duration::from_secs(10);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
+/// Maximum segment size of TCP in bytes, for the minimum MTU of IPv6. Larger segments would stall the connections of
+/// clients on a path that has a small MTU and drops ICMP.
+const MAX_SEGMENT_SIZE: u32 = 1220;
 
 /// Options for starting an API server.
 pub struct ServerOptions {
@@ -69,6 +75,8 @@ pub struct ServerOptions {
     pub tls_names: Vec<String>,
     /// Cluster settings that joining nodes and servers receive.
     pub join_info: serde_json::Value,
+    /// CIDRs of the overlay network. Without them, nodes get no overlay address.
+    pub overlay: OverlayConfig,
     /// Limits of connections and requests.
     pub limits: ConnectionLimits,
     /// OIDC issuers whose ID tokens are accepted.
@@ -126,6 +134,7 @@ impl ServerOptions {
             config,
             tls_names: Vec::new(),
             join_info: serde_json::Value::Null,
+            overlay: OverlayConfig::default(),
             limits: ConnectionLimits::default(),
             issuers: Vec::new(),
             audit: None,
@@ -144,8 +153,9 @@ impl Server {
             store,
             ca,
             mut config,
-            tls_names,
+            mut tls_names,
             join_info,
+            overlay,
             limits,
             issuers,
             audit,
@@ -157,6 +167,7 @@ impl Server {
         if config.advertise.is_empty() {
             config.advertise = advertised_addresses(&addresses);
         }
+        tls_names.push(peer_tls::member_name(store.leadership().borrow().member));
         let tls = Arc::new(TlsConfig::new(ca.clone(), certificate_names(&config, &addresses, tls_names))?);
 
         let stop = CancellationToken::new();
@@ -164,6 +175,7 @@ impl Server {
         let (derived, hub) = observe_store(&store, &stop, &tasks);
         let state = Arc::new(ServerState {
             tunnels: Arc::new(TunnelRegistry::new(stop.clone())),
+            relay: Relay::new(overlay, store.clone()),
             heartbeats: NodeHeartbeats::new(&store, needs_node_leases),
             stats: StatsCache::default(),
             explainer: explain::Explainer::default(),
@@ -196,6 +208,7 @@ impl Server {
         });
         tasks.spawn(oidc.refresh_loop(stop.clone()));
         tasks.spawn(tls.clone().renew_loop(stop));
+        tasks.spawn(relay::run(state.clone()));
         let acceptor = Arc::new(ConnectionAcceptor {
             state: state.clone(),
             tls,
@@ -298,7 +311,7 @@ fn describe_missing(members: &[MemberStatus]) -> String {
     let unreachable: Vec<String> =
         unreachable.map(|member| format!("{} ({})", member.name, member.address)).collect();
     match (members, &unreachable[..]) {
-        ([], _) => "no snapshot received yet; check that the other servers can reach this server's address (--advertise-address)".to_owned(),
+        ([], _) => "no snapshot received yet; check that the other servers can reach this server's address (--advertise-address), or that its agent runs".to_owned(),
         (_, []) => "no leader elected yet".to_owned(),
         (_, unreachable) => format!(
             "waiting for a quorum of the {} servers; unreachable: {}. Check that they are running. If they are lost permanently, use `orlop member recover`",
@@ -311,6 +324,13 @@ fn describe_missing(members: &[MemberStatus]) -> String {
 fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
     let listen = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        if address.is_ipv6() {
+            // `::` includes IPv4, whatever the default of the host is.
+            SockRef::from(&socket).set_only_v6(false)?;
+        }
+        if !address.ip().is_loopback() {
+            SockRef::from(&socket).set_tcp_mss(MAX_SEGMENT_SIZE)?;
+        }
         socket.set_reuseaddr(true)?;
         // Accepted connections inherit this setting, which detects dead clients.
         socket.set_keepalive(true)?;

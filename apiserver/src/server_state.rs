@@ -25,6 +25,7 @@ use crate::metrics::Metrics;
 use crate::oidc_authenticator::OidcAuthenticator;
 use crate::openapi::OpenApiCache;
 use crate::pki::CertificateAuthority;
+use crate::relay::Relay;
 use crate::stats_client::StatsCache;
 use crate::tls::TlsConfig;
 use crate::tunnel::TunnelRegistry;
@@ -58,6 +59,7 @@ pub(crate) struct ServerState {
     pub(crate) derived: Arc<ArcSwap<StateIndexes>>,
     pub(crate) hub: Arc<WatchHub>,
     pub(crate) tunnels: Arc<TunnelRegistry>,
+    pub(crate) relay: Relay,
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
     pub(crate) stats: StatsCache,
     pub(crate) explainer: explain::Explainer,

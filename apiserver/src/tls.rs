@@ -1,10 +1,12 @@
 //! TLS configuration of the server, renewal of its certificate, and the subject of client certificates.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use apiserver_core::User;
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
@@ -33,6 +35,8 @@ pub(crate) struct TlsConfig {
     ca: Arc<CertificateAuthority>,
     /// IP addresses and DNS names in the certificate.
     names: Vec<String>,
+    /// Overlay addresses of the server's node, which are in the certificate too. Locked during a renewal.
+    overlay_addresses: Mutex<Vec<IpAddr>>,
     current: ArcSwap<ActiveTls>,
 }
 
@@ -105,7 +109,7 @@ impl TlsConfig {
     /// Creates the configuration of a server with these IP addresses and DNS names.
     pub(crate) fn new(ca: Arc<CertificateAuthority>, names: Vec<String>) -> Result<TlsConfig, TlsError> {
         let current = ArcSwap::from_pointee(ActiveTls::create(&ca, &names)?);
-        Ok(TlsConfig { ca, names, current })
+        Ok(TlsConfig { ca, names, overlay_addresses: Mutex::default(), current })
     }
 
     /// Returns the acceptor for the next connection.
@@ -120,9 +124,18 @@ impl TlsConfig {
 
     /// Issues a new certificate, and trusts the current CAs.
     pub(crate) fn renew(&self) -> Result<(), TlsError> {
-        self.current.store(Arc::new(ActiveTls::create(&self.ca, &self.names)?));
+        let addresses = self.overlay_addresses.lock();
+        let names: Vec<String> =
+            self.names.iter().cloned().chain(addresses.iter().map(IpAddr::to_string)).collect();
+        self.current.store(Arc::new(ActiveTls::create(&self.ca, &names)?));
         tracing::info!("renewed the server certificate");
         Ok(())
+    }
+
+    /// Renews the certificate, unless it has these overlay addresses.
+    pub(crate) fn set_overlay_addresses(&self, addresses: &[IpAddr]) -> Result<(), TlsError> {
+        let previous = std::mem::replace(&mut *self.overlay_addresses.lock(), addresses.to_vec());
+        if previous == addresses { Ok(()) } else { self.renew() }
     }
 
     /// Renews the certificate whenever the CAs change, until `stop`. It does not expire.
@@ -162,7 +175,9 @@ impl ActiveTls {
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
             .with_single_cert(issued.chain(), issued.key_der())?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), store::PEER_PROTOCOL.to_vec()];
+        config.alpn_protocols = [b"h2", &b"http/1.1"[..], store::PEER_PROTOCOL, overlay::protocol::ALPN]
+            .map(<[u8]>::to_vec)
+            .into();
         let certificate = CertInfo { not_after: issued.not_after, issuer: issued.issuer };
         Ok(ActiveTls { config: Arc::new(config), certificate })
     }

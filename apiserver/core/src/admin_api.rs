@@ -25,6 +25,9 @@ pub const MEMBERS: &str = "/orlop/v1/members";
 /// Lists the keys that all servers share. The paths below it rotate one key each.
 pub const KEYRING: &str = "/orlop/v1/keyring";
 
+/// Makes all nodes replace their WireGuard keys.
+pub const ROTATE_WIREGUARD_KEYS: &str = "/orlop/v1/network/rotate";
+
 /// Backup of the whole cluster, encrypted with a key from the request.
 pub const BACKUP: &str = "/orlop/v1/backup";
 

@@ -31,6 +31,7 @@ pub mod keyring;
 pub mod node_keys;
 pub mod node_names;
 mod object;
+pub mod overlay_hosts;
 mod plan;
 pub mod plan_types;
 pub mod pod_identity;

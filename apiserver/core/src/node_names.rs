@@ -38,6 +38,11 @@ fn server_of(uid: &str) -> Option<&str> {
     Some(uid.rsplit_once('/')?.0)
 }
 
+/// Returns the name of the server that runs the node with this UID.
+pub(crate) fn server_name(uid: &str) -> Option<&str> {
+    server_of(uid)?.strip_prefix(SERVER_NODE_UID)
+}
+
 /// Certificate renewal of a node.
 #[derive(Debug)]
 pub struct NodeRenewal {
@@ -117,9 +122,10 @@ pub fn is_replaced(snapshot: &Snapshot, user: &User) -> bool {
     claimed_by(snapshot, node).is_some_and(|uid| uid != user.uid)
 }
 
-/// Returns the operations that delete the claim and the recorded key of a deleted Node.
-pub(crate) fn release(name: &str) -> [Op; 2] {
-    [storage_keys::node_name(name), storage_keys::node_key(name)].map(|key| Op::Delete { key })
+/// Returns the operations that delete the claim and the recorded keys of a deleted Node.
+pub(crate) fn release(name: &str) -> [Op; 3] {
+    [storage_keys::node_name, storage_keys::node_key, storage_keys::overlay_host]
+        .map(|key| Op::Delete { key: key(name) })
 }
 
 fn node_key(name: &str) -> Bytes {

@@ -55,6 +55,9 @@ pub fn node_port(port: u16) -> Bytes {
     format!("/claims/nodeport/{port}").into()
 }
 
+/// Prefix of the claims of node names.
+pub const NODE_NAMES: &[u8] = b"/claims/nodename/";
+
 /// Returns the key that claims a node name for a host.
 pub fn node_name(name: &str) -> Bytes {
     format!("/claims/nodename/{name}").into()
@@ -63,6 +66,14 @@ pub fn node_name(name: &str) -> Bytes {
 /// Returns the key that records the current public key of a node.
 pub fn node_key(name: &str) -> Bytes {
     format!("/claims/nodekey/{name}").into()
+}
+
+/// Prefix of the hosts of the overlay network.
+pub const OVERLAY_HOSTS: &[u8] = b"/overlay/hosts/";
+
+/// Returns the key with the WireGuard keys and the overlay address of a node.
+pub fn overlay_host(name: &str) -> Bytes {
+    [OVERLAY_HOSTS, name.as_bytes()].concat().into()
 }
 
 /// Returns the key of the fence of a Lease.

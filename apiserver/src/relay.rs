@@ -1,0 +1,166 @@
+//! Relay of the overlay network: sends the peer list to the nodes, forwards their encrypted packets, and keeps their
+//! reports (ADR 048). Only storing a key needs a quorum.
+
+mod connection;
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use apiserver_core::overlay_hosts::{self, OverlayConfig};
+use bytes::Bytes;
+use overlay::peers::{HostId, PeerList, Server};
+use overlay::protocol::encode_packet;
+use overlay::status::{HostReport, HostStatus, NetworkStatus};
+use parking_lot::{Mutex, RwLock};
+use store::{KvEvent, Observer, Snapshot, Store};
+use tokio::sync::{Notify, mpsc, watch};
+
+use crate::server_state::ServerState;
+
+pub(crate) use connection::serve;
+
+/// Minimum time between two updates of the peer list.
+const UPDATE_DELAY: Duration = Duration::from_millis(50);
+/// Time without a report after which a server's overlay address is no longer an endpoint of the API.
+const OVERLAY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Peer list and connected hosts.
+pub(crate) struct Relay {
+    config: OverlayConfig,
+    store: Store,
+    /// Notified when the store has a change of the peer list.
+    changed: Arc<Notify>,
+    peers: watch::Sender<Arc<PeerList>>,
+    /// Queue of the frames for each host whose connection carries packets.
+    queues: RwLock<HashMap<HostId, mpsc::Sender<Bytes>>>,
+    /// Last report of each node, with the time of its arrival.
+    reports: Mutex<HashMap<String, (HostReport, Instant)>>,
+    /// Wakes the connection of each node when a later one replaces it.
+    connections: Mutex<HashMap<String, Arc<Notify>>>,
+    started_at: Instant,
+}
+
+struct ChangeObserver(Arc<Notify>);
+
+// === impl Relay ===
+
+impl Relay {
+    pub(crate) fn new(config: OverlayConfig, store: Store) -> Relay {
+        let changed = Arc::new(Notify::new());
+        store.observe(Box::new(ChangeObserver(changed.clone())));
+        let relay = Relay {
+            config,
+            store,
+            changed,
+            peers: watch::Sender::default(),
+            queues: RwLock::default(),
+            reports: Mutex::default(),
+            connections: Mutex::default(),
+            started_at: Instant::now(),
+        };
+        relay.update();
+        relay
+    }
+
+    /// Reads the peer list from this server's state.
+    fn update(&self) {
+        // The state is read under the lock of the channel, so that an earlier list never replaces a later one.
+        self.peers.send_if_modified(|current| {
+            let list = overlay_hosts::peer_list(&self.store.snapshot(), &self.config, self.servers());
+            let has_changed = !list.has_content_of(current);
+            *current = Arc::new(list);
+            has_changed
+        });
+        let list = self.peers.borrow().clone();
+        self.reports.lock().retain(|name, _| list.hosts.contains_key(name));
+    }
+
+    fn servers(&self) -> Vec<Server> {
+        let members = self.store.membership();
+        let members = members.iter();
+        members
+            .map(|(member, it)| Server { member, name: it.name.clone(), address: it.address.clone() })
+            .collect()
+    }
+
+    /// Notices changes of the members, which are no events of the store.
+    fn check_servers(&self) {
+        if self.peers.borrow().servers != self.servers() {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Forwards a packet. It is dropped if the receiver is not connected, or is too slow.
+    fn forward(&self, from: HostId, to: HostId, packet: &[u8]) {
+        if let Some(permit) = self.queues.read().get(&to).and_then(|queue| queue.try_reserve().ok()) {
+            permit.send(encode_packet(from, packet).into());
+        }
+    }
+
+    /// Returns the address of the server `name` in the overlay network, if its node's WireGuard process runs.
+    pub(crate) fn api_address(&self, name: &str) -> Option<SocketAddr> {
+        let list = self.peers.borrow().clone();
+        let (node, host) = list.node_of_server(name)?;
+        let seen_at = self.reports.lock().get(node).map_or(self.started_at, |(_, at)| *at);
+        host.api_address().filter(|_| seen_at.elapsed() < OVERLAY_TIMEOUT)
+    }
+}
+
+/// Updates the peer list, and the overlay addresses in the server's certificate, until the server stops.
+pub(crate) async fn run(state: Arc<ServerState>) {
+    let relay = &state.relay;
+    let follow = async {
+        loop {
+            let (list, member) = (relay.peers.borrow().clone(), relay.store.leadership().borrow().member);
+            let own = list.servers.iter().find(|server| server.member == member);
+            if let Some((_, host)) = own.and_then(|server| list.node_of_server(&server.name))
+                && let Err(error) = state.tls.set_overlay_addresses(&host.addresses)
+            {
+                tracing::warn!(%error, "cannot add the overlay addresses to the server certificate");
+            }
+            relay.changed.notified().await;
+            relay.update();
+            tokio::time::sleep(UPDATE_DELAY).await;
+        }
+    };
+    state.stop.run_until_cancelled(follow).await;
+}
+
+// === impl ServerState ===
+
+impl ServerState {
+    /// Returns the hosts of the overlay network, with their last reports to this server.
+    pub(crate) fn network_status(&self) -> NetworkStatus {
+        let list = self.relay.peers.borrow().clone();
+        let reports = self.relay.reports.lock();
+        let hosts = list.hosts.iter().map(|(name, host)| {
+            let report = reports.get(name);
+            HostStatus {
+                name: name.clone(),
+                server: host.server.clone(),
+                addresses: host.addresses.clone(),
+                endpoints: host.registration.endpoints.clone(),
+                key_generation: host.registration.key_generation,
+                report: report.map(|(report, _)| report.clone()),
+                report_age_ms: report.map_or(0, |(_, at)| at.elapsed().as_millis() as u64),
+            }
+        });
+        NetworkStatus { hosts: hosts.collect(), key_generation: list.key_generation }
+    }
+}
+
+// === impl ChangeObserver ===
+
+impl Observer for ChangeObserver {
+    fn on_apply(&self, events: &[Arc<KvEvent>], _: &Arc<Snapshot>) {
+        if events.iter().any(|event| overlay_hosts::affects_peer_list(event)) {
+            self.0.notify_one();
+        }
+    }
+
+    fn reset(&self, _: &Arc<Snapshot>) {
+        self.0.notify_one();
+    }
+}
