@@ -29,6 +29,7 @@ const MAX_REPLIES: usize = 4096;
 /// Raw socket that receives only the replies to its own requests. No method blocks.
 pub struct EchoSocket {
     socket: OwnedFd,
+    source: Ipv4Addr,
     /// Random data of each request.
     token: u32,
     sequence: u16,
@@ -46,7 +47,7 @@ impl EchoSocket {
         setsockopt(&socket, sockopt::SndBufForce, &SEND_BUFFER)
             .or_else(|_| setsockopt(&socket, sockopt::SndBuf, &SEND_BUFFER))?;
         bind(socket.as_raw_fd(), &address(source))?;
-        Ok(EchoSocket { socket, token, sequence: 0 })
+        Ok(EchoSocket { socket, source, token, sequence: 0 })
     }
 
     /// Sends a request.
@@ -54,6 +55,19 @@ impl EchoSocket {
         self.sequence = self.sequence.wrapping_add(1);
         let request = request(self.token, self.sequence);
         sendto(self.socket.as_raw_fd(), &request, &address(to), MsgFlags::empty())?;
+        Ok(())
+    }
+
+    /// Sends a request to a neighbour, as if that were the gateway of the route to `to`. After this, [`EchoSocket::send`]
+    /// must not be used.
+    pub fn send_via(&mut self, to: Ipv4Addr, neighbour: Ipv4Addr) -> io::Result<()> {
+        socket2::SockRef::from(&self.socket).set_header_included_v4(true)?;
+        self.sequence = self.sequence.wrapping_add(1);
+        // The kernel sets length, identifier and checksum, and selects the route by the address of the call.
+        let header = [0x45, 0, 0, 0, 0, 0, 0, 0, 64, libc::IPPROTO_ICMP as u8, 0, 0];
+        let packet =
+            [&header[..], &self.source.octets(), &to.octets(), &request(self.token, self.sequence)].concat();
+        sendto(self.socket.as_raw_fd(), &packet, &address(neighbour), MsgFlags::empty())?;
         Ok(())
     }
 

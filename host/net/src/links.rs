@@ -1,5 +1,6 @@
 //! Links, addresses, neighbours and routes of one network namespace, over rtnetlink.
 
+mod device_route;
 mod floating_address;
 mod host_addresses;
 mod used_networks;
@@ -20,6 +21,7 @@ use rtnetlink::packet_route::route::{
 use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use crate::{Ipv4Net, NetError};
+pub use device_route::DeviceRoute;
 pub use floating_address::EthernetLink;
 pub use host_addresses::watch_addresses;
 pub use used_networks::UsedNetwork;

@@ -1,0 +1,52 @@
+//! Routes to a point-to-point device, with a source address and an MTU of their own.
+
+use std::net::Ipv4Addr;
+
+use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope};
+
+use super::Netlink;
+use crate::{Ipv4Net, NetError};
+
+/// Route without a gateway.
+#[derive(Clone, Copy, Debug)]
+pub struct DeviceRoute {
+    /// Destination.
+    pub to: Ipv4Net,
+    /// Index of the device.
+    pub device: u32,
+    /// Source address of the host's own connections.
+    pub source: Ipv4Addr,
+    /// Priority among the routes to the same destination. The lowest wins.
+    pub metric: u32,
+    /// Routing protocol number.
+    pub protocol: u8,
+}
+
+impl DeviceRoute {
+    fn message(self) -> RouteMessage {
+        RouteMessageBuilder::<Ipv4Addr>::new()
+            .destination_prefix(self.to.network(), self.to.prefix_len())
+            .output_interface(self.device)
+            .pref_source(self.source)
+            .priority(self.metric)
+            .scope(RouteScope::Link)
+            .protocol(RouteProtocol::from(self.protocol))
+            .build()
+    }
+}
+
+impl Netlink {
+    /// Adds or replaces a route. `mtu` is in bytes.
+    pub async fn set_device_route(&self, route: DeviceRoute, mtu: u32) -> Result<(), NetError> {
+        let mut message = route.message();
+        message.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)]));
+        let request = self.handle.route().add(message).replace();
+        request.execute().await.map_err(NetError::of(format!("set the route to {}", route.to)))
+    }
+
+    /// Deletes a route. Succeeds if it does not exist.
+    pub async fn delete_device_route(&self, route: DeviceRoute) -> Result<(), NetError> {
+        self.remove(route.message()).await
+    }
+}
