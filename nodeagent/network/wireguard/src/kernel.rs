@@ -1,0 +1,102 @@
+//! Keeps the overlay addresses, the routes to the WireGuard device and the accept rule for its port in the kernel.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use hostnet::NetError;
+use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
+use hostnet::links::{DeviceRoute, Netlink};
+use ipnet::IpNet;
+use overlay::DEVICE;
+use tokio::sync::watch;
+use wireguard_core::routes::Route;
+
+/// Routing protocol numbers: that of the routes here, and that of the plain routes of the pod network.
+const PROTOCOL: u8 = 80;
+const PLAIN_PROTOCOL: u8 = 79;
+/// Metric of the routes. Plain routes have a lower one.
+const METRIC: u32 = 100;
+/// Owner of the accept rule in other firewalls.
+const FIREWALL_OWNER: &str = "wireguard";
+/// Interval at which everything is restored that other programs have removed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Wanted state of the kernel.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Desired {
+    pub(crate) addresses: Vec<IpAddr>,
+    pub(crate) routes: BTreeMap<IpNet, Route>,
+}
+
+/// State of the kernel.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Applied {
+    /// Addresses of the device.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// Pod CIDRs with a plain route.
+    pub(crate) plain: BTreeSet<IpNet>,
+    /// Reason why the wanted state was not reached.
+    pub(crate) error: Option<String>,
+}
+
+/// Removes the network device with its routes, and the accept rule. The process must have exited.
+///
+/// # Errors
+/// If the kernel refuses.
+pub async fn remove() -> Result<(), NetError> {
+    Netlink::open(None)?.delete_link(DEVICE).await?;
+    FirewallExceptions::new(None, FIREWALL_OWNER, Vec::new()).remove()
+}
+
+/// Applies each change of `desired`, until its sender is dropped.
+pub(crate) async fn keep(
+    netlink: Netlink,
+    port: u16,
+    mut desired: watch::Receiver<Desired>,
+    applied: watch::Sender<Applied>,
+) {
+    let rule = AcceptRule { hook: FilterHook::Input, matches: vec![Match::Port(Transport::Udp, port)] };
+    let firewall = FirewallExceptions::new(None, FIREWALL_OWNER, vec![rule]);
+    let mut check = tokio::time::interval(CHECK_INTERVAL);
+    check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            changed = desired.changed() => if changed.is_err() { return },
+            _ = check.tick() => firewall.restore().await,
+        }
+        let (wanted, mut state) = (desired.borrow_and_update().clone(), applied.borrow().clone());
+        state.error = apply(&netlink, &wanted, &mut state).await.err().map(|error| error.to_string());
+        if *applied.borrow() != state {
+            state.error.iter().for_each(|error| tracing::warn!("{error}; will retry"));
+            applied.send_replace(state);
+        }
+    }
+}
+
+async fn apply(netlink: &Netlink, desired: &Desired, state: &mut Applied) -> Result<(), NetError> {
+    // Until the addresses are known, those of an earlier process stay.
+    let Some(&IpAddr::V4(source)) = desired.addresses.first() else { return Ok(()) };
+    let device = netlink.index_of(DEVICE).await?;
+    let device = device.ok_or_else(|| NetError::new(format!("configure {DEVICE}"), "it was deleted"))?;
+    netlink.up(device).await?;
+    netlink.set_only_address(device, source, 32).await?;
+    let installed = netlink.routes(PROTOCOL).await?;
+    let route = |to| DeviceRoute { to, device, source, metric: METRIC, protocol: PROTOCOL };
+    let mut outcome = Ok(());
+    for outdated in installed.iter().filter(|it| !desired.routes.contains_key(&it.to.into())) {
+        outcome = outcome.and(netlink.delete_device_route(route(outdated.to)).await);
+    }
+    for (to, wanted) in &desired.routes {
+        let mtu = u32::from(wanted.mtu);
+        if let IpNet::V4(to) = *to
+            && !installed.iter().any(|it| it.to == to && it.mtu == Some(mtu))
+        {
+            outcome = outcome.and(netlink.set_device_route(route(to), mtu).await);
+        }
+    }
+    state.addresses.clone_from(&desired.addresses);
+    let plain = netlink.routes(PLAIN_PROTOCOL).await?.into_iter().filter(|it| it.gateway.is_some());
+    state.plain = plain.map(|it| it.to.into()).collect();
+    outcome
+}

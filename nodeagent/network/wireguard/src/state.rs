@@ -1,0 +1,166 @@
+//! Files of the WireGuard process: its private keys, and what it needs to reach its peers without a server.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use gotatun::x25519::{self, StaticSecret};
+use hostfile::{Access, Durability};
+use overlay::peers::{PeerList, PublicKey};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+const KEYS_FILE: &str = "keys.json";
+const PEERS_FILE: &str = "peers.json";
+/// Minimum time between two writes of the peers.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Private keys of this host, oldest first. There is at least one.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Keys(pub(crate) Vec<Key>);
+
+/// Private key.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Key {
+    secret: [u8; 32],
+    /// [`PeerList::key_generation`] for which it was made.
+    pub(crate) generation: u64,
+    /// Time at which it was made, in seconds since the Unix epoch.
+    created: i64,
+}
+
+/// What is known of the other hosts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct SavedPeers {
+    /// Last peer list.
+    pub(crate) list: Arc<PeerList>,
+    /// Endpoint of the last direct path to each node.
+    pub(crate) endpoints: BTreeMap<String, SocketAddr>,
+    /// Address outside the overlay network at which each member was last reached.
+    pub(crate) servers: BTreeMap<u64, String>,
+}
+
+/// Deletes the keys and the saved peers in the directory of a process. The next one makes a new key.
+///
+/// # Errors
+/// If a file cannot be deleted.
+pub fn delete_state(dir: &Path) -> io::Result<()> {
+    [KEYS_FILE, PEERS_FILE].into_iter().try_for_each(|file| match std::fs::remove_file(dir.join(file)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        outcome => outcome,
+    })
+}
+
+/// Returns whether the directory of a process has keys. If not, a running process belongs to an earlier join.
+pub fn has_state(dir: &Path) -> bool {
+    dir.join(KEYS_FILE).exists()
+}
+
+/// Returns the content of a file; `None` if it is missing or damaged. The servers can replace both files.
+fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    hostfile::remove_leftovers(path);
+    hostfile::write(path, &serde_json::to_vec(value)?, Access::Owner, Durability::Synced)
+}
+
+fn unix_seconds() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs().cast_signed())
+}
+
+// === impl Keys ===
+
+impl Keys {
+    pub(crate) fn load_or_create(dir: &Path) -> io::Result<Keys> {
+        if let Some(keys) = read::<Keys>(&dir.join(KEYS_FILE))?.filter(|keys| !keys.0.is_empty()) {
+            return Ok(keys);
+        }
+        let keys = Keys(vec![Key::generate(0)]);
+        keys.save(dir).map(|()| keys)
+    }
+
+    /// Blocks until the keys are on the disk. A key must not be published before.
+    pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
+        write(&dir.join(KEYS_FILE), self)
+    }
+}
+
+// === impl Key ===
+
+impl Key {
+    pub(crate) fn generate(generation: u64) -> Key {
+        // The generator of `rand` is cryptographically secure, and is seeded by the kernel.
+        Key { secret: rand::random(), generation, created: unix_seconds() }
+    }
+
+    pub(crate) fn secret(&self) -> StaticSecret {
+        self.secret.into()
+    }
+
+    pub(crate) fn public(&self) -> PublicKey {
+        PublicKey(x25519::PublicKey::from(&self.secret()).to_bytes())
+    }
+
+    pub(crate) fn age_seconds(&self) -> i64 {
+        unix_seconds().saturating_sub(self.created)
+    }
+}
+
+// === impl SavedPeers ===
+
+impl SavedPeers {
+    pub(crate) fn load(dir: &Path) -> SavedPeers {
+        read(&dir.join(PEERS_FILE)).ok().flatten().unwrap_or_default()
+    }
+
+    /// Writes each change to the disk, and reports a failure in `error`. Packets never wait for it.
+    pub(crate) async fn keep_saved(
+        dir: PathBuf,
+        mut peers: watch::Receiver<SavedPeers>,
+        error: watch::Sender<Option<String>>,
+    ) {
+        while peers.changed().await.is_ok() {
+            let (path, current) = (dir.join(PEERS_FILE), peers.borrow_and_update().clone());
+            let written = tokio::task::spawn_blocking(move || write(&path, &current)).await;
+            let failure = written.map_err(io::Error::other).flatten().err();
+            if failure.is_some() {
+                peers.mark_changed();
+            }
+            error.send_replace(
+                failure.map(|cause| format!("cannot save the peer list in {}: {cause}", dir.display())),
+            );
+            tokio::time::sleep(WRITE_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn key_is_private_and_lasts_until_it_is_deleted_or_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        let (load, file) =
+            (|| Keys::load_or_create(dir.path()).unwrap().0[0].public(), dir.path().join(KEYS_FILE));
+        let first = load();
+        assert_eq!((load(), std::fs::metadata(&file).unwrap().permissions().mode() & 0o077), (first, 0));
+        delete_state(dir.path()).unwrap();
+        let second = load();
+        std::fs::write(&file, "[]").unwrap();
+        assert!(first != second && load() != second);
+    }
+}
