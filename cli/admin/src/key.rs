@@ -1,4 +1,6 @@
-//! `orlop key`: lists and rotates the cluster's CA, token-signing and encryption keys.
+//! `orlop key`: lists and rotates the cluster's CA, token-signing, encryption and WireGuard keys.
+
+mod wireguard;
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -18,10 +20,9 @@ use kubectl::tabwriter;
 /// How often the progress of a rotation is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Help text of the key argument.
-const KEY_TYPES: &str =
-    "ca (cluster CA), service-account (token signing key) or encryption (encryption at rest)";
+const KEY_TYPES: &str = "ca (cluster CA), service-account (token signing key), encryption (encryption at rest) or wireguard (keys of the nodes)";
 
-/// Manage the cluster's CA, token-signing and encryption keys
+/// Manage the cluster's CA, token-signing, encryption and WireGuard keys
 #[derive(Args, Debug)]
 pub struct KeyArgs {
     #[command(subcommand)]
@@ -47,6 +48,8 @@ enum KeyType {
     ServiceAccount,
     /// Encryption at rest
     Encryption,
+    /// WireGuard keys of the nodes
+    Wireguard,
 }
 
 #[derive(Args, Debug)]
@@ -59,7 +62,7 @@ struct KeyListArgs {
 struct KeyRotateArgs {
     #[arg(value_name = "KEY", hide_possible_values = true, help = KEY_TYPES)]
     key: KeyType,
-    /// Time the old key stays valid after the switch
+    /// Time the old key stays valid after the switch. A WireGuard key is removed as soon as no node uses it
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     overlap: Duration,
     /// Wait until all servers and nodes use the new key
@@ -94,14 +97,17 @@ impl KeyType {
             KeyType::Ca => "ca",
             KeyType::ServiceAccount => "service-account",
             KeyType::Encryption => "encryption",
+            KeyType::Wireguard => "wireguard",
         }
     }
 
-    fn rotation_status(self, status: &KeyringStatus) -> &KeyRotationStatus {
+    /// Returns `None` for the keys that are not in the keyring of the servers.
+    fn rotation_status(self, status: &KeyringStatus) -> Option<&KeyRotationStatus> {
         match self {
-            KeyType::Ca => &status.ca,
-            KeyType::ServiceAccount => &status.token_key,
-            KeyType::Encryption => &status.store_key,
+            KeyType::Ca => Some(&status.ca),
+            KeyType::ServiceAccount => Some(&status.token_key),
+            KeyType::Encryption => Some(&status.store_key),
+            KeyType::Wireguard => None,
         }
     }
 }
@@ -111,7 +117,7 @@ async fn list(arguments: &KeyListArgs) -> Result<()> {
     let status = status(&session).await?;
     let mut text = "KEY\tCURRENT\tNEXT\tPREVIOUS (VALID UNTIL)\tWAITING FOR\n".to_owned();
     for key in [KeyType::Ca, KeyType::ServiceAccount, KeyType::Encryption] {
-        let rotation = key.rotation_status(&status);
+        let Some(rotation) = key.rotation_status(&status) else { continue };
         let previous: Vec<String> =
             rotation.retired.iter().map(|(id, until)| format!("{id} ({until:.0})")).collect();
         let next = rotation.next.as_deref().unwrap_or_default();
@@ -119,6 +125,7 @@ async fn list(arguments: &KeyListArgs) -> Result<()> {
         let line = [key.name(), &rotation.current, next, &previous, &blocked_by].join("\t");
         text.push_str(&format!("{line}\n"));
     }
+    text.extend(wireguard::list_line(&session).await?);
     std::io::stdout().lock().write_all(tabwriter::align(&text, tabwriter::TABLE).as_bytes())?;
     Ok(())
 }
@@ -131,6 +138,9 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let (key, name) = (arguments.key, arguments.key.name());
     let before = status(&session).await?;
+    let Some(before) = key.rotation_status(&before) else {
+        return wireguard::rotate(&session, arguments.wait).await;
+    };
     let request = RotateKeyRequest { overlap_seconds: arguments.overlap.as_secs() };
     let body = serde_json::to_vec(&request).map_err(|error| Error::Message(error.to_string()))?;
     post(&session, &format!("{KEYRING}/{name}/rotate"), body).await?;
@@ -138,12 +148,13 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
         kubectl::report!("rotation of the {name} key started; `orlop key list` shows its progress");
         return Ok(());
     }
-    let old_key = &key.rotation_status(&before).current;
+    let old_key = &before.current;
     let mut last_printed = String::new();
     loop {
         // Ignore errors: a server can be restarted during a rotation.
-        if let Ok(status) = status(&session).await {
-            let rotation = key.rotation_status(&status);
+        if let Ok(status) = status(&session).await
+            && let Some(rotation) = key.rotation_status(&status)
+        {
             if rotation.current != *old_key && rotation.next.is_none() && rotation.blocked_by.is_empty() {
                 kubectl::report!("the {name} key was rotated; the current key is {}", rotation.current);
                 return Ok(());
@@ -161,9 +172,8 @@ async fn rotate(arguments: &KeyRotateArgs) -> Result<()> {
 async fn prune(arguments: &KeyPruneArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     let name = arguments.key.name();
-    if arguments.key == KeyType::Encryption {
-        let message = "old encryption keys are removed automatically";
-        return Err(Error::Message(message.to_owned()));
+    if matches!(arguments.key, KeyType::Encryption | KeyType::Wireguard) {
+        return Err(Error::Message(format!("old {name} keys are removed automatically")));
     }
     post(&session, &format!("{KEYRING}/{name}/prune"), Vec::new()).await?;
     kubectl::report!("previous {name} keys will be removed as soon as no certificate depends on them");
