@@ -11,6 +11,8 @@ use apiserver_core::admin_api;
 use apiserver_core::authn::bootstrap;
 use client::kube;
 use client::{Client, ClientError};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use http::Method;
 use jiff::Timestamp;
 use rustls::pki_types::CertificateDer;
@@ -36,6 +38,8 @@ pub struct JoinToken {
 /// Client of a host that is joining a cluster. It trusts only the CA of the join token.
 pub struct BootstrapClient {
     client: Client,
+    /// `HOST:PORT` of the server.
+    pub server: String,
 }
 
 /// Error for a malformed join token.
@@ -121,11 +125,24 @@ pub fn clock_skew_warning(here: Timestamp, there: Timestamp) -> Option<String> {
 // === impl BootstrapClient ===
 
 impl BootstrapClient {
-    /// Connects to the server at `HOST:PORT`, and checks that its CA is that of the token.
+    /// Connects to the first of `servers` (`HOST:PORT`, separated by commas) that answers with the CA of the token.
     ///
     /// # Errors
-    /// When the server cannot be reached or belongs to another cluster.
-    pub async fn connect(server: &str, token: &JoinToken) -> Result<BootstrapClient> {
+    /// When each of them cannot be reached or belongs to another cluster.
+    pub async fn connect(servers: &str, token: &JoinToken) -> Result<BootstrapClient> {
+        let mut attempts: FuturesUnordered<_> =
+            servers.split(',').map(|it| Self::connect_to(it, token)).collect();
+        let mut failures = Vec::new();
+        while let Some(outcome) = attempts.next().await {
+            match outcome {
+                Ok(client) => return Ok(client),
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        bail!("{}", failures.join("; "))
+    }
+
+    async fn connect_to(server: &str, token: &JoinToken) -> Result<BootstrapClient> {
         let url: http::Uri = format!("https://{server}")
             .parse()
             .with_context(|| format!("invalid server address {server:?}: expected HOST:PORT"))?;
@@ -151,7 +168,7 @@ impl BootstrapClient {
         config.root_cert = Some(vec![ca.to_vec()]);
         config.tls_server_name = Some(SERVER_NAME.to_owned());
         config.auth_info.token = Some(token.bearer.clone().into());
-        Ok(BootstrapClient { client: Client::from_config(config)? })
+        Ok(BootstrapClient { client: Client::from_config(config)?, server: server.to_owned() })
     }
 
     /// Sends a POST request to one of the paths in [`admin_api`].
