@@ -82,7 +82,22 @@ pub fn assigned_ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
     ports.map(|port| (port.protocol.as_str(), port.port))
 }
 
-/// Returns the IPv4 address of type `InternalIP` of a node.
+/// Label of a node whose first `InternalIP` is an address in the overlay network, which only other nodes reach.
+pub const OVERLAY_LABEL: &str = "orlop.dev/overlay";
+
+/// Returns the overlay address of a node, if it has one.
+pub fn overlay_address(node: &Node) -> Option<Ipv4Addr> {
+    node.label(OVERLAY_LABEL).and_then(|_| node_address(node))
+}
+
+/// Returns the IPv4 address of a node in the network of its host. Only a host without one has its overlay address.
+pub fn host_address(node: &Node) -> Option<Ipv4Addr> {
+    let (addresses, overlay) = (node.status.as_ref()?.addresses.as_ref()?.iter(), overlay_address(node));
+    let internal = addresses.filter(|it| it.type_ == "InternalIP").filter_map(|it| it.address.parse().ok());
+    internal.min_by_key(|address| Some(*address) == overlay)
+}
+
+/// Returns the first IPv4 address of type `InternalIP` of a node, from which it connects to pods.
 pub fn node_address(node: &Node) -> Option<Ipv4Addr> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?.iter();
     addresses.filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())

@@ -173,7 +173,7 @@ impl LocalNode {
             name: name.to_owned(),
             zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
             address: node.and_then(node_address).filter(|address| !address.is_loopback()),
-            load_balancer_address: serving.and_then(node_address),
+            load_balancer_address: serving.and_then(api_typed::load_balancer::host_address),
             listed_addresses: entries.filter_map(|entry| entry.address.parse().ok()).collect(),
             host_addresses: BTreeSet::new(),
             gateway_sockets: None,

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use api::rbac::{READ, Rule};
 use api_typed::condition::{self, Condition as _, HasConditions as _};
 use api_typed::load_balancer::{
-    AddressSource, READY_CONDITION, has_local_policy, ingress, is_gateway, is_load_balancer, node_address,
+    AddressSource, READY_CONDITION, has_local_policy, host_address, ingress, is_gateway, is_load_balancer,
     ready_condition,
 };
 use api_typed::object::Object as _;
@@ -68,7 +68,7 @@ impl Controller for LoadBalancerController {
             .maps::<Service>(Self::service_changed)
             .when(is_relevant)
             .maps::<Node>(|_, change| services(&change.cache, is_load_balancer))
-            .when(|change| change.differs(|node| (public_addresses::offered(node), node_address(node))))
+            .when(|change| change.differs(|node| (public_addresses::offered(node), host_address(node))))
             .reads::<Ingress>()
             .reads::<IngressClass>()
             .maps::<EndpointSlice>(|_, change| {

@@ -2,15 +2,20 @@
 
 use std::net::IpAddr;
 
-use api_typed::load_balancer::is_excluded;
+use api_typed::load_balancer::{is_excluded, overlay_address};
 use api_typed::node::is_node_ready;
 use k8s_openapi::api::core::v1::Node;
 
-/// Returns the type and value of each IP address of a node. Empty unless the node is ready and serves load balancers.
+/// Returns the type and value of each IP address of a node outside the overlay network. Empty unless the node is ready and
+/// serves load balancers.
 pub fn offered(node: &Node) -> Vec<(&str, IpAddr)> {
     let status = node.status.as_ref().filter(|_| is_node_ready(node) && !is_excluded(node));
     let addresses = status.into_iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.filter_map(|it| Some((it.type_.as_str(), it.address.parse().ok()?))).collect()
+    let (all, overlay) = (
+        addresses.filter_map(|it| Some((it.type_.as_str(), it.address.parse().ok()?))),
+        overlay_address(node),
+    );
+    all.filter(|(_, ip)| Some(*ip) != overlay.map(IpAddr::V4)).collect()
 }
 
 /// Returns the addresses that clients should use, IPv4 first. If a node has an `ExternalIP` of a family, no `InternalIP`

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
-use api_typed::load_balancer::{AddressSource, has_local_policy, ingress, is_gateway, node_address};
+use api_typed::load_balancer::{AddressSource, has_local_policy, host_address, ingress, is_gateway};
 use api_typed::object::Object as _;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -23,10 +23,10 @@ use crate::network::public_addresses;
 const RESERVED_PORTS: [(i32, &str); 6] = [
     (22, "SSH"),
     (6443, "the API server"),
-    (8472, "VXLAN"),
     (10250, "the kubelet"),
     (10257, "the controller manager"),
     (10259, "the scheduler"),
+    (51843, "WireGuard"),
 ];
 /// Range that the API server allocates node ports from.
 const NODE_PORTS: RangeInclusive<i32> = 30000..=32767;
@@ -240,7 +240,7 @@ impl Request<'_> {
         if self.pool.is_empty() {
             return Err(AddressError::NoPool);
         }
-        let nodes: BTreeSet<_> = self.cache.all::<Node>().filter_map(|node| node_address(node)).collect();
+        let nodes: BTreeSet<_> = self.cache.all::<Node>().filter_map(|node| host_address(node)).collect();
         let in_pool = |address: &Ipv4Addr| self.pool.iter().any(|range| range.contains(*address));
         let holder = |address: &Ipv4Addr| self.address_holder(*address);
         if let Some(text) = self.requested_address().or_else(|| sharing::annotated_address(self.service)) {
