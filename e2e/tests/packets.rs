@@ -9,8 +9,6 @@ mod neighbours;
 mod nodes;
 #[path = "packets/policies.rs"]
 mod policies;
-#[path = "packets/vxlan.rs"]
-mod vxlan;
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -69,7 +67,6 @@ fn main() -> ExitCode {
         firewall("packets_pass_beside_firewalld", NFT, FIREWALLD, true),
     ];
     tests.extend(policies::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT], *run)));
-    tests.extend(vxlan::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT, IP], *run)));
     tests.extend(neighbours::TESTS.iter().map(|(name, run)| test(name, &[preconditions::NFT, IP], *run)));
     // All tests use the network namespace of this program.
     e2e::harness::run(Threads::One, tests)

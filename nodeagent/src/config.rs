@@ -37,6 +37,8 @@ pub struct KubeletConfig {
     pub disk_check_file: Option<PathBuf>,
     /// IP addresses of the node. The first one is the primary address.
     pub addresses: Vec<IpAddr>,
+    /// Further addresses of type `InternalIP`, which pods do not get as their host IPs.
+    pub further_addresses: Vec<IpAddr>,
     /// Addresses that the node reports as `ExternalIP`.
     pub external_addresses: Vec<IpAddr>,
     /// Kubelet port on the primary address, for monitoring. `None`: the agent opens no port.
@@ -122,6 +124,7 @@ impl KubeletConfig {
             data_dir: data_dir.into(),
             disk_check_file: None,
             addresses,
+            further_addresses: Vec::new(),
             external_addresses: Vec::new(),
             port: None,
             netns: None,

@@ -42,7 +42,7 @@ pub(crate) fn machine_info(config: &KubeletConfig, runtime_version: &str) -> Mac
         reserved_cpu_milli: config.reserved.cpu_milli,
         reserved_memory_bytes: config.reserved.memory_bytes.saturating_add_unsigned(threshold),
         reserved_disk_bytes: config.reserved.disk_bytes,
-        addresses: config.addresses.clone(),
+        addresses: [&config.addresses[..], &config.further_addresses].concat(),
         external_addresses: config.external_addresses.clone(),
         port: config.port,
         info: NodeSystemInfo {

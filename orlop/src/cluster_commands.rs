@@ -72,6 +72,11 @@ pub enum InternalCommand {
     ProbeHost,
     /// Process that keeps the DNS port of a node open.
     DnsSockets,
+    /// WireGuard process of a node.
+    Wireguard {
+        /// Settings from the agent.
+        argument: String,
+    },
     /// Gateway of a node.
     Gateway {
         /// Settings from the agent.
@@ -150,6 +155,10 @@ impl InternalCommand {
             Self::ProbeHost => Ok(doctor::probe_process::run()),
             Self::DnsSockets => {
                 Ok(agent::dns_sockets::hold().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
+            }
+            Self::Wireguard { argument } => {
+                logging::start("warn", LogFormat::from_environment()?);
+                agent::wireguard_process::run(argument).map(|()| ExitCode::SUCCESS)
             }
             Self::Gateway { argument } => {
                 logging::start("warn", LogFormat::from_environment()?);

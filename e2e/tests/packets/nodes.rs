@@ -120,7 +120,7 @@ impl TestNodes {
         let pod_network = self.runtime.block_on(async {
             let pod_network = PodNetwork::open(Some(self.netns(node)), Vec::new()).await?;
             pod_network.set_pod_cidrs(&[pod_cidr(node).into()]).await?;
-            pod_network.set_routes(&[self.address(node).into()], &[route]).await?;
+            pod_network.set_routes(&[route]).await?;
             Ok::<_, network::NetworkError>(pod_network)
         })?;
         self.pod_networks.push(pod_network);

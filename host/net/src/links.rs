@@ -4,7 +4,6 @@ mod device_route;
 mod floating_address;
 mod host_addresses;
 mod used_networks;
-mod vxlan;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -274,19 +273,6 @@ impl Netlink {
         let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).output_interface(index).onlink();
         let request = self.handle.route().add(route.build()).replace();
         request.execute().await.map_err(NetError::of("set the default route"))
-    }
-
-    /// Sets the route to a network. `gateway` needs no route of its own: it is reached directly through the link.
-    pub async fn set_onlink_route(
-        &self,
-        index: u32,
-        to: Ipv4Net,
-        gateway: Ipv4Addr,
-        protocol: u8,
-    ) -> Result<(), NetError> {
-        let route = gateway_route(to, gateway, protocol).output_interface(index).onlink();
-        let request = self.handle.route().add(route.build()).replace();
-        request.execute().await.map_err(NetError::of(format!("set the route to {to}")))
     }
 
     /// Sets the route to an address that is reached directly through a link. Replaces only a route of `protocol`.

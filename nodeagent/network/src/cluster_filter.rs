@@ -6,6 +6,8 @@
 //! It also drops what the host would not have let through without Orlop: foreign packets that arrive on a device for
 //! which only Orlop has enabled IP forwarding, and foreign queries to the cluster DNS.
 
+mod encryption;
+
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -22,12 +24,13 @@ use hostnet::{Ipv4Net, NetError, netns};
 use network_core::NetworkConfig;
 use network_core::routes::PodRoute;
 
-use crate::{LINK_PREFIX, NetworkError, ipv4, vxlan};
+use crate::{LINK_PREFIX, NetworkError, ipv4};
+use encryption::Encryption;
 
 const TABLE: &str = "orlop-cluster";
 /// Addresses of the other nodes, and of the servers.
 const HOSTS: &str = "hosts";
-/// Pod CIDRs of the other nodes.
+/// Pod CIDRs of the other nodes, if they may have a plain route.
 const PEER_PODS: &str = "peer-pods";
 /// Service CIDRs.
 const SERVICES: &str = "services";
@@ -55,6 +58,8 @@ pub struct FilterConfig {
     peer_pods: BTreeSet<Ipv4Net>,
     /// Devices whose packets the host did not forward, each with whether it is a bridge.
     closed_links: Vec<(String, bool)>,
+    /// `None` without WireGuard.
+    encryption: Option<Encryption>,
 }
 
 /// Table in one network namespace.
@@ -67,12 +72,14 @@ pub struct ClusterFilter {
 // === impl FilterConfig ===
 
 impl FilterConfig {
-    /// Returns the settings for a node with the devices `links`. `None` without a pod CIDR or a service CIDR.
+    /// Returns the settings for a node with the devices `links`. With WireGuard, `routes` lead through the one with the
+    /// index `trusted_link`. `None` without a pod CIDR or a service CIDR.
     pub fn new(
         config: &NetworkConfig,
         routes: &[PodRoute],
         closed_links: &BTreeSet<String>,
         links: &[Link],
+        trusted_link: Option<u32>,
     ) -> Result<Option<FilterConfig>, NetworkError> {
         let pods = ipv4::only(&config.cluster_cidrs, ipv4::network)?;
         let services: Vec<Ipv4Net> =
@@ -85,7 +92,11 @@ impl FilterConfig {
             let link = links.iter().find(|link| link.name == *name);
             link.is_some_and(|link| links.iter().any(|port| port.bridge == Some(link.index)))
         };
+        let overlay = ipv4::only(config.overlay.as_ref().map_or(&[], |it| &it.cidrs), ipv4::network)?;
+        let trusted_link =
+            links.iter().find(|link| Some(link.index) == trusted_link).map(|link| link.name.clone());
         Ok(Some(FilterConfig {
+            encryption: overlay.map(|cidr| Encryption { cidr, trusted_link }),
             address: ipv4::only(&config.node_ips, ipv4::address)?,
             pods,
             services: Ipv4Net::aggregate(&services),
@@ -104,6 +115,9 @@ impl FilterConfig {
         let ranges: Vec<_> = self.services.iter().map(|cidr| cidr.network()..=cidr.broadcast()).collect();
         table.add_range_set(SERVICES, &ranges);
         self.add_classification(table);
+        if let Some(encryption) = &self.encryption {
+            encryption.add_chains(table, self.pods);
+        }
 
         let classify = |condition: [NftExpr; 3]| [&condition[..], &[NftExpr::Jump(CLASSIFY.into())]].concat();
         let (from_pods, to_pods) = (within(self.pods, SOURCE), within(self.pods, DESTINATION));
@@ -145,10 +159,16 @@ impl FilterConfig {
             input_link(LINK_PREFIX.as_bytes()).to_vec(),
             input_link(b"lo\0").to_vec(),
             [&in_set(PEER_PODS, SOURCE)[..], &to_pods].concat(),
-            in_set(HOSTS, SOURCE).to_vec(),
             Self::published(),
         ];
-        for condition in conditions {
+        let from_hosts = match &self.encryption {
+            // Packets with these addresses from anywhere else were dropped before.
+            Some(encryption) => {
+                vec![input_link(&encryption::device()).to_vec(), within(encryption.cidr, SOURCE).to_vec()]
+            }
+            None => vec![in_set(HOSTS, SOURCE).to_vec()],
+        };
+        for condition in conditions.into_iter().chain(from_hosts) {
             table.add_rule(
                 CLASSIFY,
                 &[&condition[..], &set_mark(CLUSTER_MARK, true), &[NftExpr::Return]].concat(),
@@ -175,19 +195,24 @@ impl FilterConfig {
         }
     }
 
-    /// Gives the node's connections to the pods of neighbours its own address, by which these know it. Masquerading
-    /// would select the first address of the device. The tunnel has rules of its own.
+    /// Gives the node's connections to other nodes its own address, by which these know it. Masquerading would select
+    /// the first address of the device.
     fn add_source_translation(&self, table: &mut NftTransaction) {
         let Some(address) = self.address else { return };
         table.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: PRIORITY_SNAT }));
-        let not_tunnel = other_output_link([vxlan::DEVICE.as_bytes(), &[0]].concat());
         let translate = [
             NftExpr::Constant { register: REGISTER, value: address.octets().to_vec() },
             NftExpr::SourceNat { address: REGISTER },
         ];
         for condition in [match_network(self.pods, REGISTER, SOURCE, false), match_mark(MASQUERADE_MARK)] {
-            let rule = [&in_set(PEER_PODS, DESTINATION)[..], &not_tunnel, &condition, &translate].concat();
+            let rule = [&in_set(PEER_PODS, DESTINATION)[..], &condition, &translate].concat();
             table.add_rule("postrouting", &rule);
+        }
+        if self.encryption.is_some() {
+            table.add_rule(
+                "postrouting",
+                &[&Encryption::has_foreign_source(self.pods, address)[..], &translate].concat(),
+            );
         }
     }
 
@@ -219,6 +244,11 @@ fn in_set(set: &str, offset: u32) -> [NftExpr; 2] {
 /// Matches the name of the incoming device. Without a final null byte, `name` is a prefix.
 fn input_link(name: &[u8]) -> [NftExpr; 2] {
     [NftExpr::InputLink { register: REGISTER }, NftExpr::Equal { register: REGISTER, value: name.to_vec() }]
+}
+
+/// Like [`input_link`], for the outgoing device.
+fn output_link(name: &[u8]) -> [NftExpr; 2] {
+    [NftExpr::OutputLink { register: REGISTER }, NftExpr::Equal { register: REGISTER, value: name.to_vec() }]
 }
 
 fn other_output_link(name: Vec<u8>) -> [NftExpr; 2] {

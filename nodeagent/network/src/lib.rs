@@ -5,20 +5,21 @@
 //! Because packets between two pods of a node are routed and not bridged, they pass the service rules on every host; a
 //! bridge would need the kernel module `br_netfilter` for that.
 //!
-//! Pods of other nodes are reached through a route to their node if that is a neighbour, and otherwise through VXLAN.
+//! Pods of other nodes are reached through the device of the WireGuard process, which sets its routes itself. Plain
+//! routes are for local clusters and trusted networks.
 //!
 //! [`network_core`] decides on peers, routes and addresses. Its types, and so those of this interface, take both IP
 //! families, but only IPv4 can be set up: see [`NetworkError::Ipv6`].
 
 mod cluster_filter;
 mod firewall;
+mod former;
 pub mod forwarding;
 mod ipv4;
 pub mod local_network;
 mod probes;
 mod routes;
 mod source_filter;
-mod vxlan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -34,16 +35,14 @@ use network_core::firewall::pod_traffic;
 use network_core::host_networks::HostNetwork;
 use network_core::ipam::{Exhausted, HostLocalIpam};
 use network_core::probes::{Peer, ProbeReport};
-use network_core::routes::{PodRoute, plan_routes};
+use network_core::routes::PodRoute;
 use network_core::{IpNet, NetworkConfig};
 use tokio::sync::{Mutex, RwLock, watch};
 
 use cluster_filter::{ClusterFilter, FilterConfig};
 use source_filter::{PodAddress, SourceFilter};
-use vxlan::{Tunnel, TunnelConfig};
 
-/// Bridge that connected the pods of earlier versions.
-const FORMER_BRIDGE: &str = "orlop-pods";
+pub use routes::RouteProbes;
 
 /// Routing protocol number that marks the routes of this module.
 const ROUTE_PROTOCOL: u8 = 79;
@@ -52,9 +51,6 @@ const ROUTE_PROTOCOL: u8 = 79;
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// MAC address of the node's end of each veth pair.
 const GATEWAY_MAC: Mac = [0x0a, 0x58, 169, 254, 1, 1];
-
-/// Default MTU of a veth device.
-const VETH_MTU: u32 = 1500;
 
 const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
@@ -98,8 +94,6 @@ pub struct PodNetwork {
     source_filter: Mutex<SourceFilter>,
     cluster_filter: Mutex<ClusterFilter>,
     firewall: RwLock<Option<FirewallExceptions>>,
-    /// Locked while the routes to other nodes change.
-    tunnel: Mutex<Tunnel>,
     /// Whether [`PodNetwork::answer_probes`] was called.
     answers_probes: AtomicBool,
 }
@@ -120,7 +114,6 @@ impl PodNetwork {
             source_filter: Mutex::new(SourceFilter::open(netns)?),
             cluster_filter: Mutex::new(ClusterFilter::open(netns)?),
             firewall: RwLock::new(None),
-            tunnel: Mutex::new(Tunnel::open(netns)?),
             answers_probes: AtomicBool::new(false),
         })
     }
@@ -141,7 +134,8 @@ impl PodNetwork {
                 tracing::warn!(sandbox = pod.sandbox, %error, "cannot connect a running pod to the network again");
             }
         }
-        remove_former_bridge(&self.netlink).await?;
+        former::remove_bridge(&self.netlink).await?;
+        former::remove_vxlan(self.netns.as_deref(), &self.netlink).await?;
         self.ensure_probe_device(cidr).await?;
         *current = Some(cidr);
         Ok(())
@@ -191,17 +185,7 @@ impl PodNetwork {
         let pod_end = VethEnd { name: "eth0", mac: Some(mac(ip)) };
         self.netlink.add_veth(node_end, None, pod_end, file.as_raw_fd()).await?;
         self.connect_node_end(cidr, &link, ip).await?;
-        connect_pod_end(&inside.0, ip).await?;
-        let mtu = self.tunnel.lock().await.mtu().filter(|mtu| *mtu < VETH_MTU);
-        if let Some(mtu) = mtu {
-            // Both ends: a veth device silently drops packets that exceed the MTU of its peer.
-            for (netlink, name) in [(&self.netlink, link.as_str()), (&inside.0, "eth0")] {
-                if let Some(index) = netlink.index_of(name).await? {
-                    netlink.set_mtu(index, mtu).await?;
-                }
-            }
-        }
-        Ok(())
+        Ok(connect_pod_end(&inside.0, ip).await?)
     }
 
     /// Configures the node's end of a pod's veth pair. Idempotent. Does nothing if the device does not exist.
@@ -264,7 +248,7 @@ impl PodNetwork {
         Ok(())
     }
 
-    /// Makes the other firewalls on this node accept the traffic of the cluster, whose other nodes are those of
+    /// Makes the other firewalls on this node accept the traffic of the cluster, which may have the plain
     /// `routes`. Of the packets from `closed_links`, the node forwards no others: see [`forwarding::record`]. It must
     /// come before [`PodNetwork::set_pod_cidrs`], which enables IP forwarding. Idempotent.
     pub async fn set_firewall(
@@ -274,7 +258,13 @@ impl PodNetwork {
         closed_links: &BTreeSet<String>,
     ) -> Result<(), NetworkError> {
         let links = self.netlink.links().await?;
-        if let Some(filter) = FilterConfig::new(config, routes, closed_links, &links)? {
+        let trusted_link = match config.overlay.as_ref().map(|overlay| overlay.host_ip) {
+            Some(IpAddr::V4(host_ip)) if !routes.is_empty() => {
+                self.netlink.link_with_address(host_ip).await?
+            }
+            _ => None,
+        };
+        if let Some(filter) = FilterConfig::new(config, routes, closed_links, &links, trusted_link)? {
             self.cluster_filter.lock().await.set(filter).await?;
         }
         let exceptions = firewall::exceptions(self.netns.as_deref(), &pod_traffic(config));
@@ -296,7 +286,6 @@ impl PodNetwork {
         if let Some(firewall) = &*self.firewall.read().await {
             firewall.restore().await;
         }
-        self.tunnel.lock().await.restore().await?;
         enable_forwarding(self.netns.as_deref())?;
         let routes = self.netlink.routes(ROUTE_PROTOCOL).await?;
         for (link, ip) in self.pod_addresses() {
@@ -305,7 +294,7 @@ impl PodNetwork {
             }
         }
         self.ensure_probe_device(cidr).await?;
-        Ok(remove_former_bridge(&self.netlink).await?)
+        Ok(former::remove_bridge(&self.netlink).await?)
     }
 
     /// Probes `peers` until their sender is dropped. Returns the results.
@@ -326,35 +315,32 @@ impl PodNetwork {
         probes::ensure_device(&self.netlink, cidr, self.answers_probes.load(Ordering::Relaxed)).await
     }
 
-    /// Replaces the routes to other nodes' pods. `node_ips` are the addresses of this node. A route that cannot be set
-    /// does not affect the others, and a route of another program to the same network is left alone.
-    pub async fn set_routes(&self, node_ips: &[IpAddr], wanted: &[PodRoute]) -> Result<(), NetworkError> {
-        let (address, cidr) = (ipv4::only(node_ips, ipv4::address)?, self.pod_cidr().await);
-        let mut tunnel = self.tunnel.lock().await;
-        let installed = routes::installed(&self.netlink).await?;
-        let foreign = routes::foreign(&self.netlink).await?;
-        let wanted = wanted.iter().filter(|route| foreign.iter().all(|it| it.cidr != route.cidr));
-        let wanted: &[PodRoute] = &wanted.copied().collect::<Vec<_>>();
-        let plan = plan_routes(wanted, &routes::host_routes(&self.netlink, wanted).await?, &installed);
+    /// Returns the probes for routes through trusted networks.
+    pub async fn route_probes(&self) -> Result<RouteProbes, NetworkError> {
+        RouteProbes::open(self.netns.as_deref(), self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?)
+    }
+
+    /// Replaces the plain routes to other nodes' pods. A route that cannot be set does not affect the others, and a route
+    /// of another program to the same network is left alone.
+    pub async fn set_routes(&self, wanted: &[PodRoute]) -> Result<(), NetworkError> {
+        let (installed, foreign) =
+            (routes::installed(&self.netlink).await?, routes::foreign(&self.netlink).await?);
+        let wanted =
+            Vec::from_iter(wanted.iter().filter(|route| foreign.iter().all(|it| it.cidr != route.cidr)));
         let mut outcome = Ok(());
-        for route in plan.delete {
-            outcome = outcome.and(routes::delete(&self.netlink, route).await);
+        for route in installed.iter().filter(|route| !wanted.contains(route)) {
+            outcome = outcome.and(routes::delete(&self.netlink, *route).await);
         }
-        for route in plan.add {
-            outcome = outcome.and(routes::add(&self.netlink, route).await);
+        for route in wanted.into_iter().filter(|route| !installed.contains(route)) {
+            outcome = outcome.and(routes::add(&self.netlink, *route).await);
         }
-        let config = match (address, cidr, plan.vxlan) {
-            (Some(address), Some(cidr), Some(vxlan)) => Some(TunnelConfig::new(address, cidr, &vxlan)?),
-            _ => None,
-        };
-        outcome.and(tunnel.set(&self.netlink, config).await.map_err(NetworkError::Kernel))
+        outcome
     }
 
     /// Removes everything but the pods' devices.
     pub async fn remove(&self) -> Result<(), NetworkError> {
         *self.pod_cidr.write().await = None;
         *self.firewall.write().await = None;
-        self.tunnel.lock().await.remove(&self.netlink).await?;
         self.source_filter.lock().await.remove().await?;
         self.cluster_filter.lock().await.remove().await?;
         remove_exceptions_and_routes(self.netns.as_deref(), &self.netlink).await
@@ -384,31 +370,21 @@ pub async fn remove_leftovers(netns: Option<&Path>) -> Result<(), NetworkError> 
             netlink.delete_link(&link.name).await?;
         }
     }
-    Tunnel::open(netns)?.remove(&netlink).await?;
+    former::remove_vxlan(netns, &netlink).await?;
     SourceFilter::open(netns)?.remove().await?;
     ClusterFilter::open(netns)?.remove().await?;
     remove_exceptions_and_routes(netns, &netlink).await
 }
 
 async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -> Result<(), NetworkError> {
-    for route in routes::installed(netlink).await?.into_keys() {
+    for route in routes::installed(netlink).await? {
         routes::delete(netlink, route).await?;
     }
-    netlink.delete_link(FORMER_BRIDGE).await?;
+    netlink.delete_link(former::BRIDGE).await?;
     netlink.delete_link(probes::DEVICE).await?;
     let firewall = firewall::exceptions(netns, &[]);
     let removed = tokio::task::spawn_blocking(move || firewall.remove()).await;
     Ok(removed.map_err(NetError::of("remove the rules in other firewalls"))??)
-}
-
-/// Removes the bridge of earlier versions, unless pods are still connected to it.
-async fn remove_former_bridge(netlink: &Netlink) -> Result<(), NetError> {
-    let links = netlink.links().await?;
-    let Some(bridge) = links.iter().find(|link| link.name == FORMER_BRIDGE) else { return Ok(()) };
-    if links.iter().any(|link| link.bridge == Some(bridge.index)) {
-        return Ok(());
-    }
-    netlink.delete_link(FORMER_BRIDGE).await
 }
 
 /// Configures the pod's end of its veth pair. Idempotent.

@@ -1,63 +1,72 @@
-//! Reads from the kernel what [`network_core::routes::plan_routes`] needs, and changes the direct routes.
+//! Reads and changes the plain routes to the pods of other nodes, and probes those through trusted networks.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::Path;
 
-use hostnet::NetError;
+use hostnet::icmp::EchoSocket;
 use hostnet::links::Netlink;
+use hostnet::{Ipv4Net, NetError};
 use network_core::host_networks::HostNetwork;
-use network_core::routes::{HostRoute, Path, PodRoute};
+use network_core::probes::probe_address;
+use network_core::routes::{PodRoute, ROUND_INTERVAL, RouteProber};
 
-use crate::{NetworkError, ROUTE_PROTOCOL, ipv4, is_own_link, vxlan};
+use crate::{NetworkError, ROUTE_PROTOCOL, ipv4, is_own_link};
 
-/// Returns the kernel's routes to the pods of other nodes.
-pub async fn installed(netlink: &Netlink) -> Result<BTreeMap<PodRoute, Path>, NetError> {
-    let device = netlink.index_of(vxlan::DEVICE).await?;
-    let routes = netlink.routes(ROUTE_PROTOCOL).await?.into_iter().filter_map(|route| {
-        let path = if route.link == device { Path::Vxlan } else { Path::Direct };
-        Some((PodRoute { cidr: route.to.into(), via: route.gateway?.into() }, path))
-    });
-    Ok(routes.collect())
+/// Probes of the routes through trusted networks.
+pub struct RouteProbes {
+    socket: EchoSocket,
+    prober: RouteProber,
+}
+
+/// Returns the kernel's plain routes to the pods of other nodes.
+pub(crate) async fn installed(netlink: &Netlink) -> Result<Vec<PodRoute>, NetError> {
+    let routes = netlink.routes(ROUTE_PROTOCOL).await?.into_iter();
+    Ok(routes
+        .filter_map(|route| Some(PodRoute { cidr: route.to.into(), via: route.gateway?.into() }))
+        .collect())
 }
 
 /// Returns the addresses and routes that are not Orlop's.
-pub async fn foreign(netlink: &Netlink) -> Result<Vec<HostNetwork>, NetError> {
+pub(crate) async fn foreign(netlink: &Netlink) -> Result<Vec<HostNetwork>, NetError> {
     let used = netlink.used_networks().await?.into_iter();
     let foreign =
         used.filter(|it| it.protocol != ROUTE_PROTOCOL && !it.link.as_deref().is_some_and(is_own_link));
     Ok(foreign.map(|it| HostNetwork { cidr: it.network.into(), device: it.link }).collect())
 }
 
-/// Returns the kernel's routes to the nodes of `routes`. A node to which there is none is not included, nor is one that
-/// needs IPv6.
-pub async fn host_routes(
-    netlink: &Netlink,
-    routes: &[PodRoute],
-) -> Result<BTreeMap<IpAddr, HostRoute>, NetError> {
-    let links = netlink.links().await?;
-    let mut found = BTreeMap::new();
-    for route in routes.iter().filter_map(|route| ipv4::route(*route).ok()) {
-        let Some(chosen) = netlink.route_to(route.via).await? else { continue };
-        let Some(link) = links.iter().find(|link| Some(link.index) == chosen.link) else { continue };
-        let host_route = HostRoute {
-            has_gateway: chosen.gateway.is_some(),
-            is_ethernet: link.mac.is_some(),
-            link_mtu: link.mtu,
-            mtu: chosen.mtu,
-        };
-        found.insert(route.via.into(), host_route);
-    }
-    Ok(found)
-}
-
-/// Adds a direct route. Succeeds if it exists.
-pub async fn add(netlink: &Netlink, route: PodRoute) -> Result<(), NetworkError> {
+/// Adds a route. Succeeds if it exists.
+pub(crate) async fn add(netlink: &Netlink, route: PodRoute) -> Result<(), NetworkError> {
     let route = ipv4::route(route)?;
     Ok(netlink.add_route(route.cidr, route.via, ROUTE_PROTOCOL).await?)
 }
 
 /// Deletes a route. Succeeds if it does not exist.
-pub async fn delete(netlink: &Netlink, route: PodRoute) -> Result<(), NetworkError> {
+pub(crate) async fn delete(netlink: &Netlink, route: PodRoute) -> Result<(), NetworkError> {
     let route = ipv4::route(route)?;
     Ok(netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await?)
+}
+
+// === impl RouteProbes ===
+
+impl RouteProbes {
+    pub(crate) fn open(netns: Option<&Path>, pod_cidr: Ipv4Net) -> Result<RouteProbes, NetworkError> {
+        let socket = EchoSocket::open(netns, ipv4::node_address(pod_cidr)?);
+        Ok(RouteProbes {
+            socket: socket.map_err(NetError::of("open a socket for probes"))?,
+            prober: RouteProber::default(),
+        })
+    }
+
+    /// Sends a packet with pod addresses to the gateway of each route. Returns the routes that work.
+    pub async fn round(&mut self, routes: &[PodRoute]) -> Vec<PodRoute> {
+        for route in routes {
+            if let (IpAddr::V4(to), IpAddr::V4(via)) = (probe_address(route.cidr), route.via) {
+                // A probe that cannot be sent is one without an answer.
+                let _ = self.socket.send_via(to, via);
+            }
+        }
+        tokio::time::sleep(ROUND_INTERVAL).await;
+        self.prober.handle_round(routes, &self.socket.take_replies().into_iter().map(IpAddr::V4).collect());
+        self.prober.working()
+    }
 }

@@ -1,6 +1,6 @@
 //! `agent.json`: identity and settings of an agent process.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use admin::join::SERVER_NAME;
@@ -56,6 +56,9 @@ pub struct OwnServer {
     pub local: SocketAddr,
     /// Address for other hosts.
     pub advertised: SocketAddr,
+    /// Whether it is also reachable at the overlay address of the node.
+    #[serde(default)]
+    pub listens_on_all_addresses: bool,
 }
 
 /// Kind of node that an agent process runs.
@@ -65,8 +68,8 @@ pub enum NodeKind {
     Embedded {
         /// Name of the Node object.
         name: String,
-        /// IP address of the node.
-        address: Ipv4Addr,
+        /// IP address of the node in the network of its host.
+        address: IpAddr,
         /// Network namespace of the node. `None`: that of the agent process.
         netns: Option<PathBuf>,
         /// Parent cgroup of the pods.
@@ -134,11 +137,21 @@ impl AgentConfig {
         std::iter::once(&local).chain(others).cloned().collect()
     }
 
-    /// Returns the URLs of the servers, and last that of `--join`.
+    /// Returns the addresses in `--join` that are not in the list of servers.
+    pub(crate) fn further_join_addresses(&self) -> Vec<String> {
+        let all = self.addresses.join.iter().flat_map(|join| join.split(',')).map(str::to_owned);
+        all.filter(|address| !self.servers.contains(address) && !self.server_addresses().contains(address))
+            .collect()
+    }
+
+    /// Returns the addresses of the servers, and last those of `--join`.
+    pub(crate) fn all_server_addresses(&self) -> Vec<String> {
+        [self.server_addresses(), self.further_join_addresses()].concat()
+    }
+
+    /// Returns the URLs of the servers, and last those of `--join`.
     pub fn urls(&self) -> Vec<String> {
-        let servers = self.server_addresses();
-        let join = self.addresses.join.iter().filter(|join| !servers.contains(*join));
-        servers.iter().chain(join).map(|server| format!("https://{server}")).collect()
+        self.all_server_addresses().iter().map(|server| format!("https://{server}")).collect()
     }
 
     /// Returns a client with the node's identity that only uses the server at `HOST:PORT`.

@@ -109,6 +109,7 @@ fn check_host(data_dir: &Path) -> Vec<HostCheck> {
         let overlay = scope.spawn(|| overlay::check(host, data_dir));
         let pods = scope.spawn(|| network::check_pod_network(host));
         let services = scope.spawn(|| network::check_service_rules(host));
+        let tun = scope.spawn(|| network::check_tun_device(host));
         let (processes, users) = cgroups::check(host);
         let done = |thread: std::thread::ScopedJoinHandle<'_, Result<String, Problem>>| {
             thread.join().unwrap_or_else(|_| Err(panicked()))
@@ -119,6 +120,12 @@ fn check_host(data_dir: &Path) -> Vec<HostCheck> {
             check("pod network", done(pods)),
             check("service rules (nf_tables)", done(services)),
         ]);
+        // A local cluster needs none, and the agent of any other node reports it when it starts.
+        checks.push(HostCheck {
+            name: "TUN device (for WireGuard, except in `orlop up`)",
+            required: false,
+            result: done(tun),
+        });
         checks.push(HostCheck {
             name: "user namespaces (for hostUsers: false)",
             required: false,

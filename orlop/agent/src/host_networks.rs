@@ -69,7 +69,9 @@ pub(crate) async fn report(
 
 async fn overlaps(cluster: &ClusterNetwork, netns: Option<PathBuf>) -> Result<Vec<Overlap>> {
     let host = network::host_networks(netns.as_deref()).await?;
-    Ok(find_overlaps(&[cluster.pods()?.into()], &[cluster.services()?.into()], &host))
+    // A node with its own network namespace has no WireGuard.
+    let overlay = Vec::from_iter(netns.is_none().then_some(cluster.overlay()?.into()));
+    Ok(find_overlaps(&[cluster.pods()?.into()], &[cluster.services()?.into()], &overlay, &host))
 }
 
 fn describe(overlaps: &[Overlap]) -> String {

@@ -1,6 +1,6 @@
 //! Joins a host to a cluster as a node.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Flags of `orlop agent` on a host that joins a cluster.
 #[derive(Args, Clone, Debug)]
 pub struct JoinArgs {
-    /// Server to join (HOST:PORT). At later starts, a further address at which to look for the servers
-    #[arg(long, value_name = "HOST:PORT", value_parser = host::parse_server)]
+    /// Addresses of servers to join, separated by commas. At later starts, further addresses at which to look for the servers
+    #[arg(long, value_name = "HOST:PORT", value_parser = host::parse_servers)]
     pub join: Option<String>,
     /// Join token from `orlop token create`
     #[arg(long, env = "ORLOP_TOKEN", hide_env_values = true)]
@@ -120,23 +120,23 @@ fn node_name_for_join(requested: Option<&str>, existing: Option<&str>) -> Result
     }
 }
 
-/// Joins the cluster of `server`. Replaces the identity of the `existing` node.
+/// Joins the cluster of `servers`. Replaces the identity of the `existing` node.
 async fn join(
     layout: &DataDir,
-    node_ip: Option<Ipv4Addr>,
+    node_ip: Option<IpAddr>,
     name: String,
-    server: &str,
+    servers: &str,
     token: &JoinToken,
     existing: Option<&ExistingNode>,
 ) -> Result<PathBuf> {
+    let bootstrap = BootstrapClient::connect(servers, token).await?;
+    let server = &bootstrap.server;
     let address = match node_ip {
         Some(address) => address,
-        None => match host::own_address_towards(server).await {
-            Ok(IpAddr::V4(address)) => address,
-            _ => bail!("cannot detect this host's IPv4 address; set it with --node-ip"),
-        },
+        None => host::own_address_towards(server)
+            .await
+            .context("cannot detect this host's address; set it with --node-ip")?,
     };
-    let bootstrap = BootstrapClient::connect(server, token).await?;
     let (key, request) = signing_request(&name)?;
     let response: JoinNodeResponse = bootstrap
         .post(JOIN_NODE, &request)
@@ -146,9 +146,9 @@ async fn join(
         existing.file.delete_identity(&existing.path)?;
     }
     let mut file = node_config(layout, name, address, &response)?;
-    if file.servers.is_empty() {
-        file.servers.push(server.to_owned());
-    }
+    // The addresses that the servers announce may be private ones of other networks.
+    file.servers.retain(|announced| announced != server);
+    file.servers.insert(0, server.clone());
     save_node(&file, &key, &response)
 }
 
@@ -156,7 +156,7 @@ async fn join(
 pub fn node_config(
     layout: &DataDir,
     name: String,
-    address: Ipv4Addr,
+    address: IpAddr,
     response: &JoinNodeResponse,
 ) -> Result<AgentConfig> {
     let dir = layout.node(&name);
@@ -186,6 +186,7 @@ pub fn save_node(file: &AgentConfig, key: &str, response: &JoinNodeResponse) -> 
     std::fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     // It may have the objects of another cluster.
     crate::disk_cache::delete(dir)?;
+    wireguard::delete_state(&wireguard::dir(dir)).context("deleting the previous WireGuard key")?;
     write_private(&file.ca_file, response.ca_bundle.as_bytes())?;
     write_private(&file.key, key.as_bytes())?;
     write_private(&file.certificate, response.certificate.as_bytes())?;
@@ -255,7 +256,7 @@ mod tests {
             addresses: Default::default(),
             role: NodeKind::Embedded {
                 name: "a".to_owned(),
-                address: Ipv4Addr::LOCALHOST,
+                address: [127, 0, 0, 1].into(),
                 netns: None,
                 cgroup_root: String::new(),
                 state_dir: dir.clone(),

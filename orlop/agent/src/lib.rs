@@ -28,9 +28,11 @@ pub mod reset;
 pub mod server_agent;
 mod server_list;
 pub mod stop;
+pub mod wireguard_process;
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +60,7 @@ use network_observer::NodeObserver;
 pub use node_args::NodeArgs;
 use server_agent::ServerAgent;
 use stop::{StopMode, StopRequests};
+use wireguard_process::{Supervisor, WireGuard};
 
 /// Image of the demo workload, made of this binary: needs no registry.
 pub const DEMO_IMAGE: &str = "orlop.dev/demo";
@@ -102,7 +105,8 @@ pub async fn run_for_server() -> Result<()> {
         let node = join::existing_node(&agent.layout())?.context("this server has no node; restart it")?;
         cert_renewal::finish_interrupted(&node.file)?;
         let path = node.path;
-        let updated = node_address::update(&path, &agent.flags, None, Some(agent.server)).await?;
+        let updated =
+            node_address::update(&path, &agent.flags, agent.join.as_deref(), Some(agent.server)).await?;
         anyhow::Ok((lock, path, updated))
     };
     let (_lock, path, (file, address_changed)) = tokio::select! {
@@ -125,7 +129,7 @@ pub async fn run_as_child(path: PathBuf) -> Result<()> {
     serve(path, file, &flags, requests).await
 }
 
-async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, requests: StopRequests) -> Result<()> {
+async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests: StopRequests) -> Result<()> {
     let client = file.connect()?;
     let shutdown = CancellationToken::new();
     tokio::spawn(client.clone().monitor_servers());
@@ -143,7 +147,12 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, requests: Sto
                 }
                 config::oom_score::lower_or_warn();
             }
-            let node = NodeProcess::start(&path, &file, client, flags, clock_steps, shutdown).await?;
+            let mut node = NodeProcess::open(&file, shutdown).await?;
+            tokio::select! {
+                started = node.start_wireguard(&file, flags) => started?,
+                mode = requests.stop() => return exit_with(Some(mode)),
+            }
+            node.start(&path, &file, client, flags, clock_steps).await?;
             node.run(requests).await
         }
     }
@@ -171,6 +180,8 @@ async fn run_hollow(
 struct NodeProcess {
     runtime: Arc<EmbeddedRuntime>,
     netns: Option<PathBuf>,
+    /// WireGuard process, and the overlay address. `None` in a local cluster.
+    wireguard: Option<(WireGuard, Ipv4Addr)>,
     disk_cache: DiskCache,
     tasks: tokio::task::JoinSet<()>,
     /// Tells the node agent to stop all pods.
@@ -182,77 +193,93 @@ struct NodeProcess {
 }
 
 impl NodeProcess {
-    async fn start(
-        path: &Path,
-        file: &AgentConfig,
-        client: Client,
-        flags: &NodeArgs,
-        clock_steps: watch::Receiver<()>,
-        shutdown: CancellationToken,
-    ) -> Result<NodeProcess> {
+    /// Locks the node's directory, and opens its container runtime.
+    async fn open(file: &AgentConfig, shutdown: CancellationToken) -> Result<NodeProcess> {
         let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, images } = &file.role else {
             bail!("not a node with containers");
         };
-        let host = &flags.host;
         let Some(lock) = lock_file::take(&state_dir.join(data_dir::AGENT_LOCK))? else {
             bail!("{} is locked by another process; stop it first", state_dir.display())
         };
         let runtime = EmbeddedRuntime::open(EmbeddedRuntimeConfig {
             state_dir: state_dir.clone(),
-            images: open_images(images.clone(), name.clone(), netns.is_some().then_some((*address).into()))
-                .await?,
+            images: open_images(images.clone(), name.clone(), netns.is_some().then_some(*address)).await?,
             netns: netns.clone(),
             cgroup_root: cgroup_root.clone(),
         });
-        let runtime = runtime.await?;
-        let disk_cache = disk_cache::start(state_dir, name);
-        let informers = InformerFactory::new(client.clone()).with_disk_cache(Some(disk_cache.clone()));
-        let mut node = NodeProcess {
-            runtime,
+        Ok(NodeProcess {
+            runtime: runtime.await?,
             netns: netns.clone(),
-            disk_cache,
+            wireguard: None,
+            disk_cache: disk_cache::start(state_dir, name),
             tasks: tokio::task::JoinSet::new(),
             stop_pods: watch::Sender::default(),
             pods_stopped: CancellationToken::new(),
             shutdown,
             _lock: lock,
+        })
+    }
+
+    /// Starts the WireGuard process if the node has one, and waits for the overlay address.
+    async fn start_wireguard(&mut self, file: &AgentConfig, flags: &NodeArgs) -> Result<()> {
+        let Some((supervisor, mut wireguard)) = Supervisor::new(file, flags)? else { return Ok(()) };
+        self.spawn("WireGuard", supervisor.run());
+        let address = wireguard.address().await?;
+        self.wireguard = Some((wireguard, address));
+        Ok(())
+    }
+
+    /// Starts all other components.
+    async fn start(
+        &mut self,
+        path: &Path,
+        file: &AgentConfig,
+        client: Client,
+        flags: &NodeArgs,
+        clock_steps: watch::Receiver<()>,
+    ) -> Result<()> {
+        let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, .. } = &file.role else {
+            bail!("not a node with containers");
         };
-        let network =
-            pod_routes::NodeNetwork::new(name, *address, netns.clone(), &file.networks, &file.servers)?;
+        let (host, overlay_address) = (&flags.host, self.wireguard.as_ref().map(|(_, address)| *address));
+        let informers = InformerFactory::new(client.clone()).with_disk_cache(Some(self.disk_cache.clone()));
+        let network = pod_routes::NodeNetwork::new(file, overlay_address, &flags.trusted_network)?;
         let network = network.record_forwarding(state_dir).await?;
         let events = client::event_recorder::EventRecorder::new(&client, "kubelet", Some(name));
         let overlaps = host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events);
-        node.spawn("host networks", overlaps);
-        let unreachable_nodes = node.spawn_pod_network(name, network, &informers);
+        self.spawn("host networks", overlaps);
+        let unreachable_nodes = self.spawn_pod_network(name, network, &informers);
         let settings = host.gateway.settings(state_dir, netns.clone(), cgroup_root);
         let surroundings = Surroundings::watch(netns.as_deref(), &unreachable_nodes, !flags.disable_proxy);
         let gateway = NodeGateway::new(name, *address, settings, surroundings.await?);
-        let (networks, runtime, endpoints) = (&file.networks, &node.runtime, gateway.endpoints());
+        let (networks, runtime, endpoints) = (&file.networks, &self.runtime, gateway.endpoints());
         let lookups = Arc::<proxy::dns::LookupLog>::default();
         let policies =
             network_policy::enforce(name, netns.clone(), networks, &informers, runtime, endpoints, &lookups);
         let policies = policies.await?;
-        node.spawn("network policies", policies);
+        self.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
-        let config =
-            kube_proxy::config(name.clone(), &file.networks, Some(*address), netns.clone(), dns.upstream)?;
+        let source =
+            overlay_address.or(if let IpAddr::V4(address) = address { Some(*address) } else { None });
+        let config = kube_proxy::config(name.clone(), &file.networks, source, netns.clone(), dns.upstream)?;
         let config = proxy::ProxyConfig { unreachable_nodes: unreachable_nodes.clone(), lookups, ..config };
-        let config = node.spawn_gateway(gateway, informers.clone(), config);
+        let config = self.spawn_gateway(gateway, informers.clone(), config);
         let observer = NodeObserver::new(&config, !flags.disable_proxy, state_dir);
         if flags.disable_proxy {
             dns_sockets::release(cgroup_root);
         } else {
-            node.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
+            self.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
-        let mut config = kubelet_config(file, flags, node.spawn_server_list(path, file, &informers))?;
+        let mut config =
+            kubelet_config(file, flags, overlay_address, self.spawn_server_list(path, file, &informers))?;
         config.resolv_conf = dns.resolv_conf;
         config.unreachable_nodes = unreachable_nodes;
         config.server_clock_steps = clock_steps;
         config.network_observer = Some(Arc::new(observer));
-        node.spawn_node_agent(config, host, informers);
+        self.spawn_node_agent(config, host, informers);
         let (version, servers) = (env!("CARGO_PKG_VERSION"), &file.servers);
         tracing::info!(target: "orlop::process", version, node = name, %address, ?servers, "agent started");
-        Ok(node)
+        Ok(())
     }
 
     /// Starts to follow the list of API servers. Returns the tunnels to them.
@@ -265,7 +292,15 @@ impl NodeProcess {
         let (tunnels, receiver) = watch::channel(server_list::tunnels(file));
         let (client, slices) =
             (informers.client().clone(), informers.get::<EndpointSlice>(client::ListScope::all()));
-        self.tasks.spawn(server_list::follow(path.to_owned(), file.clone(), client, slices, tunnels));
+        let wireguard = self.wireguard.clone().map(|(wireguard, _)| wireguard);
+        self.tasks.spawn(server_list::follow(
+            path.to_owned(),
+            file.clone(),
+            client,
+            slices,
+            tunnels,
+            wireguard,
+        ));
         receiver
     }
 
@@ -366,8 +401,11 @@ impl NodeProcess {
     }
 
     async fn run(mut self, mut requests: StopRequests) -> Result<()> {
+        let address_changed =
+            self.wireguard.take().map(|(wireguard, address)| wireguard.address_changed(address));
         let mode = tokio::select! {
             mode = requests.stop() => Some(mode),
+            Some(()) = futures::future::OptionFuture::from(address_changed) => Some(StopMode::Restart),
             () = self.shutdown.cancelled() => None,
         };
         if let Some(StopMode::StopContainers(reason)) = mode {
@@ -392,11 +430,16 @@ impl NodeProcess {
         if removes_node && let Err(error) = proxy::remove(self.netns.as_deref()).await {
             warn!(error = &error as &dyn std::error::Error, "cannot remove the service rules");
         }
-        match mode {
-            Some(StopMode::Restart) => Err(config::restart::Restart.into()),
-            Some(_) => Ok(()),
-            None => bail!("a node component exited unexpectedly; see the log"),
-        }
+        exit_with(mode)
+    }
+}
+
+/// Returns the outcome of an agent that was stopped in this way, or (`None`) has failed.
+fn exit_with(mode: Option<StopMode>) -> Result<()> {
+    match mode {
+        Some(StopMode::Restart) => Err(config::restart::Restart.into()),
+        Some(_) => Ok(()),
+        None => bail!("a node component exited unexpectedly; see the log"),
     }
 }
 
@@ -404,7 +447,7 @@ impl NodeProcess {
 async fn open_images(
     content_dir: PathBuf,
     namespace: String,
-    node_address: Option<std::net::IpAddr>,
+    node_address: Option<IpAddr>,
 ) -> Result<Arc<ImageStore>> {
     let opened = tokio::task::spawn_blocking(move || {
         let store = ImageStore::open(ImageStoreConfig {
@@ -431,18 +474,27 @@ async fn open_images(
 fn kubelet_config(
     file: &AgentConfig,
     flags: &NodeArgs,
+    overlay_address: Option<Ipv4Addr>,
     tunnels: watch::Receiver<Vec<nodeagent::TunnelConfig>>,
 ) -> Result<nodeagent::KubeletConfig> {
     let NodeKind::Embedded { name, address, netns, state_dir, .. } = &file.role else {
         bail!("not a node with containers")
     };
-    let mut config = nodeagent::KubeletConfig::new(name, state_dir, vec![(*address).into()]);
+    let mut config =
+        nodeagent::KubeletConfig::new(name, state_dir, vec![overlay_address.map_or(*address, IpAddr::V4)]);
     config.disk_check_file = Some(state_dir.join(data_dir::AGENT_LOCK));
     config.netns = netns.clone();
     config.cluster_dns = vec![file.networks.cluster_dns.into()];
     config.cluster_domain = file.networks.cluster_domain.clone();
     config.labels = flags.node_label.iter().cloned().collect();
     config.external_addresses = flags.node_external_ip.clone();
+    if overlay_address.is_some() {
+        config.labels.insert(api_typed::load_balancer::OVERLAY_LABEL.to_owned(), "true".to_owned());
+        config.further_addresses.extend(Some(*address).filter(|address| !address.is_loopback()));
+        if config.external_addresses.is_empty() && overlay::is_public(*address) {
+            config.external_addresses.push(*address);
+        }
+    }
     config.taints = flags.node_taint.clone();
     config.tunnels = tunnels;
     config.gateway_metrics = |state_dir| Box::pin(gateway::metrics(state_dir));

@@ -1,6 +1,6 @@
 //! Applies the flags and the current address of the host to the configuration of a node that has joined a cluster.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub async fn update(
     if let Some(join) = join {
         file.addresses.join = Some(join.to_owned());
     }
-    let history = file.addresses.history.clone().unwrap_or_else(|| AddressHistory::of(previous.into()));
+    let history = file.addresses.history.clone().unwrap_or_else(|| AddressHistory::of(previous));
     let mut selector = AddressSelector { policy: policy(&file, flags, previous)?, history };
     // The node of a server that never had a network still runs pods.
     let fallback = (previous.is_loopback() && flags.node_ip.is_none()).then_some(previous);
@@ -51,30 +51,30 @@ pub async fn update(
     if serde_json::to_value(&file)? != stored {
         file.write(path)?;
     }
-    selector.policy.previous = Some(address.into());
+    selector.policy.previous = Some(address);
     Ok((file, async move {
-        selector.changed(address.into()).await;
+        selector.changed(address).await;
         StopMode::Restart
     }))
 }
 
-fn policy(file: &AgentConfig, flags: &NodeArgs, previous: Ipv4Addr) -> Result<AddressPolicy> {
-    let servers = file.servers.iter().filter_map(|server| server.parse::<SocketAddrV4>().ok());
+fn policy(file: &AgentConfig, flags: &NodeArgs, previous: IpAddr) -> Result<AddressPolicy> {
+    let servers = file.servers.iter().filter_map(|server| server.parse::<SocketAddr>().ok());
     let own_server = file.addresses.own_server.map(|server| server.advertised.ip());
     Ok(AddressPolicy {
-        configured: flags.node_ip.map(IpAddr::from),
+        configured: flags.node_ip,
         allows_external: false,
-        preferred: own_server.filter(|ip| ip.is_ipv4() && !ip.is_loopback()),
-        peers: servers.map(|server| IpAddr::V4(*server.ip())).collect(),
-        previous: Some(previous.into()),
-        excluded: vec![file.networks.pods()?, file.networks.services()?],
+        preferred: own_server.filter(|ip| !ip.is_loopback()),
+        peers: servers.map(|server| server.ip()).collect(),
+        previous: Some(previous),
+        excluded: vec![file.networks.pods()?, file.networks.services()?, file.networks.overlay()?],
     })
 }
 
-async fn wait_for_address(selector: &mut AddressSelector, fallback: Option<Ipv4Addr>) -> Ipv4Addr {
+async fn wait_for_address(selector: &mut AddressSelector, fallback: Option<IpAddr>) -> IpAddr {
     let mut is_reported = false;
     loop {
-        if let Some(IpAddr::V4(address)) = selector.select().or(fallback.map(IpAddr::from)) {
+        if let Some(address) = selector.select().or(fallback) {
             return address;
         }
         if !std::mem::replace(&mut is_reported, true) {
@@ -83,7 +83,7 @@ async fn wait_for_address(selector: &mut AddressSelector, fallback: Option<Ipv4A
                     "waiting until this host has the address {address} of --node-ip; if its address has changed, correct or remove the flag"
                 ),
                 None => warn!(
-                    "waiting until this host has an IPv4 address with a route to the servers; if it has one, set it with --node-ip"
+                    "waiting until this host has an address with a route to the servers; if it has one, set it with --node-ip"
                 ),
             }
         }
@@ -102,16 +102,16 @@ fn set_own_server(file: &mut AgentConfig, server: Option<OwnServer>) {
 }
 
 /// Sets the address of the node. A server at its previous address runs on this host, and so has the new one too.
-fn set_address(file: &mut AgentConfig, new: Ipv4Addr) {
+fn set_address(file: &mut AgentConfig, new: IpAddr) {
     let NodeKind::Embedded { address, .. } = &mut file.role else { return };
     let previous = std::mem::replace(address, new);
-    if config::host_address::has_address(previous.into()) {
+    if config::host_address::has_address(previous) {
         return;
     }
     for server in &mut file.servers {
         if let Some(on_this_host) = server.parse::<SocketAddr>().ok().filter(|server| server.ip() == previous)
         {
-            *server = SocketAddr::new(new.into(), on_this_host.port()).to_string();
+            *server = SocketAddr::new(new, on_this_host.port()).to_string();
         }
     }
 }
@@ -138,7 +138,7 @@ mod tests {
     fn server_on_the_same_host_moves_with_the_node() {
         let mut file = node();
         file.addresses.join = Some("cluster.example:6443".to_owned());
-        set_address(&mut file, Ipv4Addr::new(192, 0, 2, 9));
+        set_address(&mut file, [192, 0, 2, 9].into());
         assert_eq!(
             file.urls(),
             ["https://192.0.2.9:6443", "https://192.0.2.2:6443", "https://cluster.example:6443"]
@@ -152,6 +152,7 @@ mod tests {
             let server = OwnServer {
                 local: "127.0.0.1:7443".parse().unwrap(),
                 advertised: advertised.parse().unwrap(),
+                listens_on_all_addresses: true,
             };
             set_own_server(&mut file, Some(server));
             assert_eq!(file.server_addresses(), ["127.0.0.1:7443", "192.0.2.2:6443"]);
@@ -160,14 +161,23 @@ mod tests {
     }
 
     #[test]
-    fn external_addresses_are_reported() {
+    fn node_lists_its_overlay_address_first_and_its_public_one_as_external() {
         use clap::{Args as _, FromArgMatches as _};
 
+        let check = |line: &[&str], host: [u8; 4], expected: &str| {
+            let matches = NodeArgs::augment_args(clap::Command::new("agent")).get_matches_from(line);
+            let (flags, mut file) = (NodeArgs::from_arg_matches(&matches).unwrap(), node());
+            set_address(&mut file, host.into());
+            let (overlay, tunnels) =
+                (Some([10, 243, 0, 1].into()), tokio::sync::watch::channel(Vec::new()).1);
+            let config = crate::kubelet_config(&file, &flags, overlay, tunnels).unwrap();
+            let (first, further, external) =
+                (config.addresses, config.further_addresses, config.external_addresses);
+            assert_eq!(format!("{first:?} {further:?} {external:?}"), expected);
+        };
+        check(&["agent"], [192, 168, 1, 2], "[10.243.0.1] [192.168.1.2] []");
+        check(&["agent"], [203, 0, 113, 2], "[10.243.0.1] [203.0.113.2] [203.0.113.2]");
         let line = ["agent", "--node-external-ip", "203.0.113.5,2001:db8::5"];
-        let matches = NodeArgs::augment_args(clap::Command::new("agent")).get_matches_from(line);
-        let flags = NodeArgs::from_arg_matches(&matches).unwrap();
-        let config =
-            crate::kubelet_config(&node(), &flags, tokio::sync::watch::channel(Vec::new()).1).unwrap();
-        assert_eq!(format!("{:?}", config.external_addresses), "[203.0.113.5, 2001:db8::5]");
+        check(&line, [203, 0, 113, 2], "[10.243.0.1] [203.0.113.2] [203.0.113.5, 2001:db8::5]");
     }
 }

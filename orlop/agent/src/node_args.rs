@@ -1,10 +1,11 @@
 //! Flags of a node, which `orlop agent` and `orlop server` both have.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use api::component::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE};
 use api::names;
 use clap::Args;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Taint;
 use serde::{Deserialize, Serialize};
 
@@ -18,12 +19,19 @@ pub struct NodeArgs {
     /// Node name, unique in the cluster. Only set at the first start. Default: host name, or the --name of a server
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub node_name: Option<String>,
-    /// IP address of this node. Default: the previous one while the host has it, otherwise that used to reach the servers
+    /// IP address of this host, on which it serves load balancers. Default: the previous one while the host has it, otherwise that used to reach the servers
     #[arg(long, value_name = "IP")]
-    pub node_ip: Option<Ipv4Addr>,
+    pub node_ip: Option<IpAddr>,
     /// Public IPv4 or IPv6 address of this node. Gateways and load balancers are served on it too, and statuses list it. Can be repeated
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub node_external_ip: Vec<IpAddr>,
+    /// UDP port of WireGuard. Default: 51843
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub wireguard_port: Option<u16>,
+    /// Network in which pod traffic to neighbouring nodes is not encrypted, if they trust it too. Every host in it can
+    /// read and forge that traffic. Can be repeated
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    pub trusted_network: Vec<IpNet>,
     /// Label of this node. Can be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label, value_delimiter = ',')]
     pub node_label: Vec<(String, String)>,

@@ -2,26 +2,27 @@
 //! nodes. Also keeps the node's rules in place.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use api_typed::service_cidr::{additional_cluster_ips, additional_ranges};
 use client::{InformerFactory, ListScope, SharedInformer};
 use hostnet::ruleset_monitor::RulesetMonitor;
 use ipnet::{IpNet, Ipv4Net};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
-use network_core::NetworkConfig;
 use network_core::peers::{PeerPlan, plan_peers};
+use network_core::routes::{PodRoute, allowed_routes};
+use network_core::{NetworkConfig, OverlayConfig};
 use nodeagent_core::pod_network::node_claim;
 use runtime::EmbeddedRuntime;
 use tokio::sync::watch;
 use tracing::warn;
 
-use config::cluster_network::ClusterNetwork;
+use crate::agent_config::{AgentConfig, NodeKind};
 
 /// How often the routes are set again: the kernel removes them when a link goes down, and some network managers remove
 /// routes that they did not create.
@@ -43,27 +44,48 @@ pub struct NodeNetwork {
 }
 
 impl NodeNetwork {
-    /// Derives the settings of the node `name` with the IP address `address`. `servers` are the addresses of the API
-    /// servers.
+    /// Derives the settings of the node of `file`. `overlay_address` is `None` if it has no WireGuard.
     ///
     /// # Errors
     /// When a CIDR of the cluster is invalid.
     pub fn new(
-        name: &str,
-        address: Ipv4Addr,
-        netns: Option<PathBuf>,
-        cluster: &ClusterNetwork,
-        servers: &[String],
+        file: &AgentConfig,
+        overlay_address: Option<Ipv4Addr>,
+        trusted_networks: &[IpNet],
     ) -> Result<NodeNetwork> {
+        let NodeKind::Embedded { name, address, netns, .. } = &file.role else {
+            bail!("not a node with containers")
+        };
+        let (cluster, node_ip) = (&file.networks, overlay_address.map_or(*address, IpAddr::V4));
+        let own_server =
+            file.addresses.own_server.map(|server| SocketAddr::new(node_ip, server.local.port()));
+        let overlay = OverlayConfig {
+            cidrs: vec![cluster.overlay()?.into()],
+            host_ip: *address,
+            trusted_networks: trusted_networks.to_vec(),
+        };
+        if !trusted_networks.is_empty() && !trusted_networks.iter().any(|network| network.contains(address)) {
+            warn!(
+                "--trusted-network has no effect: none contains this host's address {address}; set it with --node-ip"
+            );
+        }
+        // A server without an agent of its own has only the address of the host.
+        let servers = file.servers.iter().filter_map(|server| server.parse().ok()).chain(own_server);
         let config = NetworkConfig {
-            node_name: name.to_owned(),
-            node_ips: vec![address.into()],
+            node_name: name.clone(),
+            node_ips: vec![node_ip],
             cluster_cidrs: vec![cluster.pods()?.into()],
             service_cidrs: vec![cluster.services()?.into()],
             cluster_dns: vec![cluster.cluster_dns.into()],
-            api_servers: servers.iter().filter_map(|server| server.parse().ok()).collect(),
+            api_servers: servers.collect(),
+            overlay: overlay_address.map(|_| overlay),
         };
-        Ok(NodeNetwork { config, services: cluster.services()?, netns, closed_links: BTreeSet::new() })
+        Ok(NodeNetwork {
+            config,
+            services: cluster.services()?,
+            netns: netns.clone(),
+            closed_links: BTreeSet::new(),
+        })
     }
 
     /// Records the host's settings for IP forwarding in `state_dir`, unless the node has its own network namespace.
@@ -92,11 +114,48 @@ pub async fn follow(
     plan: watch::Sender<PeerPlan>,
 ) -> Result<()> {
     let monitor = RulesetMonitor::open(network.netns.as_deref()).context("observing the nf_tables rules")?;
+    let allowed = watch::Sender::new(None);
     tokio::select! {
-        () = follow_nodes(&network, informers, &runtime, &plan) => {}
+        () = follow_nodes(&network, informers, &runtime, &plan, &allowed) => {}
+        () = keep_routes(allowed.subscribe(), network.config.overlay.is_some(), &runtime) => {}
         () = keep_rules(monitor, &runtime) => {}
     }
     Ok(())
+}
+
+/// Keeps the plain routes in the kernel: all that are `allowed`, or with `needs_probe` only those that work.
+async fn keep_routes(
+    mut allowed: watch::Receiver<Option<Vec<PodRoute>>>,
+    needs_probe: bool,
+    runtime: &EmbeddedRuntime,
+) {
+    let (mut probes, mut applied, mut applied_at) = (None, None, Instant::now());
+    loop {
+        let candidates = allowed.borrow_and_update().clone();
+        let is_probing = needs_probe && candidates.as_ref().is_some_and(|routes| !routes.is_empty());
+        if !is_probing {
+            probes = None;
+        } else if probes.is_none() {
+            probes = runtime.network().route_probes().await.ok();
+        }
+        let wanted = match (&mut probes, candidates) {
+            (Some(probes), Some(candidates)) => Some(probes.round(&candidates).await),
+            (None, Some(_)) if needs_probe => Some(Vec::new()),
+            (_, candidates) => candidates,
+        };
+        if let Some(routes) =
+            wanted.as_ref().filter(|_| wanted != applied || applied_at.elapsed() >= CHECK_INTERVAL)
+        {
+            if let Err(error) = runtime.network().set_routes(routes).await {
+                warn!(%error, "cannot set the routes to the pods of other nodes, will retry");
+            }
+            (applied, applied_at) = (wanted, Instant::now());
+        }
+        if probes.is_none() {
+            // The caller has the sender.
+            let _ = tokio::time::timeout(CHECK_INTERVAL, allowed.changed()).await;
+        }
+    }
 }
 
 /// Restores rules that other programs remove, for example when a firewall reloads.
@@ -118,6 +177,7 @@ async fn follow_nodes(
     informers: InformerFactory,
     runtime: &EmbeddedRuntime,
     plan: &watch::Sender<PeerPlan>,
+    allowed: &watch::Sender<Option<Vec<PodRoute>>>,
 ) {
     let nodes: SharedInformer<Node> = informers.get(ListScope::all());
     let service_cidrs: SharedInformer<ServiceCIDR> = informers.get(ListScope::all());
@@ -159,8 +219,10 @@ async fn follow_nodes(
         }
         let mut config = network.config.clone();
         config.service_cidrs.extend(ranges.iter().copied().map(IpNet::V4));
-        let desired = plan_peers(&config, nodes.store().iter().map(|node| node_claim(node)));
-        if applied.as_ref() == Some(&desired) && !due {
+        let claims = Vec::from_iter(nodes.store().iter().map(|node| node_claim(node)));
+        let desired = plan_peers(&config, claims.clone());
+        let routes = allowed_routes(&config, &desired, &claims);
+        if applied.as_ref() == Some(&desired) && allowed.borrow().as_ref() == Some(&routes) && !due {
             continue;
         }
         if applied.as_ref().is_none_or(|applied| applied.rejected != desired.rejected) {
@@ -168,9 +230,7 @@ async fn follow_nodes(
                 warn!("no route to the pods of node {node}: {reason}");
             }
         }
-        if let Err(error) =
-            runtime.network().set_firewall(&config, &desired.routes, &network.closed_links).await
-        {
+        if let Err(error) = runtime.network().set_firewall(&config, &routes, &network.closed_links).await {
             warn!(%error, "cannot set up the firewall rules of the pod network, will retry");
             continue;
         }
@@ -178,12 +238,9 @@ async fn follow_nodes(
             warn!(%error, "cannot set up the pod network, will retry");
             continue;
         }
-        let outcome = runtime.network().set_routes(&config.node_ips, &desired.routes).await;
-        // Also after a failure: a peer without a route is then reported as unreachable.
+        allowed.send_replace(Some(routes));
+        // A peer whose route cannot be set is then reported as unreachable.
         plan.send_replace(desired.clone());
-        match outcome {
-            Ok(()) => applied = Some(desired),
-            Err(error) => warn!(%error, "cannot set the routes to the pods of other nodes, will retry"),
-        }
+        applied = Some(desired);
     }
 }

@@ -58,6 +58,8 @@ pub fn run(arguments: &ResetArgs) -> Result<()> {
         if let NodeKind::Embedded { netns: None, name, .. } = &file.role {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(proxy::remove(None)).context("removing the service rules")?;
+            runtime.block_on(wireguard::remove()).context("removing the WireGuard device")?;
+            wireguard::delete_state(&wireguard::dir(&dir)).context("deleting the WireGuard key")?;
             file.delete_identity(&path)?;
             eprintln!(
                 "removed node {name} from this host; delete its Node object with `orlop delete node {name}`"

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
+use tokio::sync::watch;
+use wireguard::control::{Connection, ServerStatus};
 
 use crate::agent_config::{AgentConfig, OwnServer};
 use crate::node_args::NodeArgs;
@@ -22,6 +24,8 @@ use crate::{cert_renewal, host_lock, join};
 const VARIABLE: &str = "ORLOP_SERVER_AGENT";
 /// Usual data directories of `orlop agent`: that of its systemd unit, and the default.
 const AGENT_DATA_DIRS: [&str; 2] = ["/var/lib/orlop-agent", data_dir::DATA_DIR];
+/// Interval at which the server looks for the WireGuard process of its node.
+const WIREGUARD_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// Settings of a server's agent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,6 +36,9 @@ pub struct ServerAgent {
     pub server_name: String,
     /// Addresses of the server.
     pub server: OwnServer,
+    /// Value of the server's `--join`.
+    #[serde(default)]
+    pub join: Option<String>,
     /// Flags of the node.
     pub flags: NodeArgs,
 }
@@ -110,7 +117,7 @@ impl ServerAgent {
         let NodeIdentity { name, key, response } = identity;
         let layout = self.layout();
         // The agent selects the address when it starts.
-        let mut file = join::node_config(&layout, name, std::net::Ipv4Addr::LOCALHOST, &response)?;
+        let mut file = join::node_config(&layout, name, std::net::Ipv4Addr::LOCALHOST.into(), &response)?;
         file.addresses.history = Some(Default::default());
         if let Some(existing) = join::existing_node(&layout)? {
             // Otherwise the agent would later replace this identity with that of the renewal.
@@ -138,6 +145,32 @@ impl ServerAgent {
             // Ctrl-C on the terminal must only reach the server, which then stops the agent.
             .process_group(0);
         Ok(command)
+    }
+
+    /// Returns a function that has the addresses which the node's WireGuard process knows for a member. Among them is
+    /// the overlay address, which also works behind NAT. They are followed while the function exists.
+    pub fn follow_member_addresses(&self) -> impl Fn(u64) -> Vec<String> + Send + Sync + use<> {
+        let ((sender, servers), layout) = (watch::channel(Vec::<ServerStatus>::new()), self.layout());
+        tokio::spawn(async move {
+            while !sender.is_closed() {
+                let layout = layout.clone();
+                let node = tokio::task::spawn_blocking(move || join::existing_node(&layout).ok()?).await;
+                if let Some(dir) = node.ok().flatten().and_then(|node| node.path.parent().map(wireguard::dir))
+                    && let Ok(mut connection) = Connection::open(&dir).await
+                {
+                    while let Ok(status) = connection.next().await {
+                        sender.send_replace(status.servers);
+                    }
+                }
+                tokio::time::sleep(WIREGUARD_POLL_INTERVAL).await;
+            }
+        });
+        move |member| {
+            let servers = servers.borrow();
+            let known =
+                servers.iter().filter(|server| server.member == member).map(|server| &server.addresses);
+            known.flat_map(|it| it.direct.iter().chain(&it.overlay)).cloned().collect()
+        }
     }
 
     /// Returns the settings that [`ServerAgent::command`] has given to this process.

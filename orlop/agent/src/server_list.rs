@@ -15,8 +15,10 @@ use nodeagent_core::api_servers;
 use proxy_core::changes::{BY_SERVICE, service_of};
 use tokio::sync::watch;
 use tracing::warn;
+use wireguard::control::ServerStatus;
 
 use crate::agent_config::{AgentConfig, NodeKind};
+use crate::wireguard_process::WireGuard;
 use admin::join::SERVER_NAME;
 
 /// Time for a possible server to respond.
@@ -44,30 +46,35 @@ pub async fn follow(
     client: Client,
     slices: SharedInformer<EndpointSlice>,
     tunnels: watch::Sender<Vec<TunnelConfig>>,
+    mut wireguard: Option<WireGuard>,
 ) {
     slices.add_index(BY_SERVICE, service_of);
     let mut changes = slices.subscribe();
     tokio::spawn(check_join(file.clone(), client.clone()));
     let (initial, mut endpoints) = (file.servers.clone(), Vec::new());
     loop {
-        let found = tokio::select! {
-            change = changes.next() => {
-                if change.is_none() {
-                    return;
-                }
-                while changes.try_next().is_some() {}
-                // The disk cache may be older than the saved list of servers.
-                let Some(listed) = slices.listed_store() else { continue };
-                let current = api_servers::addresses(
-                    listed.by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref),
-                );
-                // Unchanged endpoints must not replace the result of a search: they may be outdated.
-                if std::mem::replace(&mut endpoints, current) == endpoints {
-                    continue;
-                }
-                endpoints.clone()
+        let searched = tokio::select! {
+            change = changes.next() => if change.is_some() { None } else { return },
+            Some(()) = async { wireguard.as_mut()?.status.changed().await.ok() } => None,
+            found = search(&file, &initial, &client) => Some([found, file.servers.clone()].concat()),
+        };
+        let found = if let Some(found) = searched {
+            found
+        } else {
+            while changes.try_next().is_some() {}
+            // The disk cache may be older than the saved list of servers.
+            let Some(listed) = slices.listed_store() else { continue };
+            let mut current =
+                api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref));
+            if let Some(wireguard) = &wireguard {
+                let servers = &wireguard.status.borrow().servers;
+                current.iter_mut().for_each(|endpoint| use_reached_address(endpoint, servers));
             }
-            found = search(&file, &initial, &client) => [found, file.servers.clone()].concat(),
+            // Unchanged endpoints must not replace the result of a search: they may be outdated.
+            if std::mem::replace(&mut endpoints, current) == endpoints {
+                continue;
+            }
+            endpoints.clone()
         };
         if found.is_empty() || found == file.servers {
             continue;
@@ -78,9 +85,26 @@ pub async fn follow(
             continue;
         }
         tunnels.send_replace(self::tunnels(&file));
+        if let Some(wireguard) = &wireguard {
+            wireguard.servers.send_replace(file.all_server_addresses());
+        }
         if let Err(error) = hostfs::blocking::run(|| file.write(&path)) {
             warn!("cannot save the API server list: {error:#}");
         }
+    }
+}
+
+/// Replaces an endpoint by the address at which this host has reached that server. An endpoint is usually an overlay
+/// address, but the agent should depend on WireGuard only for a server behind NAT.
+fn use_reached_address(endpoint: &mut String, servers: &[ServerStatus]) {
+    let with_overlay = servers.iter().find(|server| server.addresses.overlay.as_ref() == Some(endpoint));
+    let Some(server) = with_overlay.or_else(|| servers.iter().find(|server| server.announced == *endpoint))
+    else {
+        return;
+    };
+    // `AgentConfig::server_addresses` recognises the agent's own server by its announced address.
+    if let Some(address) = if server.is_own { Some(&server.announced) } else { server.reached_at.as_ref() } {
+        endpoint.clone_from(address);
     }
 }
 
@@ -95,7 +119,7 @@ async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<
         client.servers_unavailable().await;
         let mut advise_at = file.addresses.own_server.is_none().then(|| Instant::now() + ADVICE_DELAY);
         while client.servers_are_unavailable() {
-            let answers = server_discovery::search((*address).into(), &ports).await;
+            let answers = server_discovery::search(*address, &ports).await;
             let mut candidates: BTreeSet<String> =
                 answers.iter().map(SocketAddr::to_string).chain(initial.to_vec()).collect();
             candidates.retain(|candidate| !file.servers.contains(candidate));
@@ -118,12 +142,14 @@ async fn search(file: &AgentConfig, initial: &[String], client: &Client) -> Vec<
     }
 }
 
-/// Warns if the address of `--join` is no server of this node's cluster, although others are available.
+/// Warns if no address of `--join` is a server of this node's cluster, although others are available.
 async fn check_join(file: AgentConfig, client: Client) {
-    let Some(join) = file.addresses.join.as_ref().filter(|join| !file.servers.contains(*join)) else {
+    let (Some(join), further) = (&file.addresses.join, file.further_join_addresses()) else { return };
+    if further.len() < join.split(',').count() {
         return;
-    };
-    if !is_server(&file, join).await && responds(&client).await {
+    }
+    let answers = futures::future::join_all(further.iter().map(|address| is_server(&file, address))).await;
+    if !answers.contains(&true) && responds(&client).await {
         warn!(
             "--join {join} is not used: no server of this node's cluster responds there. To join another cluster, stop the agent and run `orlop reset` first"
         );

@@ -27,6 +27,13 @@ pub struct ClusterNetwork {
     /// DNS domain of the cluster.
     #[serde(alias = "domain")]
     pub cluster_domain: String,
+    /// CIDR of the nodes' addresses in the overlay network.
+    #[serde(default = "default_overlay_cidr")]
+    pub overlay_cidr: String,
+}
+
+fn default_overlay_cidr() -> String {
+    "10.243.0.0/16".to_owned()
 }
 
 impl Default for ClusterNetwork {
@@ -36,6 +43,7 @@ impl Default for ClusterNetwork {
             service_cidr: "10.96.0.0/16".to_owned(),
             cluster_dns: Ipv4Addr::new(10, 96, 0, 10),
             cluster_domain: "cluster.local".to_owned(),
+            overlay_cidr: default_overlay_cidr(),
         }
     }
 }
@@ -73,6 +81,31 @@ impl ClusterNetwork {
             bail!("pod CIDR {pods} and service CIDR {services} overlap");
         }
         Ok(())
+    }
+
+    /// Validates the overlay CIDR. Only clusters whose nodes have WireGuard use it.
+    ///
+    /// # Errors
+    /// When it is invalid or too small, or overlaps another CIDR.
+    pub fn validate_overlay(&self) -> Result<()> {
+        let overlay = self.overlay()?;
+        if overlay.prefix_len() > 24 {
+            bail!("overlay CIDR {overlay} is too small: use a /24 or larger");
+        }
+        if let Some(other) =
+            [self.pods()?, self.services()?].into_iter().find(|other| overlap(overlay, *other))
+        {
+            bail!("overlay CIDR {overlay} overlaps {other}; choose another one with --overlay-cidr");
+        }
+        Ok(())
+    }
+
+    /// Returns the CIDR of the overlay addresses.
+    ///
+    /// # Errors
+    /// When it is invalid.
+    pub fn overlay(&self) -> Result<Ipv4Net> {
+        parse(&self.overlay_cidr)
     }
 
     /// Returns the pod CIDR.

@@ -1,12 +1,14 @@
 //! Name and addresses of this host.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, Result, bail};
 
 /// Address from a documentation range (RFC 5737). A UDP socket connected to it shows the source address of the default
 /// route, without sending anything.
 pub(crate) const DEFAULT_ROUTE_TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(192, 0, 2, 1), 9);
+/// The same for IPv6 (RFC 3849).
+pub(crate) const DEFAULT_IPV6_ROUTE_TARGET: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1);
 
 /// Returns the address at which other hosts reach this one: `configured`, or the source address of the default route.
 pub fn advertise_address(configured: Option<IpAddr>) -> IpAddr {
@@ -18,11 +20,15 @@ pub fn advertise_address(configured: Option<IpAddr>) -> IpAddr {
     })
 }
 
-/// Parses the value of `--join`.
+/// Parses the value of `--join`: addresses that are separated by commas.
 ///
 /// # Errors
-/// When it is not `HOST:PORT`.
-pub fn parse_server(text: &str) -> Result<String> {
+/// When one is not `HOST:PORT`.
+pub fn parse_servers(text: &str) -> Result<String> {
+    text.split(',').try_for_each(check_server).map(|()| text.to_owned())
+}
+
+fn check_server(text: &str) -> Result<()> {
     let is_name =
         |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
     let has_name =
@@ -30,7 +36,7 @@ pub fn parse_server(text: &str) -> Result<String> {
     if !has_name && text.parse::<SocketAddr>().is_err() {
         bail!("expected HOST:PORT, such as 10.0.0.1:6443");
     }
-    Ok(text.to_owned())
+    Ok(())
 }
 
 /// Returns the host name in lower case.
@@ -52,12 +58,10 @@ pub(crate) fn own_address(target: SocketAddr) -> Option<IpAddr> {
     (!address.is_unspecified()).then_some(address)
 }
 
-/// Returns this host's source address for connections to `HOST:PORT`.
+/// Returns this host's source address for connections to `HOST:PORT`. A host with IPv4 gets an IPv4 address.
 pub async fn own_address_towards(server: &str) -> Result<IpAddr> {
-    for target in tokio::net::lookup_host(server).await? {
-        if let Some(address) = own_address(target) {
-            return Ok(address);
-        }
-    }
-    bail!("no route to {server}")
+    let (ipv4, ipv6): (Vec<_>, Vec<_>) =
+        tokio::net::lookup_host(server).await?.partition(SocketAddr::is_ipv4);
+    let mut targets = ipv4.into_iter().chain([DEFAULT_ROUTE_TARGET.into()]).chain(ipv6);
+    targets.find_map(own_address).with_context(|| format!("no route to {server}"))
 }

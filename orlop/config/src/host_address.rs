@@ -7,7 +7,7 @@ use hostnet::Ipv4Net;
 use nix::net::if_::InterfaceFlags;
 use serde::{Deserialize, Serialize};
 
-use crate::host::{DEFAULT_ROUTE_TARGET, own_address};
+use crate::host::{DEFAULT_IPV6_ROUTE_TARGET, DEFAULT_ROUTE_TARGET, own_address};
 
 /// Interval between two checks of the host's addresses.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ pub struct AddressPolicy {
     pub peers: Vec<IpAddr>,
     /// Address of the last start. A new address in its network is a candidate.
     pub previous: Option<IpAddr>,
-    /// CIDRs of pods and Services, in which nodes have addresses that other hosts cannot use.
+    /// CIDRs of the cluster, in which nodes have addresses that other hosts cannot use.
     pub excluded: Vec<Ipv4Net>,
 }
 
@@ -88,7 +88,12 @@ impl AddressSelector {
         let devices = device_addresses()?;
         let gone = self.policy.previous.filter(|previous| !devices.iter().any(|it| it.ip == *previous));
         let targets = self.policy.peers.iter().copied().chain(gone).chain([DEFAULT_ROUTE_TARGET.0.into()]);
-        let targets: Vec<IpAddr> = targets.collect();
+        let mut targets: Vec<IpAddr> = targets.chain([DEFAULT_IPV6_ROUTE_TARGET.into()]).collect();
+        // A host that had IPv4 waits for it: its IPv6 address usually comes up before DHCP answers.
+        let had_ipv4 =
+            self.policy.previous.is_some_and(|previous| previous.is_ipv4() && !previous.is_loopback());
+        targets.retain(|target| target.is_ipv4() || !had_ipv4);
+        targets.sort_by_key(IpAddr::is_ipv6);
         // Lazy: a host that still has its address looks up no route.
         self.select_from(&devices, targets.into_iter().filter_map(|ip| own_address((ip, 9).into())))
     }
@@ -147,7 +152,7 @@ impl AddressSelector {
                     && !ip.is_link_local()
                     && !policy.excluded.iter().any(|cidr| cidr.contains(&ip))
             }
-            IpAddr::V6(ip) => !ip.is_loopback(),
+            IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
         };
         if let Some(device) = sources.filter_map(find).find(is_usable) {
             // A single address may be a floating one. On some clouds, it is the only kind that a host has.

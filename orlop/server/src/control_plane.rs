@@ -34,6 +34,9 @@ const KUBECONFIG_MAX_AGE: SignedDuration = SignedDuration::from_hours(24);
 /// Delay before a failed update of the administrator's kubeconfig is tried again.
 const KUBECONFIG_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 
+/// Function that returns addresses (`HOST:PORT`) of the member with an id.
+pub type MemberAddresses = Box<dyn Fn(u64) -> Vec<String> + Send + Sync>;
+
 /// Configuration of a control plane.
 pub struct ControlPlaneConfig {
     /// Data directory.
@@ -48,6 +51,8 @@ pub struct ControlPlaneConfig {
     pub advertise: Vec<SocketAddr>,
     /// Search for servers whose address has changed; `None` if the cluster is local.
     pub discovery: Option<PeerDiscovery>,
+    /// Returns further addresses of a member; `None` if this server has no node.
+    pub member_addresses: Option<MemberAddresses>,
     /// API server address in the administrator's kubeconfig.
     pub url: SocketAddr,
     /// Additional IP addresses and DNS names for the certificate of the API server.
@@ -96,6 +101,7 @@ impl ControlPlane {
             listen,
             advertise,
             discovery,
+            member_addresses,
             url,
             tls_names,
             networks,
@@ -115,7 +121,7 @@ impl ControlPlane {
         let ca = Arc::new(CertificateAuthority::load_or_create(&layout.pki())?);
         let (InitialCluster::New { name, .. } | InitialCluster::Join { name, .. }) = &start;
         let identity = format!("{name}_{member}");
-        let store = open_store(&layout, &ca, member, start).await?;
+        let store = open_store(&layout, &ca, member, start, member_addresses).await?;
         if let Some(discovery) = discovery {
             tokio::spawn(discovery.run(store.clone()));
         }
@@ -123,6 +129,8 @@ impl ControlPlane {
         server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();
         server_options.tls_names = [tls_names, vec![url.ip().to_string()]].concat();
         server_options.join_info = serde_json::to_value(&networks)?;
+        server_options.overlay.overlay_cidrs = vec![networks.overlay()?.into()];
+        server_options.overlay.pod_cidrs = vec![networks.pods()?.into()];
         server_options.config.service_cidr = networks.services()?;
         server_options.config.allowed_external_ips = services.allow_external_ips;
         server_options.config.cluster_domain = networks.cluster_domain.clone();
@@ -191,6 +199,7 @@ async fn open_store(
     ca: &Arc<CertificateAuthority>,
     member: u64,
     start: InitialCluster,
+    member_addresses: Option<MemberAddresses>,
 ) -> Result<Store> {
     let mut keys = store_keys(ca).into_iter();
     let key = keys.next().context("no encryption key for the store")?;
@@ -200,7 +209,9 @@ async fn open_store(
     store_options.start = start;
     // Two log segments, and as much again for checkpoints.
     store_options.spare_bytes = 4 * store_options.segment_bytes;
-    store_options.peers = Some(Arc::new(PeerConnector::new(ca.clone(), member)));
+    let connector = PeerConnector::new(ca.clone(), member);
+    let others = move |member| member_addresses.as_ref().map(|known| known(member)).unwrap_or_default();
+    store_options.peers = Some(Arc::new(connector.with_other_addresses(others)));
     // Fatal store error: memory may contain unpersisted writes, or this member was removed. Exit immediately
     // instead of serving stale data.
     let store_options = store_options.on_fatal(|error| {

@@ -26,16 +26,17 @@ pub mod toleration_args;
 use shared_features as _;
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use agent::server_agent::{ServerAgent, parent_exit};
+use agent::server_agent::{HostNode, ServerAgent, parent_exit};
 use agent::{NodeArgs, OwnServer};
 use anyhow::{Context, Result, bail};
 use apiserver::join::{JOIN_SERVER, JoinServerRequest, JoinServerResponse};
+use apiserver::node_names::server_node_user;
 use apiserver::pki::CertificateAuthority;
 use clap::Args;
-use config::host::{hostname, own_address_towards, parse_server};
+use config::host::{hostname, own_address_towards, parse_servers};
 use config::restart::Restart;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
@@ -44,7 +45,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::AuditArgs;
-use crate::control_plane::ControlPlane;
+use crate::control_plane::{ControlPlane, MemberAddresses};
 use crate::leader_components::DisabledComponents;
 use crate::node_lifecycle_args::NodeLifecycleArgs;
 use crate::oidc::OidcArgs;
@@ -56,7 +57,7 @@ use crate::server_address::AddressFlags;
 use crate::server_config::ServerConfig;
 use crate::service_args::ServiceArgs;
 use crate::toleration_args::TolerationArgs;
-use admin::join::{BootstrapClient, JoinToken};
+use admin::join::{BootstrapClient, JoinToken, SERVER_NAME};
 use config::cluster_network::ClusterNetwork;
 use config::data_dir::{self, DataDir};
 use config::lock_file;
@@ -70,7 +71,7 @@ pub struct ServerArgs {
     /// Server name, unique in the cluster. Only set at the first start. Default: host name
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// IP address to listen on
+    /// IP address to listen on. 0.0.0.0 includes IPv6
     #[arg(long, value_name = "IP", default_value_t = IpAddr::V4(Ipv4Addr::UNSPECIFIED))]
     pub bind_address: IpAddr,
     /// API server port
@@ -82,8 +83,8 @@ pub struct ServerArgs {
     /// Additional IP address or DNS name for the server's certificate, such as that of a load balancer. Can be repeated
     #[arg(long, value_name = "NAME", value_parser = parse_tls_name, value_delimiter = ',')]
     pub tls_san: Vec<String>,
-    /// Existing server to join (HOST:PORT). Without it a new cluster is created
-    #[arg(long, value_name = "HOST:PORT", value_parser = parse_server)]
+    /// Addresses of existing servers to join, separated by commas. Without it a new cluster is created
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_servers)]
     pub join: Option<String>,
     /// Join token from `orlop token create --for-server`
     #[arg(long, env = "ORLOP_TOKEN", hide_env_values = true)]
@@ -95,6 +96,9 @@ pub struct ServerArgs {
     /// Service CIDR. Can only be set when the cluster is created
     #[arg(long, value_name = "CIDR")]
     pub service_cidr: Option<String>,
+    /// CIDR of the nodes' addresses in the encrypted overlay network. Can only be set when the cluster is created
+    #[arg(long, value_name = "CIDR")]
+    pub overlay_cidr: Option<String>,
     /// Flags for whether this server runs pods.
     #[command(flatten)]
     pub own_node: OwnNodeArgs,
@@ -202,15 +206,22 @@ impl ServerArgs {
         SocketAddr::new(ip, self.port)
     }
 
+    /// Returns the address to listen on. As in Go, the unspecified address of IPv4 includes IPv6 if the host has that.
+    fn listen_address(&self) -> SocketAddr {
+        let has_ipv6 = || std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+        let is_dual = self.bind_address.is_unspecified() && has_ipv6();
+        SocketAddr::new(if is_dual { Ipv6Addr::UNSPECIFIED.into() } else { self.bind_address }, self.port)
+    }
+
     fn address_flags(&self) -> AddressFlags {
         let bound = Some(self.bind_address).filter(|address| !address.is_unspecified());
-        let implied = bound.or(self.node.node_ip.map(IpAddr::from));
+        let implied = bound.or(self.node.node_ip);
         AddressFlags { advertise: self.advertise_address, implied, port: self.port }
     }
 }
 
 /// Runs `orlop server`.
-pub async fn run(arguments: ServerArgs) -> Result<()> {
+pub async fn run(mut arguments: ServerArgs) -> Result<()> {
     arguments.node.validate()?;
     let mut signals = StopSignals::new(&arguments)?;
     let layout = DataDir::prepare(&arguments.data_dir)?;
@@ -221,25 +232,19 @@ pub async fn run(arguments: ServerArgs) -> Result<()> {
         );
     };
     let mut file = tokio::select! {
-        loaded = load_or_join(&arguments, &layout) => loaded?,
+        loaded = load_or_join(&mut arguments, &layout) => loaded?,
         () = signals.next() => return Ok(()),
     };
     for warning in ignored_flags(&arguments, &file) {
         tracing::warn!("{warning}");
     }
     let selector = server_address::update(&layout, &mut file, arguments.address_flags())?;
-    let agent = ServerAgent {
-        data_dir: layout.root().to_owned(),
-        server_name: file.name.clone(),
-        server: OwnServer { local: arguments.local_address(), advertised: file.address },
-        flags: arguments.node.clone(),
-    };
-    let (node, mut plane) = (OwnNode::start(arguments.own_node, agent), None);
+    let ((node, member_addresses), mut plane) = (start_node(&arguments, &layout, &file)?.unzip(), None);
     let serving = async {
-        let plane = plane.insert(start(&arguments, layout.clone(), &file).await?);
+        let plane = plane.insert(start(&arguments, layout.clone(), &file, member_addresses).await?);
         report_ready(&arguments, &layout, &file);
         if let Some(node) = &node {
-            node.set_client(plane.client(apiserver::node_names::server_node_user(&file.name)));
+            node.set_client(plane.client(server_node_user(&file.name)));
         }
         plane.failed().await;
         Err::<(), _>(anyhow::anyhow!("a control plane component exited unexpectedly; see the log"))
@@ -273,6 +278,38 @@ pub async fn run(arguments: ServerArgs) -> Result<()> {
     outcome.or_else(|error| if error.is::<Restart>() { Ok(()) } else { Err(error) })
 }
 
+/// Starts the node of this server, if it has one. Also returns the addresses at which that node reaches other members.
+fn start_node(
+    arguments: &ServerArgs,
+    layout: &DataDir,
+    file: &ServerConfig,
+) -> Result<Option<(OwnNode, MemberAddresses)>> {
+    let (local, listens_on_all_addresses) =
+        (arguments.local_address(), arguments.bind_address.is_unspecified());
+    let agent = ServerAgent {
+        data_dir: layout.root().to_owned(),
+        server_name: file.name.clone(),
+        server: OwnServer { local, advertised: file.address, listens_on_all_addresses },
+        join: arguments.join.clone().filter(|_| file.joined),
+        flags: arguments.node.clone(),
+    };
+    let Some(node) = OwnNode::start(arguments.own_node, agent.clone()) else { return Ok(None) };
+    // Behind NAT, this server gets its first snapshot only through WireGuard. So its node joins at another server.
+    if let Some(servers) = agent.join.as_ref().filter(|_| matches!(agent.host_node(), Ok(HostNode::None))) {
+        let (ca, user) = (CertificateAuthority::load_or_create(&layout.pki())?, server_node_user(&file.name));
+        let issued = ca.issue_in_memory(&user.name, apiserver::MASTERS)?;
+        let urls = Vec::from_iter(servers.split(',').map(|server| format!("https://{server}")));
+        node.set_client(client::Client::from_identity(
+            &urls,
+            SERVER_NAME,
+            &ca.ca_pem(),
+            &issued.cert_pem,
+            &issued.key_pem,
+        )?);
+    }
+    Ok(Some((node, Box::new(agent.follow_member_addresses()))))
+}
+
 fn report_ready(arguments: &ServerArgs, layout: &DataDir, file: &ServerConfig) {
     tracing::info!(
         target: "orlop::process",
@@ -290,9 +327,13 @@ fn report_ready(arguments: &ServerArgs, layout: &DataDir, file: &ServerConfig) {
     );
 }
 
-async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> Result<ControlPlane> {
+async fn start(
+    arguments: &ServerArgs,
+    layout: DataDir,
+    file: &ServerConfig,
+    member_addresses: Option<MemberAddresses>,
+) -> Result<ControlPlane> {
     let (name, address) = (file.name.clone(), file.address.to_string());
-    let listen = SocketAddr::new(arguments.bind_address, arguments.port);
     ControlPlane::start(control_plane::ControlPlaneConfig {
         manifests: arguments.manifests.clone().unwrap_or_else(|| layout.manifests()),
         layout,
@@ -302,7 +343,8 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
         } else {
             InitialCluster::New { name, address }
         },
-        listen: vec![listen],
+        listen: vec![arguments.listen_address()],
+        member_addresses,
         advertise: vec![file.address],
         discovery: arguments.netns.is_none().then(|| PeerDiscovery {
             address: file.address,
@@ -324,8 +366,9 @@ async fn start(arguments: &ServerArgs, layout: DataDir, file: &ServerConfig) -> 
     .await
 }
 
-/// Returns the configuration of this server: the stored one, or a new one after joining or creating a cluster.
-async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<ServerConfig> {
+/// Returns the configuration of this server: the stored one, or a new one after joining or creating a cluster. After
+/// joining, the address that has answered is the first one of `--join`.
+async fn load_or_join(arguments: &mut ServerArgs, layout: &DataDir) -> Result<ServerConfig> {
     if let Some(file) = ServerConfig::read(layout)? {
         // A restore was interrupted after its last write. The marker would let a later one delete this store.
         if layout.restore_marker().exists() {
@@ -362,7 +405,13 @@ async fn load_or_join(arguments: &ServerArgs, layout: &DataDir) -> Result<Server
         None => hostname()?,
     };
     let file = match join_target(arguments)? {
-        Some((server, token)) => join(arguments, layout, name, server, token).await?,
+        Some((servers, token)) => {
+            let (file, answered) = join(arguments, layout, name, servers, token).await?;
+            let mut servers = Vec::from_iter(servers.split(','));
+            servers.sort_by_key(|server| *server != answered);
+            arguments.join = Some(servers.join(","));
+            file
+        }
         None => {
             let file = init_cluster(arguments, name)?;
             agent::host_networks::check_for_new_cluster(&file.networks).await?;
@@ -387,6 +436,7 @@ fn ignored_flags(arguments: &ServerArgs, file: &ServerConfig) -> Vec<String> {
     for (flag, given, actual) in [
         ("--cluster-cidr", &arguments.cluster_cidr, &file.networks.cluster_cidr),
         ("--service-cidr", &arguments.service_cidr, &file.networks.service_cidr),
+        ("--overlay-cidr", &arguments.overlay_cidr, &file.networks.overlay_cidr),
     ] {
         if let Some(given) = given.as_deref().filter(|given| cidr(given) != cidr(actual)) {
             warnings.push(format!(
@@ -421,7 +471,11 @@ fn init_cluster(arguments: &ServerArgs, name: String) -> Result<ServerConfig> {
     if let Some(services) = &arguments.service_cidr {
         networks.set_service_cidr(services).context("--service-cidr")?;
     }
+    if let Some(overlay) = &arguments.overlay_cidr {
+        networks.overlay_cidr = overlay.clone();
+    }
     networks.validate()?;
+    networks.validate_overlay()?;
     // Without the flag, `server_address::update` selects the address.
     let address = arguments.advertise_address.unwrap_or(Ipv4Addr::LOCALHOST.into());
     Ok(ServerConfig {
@@ -433,20 +487,21 @@ fn init_cluster(arguments: &ServerArgs, name: String) -> Result<ServerConfig> {
     })
 }
 
-/// Joins the cluster of `server`, and installs its keys.
+/// Joins the cluster of `servers`, and installs its keys. Also returns the address that has answered.
 async fn join(
     arguments: &ServerArgs,
     layout: &DataDir,
     name: String,
-    server: &str,
+    servers: &str,
     token: &JoinToken,
-) -> Result<ServerConfig> {
+) -> Result<(ServerConfig, String)> {
     let listen = SocketAddr::new(arguments.bind_address, arguments.port);
     // Check this before the cluster counts this server as a member.
     std::net::TcpListener::bind(listen).with_context(|| {
         format!("cannot listen on {listen}; choose another address with --bind-address or --port")
     })?;
-    let bootstrap = BootstrapClient::connect(server, token).await?;
+    let bootstrap = BootstrapClient::connect(servers, token).await?;
+    let server = &bootstrap.server;
     let address = match arguments.advertise_address.or(arguments.address_flags().implied) {
         Some(address) => address,
         None => own_address_towards(server).await.with_context(|| {
@@ -461,7 +516,7 @@ async fn join(
         .with_context(|| format!("joining the cluster of {server}"))?;
     let networks = serde_json::from_value(response.cluster).context("invalid response from the server")?;
     CertificateAuthority::install(&layout.pki(), &response.keyring)?;
-    Ok(ServerConfig { name, member: response.member, address, joined: true, networks })
+    Ok((ServerConfig { name, member: response.member, address, joined: true, networks }, bootstrap.server))
 }
 
 #[cfg(test)]
@@ -504,6 +559,18 @@ mod tests {
         );
         for invalid in ["", "https://example", "example:6443", "10.0.0.256", "a b"] {
             assert!(parse(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn overlay_cidr_must_be_large_enough_and_apart_from_the_others() {
+        let create =
+            |cidr| init_cluster(&Line::parse_from(["server", "--overlay-cidr", cidr]).server, "a".to_owned());
+        assert_eq!(create("172.30.0.0/24").unwrap().networks.overlay_cidr, "172.30.0.0/24");
+        for (cidr, expected) in
+            [("172.30.0.0/25", "too small"), ("10.96.1.0/24", "overlaps"), ("fd00::/64", "invalid")]
+        {
+            assert!(create(cidr).unwrap_err().to_string().contains(expected), "{cidr}");
         }
     }
 

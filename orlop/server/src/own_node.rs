@@ -134,7 +134,7 @@ impl OwnNode {
         Some(OwnNode { client, stopping, killing, task })
     }
 
-    /// Passes the client of the ready API server, with which the node gets its identity.
+    /// Passes the client of a ready API server, with which the node gets its identity.
     pub(crate) fn set_client(&self, client: Client) {
         self.client.send_replace(Some(client));
     }
@@ -182,10 +182,10 @@ async fn supervise(
 
 /// Returns a new identity for the node. Never returns if it needs none.
 async fn new_identity(agent: &ServerAgent, mut client: watch::Receiver<Option<Client>>) -> NodeIdentity {
-    let ready = client.wait_for(Option::is_some).await.ok().and_then(|client| client.clone());
-    let Some(client) = ready else { return std::future::pending().await };
     let mut delay = MIN_DELAY;
     loop {
+        let ready = client.wait_for(Option::is_some).await.ok().and_then(|client| client.clone());
+        let Some(client) = ready else { return std::future::pending().await };
         match agent.request_identity(&client).await {
             Ok(Some(identity)) => return identity,
             Ok(None) => return std::future::pending().await,

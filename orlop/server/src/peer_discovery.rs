@@ -51,7 +51,8 @@ impl PeerDiscovery {
             let found =
                 server_discovery::search(self.address.ip(), &BTreeSet::from([self.address.port()])).await;
             let mut checks = JoinSet::new();
-            for address in found.iter().map(SocketAddr::to_string).chain(self.join.clone()) {
+            let join = self.join.iter().flat_map(|join| join.split(',')).map(str::to_owned);
+            for address in found.iter().map(SocketAddr::to_string).chain(join) {
                 let store = store.clone();
                 checks.spawn(async move { store.suggest_peer_address(address).await });
             }

@@ -83,8 +83,8 @@ fn unreachable_message(peers: &BTreeSet<String>) -> String {
         names = format!("{names} and {} more", peers.len() - MAX_NAMES);
     }
     format!(
-        "no answer over the pod network from {names}; between the nodes, allow UDP port 8472 (VXLAN) and packets \
-         with pod addresses, including ICMP"
+        "no answer over the pod network from {names}; `orlop status` shows the paths between the nodes, and their \
+         firewalls must allow packets with pod addresses, including ICMP"
     )
 }
 

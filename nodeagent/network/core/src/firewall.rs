@@ -34,8 +34,8 @@ pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
         if let Some(dns) = family.first(&config.cluster_dns).map(|ip| SocketAddr::new(ip, DNS_PORT)) {
             traffic.extend([PodTraffic::UdpToNode(pods, dns), PodTraffic::TcpToNode(pods, dns)]);
         }
-        let node_ip = family.first(&config.node_ips);
-        let on_this_node = config.api_servers.iter().filter(|server| Some(server.ip()) == node_ip);
+        let own = [family.first(&config.node_ips), config.overlay.as_ref().map(|overlay| overlay.host_ip)];
+        let on_this_node = config.api_servers.iter().filter(|server| own.contains(&Some(server.ip())));
         traffic.extend(on_this_node.map(|server| PodTraffic::TcpToNode(pods, *server)));
         traffic.push(PodTraffic::Probes(pods));
     }

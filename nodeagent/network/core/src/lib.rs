@@ -1,7 +1,7 @@
 //! Decisions of a node's pod network, for IPv4 and IPv6. The crate `network` executes them.
 //!
 //! - [`peers`]: from the nodes of the cluster to the node's own pod CIDRs, and a route to the pods of each peer.
-//! - [`routes`]: from these routes and the host's paths to the changes in the kernel: direct routes, or VXLAN.
+//! - [`routes`]: which of these routes may be plain ones, outside WireGuard.
 //! - [`ipam`]: the addresses of pods.
 //! - [`probes`]: from the answers of other nodes to those that are unreachable.
 //! - [`firewall`]: the traffic that other firewalls of the host must accept.
@@ -37,6 +37,19 @@ pub struct NetworkConfig {
     pub cluster_dns: Vec<IpAddr>,
     /// Addresses of all API servers.
     pub api_servers: Vec<SocketAddr>,
+    /// Settings of a node with WireGuard, whose `node_ips` are overlay addresses. `None` in a local cluster.
+    pub overlay: Option<OverlayConfig>,
+}
+
+/// Settings of a node whose traffic to other nodes is encrypted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OverlayConfig {
+    /// CIDRs of the overlay addresses.
+    pub cidrs: Vec<IpNet>,
+    /// Address of the node in the network of its host.
+    pub host_ip: IpAddr,
+    /// Networks in which traffic need not be encrypted: any number for each IP family.
+    pub trusted_networks: Vec<IpNet>,
 }
 
 /// Parses a list of addresses or networks that are separated by spaces.

@@ -1,14 +1,24 @@
-//! Selects the path to the pods of each peer, and plans the changes of the kernel's routes.
+//! Plain routes to the pods of other nodes: their packets are not encrypted.
 //!
-//! Like Flannel's backend `vxlan` with `DirectRouting`: a route needs a next hop on the same Ethernet segment, so any
-//! other node is reached through VXLAN.
+//! A node of a local cluster has one to each peer. A node with WireGuard has one only to a neighbour in a network that
+//! is declared trusted, and only while a probe shows that it works. The peer may not trust that network, and many cloud
+//! networks drop packets with pod addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::IpNet;
 
+use crate::NetworkConfig;
 use crate::cidr::IpFamily;
+use crate::peers::{NodeClaim, PeerPlan};
+use crate::probes::probe_address;
+
+/// Time between two rounds of [`RouteProber`].
+pub const ROUND_INTERVAL: Duration = Duration::from_millis(400);
+/// Number of consecutive rounds that add or remove a route.
+const ROUNDS: u8 = 4;
 
 /// Route to the pods of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,158 +29,92 @@ pub struct PodRoute {
     pub via: IpAddr,
 }
 
-/// Route that the kernel chooses for the address of another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HostRoute {
-    /// Whether it leads through a router.
-    pub has_gateway: bool,
-    /// Whether its link has MAC addresses. Other links, such as those of VPNs, ignore the next hop of a route.
-    pub is_ethernet: bool,
-    /// MTU of its link in bytes.
-    pub link_mtu: u32,
-    /// Its own MTU in bytes, if it has one.
-    pub mtu: Option<u32>,
+/// Results of the probes of routes through trusted networks.
+#[derive(Debug, Default)]
+pub struct RouteProber {
+    /// Whether each route works, and the number of consecutive rounds that say otherwise.
+    routes: BTreeMap<PodRoute, (bool, u8)>,
 }
 
-/// How packets reach the pods of another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Path {
-    /// Unchanged, with that node as the next hop.
-    Direct,
-    /// In UDP datagrams to that node.
-    Vxlan,
-}
-
-/// Changes that make the kernel's routes the wanted ones.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RoutePlan {
-    /// Routes to delete. This comes first: a route whose path changes is also among the new ones.
-    pub delete: Vec<PodRoute>,
-    /// Direct routes to add.
-    pub add: BTreeSet<PodRoute>,
-    /// Complete state of the VXLAN tunnel. `None` if no peer needs it.
-    pub vxlan: Option<VxlanPlan>,
-}
-
-/// Wanted state of the VXLAN tunnel.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VxlanPlan {
-    /// Routes through the tunnel.
-    pub routes: BTreeSet<PodRoute>,
-    /// Size in bytes of the largest packet that reaches all peers in one datagram.
-    pub mtu: u32,
-}
-
-/// Plans the changes from the `installed` routes to the `wanted` ones.
-///
-/// `host_routes` has the kernel's routes to the other nodes, by their address. For a node without one, a direct route
-/// is planned, so that the kernel's refusal is reported.
-pub fn plan_routes(
-    wanted: &[PodRoute],
-    host_routes: &BTreeMap<IpAddr, HostRoute>,
-    installed: &BTreeMap<PodRoute, Path>,
-) -> RoutePlan {
-    let path = |route: &PodRoute| host_routes.get(&route.via).map_or(Path::Direct, HostRoute::path);
-    let wanted: BTreeMap<PodRoute, Path> = wanted.iter().map(|route| (*route, path(route))).collect();
-    let with_path = |path| wanted.iter().filter(move |(_, it)| **it == path).map(|(route, _)| *route);
-    let outdated = installed.iter().filter(|(route, path)| wanted.get(route) != Some(path));
-    let vxlan_mtu = |route: PodRoute| {
-        Some(host_routes.get(&route.via)?.path_mtu().saturating_sub(vxlan_overhead(route.via)))
+/// Returns the plain routes that a node may have. With WireGuard, each must also pass [`RouteProber`].
+pub fn allowed_routes(config: &NetworkConfig, plan: &PeerPlan, nodes: &[NodeClaim]) -> Vec<PodRoute> {
+    let Some(overlay) = &config.overlay else { return plan.routes.clone() };
+    let trusted: Vec<&IpNet> =
+        overlay.trusted_networks.iter().filter(|it| it.contains(&overlay.host_ip)).collect();
+    let route = |node: &NodeClaim| {
+        let cidr = *plan.peer_cidrs.get(&node.name)?;
+        let is_trusted = |ip: &IpAddr| {
+            let is_overlay = overlay.cidrs.iter().any(|cidr| cidr.contains(ip));
+            trusted.iter().any(|network| network.contains(ip)) && !is_overlay && *ip != overlay.host_ip
+        };
+        let via = IpFamily::of(cidr).first(&Vec::from_iter(node.ips.iter().copied().filter(is_trusted)))?;
+        Some(PodRoute { cidr, via })
     };
-    let mtu = with_path(Path::Vxlan).filter_map(vxlan_mtu).min();
-    RoutePlan {
-        delete: outdated.map(|(route, _)| *route).collect(),
-        add: with_path(Path::Direct).filter(|route| installed.get(route) != Some(&Path::Direct)).collect(),
-        vxlan: mtu.map(|mtu| VxlanPlan { routes: with_path(Path::Vxlan).collect(), mtu }),
-    }
+    nodes.iter().filter_map(route).collect()
 }
 
-/// Returns the bytes that VXLAN adds to a packet to `peer`: headers of IP, UDP (8), VXLAN (8) and Ethernet (14).
-fn vxlan_overhead(peer: IpAddr) -> u32 {
-    let ip_header = match IpFamily::of(peer) {
-        IpFamily::V4 => 20,
-        IpFamily::V6 => 40,
-    };
-    ip_header + 8 + 8 + 14
-}
+// === impl RouteProber ===
 
-// === impl HostRoute ===
-
-impl HostRoute {
-    fn path(&self) -> Path {
-        if self.is_ethernet && !self.has_gateway { Path::Direct } else { Path::Vxlan }
+impl RouteProber {
+    /// Handles a round in which `routes` were probed, and the probe addresses in `answered` have answered.
+    pub fn handle_round(&mut self, routes: &[PodRoute], answered: &BTreeSet<IpAddr>) {
+        self.routes.retain(|route, _| routes.contains(route));
+        for route in routes {
+            let (works, rounds) = self.routes.entry(*route).or_default();
+            *rounds = if answered.contains(&probe_address(route.cidr)) == *works { 0 } else { *rounds + 1 };
+            if *rounds == ROUNDS {
+                (*works, *rounds) = (!*works, 0);
+            }
+        }
     }
 
-    fn path_mtu(&self) -> u32 {
-        self.mtu.map_or(self.link_mtu, |mtu| mtu.min(self.link_mtu))
+    /// Returns the routes that work.
+    pub fn working(&self) -> Vec<PodRoute> {
+        self.routes.iter().filter(|(_, (works, _))| *works).map(|(route, _)| *route).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const NEIGHBOUR: HostRoute =
-        HostRoute { has_gateway: false, is_ethernet: true, link_mtu: 1500, mtu: None };
-    const ROUTED: HostRoute = HostRoute { has_gateway: true, ..NEIGHBOUR };
-
-    fn ipv4(node: u8) -> PodRoute {
-        PodRoute { cidr: format!("10.244.{node}.0/24").parse().unwrap(), via: [10, 89, 0, node].into() }
-    }
-
-    fn ipv6(node: u8) -> PodRoute {
-        let (cidr, via) = (format!("fd00:0:0:{node}::/64"), format!("2001:db8::{node}"));
-        PodRoute { cidr: cidr.parse().unwrap(), via: via.parse().unwrap() }
-    }
-
-    fn plan(wanted: &[(PodRoute, Option<HostRoute>)], installed: &[(PodRoute, Path)]) -> RoutePlan {
-        let host_routes = wanted.iter().filter_map(|(route, host)| Some((route.via, (*host)?))).collect();
-        let wanted: Vec<PodRoute> = wanted.iter().map(|(route, _)| *route).collect();
-        plan_routes(&wanted, &host_routes, &installed.iter().copied().collect())
-    }
+    use crate::peers::plan_peers;
+    use crate::{OverlayConfig, list};
 
     #[test]
-    fn only_ethernet_neighbours_need_no_tunnel() {
-        for (route, host_route, vxlan_mtu) in [
-            (ipv4(1), Some(NEIGHBOUR), None),
-            (ipv6(1), Some(NEIGHBOUR), None),
-            (ipv4(1), None, None),
-            (ipv4(1), Some(ROUTED), Some(1450)),
-            (ipv6(1), Some(ROUTED), Some(1430)),
-            (ipv4(1), Some(HostRoute { is_ethernet: false, link_mtu: 1420, ..NEIGHBOUR }), Some(1370)),
-            (ipv4(1), Some(HostRoute { mtu: Some(1400), ..ROUTED }), Some(1350)),
-            (ipv4(1), Some(HostRoute { mtu: Some(9000), ..ROUTED }), Some(1450)),
-        ] {
-            let routes = BTreeSet::from([route]);
-            let expected = match vxlan_mtu {
-                Some(mtu) => RoutePlan { vxlan: Some(VxlanPlan { routes, mtu }), ..RoutePlan::default() },
-                None => RoutePlan { add: routes, ..RoutePlan::default() },
+    fn only_peers_in_a_trusted_network_of_this_host_may_get_plain_routes() {
+        let check = |trusted: Option<&str>, expected: &str| {
+            let overlay = trusted.map(|trusted| OverlayConfig {
+                cidrs: list("10.243.0.0/16"),
+                host_ip: [10, 0, 0, 1].into(),
+                trusted_networks: list(trusted),
+            });
+            let config =
+                NetworkConfig { cluster_cidrs: list("10.244.0.0/16"), overlay, ..NetworkConfig::default() };
+            let node = |(number, host): (u8, &str)| NodeClaim {
+                name: number.to_string(),
+                created_at: None,
+                ips: list(&format!("10.243.0.{number} {host}")),
+                pod_cidrs: list(&format!("10.244.{number}.0/24")),
             };
-            assert_eq!(plan(&[(route, host_route)], &[]), expected, "{host_route:?}");
-        }
+            let nodes = [(2, "10.0.0.2"), (3, "192.168.0.3"), (4, "10.0.0.1")].map(node);
+            let routes = allowed_routes(&config, &plan_peers(&config, nodes.clone()), &nodes);
+            assert_eq!(Vec::from_iter(routes.iter().map(|route| route.via)), list::<IpAddr>(expected));
+        };
+        check(None, "10.243.0.2 10.243.0.3 10.243.0.4");
+        check(Some(""), "");
+        check(Some("192.168.0.0/24"), "");
+        check(Some("10.0.0.0/8 192.168.0.0/24"), "10.0.0.2");
     }
 
     #[test]
-    fn tunnel_has_the_smallest_mtu_of_its_peers() {
-        let small = HostRoute { link_mtu: 1280, ..NEIGHBOUR };
-        let wanted = [(ipv4(1), Some(ROUTED)), (ipv6(1), Some(ROUTED)), (ipv4(2), Some(small))];
-        assert_eq!(
-            plan(&wanted, &[]).vxlan,
-            Some(VxlanPlan { routes: [ipv4(1), ipv6(1)].into(), mtu: 1430 })
-        );
-    }
-
-    #[test]
-    fn only_outdated_routes_are_replaced() {
-        for route in [ipv4, ipv6] {
-            let wanted = [(1, NEIGHBOUR), (2, ROUTED), (3, NEIGHBOUR), (4, ROUTED)];
-            let wanted = wanted.map(|(node, host_route)| (route(node), Some(host_route)));
-            let (direct, vxlan) = (Path::Direct, Path::Vxlan);
-            let installed = [(1, direct), (2, vxlan), (3, vxlan), (4, direct), (5, direct), (6, vxlan)];
-            let plan = plan(&wanted, &installed.map(|(node, path)| (route(node), path)));
-            assert_eq!(plan.delete, [3, 4, 5, 6].map(route));
-            assert_eq!(plan.add, [route(3)].into());
-            assert_eq!(plan.vxlan.unwrap().routes, [route(2), route(4)].into());
-        }
+    fn route_is_used_only_while_its_probes_are_answered() {
+        let route = PodRoute { cidr: "10.244.2.0/24".parse().unwrap(), via: [10, 0, 0, 2].into() };
+        let mut prober = RouteProber::default();
+        let mut round = |answer| {
+            let answered = if answer == '+' { [probe_address(route.cidr)].into() } else { BTreeSet::new() };
+            prober.handle_round(&[route], &answered);
+            if prober.working().is_empty() { '.' } else { 'P' }
+        };
+        assert_eq!(String::from_iter("+++-++++---+----".chars().map(&mut round)), ".......PPPPPPPP.");
     }
 }

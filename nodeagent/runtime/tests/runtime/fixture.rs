@@ -187,11 +187,7 @@ impl RuntimeFixture {
         runtime.network().set_pod_cidrs(&[cidr(index)?]).await.map_err(|error| text(&error))?;
         let other = 1 - index;
         let route = PodRoute { cidr: cidr(other)?, via: self.network.nodes[other].ip.into() };
-        runtime
-            .network()
-            .set_routes(&[self.network.nodes[index].ip.into()], &[route])
-            .await
-            .map_err(|error| text(&error))?;
+        runtime.network().set_routes(&[route]).await.map_err(|error| text(&error))?;
         Ok(runtime)
     }
 

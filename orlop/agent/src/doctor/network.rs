@@ -52,6 +52,16 @@ pub fn check_pod_network(host: HostKind) -> Result<String, Problem> {
     Ok("a packet went from a pod to its node".to_owned())
 }
 
+/// Creates a TUN device, as the WireGuard process does.
+pub fn check_tun_device(host: HostKind) -> Result<String, Problem> {
+    in_new_namespaces(CloneFlags::CLONE_NEWNET, host, || {
+        let failed =
+            |error| Problem::new(format!("cannot create a TUN device ({error})"), host.fix_modules("tun"));
+        wireguard::check_host().map_err(failed)
+    })?;
+    Ok("one was created".to_owned())
+}
+
 /// Connects the network namespace `pod` with that of this thread. Returns the pod's address.
 async fn connect_pod(pod: &File) -> Result<IpAddr, NetworkError> {
     const SANDBOX: &str = "000000000000";

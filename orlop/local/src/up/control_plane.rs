@@ -55,6 +55,7 @@ impl LocalControlPlane {
             listen: [Some(localhost), bridge].into_iter().flatten().collect(),
             advertise: bridge.into_iter().collect(),
             discovery: None,
+            member_addresses: None,
             url: localhost,
             tls_names: Vec::new(),
             networks: networks.clone(),

@@ -81,7 +81,7 @@ impl AgentSupervisor {
             let state_dir = layout.node(&node.name);
             let role = NodeKind::Embedded {
                 name: node.name.clone(),
-                address: node.ip,
+                address: node.ip.into(),
                 netns: Some(node.netns.clone()),
                 cgroup_root: format!("/orlop/{cluster}/{}", node.name),
                 state_dir: state_dir.clone(),

@@ -151,6 +151,7 @@ impl ServerProcess {
             join: None,
             token: None,
             cluster_cidr: None,
+            overlay_cidr: None,
             service_cidr: None,
             own_node: OwnNodeArgs { disable_agent: true, enable_agent: false },
             node: agent::NodeArgs::default(),

@@ -1,0 +1,215 @@
+//! Starts the node's WireGuard process, and follows it. Like a container, it keeps running when the agent stops.
+
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use admin::join::SERVER_NAME;
+use anyhow::{Context, Result, bail};
+use runtime::cgroup::CgroupManager;
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+use tokio::sync::watch;
+use tracing::warn;
+use wireguard::control::{Connection, LocalStatus};
+
+use crate::agent_config::{AgentConfig, NodeKind};
+use crate::node_args::NodeArgs;
+
+const EXECUTABLE: &str = "/proc/self/exe";
+/// Interval at which a starting process is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time for a running process to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before a process that cannot start is started again.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// Interval of the warning that the node has no overlay address yet.
+const WARNING_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Argument of `orlop internal wireguard`.
+#[derive(Serialize, Deserialize)]
+struct Launch {
+    settings: wireguard::Settings,
+    /// Identifies the file of the program, so that an upgraded agent replaces the process.
+    executable: String,
+}
+
+/// Supervisor of the process.
+pub struct Supervisor {
+    /// [`Launch`] as JSON.
+    launch: String,
+    dir: PathBuf,
+    cgroup: String,
+    status: watch::Sender<LocalStatus>,
+    servers: watch::Receiver<Vec<String>>,
+}
+
+/// Channels to the process.
+#[derive(Clone)]
+pub struct WireGuard {
+    /// Its last status.
+    pub status: watch::Receiver<LocalStatus>,
+    /// Addresses (`HOST:PORT`) at which it looks for servers, besides those that it knows itself.
+    pub servers: watch::Sender<Vec<String>>,
+}
+
+/// Runs `orlop internal wireguard`.
+///
+/// # Errors
+/// When the process cannot start, or its network device is deleted.
+pub fn run(argument: String) -> Result<()> {
+    nix::sys::prctl::set_name(c"orlop-wireguard")?;
+    let launch: Launch = serde_json::from_str(&argument).context("only an agent can start this command")?;
+    Ok(wireguard::run(launch.settings, argument)?)
+}
+
+// === impl Supervisor ===
+
+impl Supervisor {
+    /// Returns the supervisor for the node of `file`; `None` for a node of a local cluster.
+    pub fn new(file: &AgentConfig, flags: &NodeArgs) -> Result<Option<(Supervisor, WireGuard)>> {
+        let NodeKind::Embedded { name, netns: None, cgroup_root, state_dir, .. } = &file.role else {
+            return Ok(None);
+        };
+        let (networks, dir) = (&file.networks, wireguard::dir(state_dir));
+        let own_server = file.addresses.own_server.filter(|server| server.listens_on_all_addresses);
+        let settings = wireguard::Settings {
+            node: name.clone(),
+            dir: dir.clone(),
+            port: flags.wireguard_port.unwrap_or(overlay::DEFAULT_PORT),
+            routed_cidrs: vec![networks.pods()?.into(), networks.overlay()?.into()],
+            service_cidrs: vec![networks.services()?.into()],
+            api_port: own_server.map(|server| server.local.port()),
+            server_name: SERVER_NAME.to_owned(),
+            ca_file: file.ca_file.clone(),
+            certificate: file.certificate.clone(),
+            key: file.key.clone(),
+        };
+        let program = fs::metadata(EXECUTABLE)?;
+        let executable = format!("{}-{}-{}", program.dev(), program.ino(), program.mtime());
+        let launch = serde_json::to_string(&Launch { settings, executable })?;
+        let (status, servers) =
+            (watch::channel(LocalStatus::default()), watch::channel(file.all_server_addresses()));
+        let cgroup = format!("{cgroup_root}/wireguard");
+        let supervisor = Supervisor { launch, dir, cgroup, status: status.0, servers: servers.1 };
+        Ok(Some((supervisor, WireGuard { status: status.1, servers: servers.0 })))
+    }
+
+    /// Keeps a process running until the future is dropped.
+    ///
+    /// # Errors
+    /// When the first process cannot be started.
+    pub async fn run(mut self) -> Result<()> {
+        let mut connection = self.connect().await?;
+        loop {
+            let error = self.follow(&mut connection).await;
+            warn!(%error, "the WireGuard process has exited, restarting it");
+            connection = loop {
+                match self.connect().await {
+                    Ok(connection) => break connection,
+                    Err(error) => warn!("other nodes are unreachable, will retry: {error:#}"),
+                }
+                tokio::time::sleep(RESTART_DELAY).await;
+            };
+        }
+    }
+
+    /// Takes over the process of the previous agent, or replaces it.
+    async fn connect(&self) -> Result<Connection> {
+        if let Ok(mut connection) = Connection::open(&self.dir).await {
+            match tokio::time::timeout(ANSWER_TIMEOUT, connection.next()).await {
+                Ok(Ok(status)) if status.launch == self.launch && wireguard::has_state(&self.dir) => {
+                    self.status.send_replace(status);
+                    return Ok(connection);
+                }
+                // An error means that it has exited.
+                _ => drop(connection.kill().await),
+            }
+        }
+        self.start().await.context("cannot start the WireGuard process")
+    }
+
+    async fn start(&self) -> Result<Connection> {
+        let cgroups = CgroupManager::detect()?;
+        // This also ends a process that has lost its control socket.
+        hostfs::blocking::run(|| cgroups.remove(&self.cgroup))?;
+        hostfs::blocking::run(|| cgroups.create(&self.cgroup, &cri::CgroupResources::default()))?;
+        let mut child = Command::new(EXECUTABLE)
+            .arg0("orlop")
+            .args(["internal", "wireguard", &self.launch])
+            .env_clear()
+            .envs(config::logging::child_environment())
+            .env(runtime::LOW_MEMORY_MALLOC_CONF.0, runtime::LOW_MEMORY_MALLOC_CONF.1)
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .spawn()?;
+        let pid = child.id().context("it has exited")?.to_string();
+        let dirs = cgroups.dirs(&self.cgroup);
+        if let Err(error) = dirs.iter().try_for_each(|dir| fs::write(dir.join("cgroup.procs"), &pid)) {
+            child.kill().await?;
+            bail!("cannot move it to its cgroup: {error}");
+        }
+        loop {
+            if let Some(status) = child.try_wait()? {
+                bail!("it has exited with {status}; the log says why");
+            }
+            if let Ok(connection) = Connection::open(&self.dir).await {
+                tokio::spawn(async move { child.wait().await });
+                return Ok(connection);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn follow(&mut self, connection: &mut Connection) -> std::io::Error {
+        self.servers.mark_changed();
+        loop {
+            let outcome = tokio::select! {
+                status = connection.next() => status.map(|status| drop(self.status.send_replace(status))),
+                Ok(()) = self.servers.changed() => {
+                    let servers = self.servers.borrow_and_update().clone();
+                    connection.set_servers(&servers).await
+                }
+            };
+            if let Err(error) = outcome {
+                return error;
+            }
+        }
+    }
+}
+
+// === impl WireGuard ===
+
+impl WireGuard {
+    /// Waits for the node's overlay address. Only the first start needs a server for it.
+    ///
+    /// # Errors
+    /// When the supervisor has ended.
+    pub async fn address(&mut self) -> Result<Ipv4Addr> {
+        loop {
+            if let Some(IpAddr::V4(address)) = self.status.borrow_and_update().addresses.first() {
+                return Ok(*address);
+            }
+            if let Ok(changed) = tokio::time::timeout(WARNING_INTERVAL, self.status.changed()).await {
+                changed.context("the node has no WireGuard process")?;
+                continue;
+            }
+            let problem = self.status.borrow().problem.clone();
+            let problem = problem.as_deref().unwrap_or("the servers have no quorum");
+            warn!("waiting for the overlay address of this node: {problem}");
+        }
+    }
+
+    /// Waits until the node has another overlay address than `current`, as after a restore of an older backup.
+    pub async fn address_changed(mut self, current: Ipv4Addr) {
+        let has_changed = |status: &LocalStatus| status.addresses.first().is_some_and(|it| *it != current);
+        if self.status.wait_for(has_changed).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        warn!("the overlay address of this node is no longer {current}, restarting");
+    }
+}
