@@ -92,9 +92,9 @@ impl StatusArgs {
         let mut printed = Vec::new();
         let evaluate = |it: &Observation| (!it.awaits_problems()).then(|| sections::report(it));
         while let Some(report) = watcher.next(evaluate).await {
-            if let Some(report) = report.filter(|report| report.sections != printed) {
+            if let Some(report) = report.filter(|report| report.steady_sections() != printed) {
                 self.print(&report)?;
-                printed = report.sections;
+                printed = report.steady_sections();
             }
         }
         Err(Error::Message("the watches have stopped".to_owned()))

@@ -12,6 +12,7 @@ pub mod finding;
 pub mod fix;
 mod kinds;
 pub mod near_match;
+pub mod network;
 pub mod object_id;
 pub mod observation;
 pub mod plan;

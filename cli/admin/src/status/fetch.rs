@@ -96,13 +96,14 @@ impl Reader {
 
     /// Reads the paths that cannot be watched.
     pub async fn read_server(&self) -> ServerReadings {
-        let (version, failed_checks, members, heartbeats, ca_bundle, keys) = futures::join!(
+        let (version, failed_checks, members, heartbeats, ca_bundle, keys, network) = futures::join!(
             self.read("the version", self.version()),
             self.read("/readyz", self.failed_checks()),
             self.members(),
             self.read("heartbeats", self.client.node_heartbeats()),
             self.read("the CA", self.text_with_offset(admin_api::CA)),
             self.read("the keyring", self.client.get_path(admin_api::KEYRING)),
+            self.read("the network", self.client.get_path(overlay::status::PATH)),
         );
         // Only the response with the CA has a date that is never cached.
         let clock_offset =
@@ -117,6 +118,7 @@ impl Reader {
             heartbeats: heartbeats.map(|all| all.into_iter().map(|it| (it.node.clone(), it)).collect()),
             ca_bundle: ca_bundle.map(|(pem, _)| pem),
             keys,
+            network,
         }
     }
 

@@ -7,6 +7,7 @@ use apiserver_core::admin_api::MemberInfo;
 use apiserver_core::keyring::KeyringStatus;
 use explain_core::review::Answer;
 use jiff::{SignedDuration, Timestamp};
+use overlay::status::NetworkStatus;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -148,6 +149,8 @@ pub struct ServerReadings {
     pub ca_bundle: Reading<String>,
     /// Keys and the certificates of servers and nodes.
     pub keys: Reading<KeyringStatus>,
+    /// Reports of the nodes about the overlay network.
+    pub network: Reading<NetworkStatus>,
 }
 
 /// Input of all sections.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use explain_core::Verdict;
+use explain_core::network::Pair;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -57,6 +58,8 @@ pub struct Section {
     pub table: Vec<Vec<String>>,
     /// Everything that is not healthy.
     pub findings: Vec<Finding>,
+    /// Paths between nodes, for programs. Only the section about the network has them.
+    pub pairs: Option<Vec<Pair>>,
 }
 
 /// Section with its names.
@@ -183,15 +186,29 @@ impl Report {
         self.sections.iter().map(|named| named.section.health()).max().unwrap_or(Health::Unknown)
     }
 
+    /// Returns the sections without the paths between nodes, whose round-trip times change all the time.
+    pub fn steady_sections(&self) -> Vec<NamedSection> {
+        let mut sections = self.sections.clone();
+        for NamedSection { section, .. } in &mut sections {
+            if section.pairs.take().is_some() {
+                section.table.clear();
+            }
+        }
+        sections
+    }
+
     /// Returns the document of `-o json`.
     pub fn to_json(&self) -> Value {
         let section = |NamedSection { key, section, .. }: &NamedSection| {
-            let value = json!({
+            let mut value = json!({
                 "health": section.health().as_str(),
                 "summary": section.summary,
                 "counts": section.counts,
                 "findings": section.findings,
             });
+            if let Some(pairs) = &section.pairs {
+                value["pairs"] = json!(pairs);
+            }
             ((*key).to_owned(), value)
         };
         json!({

@@ -12,6 +12,7 @@ mod certificates;
 mod claims;
 mod components;
 mod jobs;
+pub mod network;
 pub mod nodes;
 mod problems;
 mod servers;
@@ -28,6 +29,7 @@ const SECTIONS: &[(&str, &str, Check)] = &[
     ("servers", "Servers", servers::check),
     ("components", "Components", components::check),
     ("nodes", "Nodes", nodes::check),
+    (network::KEY, "Network", network::check),
     ("workloads", "Workloads", workloads::check),
     ("jobs", "Jobs", jobs::check),
     ("claims", "Claims", claims::check),
@@ -47,5 +49,6 @@ pub fn report(observation: &Observation) -> Report {
         section.findings.dedup();
         NamedSection { key, title, section }
     };
-    Report { time: observation.server.now, sections: SECTIONS.iter().map(evaluate).collect() }
+    let sections = SECTIONS.iter().filter(|(key, ..)| *key != network::KEY || network::exists(observation));
+    Report { time: observation.server.now, sections: sections.map(evaluate).collect() }
 }

@@ -64,6 +64,7 @@ fn apply(observation: &mut Observation, line: &str) {
         "version" => server.version = value.map(str::to_owned),
         "readyz" => server.failed_checks = value.map(parse),
         "keyring" => server.keys = value.map(parse),
+        "network" => server.network = value.map(parse),
         "problems" => observation.problems = value.map(parse),
         "clock" => server.clock_offset = SignedDuration::from_secs(rest.parse().unwrap()),
         "members" => server.members = value.map(|it| Members { list: parse(it), expected_index: 7 }),
@@ -101,6 +102,7 @@ fn observation(lines: &str) -> Observation {
             heartbeats: Ok(Default::default()),
             ca_bundle: Ok(certificate(9999, 1)),
             keys: Ok(Default::default()),
+            network: Ok(Default::default()),
         },
         problems: Ok(parse("{verdict: Healthy}")),
         lists: SOURCES.iter().map(|source| (*source, Ok(Default::default()))).collect(),
@@ -151,6 +153,18 @@ fn cluster_without_nodes_is_a_problem() {
 }
 
 #[test]
+fn round_trip_times_are_in_json_but_are_no_change() {
+    let report = |rtt: u32| {
+        let peer =
+            |name| format!("{{peers: [{{name: {name}, path: {{type: Plain}}, mtu: 1500, rttUs: {rtt}}}]}}");
+        let hosts = format!("[{{name: a, report: {}}}, {{name: b, report: {}}}]", peer("b"), peer("a"));
+        sections::report(&observation(&format!("network: {{hosts: {hosts}}}")))
+    };
+    assert_eq!(report(200).to_json()["sections"]["network"]["pairs"][0]["rttMicros"], 200);
+    assert_eq!(report(200).steady_sections(), report(900).steady_sections());
+}
+
+#[test]
 fn no_failed_read_leaves_the_cluster_healthy() {
     let exit_code = |lines: &str| sections::report(&observation(lines)).health().exit_code();
     assert_eq!(exit_code(""), 0);
@@ -158,7 +172,9 @@ fn no_failed_read_leaves_the_cluster_healthy() {
     // These are needed only for a silent node, a pending claim, a Service and an Ingress.
     let on_demand = ["node-leases", "storageclasses", "endpointslices", "secrets"];
     let sources = SOURCES.iter().map(|source| source.name).filter(|name| !on_demand.contains(name));
-    for name in sources.chain(["version", "readyz", "members", "heartbeats", "keyring", "problems"]) {
+    for name in
+        sources.chain(["version", "readyz", "members", "heartbeats", "keyring", "network", "problems"])
+    {
         assert_eq!(exit_code(&format!("{name}! Forbidden")), 3, "{name}");
     }
     assert_eq!(Health::Progressing.exit_code(), 0);

@@ -50,6 +50,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
         counts: [("reachable", reachable), ("total", total), ("faultTolerance", tolerance)].into(),
         table: if total > 1 { table(&members.list) } else { Vec::new() },
         findings,
+        ..Section::default()
     })
 }
 
