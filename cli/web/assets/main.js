@@ -10,6 +10,7 @@ import { finishLogin, logOut } from "/login.js";
 import { address, route } from "/route.js";
 import { Applications } from "/views/applications.js";
 import { Login } from "/views/login.js";
+import { Network } from "/views/network.js";
 import { Nodes } from "/views/nodes.js";
 import { ObjectView } from "/views/object.js";
 import { Overview } from "/views/overview.js";
@@ -20,6 +21,7 @@ const VIEWS = [
   { name: "", title: "Overview", icon: "pulse", View: Overview },
   { name: "applications", title: "Applications", icon: "diagram", View: Applications },
   { name: "nodes", title: "Nodes", icon: "server", View: Nodes, kind: "Node" },
+  { name: "network", title: "Network", icon: "network", View: Network, kind: "Node" },
   { name: "resources", title: "Resources", icon: "list", View: Resources },
   { name: "object", View: ObjectView },
 ];

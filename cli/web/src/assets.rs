@@ -58,6 +58,7 @@ const FILES: &[(&str, &str)] = files![
     "vendor/xterm.mjs",
     "views/applications.js",
     "views/login.js",
+    "views/network.js",
     "views/nodes.js",
     "views/object.js",
     "views/overview.js",

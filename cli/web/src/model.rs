@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 mod applications;
+pub mod network;
 pub mod nodes;
 pub mod overview;
 pub mod pods;
@@ -35,6 +36,8 @@ pub struct Model {
     pub pod_gaps: Vec<String>,
     /// Nodes, those with a problem first.
     pub nodes: Reading<Vec<nodes::Node>>,
+    /// Overlay network; `None` if no node uses it.
+    pub network: Reading<Option<network::Map>>,
     /// Pods, those with a problem first.
     pub pods: Reading<Vec<Arc<pods::Pod>>>,
 }
@@ -73,6 +76,7 @@ impl Model {
             application_gaps: applications::gaps(observation),
             pod_gaps: pods::gaps(observation),
             nodes: nodes::all(observation, &marks, known_pods),
+            network: network::of(observation, &report),
             pods,
         }
     }

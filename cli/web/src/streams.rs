@@ -31,6 +31,7 @@ pub async fn run(name: &str, mut stream: Stream) -> Result<()> {
         "kinds" => kinds::run(&stream).await,
         "logs" => logs::run(&stream).await,
         "namespaces" => table::namespaces(&stream).await,
+        "network" => cluster::network(&stream).await,
         "nodeFailure" => explanation::node_failure(&stream).await,
         "nodeUsage" => measurements::node_usage(&stream).await,
         "nodes" => cluster::nodes(&stream).await,

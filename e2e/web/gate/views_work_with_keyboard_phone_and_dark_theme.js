@@ -11,6 +11,7 @@ const VIEWS = [
   ["", "deployment/stuck", "node-1"],
   ["applications", "shop.example.com"],
   ["nodes", "What if it fails?"],
+  ["network", "No node uses WireGuard"],
   ["resources", "ConfigMaps"],
   ["resources/Pod", NAME],
   ["resources/Service", "ClusterIP"],
@@ -46,6 +47,25 @@ async function checkViews(tab) {
     await tab.page.keyboard.press("Escape");
     await gone(tab.dialog);
   }
+}
+
+/** A local cluster has no WireGuard, so this draws a network with each kind of path in its place. */
+async function checkDrawing(tab) {
+  await tab.go("network", "No node uses WireGuard");
+  const strokes = await tab.main.evaluate(async (main) => {
+    const modules = await Promise.all(["/vendor/preact.mjs", "/views/network.js"].map((path) => import(path)));
+    const [{ h, render }, { Hosts }] = modules;
+    const states = ["direct", "plain", "relayed", "connecting", "unknown"];
+    const hosts = ["hub", ...states].map((name) => ({ name, health: "healthy" }));
+    const links = states.map((state) => ({ nodes: ["hub", state], state, mtu: 1420, rttMicros: 12300 }));
+    const pairs = { total: links.length, page: 0, size: 50, items: links };
+    render(h(Hosts, { hosts, links, pairs, findings: [] }), main.querySelector(".empty > div"));
+    const styles = [...main.querySelectorAll(".map > svg .link")].map((it) => getComputedStyle(it));
+    return styles.map((it) => it.strokeWidth + it.strokeDasharray);
+  });
+  assert.equal(new Set(strokes).size, 5);
+  await shows(tab.main.getByRole("row"), "Relayed", "12.3 ms");
+  await tab.checkAccessibility();
 }
 
 async function checkKeyboardAndAddresses(tab) {
@@ -107,4 +127,5 @@ await scenario(async () => {
   await tab.role("button", "Switch between light and dark").click();
   await tab.page.reload();
   assert.ok(!(await isDark(tab)));
+  await checkDrawing(tab);
 });

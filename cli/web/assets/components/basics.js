@@ -7,7 +7,7 @@ import { objectAddress } from "/route.js";
 
 const CIRCLE = "M1.75 8a6.25 6.25 0 1 0 12.5 0a6.25 6.25 0 1 0-12.5 0";
 /** Paths in a square of 16. Each health has a shape of its own, so that none depends on its colour. */
-const ICONS = {
+export const ICONS = {
   healthy: `${CIRCLE}M5.5 8.2l1.8 1.8 3.2-3.7`,
   warning: "M8 2l6.5 11.5h-13zM8 6.5v3M8 11.5v.1",
   progressing: `${CIRCLE}M8 4.8V8l2 1.5`,
@@ -17,6 +17,7 @@ const ICONS = {
   pulse: "M1.5 8h3l2-5 3 10 2-5h3",
   diagram: "M1.5 6h4v4h-4zM10.5 2h4v4h-4zM10.5 10h4v4h-4zM5.5 8H8M10.5 4H8v8h2.5",
   server: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4.5 4.8h.1M4.5 11.3h.1",
+  network: "M6 1.5h4v4H6zM1.5 10.5h4v4h-4zM10.5 10.5h4v4h-4zM7 5.5l-3 5M9 5.5l3 5M5.5 12.5h5",
   list: "M5.5 4H14M5.5 8H14M5.5 12H14M2.3 4h.1M2.3 8h.1M2.3 12h.1",
   search: "M2.5 7a4.5 4.5 0 1 0 9 0a4.5 4.5 0 1 0-9 0M10.5 10.5L14 14",
   plus: "M8 3v10M3 8h10",

@@ -36,6 +36,7 @@ fn shop(heartbeat_millis: u64) -> Observation {
             heartbeats: Ok([("a".to_owned(), heartbeat)].into()),
             ca_bundle: failure(),
             keys: failure(),
+            network: Ok(Default::default()),
         },
         problems: Ok(decode(&json!({"verdict": "Healthy"})).unwrap()),
         lists: SOURCES
@@ -118,6 +119,22 @@ fn many_services_neither_grow_a_row_nor_hide_a_problem() {
     put(&mut observation, SERVICES, "z", json!({"spec": {"selector": {"app": "web"}}}));
     let row = &diagram(&observation)[0];
     assert!(row.contains("service/z problem") && row.matches("service/").count() == 6, "{row}");
+}
+
+#[test]
+fn large_network_draws_the_hosts_with_problems() {
+    let mut observation = shop(0);
+    assert!(matches!(Model::of(&observation).network, Ok(None)));
+    let host = |number| {
+        let errors = Vec::from_iter((number == 99).then_some("no route"));
+        json!({"name": format!("n{number:02}"), "report": {"errors": errors}})
+    };
+    observation.server.network = Ok(decode(&json!({"hosts": Vec::from_iter((0..100).map(host))})).unwrap());
+    let map = json!(Model::of(&observation).network.unwrap());
+    assert_eq!((&map["omittedHosts"], &map["hosts"][11]["name"]), (&json!(88), &json!("n99")));
+    assert_eq!(map["hosts"][11]["health"], "problem");
+    observation.server.network = failure();
+    assert!(Model::of(&observation).network.is_err());
 }
 
 #[test]

@@ -49,6 +49,18 @@ pub async fn nodes(stream: &Stream) -> Result<()> {
     stream.follow_model(select).await
 }
 
+/// Sends the drawing of the network with a page of its pairs; null if no node uses it.
+pub async fn network(stream: &Stream) -> Result<()> {
+    let paging: Paging = decode(&stream.params)?;
+    let select = |model: &Model| {
+        let Some(map) = read(&model.network)? else { return Ok(json!(null)) };
+        let mut network = json!(map);
+        network["pairs"] = paging.select(50, &map.pairs, |pair| pair.line());
+        Ok(network)
+    };
+    stream.follow_model(select).await
+}
+
 /// Sends a page of the pods, or of those that belong to `object`: a node, a workload, a controller or the pod itself.
 pub async fn pods(stream: &Stream) -> Result<()> {
     let paging: Paging = decode(&stream.params)?;
