@@ -11,7 +11,7 @@ use apiserver_core::{ClusterState, ParsedRequest, Response, User};
 use explain::{Cluster, ExplainError, Job, JobResult, Source};
 use explain_core::Unavailable;
 use explain_core::denials::Denials;
-use explain_core::observation::{AGENT_METHOD, AGENT_PATH, DeniedRequest, NodeQuery, PodRef};
+use explain_core::observation::{AGENT_METHOD, AGENT_PATH, DeniedRequest, NetworkStatus, NodeQuery, PodRef};
 use explain_core::review::Question;
 use futures::future::BoxFuture;
 use http::{Method, StatusCode};
@@ -153,6 +153,12 @@ impl Source for ServerSource<'_> {
     fn servers(&self) -> usize {
         let leadership = self.state.store.leadership();
         leadership.borrow().members
+    }
+
+    fn network(&self) -> (NetworkStatus, Vec<String>) {
+        // Asking for the roles could take a second, so a server that is still a learner counts as a voter.
+        let servers = self.state.store.membership().iter().map(|(_, member)| member.name.clone()).collect();
+        (self.state.network_status(), servers)
     }
 }
 

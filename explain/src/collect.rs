@@ -80,6 +80,10 @@ async fn observe(round: &Round<'_>, request: &ObservationRequest) -> Result<Obse
             let denied = round.source.denied_requests(namespace, service_account);
             unless_partial(denied, Observation::DeniedRequests, 1, round.source.servers(), "servers")
         }
+        ObservationRequest::Network => {
+            let (status, servers) = round.source.network();
+            Ok(Observation::Network { status, servers })
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use explain_core::Unavailable;
 use explain_core::answer::{InvalidQuestion, Step};
-use explain_core::observation::{DeniedRequest, NodeQuery, PodRef};
+use explain_core::observation::{DeniedRequest, NetworkStatus, NodeQuery, PodRef};
 use futures::future::BoxFuture;
 
 /// Result of one pass of the core.
@@ -38,4 +38,7 @@ pub trait Source: Send + Sync {
 
     /// Returns the number of servers in the cluster.
     fn servers(&self) -> usize;
+
+    /// Returns the last reports about the overlay network, and the names of the servers.
+    fn network(&self) -> (NetworkStatus, Vec<String>);
 }

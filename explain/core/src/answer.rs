@@ -147,7 +147,7 @@ impl Subject {
     fn explain(&self, cx: &Context<'_>) -> Vec<Finding> {
         let findings = match (&self.to, cx.get_json(&self.id)) {
             (Some(to), Ok(Some(_))) => cx.connect(&self.id, to),
-            _ => cx.explain(&self.id),
+            _ => cx.explain_subject(&self.id),
         };
         if findings.is_empty() {
             return vec![Finding::healthy("NoProblem", self.id.clone(), "has no known problem")];

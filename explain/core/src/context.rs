@@ -129,6 +129,15 @@ impl<'a> Context<'a> {
         findings
     }
 
+    /// Like [`Context::explain`], with the findings that are no cause of the problems of other objects.
+    pub fn explain_subject(&self, id: &ObjectId) -> Vec<Finding> {
+        let mut findings = self.explain(id);
+        if let Some(amend) = self.registry.amendment {
+            amend(self, id, &mut findings);
+        }
+        findings
+    }
+
     /// Runs explanations with one of `shares` shares of the work that is left. Returns whether they were completed.
     ///
     /// No explanation may be running.

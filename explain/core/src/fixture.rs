@@ -7,7 +7,7 @@
 //! | `case TITLE` | Starts again with the objects from before the first case, as an administrator |
 //! | `object YAML` | Stores an object with its defaults, and its CRD. Namespace: `default`; UID: `uid-KIND-NAME` in lower case; age: an hour |
 //! | `patch KIND/NAME YAML`, `delete KIND/NAME` | Applies a merge patch; removes. `KIND/NAMESPACE/NAME` also works |
-//! | `observe NAME {sockets: […]}` | Sets an [`Observation`] of a pod, Service or ServiceAccount; others time out. For a log, `POD/CONTAINER` also works |
+//! | `observe NAME {sockets: […]}` | Sets an [`Observation`] of a pod, Service or ServiceAccount; others time out. For a log, `POD/CONTAINER` also works. The network has the name `nodes` |
 //! | `allow VERB,… RESOURCE[.GROUP],… [NAMESPACE or *]` | Makes the caller a user who has only the allowed permissions |
 //! | `why [KIND/NAME] [DESTINATION]` | Asks. Also checks that objects which other callers may not read do not change their answers |
 //! | `verdict VERDICT`, `root REASON KIND/NAME` | Expects the verdict; a root cause |
@@ -232,12 +232,15 @@ impl Cluster {
             ObservationRequest::Log { container, .. } => {
                 other == name || other == format!("{name}/{container}")
             }
+            ObservationRequest::Network => other == "nodes",
             _ => other == name,
         };
         let found = self.observed.iter().rev().find(|(other, observation)| {
             is_named(other) && variant(format!("{observation:?}")) == variant(format!("{request:?}"))
         });
-        found.map(|(_, observation)| observation.clone()).ok_or(Unavailable::Timeout)
+        let no_hosts = Observation::Network { status: Default::default(), servers: Vec::new() };
+        let default = (*request == ObservationRequest::Network).then_some(no_hosts);
+        found.map(|(_, observation)| observation.clone()).or(default).ok_or(Unavailable::Timeout)
     }
 
     fn fix(&mut self) -> bool {

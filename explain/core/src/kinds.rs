@@ -5,6 +5,7 @@ mod pod;
 
 // Scheduling, nodes and volumes.
 mod node;
+mod overlay_network;
 mod persistent_volume;
 mod persistent_volume_claim;
 mod scheduling;
@@ -54,6 +55,7 @@ pub fn registry() -> Registry {
 
     // Scheduling, nodes and volumes.
     registry.add(node::explain);
+    registry.set_amendment(overlay_network::amend_node);
     registry.add(persistent_volume::explain);
     registry.add(persistent_volume_claim::explain);
     registry.add(storage_class::explain);

@@ -6,6 +6,7 @@ pub use api_typed::observation::{
     AGENT_METHOD, AGENT_PATH, ContainerUsage, DeniedRequest, FailedLookup, GatewayError, ListeningSocket,
     NodeQuery, PodUsage, PolicyDrop, VolumeUsage,
 };
+pub use overlay::status::NetworkStatus;
 use serde::Deserialize;
 
 use crate::view::Permission;
@@ -60,6 +61,8 @@ pub enum ObservationRequest {
         /// Name of the ServiceAccount.
         service_account: String,
     },
+    /// Reports of the nodes about the overlay network.
+    Network,
 }
 
 /// Result of the [`ObservationRequest`] with the same name.
@@ -80,6 +83,13 @@ pub enum Observation {
     GatewayErrors(Vec<GatewayError>),
     /// Denied requests.
     DeniedRequests(Vec<DeniedRequest>),
+    /// Overlay network.
+    Network {
+        /// Last reports.
+        status: NetworkStatus,
+        /// Names of the servers.
+        servers: Vec<String>,
+    },
     /// What some of the sources have found, and why the others are missing.
     Partial(Box<Observation>, String),
 }
@@ -136,7 +146,7 @@ impl ObservationRequest {
             | Self::FailedLookups(pod)
             | Self::PolicyDrops(pod)
             | Self::Usage(pod) => Some(pod),
-            Self::GatewayErrors { .. } | Self::DeniedRequests { .. } => None,
+            Self::GatewayErrors { .. } | Self::DeniedRequests { .. } | Self::Network => None,
         }
     }
 
@@ -152,6 +162,7 @@ impl ObservationRequest {
             Self::DeniedRequests { namespace, service_account } => {
                 ("serviceaccounts", namespace, service_account)
             }
+            Self::Network => return (Permission::new("list", "", "nodes", ""), ""),
         };
         (Permission::new("get", "", resource, namespace), name.as_str())
     }
@@ -171,6 +182,7 @@ impl ObservationRequest {
             Self::DeniedRequests { service_account, .. } => {
                 format!("the API requests of serviceaccount/{service_account}")
             }
+            Self::Network => "the paths between nodes".to_owned(),
         }
     }
 }

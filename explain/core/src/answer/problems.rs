@@ -38,7 +38,7 @@ pub(super) fn list(cx: &Context<'_>, namespace: &str) -> Answer {
         }
     }
     let unchecked_namespaces = take_turns(cx, waiting, &mut |id| {
-        for finding in cx.explain(id) {
+        for finding in cx.explain_subject(id) {
             verdict = verdict.max(finding.verdict);
             if finding.verdict >= Verdict::Notice {
                 add(cx, &mut groups, id, &finding);

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::Context;
 use crate::observation::{
-    DeniedRequest, FailedLookup, GatewayError, ListeningSocket, Observation, ObservationRequest, PodRef,
-    PodUsage, PolicyDrop, Unavailable,
+    DeniedRequest, FailedLookup, GatewayError, ListeningSocket, NetworkStatus, Observation,
+    ObservationRequest, PodRef, PodUsage, PolicyDrop, Unavailable,
 };
 
 /// Maximum number of observations for one answer.
@@ -109,6 +109,16 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Returns the reports about the overlay network, and the names of the servers.
+    ///
+    /// This checks no permission. Names and addresses in them are only for a caller who may list nodes.
+    pub(crate) fn network(&self) -> Result<(&'a NetworkStatus, &'a [String]), Unavailable> {
+        match self.collected(ObservationRequest::Network)? {
+            Observation::Network { status, servers } => Ok((status, servers)),
+            _ => Err(Unavailable::NotCollected),
+        }
+    }
+
     /// Replaces the values of a pod's Secrets in a text that the pod wrote, such as a termination message.
     ///
     /// Secrets that the caller may not read are not masked: that would confirm a guess of their value.
@@ -140,6 +150,10 @@ impl<'a> Context<'a> {
     fn observe(&self, request: ObservationRequest) -> Result<&'a Observation, Unavailable> {
         let (permission, name) = request.permission();
         self.require(permission.clone(), name).map_err(|_| Unavailable::Forbidden(permission))?;
+        self.collected(request)
+    }
+
+    fn collected(&self, request: ObservationRequest) -> Result<&'a Observation, Unavailable> {
         let observations = self.observations;
         if let Some(result) = observations.get(&request) {
             return match result {

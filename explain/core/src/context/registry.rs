@@ -16,6 +16,8 @@ pub type ExplainResult = Result<Vec<Finding>, Unreadable>;
 type ExplainJson = fn(&Context<'_>, &ObjectId, &Value) -> ExplainResult;
 /// Explanation of a connection.
 type ExplainConnection = fn(&Context<'_>, &ObjectId, &Destination) -> ExplainResult;
+/// Changes the findings about an object.
+type Amend = fn(&Context<'_>, &ObjectId, &mut Vec<Finding>);
 /// Reads and explains an object. The result is `None` if it does not exist.
 type ExplainId = Box<dyn Fn(&Context<'_>, &ObjectId) -> Result<Option<Vec<Finding>>, Unreadable>>;
 
@@ -26,6 +28,7 @@ pub struct Registry {
     terminating: Vec<ExplainJson>,
     other_kinds: Option<ExplainJson>,
     connections: Option<ExplainConnection>,
+    pub(super) amendment: Option<Amend>,
 }
 
 struct Entry {
@@ -73,6 +76,11 @@ impl Registry {
     /// Sets the explanation of connections.
     pub fn set_for_connections(&mut self, explain: ExplainConnection) {
         self.connections = Some(explain);
+    }
+
+    /// Sets what [`Context::explain_subject`] adds.
+    pub fn set_amendment(&mut self, amend: Amend) {
+        self.amendment = Some(amend);
     }
 
     /// Iterates over group and name of the kinds that are searched for the cluster's problems.

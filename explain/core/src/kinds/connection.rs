@@ -20,7 +20,7 @@ use self::dns::{Resolved, Trace};
 use super::network_policy::flow::{self, Connection, Peer, uses_host_network};
 use super::service::sockets::{self, Listening};
 use super::service::{self, Traffic, effect, port_list, ports, samples};
-use super::{ingress, route};
+use super::{ingress, overlay_network, route};
 use crate::context::{Context, ExplainResult};
 use crate::{Destination, Finding, Fix, ObjectId, Unreadable, Verdict, Write};
 
@@ -63,13 +63,15 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
     };
     let mut causes = traffic.problems;
     causes.extend(dropped_by_policies(cx, &client, &traffic.targets, to));
+    let paths = overlay_network::paths(cx, &client, &traffic.endpoints);
+    causes.extend(paths.problems);
     let mut causes = trace.aliases.into_iter().rfold(causes, through_alias);
     if let Some(dropped) = trace.dropped {
         // The others are what would fail next.
         causes.retain(|cause| cause.verdict == Verdict::Broken);
         causes.insert(0, dropped);
     }
-    Ok(vec![if Verdict::of(&causes) == Verdict::Unknown {
+    let finding = if Verdict::of(&causes) == Verdict::Unknown {
         effect("ConnectionUnknown", from.clone(), format!("may or may not reach {to}"), causes)
     } else if !causes.is_empty() {
         effect("ConnectionFails", from.clone(), format!("cannot reach {to}"), causes)
@@ -84,7 +86,8 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
             "has a way to {to}{way} that no policy blocks, but whether the port is open is not known"
         );
         Finding::unknown("PortNotObserved", from.clone(), message)
-    }])
+    };
+    Ok(vec![paths.evidence.into_iter().fold(finding, Finding::evidence)])
 }
 
 /// Follows a connection to the sockets of its host. The text names the Service on the way, if there is one.
@@ -187,6 +190,7 @@ fn to_service(
                 .push(format!("{} is headless (spec.clusterIP is None) and does not translate ports: clients connect to the pods", ObjectId::of(found)));
         }
         traffic.problems.extend(problem.map(service::for_client));
+        traffic.endpoints = ready;
         return Ok(traffic);
     }
     let index = ports(found)
@@ -206,6 +210,9 @@ fn to_service(
     }
     let is_local =
         found.spec.as_ref().and_then(|spec| spec.internal_traffic_policy.as_deref()) == Some("Local");
+    if !is_local && !traffic.targets.is_empty() && managed_selector(found).is_some() {
+        traffic.endpoints = service::ready_pods(cx, found)?.0;
+    }
     if let Some(node) = node_name(client).filter(|_| is_local && !traffic.targets.is_empty())
         && !service::ready_pods(cx, found)?.0.iter().any(|pod| node_name(pod) == Some(node))
     {
@@ -259,7 +266,7 @@ fn no_port(cx: &Context<'_>, found: &Service, to: &Destination) -> Result<Findin
 }
 
 fn to_pods(cx: &Context<'_>, pods: Vec<Arc<Pod>>, to: &Destination) -> Traffic {
-    let mut traffic = Traffic { is_observed: true, ..Traffic::default() };
+    let mut traffic = Traffic { is_observed: true, endpoints: pods.clone(), ..Traffic::default() };
     for pod in pods {
         match sockets::listening(cx, &pod, to.protocol(), to.port) {
             Listening::Yes => {}

@@ -56,6 +56,8 @@ pub(super) struct Traffic {
     pub problems: Vec<Finding>,
     /// Pods that stand for the endpoints, each with its port.
     pub targets: Vec<(Arc<Pod>, u16)>,
+    /// Pods to which the node of a client in the cluster can send it.
+    pub endpoints: Vec<Arc<Pod>>,
     /// Whether a target was seen to listen, and none is in doubt.
     pub is_observed: bool,
 }

@@ -184,19 +184,12 @@ fn sources<'a>(client: Option<&'a Pod>, entry: &Entry, target: &Pod) -> Vec<Peer
         all.push(arriving);
     }
     if is_forwarded {
-        let node = entry.node.as_deref();
-        all.push(Peer::Address(node.and_then(node_address).unwrap_or(SOME_ADDRESS)));
-        all.extend(node.and_then(tunnel_address).map(Peer::Address));
+        // The first address of a node is the one in the overlay network.
+        all.push(Peer::Address(entry.node.as_deref().and_then(node_address).unwrap_or(SOME_ADDRESS)));
     }
     // The node of a pod may translate the other addresses of a Service itself.
     all.extend(client.filter(|_| !entry.is_node_port).map(Peer::Pod));
     all
-}
-
-/// Returns the source of a node's connections through VXLAN: the first address of its pod CIDR.
-fn tunnel_address(node: &Node) -> Option<Ipv4Addr> {
-    let network: Ipv4Addr = node.spec.as_ref()?.pod_cidr.as_ref()?.split('/').next()?.parse().ok()?;
-    Some(Ipv4Addr::from_bits(network.to_bits().checked_add(1)?))
 }
 
 // === impl Entry ===
