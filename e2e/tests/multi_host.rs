@@ -60,20 +60,32 @@ fn check_service(hosts: &TestHosts, host: usize, service: std::net::Ipv4Addr, po
 
 fn cidrs() -> Result<()> {
     let hosts = TestHosts::connect(2)?;
-    let flags = ["--cluster-cidr", "10.50.0.0/16", "--service-cidr", "10.60.0.0/24"];
+    let flags = [
+        "--cluster-cidr",
+        "10.50.0.0/16",
+        "--service-cidr",
+        "10.60.0.0/24",
+        "--overlay-cidr",
+        "10.70.0.0/24",
+    ];
     let server = hosts.server_with(1, "s1", &flags)?;
-    let agent = hosts.agent(2, "n2", &server_address(&hosts, 1), &hosts.token(1, "s1", false)?)?;
+    let (join, token) = (server_address(&hosts, 1), hosts.token(1, "s1", false)?);
+    let agent =
+        hosts.agent_with(2, "n2", &["--join", &join, "--token", &token, "--wireguard-port", "4500"])?;
     let kubectl = hosts.kubectl(1, "s1")?;
     kubectl.apply(&manifests::web("Deployment", Some(1)))?;
     kubectl.until("deployment/web", "{.status.availableReplicas}", "1")?;
     for (object, path, prefix) in [
         ("node/n2", "{.spec.podCIDR}", "10.50."),
         ("pods", "{.items[0].status.podIP}", "10.50."),
+        ("pods", "{.items[0].status.hostIP}", "10.70.0."),
         ("service/web", "{.spec.clusterIP}", "10.60.0."),
     ] {
         let found = kubectl.path(object, path)?;
         ensure!(found.starts_with(prefix), "{object} has {found}");
     }
+    let network = kubectl.ok(&["get", "--raw", "/orlop/v1/network"])?;
+    ensure!(network.contains(&format!("{}:4500", hosts.address(2))), "{network}");
     check_service(&hosts, 2, kubectl.path("service/web", "{.spec.clusterIP}")?.parse()?, 1)?;
     drop((agent, server));
     Ok(())
@@ -186,7 +198,7 @@ spec: {nodeName: n2, containers: [{name: main, image: "orlop.dev/demo:v1"}]}
     eventually("the policy isolates the pod", || check_reachable(false))?;
 
     agent.kill()?;
-    allow(&format!("{}/32", hosts.address(3)))?;
+    allow(&format!("{}/32", kubectl.path("node/n3", "{.status.addresses[0].address}")?))?;
     check_reachable(false)?;
     let dir = hosts.data_dir("n2").to_string_lossy().into_owned();
     let _agent = hosts.start(2, "n2", &["agent", "--data-dir", &dir])?;

@@ -1,5 +1,7 @@
 //! Servers and nodes work with another address than at their first start, and servers have further names.
 
+use std::net::Ipv4Addr;
+
 use anyhow::{Context, Result, ensure};
 use e2e::machine::{self, Machine};
 use e2e::wait::eventually;
@@ -23,7 +25,13 @@ pub fn changed() -> Result<()> {
         reboot_with_address(server, 101)?;
         installation::start_server(server, &format!("--tls-san {balancer}"))?;
         wait_for_node_address(server, server)?;
-        wait_for_field(server, "endpoints/kubernetes", ".subsets[0].addresses[0].ip", server)?;
+        // The overlay address stays the same.
+        wait_for_field(
+            server,
+            "endpoints/kubernetes",
+            ".subsets[0].addresses[0].ip",
+            [10, 243, 0, 1].into(),
+        )?;
         server.shell(&format!("ip address add {balancer}/32 dev lo"))?;
         server.orlop_ok(&format!("get --raw /readyz --server https://{balancer}:6443")).map(drop)
     })
@@ -36,14 +44,14 @@ fn reboot_with_address(machine: &mut Machine, last: u8) -> Result<()> {
 }
 
 fn wait_for_node_address(server: &Machine, node: &Machine) -> Result<()> {
-    wait_for_field(server, &format!("node/{}", node.name), ".status.addresses[0].address", node)
+    wait_for_field(server, &format!("node/{}", node.name), ".status.addresses[1].address", node.address)
 }
 
-/// Waits until a field of an object has the address of `machine`.
-fn wait_for_field(server: &Machine, object: &str, path: &str, machine: &Machine) -> Result<()> {
-    eventually(&format!("{object} has the address {}", machine.address), || {
+/// Waits until a field of an object has an address.
+fn wait_for_field(server: &Machine, object: &str, path: &str, address: Ipv4Addr) -> Result<()> {
+    eventually(&format!("{object} has the address {address}"), || {
         let found = server.orlop_ok(&format!("get {object} -o 'jsonpath={{{path}}}'"))?;
-        ensure!(found == machine.address.to_string(), "it has {found}");
+        ensure!(found == address.to_string(), "it has {found}");
         Ok(())
     })
 }

@@ -407,6 +407,19 @@ fn member_keeps_ticking_after_clock_is_set_back() {
 }
 
 #[test]
+fn ticks_follow_the_round_trip_time_within_limits() {
+    let mut group = Group::new(3);
+    group.advance_time(2000);
+    let node = group.nodes.get_mut(&1).unwrap();
+    for (step, (millis, expected)) in (1..).zip([(200, 100), (5000, 150), (20, 50)]) {
+        let now = group.now_ms + step * 150;
+        node.handle(RaftEvent::RoundTripTime { millis }, now);
+        node.handle(RaftEvent::Tick, now);
+        assert_eq!(node.poll_timeout(), Some(now + expected), "{millis}");
+    }
+}
+
+#[test]
 fn leader_with_slow_disk_transfers_leadership() {
     let mut group = Group::new(3);
     group.advance_time(2000);

@@ -258,3 +258,16 @@ fn services_with_the_policy_local_share_an_address_only_by_a_selector() {
         assert_eq!(sharing::may_share(&local, &local), expected);
     }
 }
+
+#[test]
+fn overlay_address_of_a_node_is_never_published() {
+    let addresses = ["10.243.0.1", "192.168.1.2"].map(|it| json!({"type": "InternalIP", "address": it}));
+    let node = serde_json::from_value(json!({
+        "metadata": {"labels": {api_typed::load_balancer::OVERLAY_LABEL: "true"}},
+        "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]},
+    }))
+    .unwrap();
+    let host = std::net::Ipv4Addr::new(192, 168, 1, 2);
+    assert_eq!(crate::network::public_addresses::select([&node].into_iter()), [host]);
+    assert_eq!(api_typed::load_balancer::host_address(&node), Some(host));
+}
