@@ -49,6 +49,11 @@ const STAGES: &[Stage] = &[
         needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK, MARIADB, PGBENCH, REDIS]],
         run: operations,
     },
+    Stage {
+        name: "networks",
+        needs: &[CONTAINERS, &[GO, IP, LIBFAKETIME, NFT, PYTHON, UNSHARE]],
+        run: networks,
+    },
     Stage { name: "backups", needs: &[CONTAINERS, &[GIT, KUBECTL, LOOP_DEVICES]], run: backups },
     Stage { name: "web", needs: &[CONTAINERS, &[CHROMIUM, GO, NODE]], run: web },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },
@@ -223,21 +228,26 @@ fn explanations(orlop: &str) -> Result<()> {
 }
 
 fn operations() -> Result<()> {
-    measurements("operations")
+    execute(&mut measurements("operations")?)
+}
+
+fn networks() -> Result<()> {
+    let dir = sources::root().join("target/wireguard-go");
+    execute(Command::new("go").args(["install", "golang.zx2c4.com/wireguard@latest"]).env("GOBIN", &dir))?;
+    execute(measurements("networks")?.env("ORLOP_TEST_WIREGUARD_GO", dir.join("wireguard")))
 }
 
 fn web() -> Result<()> {
     execute(&mut script("e2e/clients/prepare"))?;
-    measurements("web")
+    execute(&mut measurements("web")?)
 }
 
-/// Runs the ignored tests of a program one at a time, because they measure time or CPU usage.
-fn measurements(program: &str) -> Result<()> {
+/// Returns the command that runs the ignored tests of a program one at a time, because they measure time or CPU usage.
+fn measurements(program: &str) -> Result<Command> {
     let orlop = cargo::build_orlop("release")?;
     let mut tests = cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", program]);
-    execute(
-        tests.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).env("ORLOP_TEST_BINARY", orlop),
-    )
+    tests.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).env("ORLOP_TEST_BINARY", orlop);
+    Ok(tests)
 }
 
 fn backups() -> Result<()> {

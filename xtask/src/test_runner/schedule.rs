@@ -22,6 +22,7 @@ const LONGEST: &[&str] = &[
     "e2e/operations",
     "e2e/multi_host",
     "e2e/cluster",
+    "e2e/networks",
     "e2e/web",
     "runtime/runtime",
     "e2e/data_directory",
