@@ -22,7 +22,9 @@ pub struct ResetArgs {
 
 /// Runs `orlop reset`.
 pub fn run(arguments: &ResetArgs) -> Result<()> {
-    let layout = DataDir::new(&arguments.data_dir);
+    // The kernel lists mounts by their real paths.
+    let layout =
+        DataDir::new(arguments.data_dir.canonicalize().unwrap_or_else(|_| arguments.data_dir.clone()));
     let nodes = std::fs::read_dir(layout.nodes()).with_context(|| {
         format!("no node in {}; set --data-dir to its data directory", layout.root().display())
     })?;
