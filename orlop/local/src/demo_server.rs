@@ -16,6 +16,10 @@ use tokio::task::JoinSet;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum length of a request line or header line.
 const LINE_BYTES_MAX: usize = 8192;
+/// Time in which all targets of `--probe` must respond. The routes to a new node need a moment.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of one request of `--probe`.
+const PROBE_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of the demo workload, which responds to `GET /` with pod name and release.
 #[derive(Args, Clone, Debug)]
@@ -29,10 +33,16 @@ pub struct DemoServerArgs {
     /// Respond to `/readyz` with 503, like a broken release
     #[arg(long, env = "NEVER_READY")]
     never_ready: bool,
+    /// Do not serve, but send a request to each of these demo workloads. Fails unless all respond
+    #[arg(long, value_name = "IP:PORT", value_delimiter = ',')]
+    probe: Vec<SocketAddr>,
 }
 
 /// Serves until SIGTERM or SIGINT, then finishes pending requests and returns.
 pub async fn run(arguments: DemoServerArgs) -> Result<()> {
+    if !arguments.probe.is_empty() {
+        return probe(&arguments.probe, PROBE_TIMEOUT).await;
+    }
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, arguments.port));
@@ -64,6 +74,31 @@ pub async fn run(arguments: DemoServerArgs) -> Result<()> {
     while connections.join_next().await.is_some() {}
     println!("{pod} stopped");
     Ok(())
+}
+
+/// Sends requests until each target has responded to one. `orlop node add` looks for the addresses in the error.
+async fn probe(targets: &[SocketAddr], timeout: Duration) -> Result<()> {
+    let responds = |target: SocketAddr| async move {
+        while !matches!(tokio::time::timeout(PROBE_REQUEST_TIMEOUT, request(target)).await, Ok(Ok(true))) {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let attempts = targets.iter().map(|target| async move {
+        tokio::time::timeout(timeout, responds(*target)).await.err().map(|_| target.to_string())
+    });
+    let silent: Vec<String> = futures::future::join_all(attempts).await.into_iter().flatten().collect();
+    anyhow::ensure!(silent.is_empty(), "no response from {}", silent.join(" "));
+    Ok(())
+}
+
+/// Sends a request that fills several packets, so that a wrong MTU is noticed. Returns whether it has succeeded.
+async fn request(target: SocketAddr) -> std::io::Result<bool> {
+    let mut stream = TcpStream::connect(target).await?;
+    let padding = format!("padding: {}\r\n", "x".repeat(LINE_BYTES_MAX / 2)).repeat(4);
+    stream.write_all(format!("GET / HTTP/1.0\r\n{padding}\r\n").as_bytes()).await?;
+    let mut status = [0; 12];
+    tokio::io::AsyncReadExt::read_exact(&mut stream, &mut status).await?;
+    Ok(&status == b"HTTP/1.1 200")
 }
 
 struct DemoResponse {
@@ -169,6 +204,22 @@ mod tests {
             "{response}"
         );
         assert!(response.ends_with("web v1\n"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn probe_names_the_targets_that_do_not_respond() {
+        #[derive(clap::Parser)]
+        struct Command {
+            #[command(flatten)]
+            arguments: DemoServerArgs,
+        }
+        let (address, _stop) = start_server(true, false).await;
+        let command: Command = clap::Parser::parse_from(["workload", "--probe", &address.to_string()]);
+        run(command.arguments).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let silent = listener.local_addr().unwrap();
+        let error = probe(&[silent], Duration::from_millis(50)).await.unwrap_err();
+        assert_eq!(error.to_string(), format!("no response from {silent}"));
     }
 
     #[tokio::test]
