@@ -13,7 +13,7 @@ use super::{flag_help, tabwriter};
 
 mod change;
 mod entries;
-mod file;
+pub mod file;
 mod property;
 
 /// Show and change the kubeconfig

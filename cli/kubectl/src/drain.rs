@@ -212,6 +212,17 @@ impl DrainArgs {
         }
     }
 
+    /// Cordons a node, evicts its pods, and waits until they are gone, for at most `timeout`.
+    pub async fn drain_node(mut self, session: &CliSession, name: &str, timeout: Duration) -> Result<()> {
+        self.timeout = timeout;
+        self.nodes.names = vec![name.to_owned()];
+        for node in find_nodes(&self.nodes, session).await? {
+            set_unschedulable(session, &node, true, DryRun::None).await?;
+        }
+        let pods = self.pods_to_evict(session, name).await?;
+        self.evict_all(session, &pods).await
+    }
+
     /// Returns the pods of a node that must be evicted. Fails if a pod needs another flag for that.
     pub async fn pods_to_evict(&self, session: &CliSession, node: &str) -> Result<Vec<Value>> {
         let params = ListParams { label_selector: self.pod_selector.clone(), ..ListParams::all() };

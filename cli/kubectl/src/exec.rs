@@ -16,7 +16,7 @@ use super::{flag_help, pod_lookup};
 use crate::help::examples;
 
 mod detach;
-mod terminal;
+pub(crate) mod terminal;
 
 pub use detach::DetachKeys;
 use terminal::RawMode;

@@ -79,7 +79,9 @@ use std::ffi::OsString;
 use std::pin::Pin;
 use std::process::ExitCode;
 
+pub use config::file as kubeconfig_file;
 use error::Result;
+pub use exec::terminal::read_password;
 pub use rollout::status_viewer;
 
 commands! {
