@@ -13,6 +13,7 @@ kubectl::commands! {
         Why(admin::why::WhyArgs) => admin::why::run,
         Plan(admin::plan::PlanArgs) => admin::plan::run,
         Alerts(admin::alerts::AlertsArgs) => admin::alerts::run,
+        Node(admin::node::NodeArgs) => admin::node::run,
         Token(admin::token::TokenArgs) => admin::token::run,
         Member(MemberArgs) => member,
         Backup(BackupArgs) => backup,

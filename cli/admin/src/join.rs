@@ -61,6 +61,11 @@ impl JoinToken {
         Ok(JoinToken { bearer, hash: hash(current) })
     }
 
+    /// Returns the ID, which is not secret.
+    pub fn id(&self) -> &str {
+        self.bearer.split('.').next().unwrap_or_default()
+    }
+
     /// Whether the token's CA is in this bundle (PEM).
     pub fn is_for(&self, ca_bundle: &str) -> bool {
         find_ca(ca_bundle, &self.hash).is_ok_and(|ca| ca.is_some())
@@ -105,6 +110,12 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
 /// Returns the CA certificate with this hash from a bundle (PEM).
 fn find_ca(bundle: &str, expected_hash: &str) -> Result<Option<CertificateDer<'static>>> {
     Ok(certificates(bundle)?.into_iter().find(|ca| hash(ca) == expected_hash))
+}
+
+/// Whether two CA bundles (PEM) have a certificate in common, which makes them those of one cluster.
+pub(crate) fn is_same_cluster(first: &str, second: &str) -> bool {
+    let (Ok(first), Ok(second)) = (certificates(first), certificates(second)) else { return false };
+    first.iter().any(|certificate| second.contains(certificate))
 }
 
 /// Returns a warning if this host's clock differs much from that of a server.

@@ -13,6 +13,7 @@ pub mod join;
 pub mod key;
 pub mod leader_records;
 pub mod member;
+pub mod node;
 pub mod plan;
 pub mod status;
 pub mod token;

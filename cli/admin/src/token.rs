@@ -138,6 +138,12 @@ pub async fn create_token(client: &Client, for_server: bool, ttl: Duration) -> R
     JoinToken::new(format!("{id}.{secret}"), &ca_bundle).map_err(|error| Error::Message(error.to_string()))
 }
 
+/// Revokes the join token with this ID.
+pub(crate) async fn revoke_token(client: &Client, id: &str) -> Result<()> {
+    let _: Value = client.delete_object(&target(id), &DeleteOptions::default()).await?;
+    Ok(())
+}
+
 /// Returns the value of `--join`.
 async fn server_addresses(session: &CliSession) -> Result<String> {
     let members: Vec<admin_api::MemberInfo> = session.client.get_path(admin_api::MEMBERS).await?;
@@ -171,7 +177,7 @@ pub fn join_addresses(members: &[admin_api::MemberInfo], network: &NetworkStatus
 }
 
 /// Returns random lower-case letters and digits.
-fn random_text(length: usize) -> String {
+pub(crate) fn random_text(length: usize) -> String {
     const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
     let mut rng = rand::rng();
     (0..length).map(|_| char::from(ALPHABET[rng.random_range(0..ALPHABET.len())])).collect()
@@ -210,7 +216,7 @@ async fn delete(arguments: &TokenDeleteArgs) -> Result<()> {
     for id in &arguments.ids {
         // Accept complete tokens (`ID.SECRET.HASH`), too.
         let id = id.split('.').next().unwrap_or_default();
-        let _: Value = session.client.delete_object(&target(id), &DeleteOptions::default()).await?;
+        revoke_token(&session.client, id).await?;
         kubectl::report!("token {id} revoked");
     }
     Ok(())

@@ -1,0 +1,44 @@
+//! `orlop node`: adds hosts to a cluster and removes them, through the system's `ssh` (ADR 050).
+//!
+//! `add` and `remove` have the steps. What they decide is in `add_plan`, `remove_plan`, `host_config` and `kubeconfig`.
+
+mod add;
+mod add_plan;
+mod binary;
+mod cluster;
+mod destination;
+mod host;
+mod host_config;
+mod kubeconfig;
+mod probe;
+mod remove;
+mod remove_plan;
+mod ssh;
+#[cfg(test)]
+mod tests;
+
+use clap::{Args, Subcommand};
+use kubectl::error::Result;
+
+/// Add hosts to the cluster and remove them, through SSH
+#[derive(Args, Debug)]
+pub struct NodeArgs {
+    #[command(subcommand)]
+    command: NodeCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum NodeCommand {
+    /// Install Orlop on a host, and make it a node or a server. Without a kubeconfig, the host creates a cluster
+    Add(Box<add::NodeAddArgs>),
+    /// Drain a node, remove it from the cluster, and uninstall Orlop from its host
+    Remove(Box<remove::NodeRemoveArgs>),
+}
+
+/// Runs `orlop node`.
+pub async fn run(arguments: &NodeArgs) -> Result<()> {
+    match &arguments.command {
+        NodeCommand::Add(arguments) => add::run(arguments).await,
+        NodeCommand::Remove(arguments) => remove::run(arguments).await,
+    }
+}

@@ -1,0 +1,358 @@
+//! `orlop node add`: checks a host, installs and starts Orlop, and waits until its pods reach those of the other nodes.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use api_typed::node::is_node_ready;
+use apiserver_core::admin_api;
+use clap::Args;
+use client::Client;
+use client::core::writes::PatchType;
+use client::params::Patch;
+use k8s_openapi::api::core::v1::Node;
+use kubectl::client_config::{ADMIN_KUBECONFIG, CliSession, DATA_DIR, GlobalArgs};
+use kubectl::duration::parse_duration;
+use kubectl::error::{Error, Result, message};
+use kubectl::help::examples;
+use kubectl::printers::print_line;
+use kubectl::report;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::add_plan::{self, Plan, Request};
+use super::binary::Binary;
+use super::cluster::{Cluster, ClusterArgs, describe, is_other_machine, is_voter};
+use super::destination::{self, Destination, with_port};
+use super::host::{EXECUTABLE, HostFacts, Role};
+use super::host_config::UserConfig;
+use super::kubeconfig::{self, Credentials};
+use super::probe::{self, POLL_INTERVAL};
+use super::ssh::{HostKey, Shell, SshArgs};
+use crate::join::{JoinToken, is_same_cluster};
+use crate::token::{create_token, revoke_token};
+
+/// Path of an executable that is uploaded and not installed yet.
+const STAGED: &str = "/usr/local/bin/.orlop-upload/orlop";
+/// Time for which a token outlives `--timeout`, if this command cannot revoke it.
+const TOKEN_MARGIN: Duration = Duration::from_secs(300);
+/// Script that prints the CA bundle of the server `$2`, with the executable `$1`. It sends no secret.
+const GET_CA: &str = r#"exec "$1" get --raw "$3" --server "https://$2" --kubeconfig /dev/null \
+    --insecure-skip-tls-verify --request-timeout 5s"#;
+
+/// Arguments of `orlop node add`.
+#[derive(Args, Debug)]
+#[command(after_help = examples(&[
+    ("Create a cluster, or add a server to that of the kubeconfig", "orlop node add root@203.0.113.7 --server"),
+    ("Add a node, as a user who may use sudo", "orlop node add admin@host-2.example.com:2222"),
+    ("Create a further cluster from a Mac", "orlop node add root@host-3 --new-cluster --binary linux-amd64/orlop"),
+]))]
+pub struct NodeAddArgs {
+    /// Host to log in to: [USER@]HOST[:PORT], or an alias in ~/.ssh/config
+    destination: Destination,
+    /// Also run a control plane server on the host. The first host of a cluster always does
+    #[arg(long)]
+    server: bool,
+    /// Create a cluster although the kubeconfig has one, and make it the current context
+    #[arg(long)]
+    new_cluster: bool,
+    /// Name of the node. Default: its host name
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// DNS name or IP address at which clients reach this server. Default: the one that ssh connects to
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// Executable to install, for Linux and the architecture of the host. Default: this one
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Time to wait after the start until the node works
+    #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    ssh: SshArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// Host that has passed the first checks.
+struct Addition<'a> {
+    arguments: &'a NodeAddArgs,
+    shell: Shell,
+    facts: HostFacts,
+    plan: Plan,
+    /// Name or IP address at which clients reach the host.
+    address: String,
+    /// Client of the cluster, once there is one.
+    client: Option<Client>,
+    /// Token that must be revoked.
+    token: Option<JoinToken>,
+}
+
+/// Runs `orlop node add`.
+pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
+    let (client, cluster) = existing_cluster(arguments).await?.unzip();
+    report!("checking {}", arguments.destination);
+    let address = match &arguments.address {
+        Some(address) => address.trim_matches(['[', ']']).to_ascii_lowercase(),
+        None => arguments.ssh.host_name(&arguments.destination).await?,
+    };
+    let mut shell = arguments.ssh.connect(&arguments.destination, HostKey::Configured).await?;
+    let facts = HostFacts::read(&mut shell).await?;
+    let request = Request { is_server: arguments.server, name: arguments.name.as_deref() };
+    let plan = add_plan::plan(request, &facts, cluster.as_ref())?;
+    let mut addition = Addition { arguments, shell, facts, plan, address, client, token: None };
+    addition.check_address(cluster.is_none())?;
+    let installation = addition.prepare(cluster.as_ref()).await?;
+    let result = tokio::select! {
+        result = addition.start_and_verify(installation, cluster.as_ref()) => result,
+        Ok(()) = tokio::signal::ctrl_c() => message("interrupted; repeat the command to continue"),
+    };
+    let cleaned = addition.clean_up().await;
+    match result {
+        Ok(summary) => cleaned.and_then(|()| print_line(&summary)),
+        Err(error) => Error::all(std::iter::once(error).chain(cleaned.err()).collect()),
+    }
+}
+
+/// Returns the cluster to join, or `None` to create one. A cluster that does not answer is no reason for a new one.
+async fn existing_cluster(arguments: &NodeAddArgs) -> Result<Option<(Client, Cluster)>> {
+    let connection = arguments.cluster.global();
+    let configs = kubeconfig::read_all(&connection)?;
+    if arguments.new_cluster || (connection.context.is_none() && kubeconfig::is_empty(&configs)) {
+        if connection.files().contains(&PathBuf::from(DATA_DIR).join(ADMIN_KUBECONFIG)) {
+            return message("the server of this machine would overwrite the credentials; set --kubeconfig");
+        }
+        return Ok(None);
+    }
+    let reading = async {
+        let client = CliSession::open(&connection, "orlop").await?.client;
+        let cluster = Cluster::read(&client).await?;
+        Ok(Some((client, cluster)))
+    };
+    reading.await.map_err(|error: Error| {
+        Error::Message(format!(
+            "cannot use the cluster of the kubeconfig: {}\nSelect an Orlop cluster with --context, or create one with --new-cluster",
+            describe(&error)
+        ))
+    })
+}
+
+// === impl Addition ===
+
+impl Addition<'_> {
+    /// Checks what the certificate and the kubeconfig need.
+    fn check_address(&self, is_first: bool) -> Result<()> {
+        let is_given = self.arguments.address.is_some();
+        if is_given && !is_first && (self.plan.role == Role::Agent || self.plan.is_installed) {
+            return message("--address applies only to a new server; remove the flag");
+        }
+        if (is_given || is_first) && !add_plan::is_certificate_name(&self.address) {
+            return message(format!("{:?} is not a DNS name or an IP address; set --address", self.address));
+        }
+        if is_first {
+            let (connection, ca) = (self.arguments.cluster.global(), self.facts.file("server-ca"));
+            let configs = kubeconfig::read_all(&connection)?;
+            kubeconfig::entry_name(&configs, connection.context.as_deref(), &self.plan.node, &ca)?;
+        }
+        Ok(())
+    }
+
+    /// Uploads the executable, and runs the checks that need it. Returns its path and the configuration to install, or
+    /// `None` if the host is installed already. After a failed check, the host is as it was.
+    async fn prepare(&mut self, cluster: Option<&Cluster>) -> Result<Option<(&'static str, String)>> {
+        if self.plan.is_installed {
+            report!("the host is already node {}; its executable and its configuration stay", self.plan.node);
+            return Ok(None);
+        }
+        let binary = Binary::read(self.arguments.binary.as_deref(), self.facts.get("machine"))?;
+        let executable = if self.facts.get("digest") == binary.digest { EXECUTABLE } else { STAGED };
+        if executable == STAGED {
+            let size_mib = (binary.content.len() as u64).div_ceil(1 << 20);
+            add_plan::check_space(&self.facts, "free-bin", "/usr/local/bin", size_mib)?;
+            report!("uploading orlop ({size_mib} MiB)");
+            let script = include_str!("scripts/stage.sh");
+            self.shell.upload("store orlop", script, &[STAGED, &binary.digest], &binary.content).await?;
+        }
+        let config = self.check_with(executable, cluster).await;
+        if config.is_err() {
+            // Without a connection, the next attempt removes it.
+            let _ = self.shell.run(r#"rm -rf "${1%/*}""#, &[STAGED]).await;
+        }
+        Ok(Some((executable, config?)))
+    }
+
+    /// Checks the kernel and the way to a server. Returns the configuration file for the host.
+    async fn check_with(&mut self, executable: &str, cluster: Option<&Cluster>) -> Result<String> {
+        let Plan { role, node, .. } = &self.plan;
+        let doctor = r#"exec "$1" doctor --data-dir "$2""#;
+        let findings = self.shell.check("run a node", doctor, &[executable, role.data_dir()]).await?;
+        for line in findings.lines().filter(|line| !line.starts_with("ok")) {
+            report!("{line}");
+        }
+        let config = UserConfig::parse(&self.facts.file("config"))?;
+        let mut settings = vec![(if *role == Role::Server { "name" } else { "node-name" }, node.clone())];
+        if *role == Role::Server && add_plan::is_certificate_name(&self.address) {
+            if config.get("tls-san").is_some_and(|names| !names.contains(&self.address)) {
+                report!(
+                    "warning: the host's configuration sets tls-san, so {} is not added to it",
+                    self.address
+                );
+            }
+            settings.push(("tls-san", self.address.clone()));
+        }
+        if let Some(cluster) = cluster {
+            settings.push(("join", self.find_server(executable, cluster).await?));
+        }
+        config.with_settings(&settings)
+    }
+
+    /// Returns the first address at which the host reaches a server of this cluster.
+    async fn find_server(&mut self, executable: &str, cluster: &Cluster) -> Result<String> {
+        let mut failures = String::new();
+        for address in add_plan::join_addresses(cluster) {
+            let output = self.shell.run(GET_CA, &[executable, &address, admin_api::CA]).await?;
+            if output.is_success && is_same_cluster(&output.text, &cluster.ca) {
+                return Ok(address);
+            }
+            let reason = if output.is_success { "it belongs to another cluster" } else { &output.text };
+            failures.push_str(&format!("\n  {address}: {reason}"));
+        }
+        message(format!("the host reaches no server; open the TCP port of a server's API for it{failures}"))
+    }
+
+    /// Starts the unit, and waits until the node works. Returns the last line for the user.
+    async fn start_and_verify(
+        &mut self,
+        new: Option<(&str, String)>,
+        cluster: Option<&Cluster>,
+    ) -> Result<String> {
+        let (role, node) = (self.plan.role, self.plan.node.clone());
+        let needs_token =
+            new.is_some() || (role == Role::Agent && cluster.is_some_and(|it| it.node(&node).is_none()));
+        if let Some(client) = self.client.as_ref().filter(|_| needs_token) {
+            let lifetime = self.arguments.timeout.saturating_add(TOKEN_MARGIN);
+            self.token = Some(create_token(client, role == Role::Server, lifetime).await?);
+        }
+        let token = self.token.as_ref().map(JoinToken::to_string).unwrap_or_default();
+        match cluster {
+            Some(cluster) => report!("starting {} {node} in the cluster at {}", role.name(), cluster.url),
+            None => report!("starting server {node} as the first one of its cluster"),
+        }
+        if let Some((executable, config)) = new {
+            let arguments = [executable, role.name(), role.unit(), &config, &token];
+            self.shell.check("install orlop", include_str!("scripts/install.sh"), &arguments).await?;
+        } else {
+            self.shell
+                .check("start orlop", include_str!("scripts/resume.sh"), &[role.name(), &token])
+                .await?;
+        }
+        match self.verify().await {
+            Ok(summary) => Ok(summary),
+            Err(error) => {
+                let script = r#"journalctl --no-pager -n 15 -u "orlop-$1.service""#;
+                let log = self.shell.run(script, &[role.name()]).await;
+                message(format!(
+                    "{}\nLast lines of the log of orlop-{} on the host:\n{}\nOrlop keeps running there. Repeat this command, or undo it with `orlop node remove {node} --ssh {}`",
+                    describe(&error),
+                    role.name(),
+                    log.map_or_else(|error| describe(&error), |log| log.text),
+                    self.arguments.destination,
+                ))
+            }
+        }
+    }
+
+    async fn verify(&mut self) -> Result<String> {
+        let deadline = Instant::now() + self.arguments.timeout.min(Duration::from_secs(86_400));
+        let client = match self.client.clone() {
+            Some(client) => client,
+            None => self.fetch_credentials(deadline).await?,
+        };
+        self.client = Some(client.clone());
+        let (role, node) = (self.plan.role, self.plan.node.clone());
+        report!("waiting until node {node} is ready");
+        let cluster = loop {
+            let reason = match Cluster::read(&client).await {
+                Ok(cluster) => match self.missing(&cluster) {
+                    Some(reason) => reason,
+                    None => break cluster,
+                },
+                Err(error) => format!(
+                    "cannot reach {} from this machine; check the firewall and --address: {}",
+                    client.server_url().unwrap_or_default(),
+                    describe(&error)
+                ),
+            };
+            if Instant::now() >= deadline {
+                return message(reason);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        let annotations = json!({destination::ANNOTATION: self.arguments.destination.to_string()});
+        let patch = Patch::new(PatchType::Merge, json!({"metadata": {"annotations": annotations}}));
+        client.patch::<Node>(None, &node, &patch).await?;
+        let reached = probe::run(&client, &cluster, &node, deadline).await?;
+        let is_active = r#"systemctl is-active "orlop-$1.service""#;
+        self.shell.check("keep the systemd unit running", is_active, &[role.name()]).await?;
+        if role == Role::Server && cluster.members.iter().filter(|member| is_voter(member)).count() == 2 {
+            report!("warning: a cluster of two servers stops if either fails; add a third one");
+        }
+        let kind = if role == Role::Server { "server" } else { "node" };
+        Ok(format!("{kind} {node} is ready: {reached}"))
+    }
+
+    /// Returns what is missing until the host is a ready node, and a voter if it is a server.
+    fn missing(&self, cluster: &Cluster) -> Option<String> {
+        let name = &self.plan.node;
+        let Some(node) = cluster.node(name) else { return Some(format!("node {name} has not registered")) };
+        if is_other_machine(node, self.facts.get("machine-id")) {
+            return Some(format!("another machine has registered as node {name}"));
+        }
+        if !is_node_ready(node) {
+            return Some(format!("node {name} is not ready; see `orlop why node/{name}`"));
+        }
+        let id =
+            self.facts.installation().ok().flatten().and_then(|it| it.server).map(|server| server.member);
+        let member = cluster.members.iter().find(|it| id.map_or(it.name == *name, |id| it.id == id));
+        let votes = member.is_some_and(|member| is_voter(member) && member.applied_index.is_some());
+        (self.plan.role == Role::Server && !votes)
+            .then(|| format!("server {name} is not a reachable voter; see `orlop member list`"))
+    }
+
+    /// Waits for the kubeconfig of the first server, and adds it to that of the user.
+    async fn fetch_credentials(&mut self, deadline: Instant) -> Result<Client> {
+        let path = format!("{DATA_DIR}/{ADMIN_KUBECONFIG}");
+        let text = loop {
+            let output = self.shell.run(r#"cat "$1""#, &[&path]).await?;
+            if output.is_success {
+                break output.text;
+            }
+            if Instant::now() >= deadline {
+                return message("the server has not started");
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        let credentials = Credentials::parse(&text, &with_port(&self.address, self.plan.port))?;
+        let connection = self.arguments.cluster.global();
+        let context = Some(credentials.save(&connection, &self.plan.node)?);
+        Ok(CliSession::open(&GlobalArgs { context, ..connection }, "orlop").await?.client)
+    }
+
+    /// Revokes the token, and deletes the pods of the probe.
+    async fn clean_up(&mut self) -> Result<()> {
+        let Some(client) = &self.client else { return Ok(()) };
+        let mut errors = Vec::new();
+        if let Some(token) = &self.token
+            && let Err(error) = revoke_token(client, token.id()).await
+        {
+            let (id, error) = (token.id(), describe(&error));
+            errors.push(Error::Message(format!(
+                "cannot revoke the join token; run `orlop token delete {id}`: {error}"
+            )));
+        }
+        // A revoked token that stays in the file is harmless.
+        let script = r#"sed -i --follow-symlinks '/^ORLOP_TOKEN=/d' "/etc/orlop/$1.env""#;
+        let _ = self.shell.run(script, &[self.plan.role.name()]).await;
+        errors.extend(probe::delete_pods(client, &self.plan.node).await.err());
+        Error::all(errors)
+    }
+}

@@ -1,0 +1,177 @@
+//! Decides what `node add` does with a host, or why it refuses.
+
+use std::net::IpAddr;
+
+use api::names::is_dns1123_subdomain;
+use kubectl::error::{Result, message};
+
+use super::cluster::{Cluster, is_other_machine, is_voter};
+use super::destination::with_port;
+use super::host::{HostFacts, Installation, Role};
+use super::host_config::{self, UserConfig};
+use crate::join::is_same_cluster;
+
+/// Minimum free space for the data directory.
+const MIN_DATA_MIB: u64 = 1024;
+/// Maximum number of addresses that a host tries. Each can take seconds.
+const MAX_JOIN_ADDRESSES: usize = 16;
+/// Port of a server unless its configuration has another one.
+const DEFAULT_PORT: u16 = 6443;
+
+/// What the user has asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Request<'a> {
+    /// `--server`
+    pub is_server: bool,
+    /// `--name`
+    pub name: Option<&'a str>,
+}
+
+/// What the host becomes.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// What it runs.
+    pub role: Role,
+    /// Name of its node.
+    pub node: String,
+    /// Port of its API, if it is a server.
+    pub port: u16,
+    /// Whether it has its identity already. Its executable and its configuration then stay as they are.
+    pub is_installed: bool,
+}
+
+/// Returns the plan for a host that joins `cluster`, or creates one.
+pub fn plan(request: Request<'_>, facts: &HostFacts, cluster: Option<&Cluster>) -> Result<Plan> {
+    if facts.get("system") != "Linux" {
+        return message(format!("the host runs {}, but nodes need Linux", facts.get("system")));
+    }
+    if facts.get("systemd").is_empty() {
+        return message(
+            "the host does not run systemd; start `orlop server` or `orlop agent` with its init system",
+        );
+    }
+    let role = if request.is_server || cluster.is_none() { Role::Server } else { Role::Agent };
+    match facts.installation()? {
+        Some(installed) => resume(request, role, installed, facts, cluster),
+        None => install(request, role, facts, cluster),
+    }
+}
+
+fn resume(
+    request: Request<'_>,
+    role: Role,
+    installed: Installation,
+    facts: &HostFacts,
+    cluster: Option<&Cluster>,
+) -> Result<Plan> {
+    let Installation { node, server, .. } = &installed;
+    let is_expected_cluster = match cluster {
+        Some(cluster) => is_same_cluster(&cluster.ca, &installed.ca),
+        None => server.as_ref().is_some_and(|server| !server.has_joined),
+    };
+    if !is_expected_cluster {
+        return message(format!(
+            "the host is already node {node} of another cluster; select that cluster with --context, or remove the host from it with `orlop node remove {node}`"
+        ));
+    }
+    let again = format!("run `orlop node remove {node} --ssh DESTINATION`, and add it again");
+    if role == Role::Server && installed.role == Role::Agent {
+        return message(format!(
+            "the host is already node {node}, without a server; to make it a server, {again}"
+        ));
+    }
+    if request.name.is_some_and(|name| name != node) {
+        return message(format!("the host is already node {node}; to rename it, {again}"));
+    }
+    if let Some(cluster) = cluster {
+        if server.as_ref().is_some_and(|server| cluster.member(server.member).is_none()) {
+            return message(format!("the server of this host was removed from the cluster; {again}"));
+        }
+        if cluster.node(node).is_some_and(|known| is_other_machine(known, facts.get("machine-id"))) {
+            return message(format!(
+                "the host was node {node}, but another machine has that name now; stop its agent, run `orlop reset --data-dir {}` on it, and add it with another --name",
+                installed.role.data_dir()
+            ));
+        }
+    }
+    let port = server.as_ref().map_or(DEFAULT_PORT, |server| server.port);
+    Ok(Plan { role: installed.role, node: installed.node, port, is_installed: true })
+}
+
+fn install(request: Request<'_>, role: Role, facts: &HostFacts, cluster: Option<&Cluster>) -> Result<Plan> {
+    let (config, path) = (UserConfig::parse(&facts.file("config"))?, host_config::PATH);
+    let conflicts = ["join", "token", "data-dir", "disable-agent"];
+    if let Some(key) = conflicts.into_iter().find(|key| config.get(key).is_some_and(|value| value != "false"))
+    {
+        return message(format!(
+            "{path} on the host sets {key}, which `orlop node add` does not support; remove that key"
+        ));
+    }
+    if !facts.get("join-flags").is_empty() {
+        return message("a file /etc/orlop/*.env on the host sets ORLOP_JOIN; remove that line");
+    }
+    let configured = ["node-name", "name"].map(|key| config.get(key));
+    let names: Vec<&str> =
+        request.name.into_iter().chain(configured.iter().flatten().map(String::as_str)).collect();
+    let node = names.first().map_or_else(|| facts.get("hostname").to_lowercase(), |name| (*name).to_owned());
+    if let Some(other) = names.iter().find(|name| **name != node) {
+        return message(format!(
+            "{path} on the host sets the name {other} instead of {node}; remove that key"
+        ));
+    }
+    if !is_dns1123_subdomain(&node) {
+        return message(format!("{node:?} is not a valid name for a node; choose a DNS name with --name"));
+    }
+    if let Some(cluster) = cluster {
+        // A learner that does not answer is left over from an interrupted join, and is replaced.
+        let mut servers = cluster.members.iter().filter(|it| is_voter(it) || it.applied_index.is_some());
+        if cluster.node(&node).is_some() || servers.any(|server| server.name == node) {
+            return message(format!(
+                "the cluster already has a node or server named {node}; choose another --name. If that host is gone or was reinstalled, run `orlop node remove {node} --dead`"
+            ));
+        }
+    }
+    let port = config.get("port").and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT);
+    if role == Role::Server && facts.all("listening").contains(&format!("{port:04X}")) {
+        return message(format!(
+            "port {port} of the host is in use; stop that program, or set `port` in {path}"
+        ));
+    }
+    check_space(facts, &format!("free-{}", role.name()), role.data_dir(), MIN_DATA_MIB)?;
+    Ok(Plan { role, node, port, is_installed: false })
+}
+
+/// Fails unless `directory`, whose free space is the fact `key`, has room for `needed_mib`.
+pub fn check_space(facts: &HostFacts, key: &str, directory: &str, needed_mib: u64) -> Result<()> {
+    match facts.get(key).parse::<u64>().map(|kib| kib / 1024) {
+        Ok(free) if free >= needed_mib => Ok(()),
+        Ok(free) => {
+            message(format!("{directory} on the host has {free} MiB free, but needs {needed_mib} MiB"))
+        }
+        Err(_) => {
+            message(format!("cannot read the free space of {directory} on the host; check that `df` works"))
+        }
+    }
+}
+
+/// Returns the addresses at which a new host may reach a server, with the one that works for the user first.
+pub fn join_addresses(cluster: &Cluster) -> Vec<String> {
+    let is_local =
+        |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    let servers = cluster.members.iter().flat_map(|member| cluster.addresses_of(member));
+    let all = cluster.api_address().into_iter().chain(servers.map(|it| (it.ip().to_string(), it.port())));
+    let mut addresses = Vec::new();
+    for address in all.filter(|(host, _)| !is_local(host)).map(|(host, port)| with_port(&host, port)) {
+        if !addresses.contains(&address) && addresses.len() < MAX_JOIN_ADDRESSES {
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
+/// Whether a certificate can have this name.
+pub fn is_certificate_name(name: &str) -> bool {
+    let is_numeric =
+        name.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
+    name.parse::<IpAddr>().is_ok() || (is_dns1123_subdomain(name) && !is_numeric)
+}

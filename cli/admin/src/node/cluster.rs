@@ -1,0 +1,116 @@
+//! State of the cluster to which a host is added, or from which it is removed.
+
+use std::path::PathBuf;
+
+use api_typed::object::Object as _;
+use apiserver_core::admin_api::{self, MemberInfo};
+use clap::Args;
+use client::Client;
+use client::params::ListParams;
+use http::Method;
+use k8s_openapi::api::core::v1::Node;
+use kubectl::client_config::GlobalArgs;
+use kubectl::error::{Error, Result};
+use overlay::status::NetworkStatus;
+
+/// Flags that select a cluster. The other global options are missing, because `--server` means something else here.
+#[derive(Args, Debug, Default)]
+#[command(next_help_heading = "Cluster options")]
+pub struct ClusterArgs {
+    /// Path to the kubeconfig file
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context to use. With --new-cluster, the name of the context to create
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+/// State of a cluster at one time.
+#[derive(Debug, Default)]
+pub struct Cluster {
+    /// URL through which this command reaches it.
+    pub url: String,
+    /// CA bundle (PEM).
+    pub ca: String,
+    /// All nodes.
+    pub nodes: Vec<Node>,
+    /// All servers.
+    pub members: Vec<MemberInfo>,
+    /// Overlay network. Empty if the server has none.
+    pub network: NetworkStatus,
+}
+
+/// Returns the message of an error with its causes, for use in another message.
+pub fn describe(error: &Error) -> String {
+    let text = error.lines().join("\n");
+    text.strip_prefix("error: ").unwrap_or(&text).to_owned()
+}
+
+/// Whether a Node is known to belong to another machine than the one with this `/etc/machine-id`.
+pub fn is_other_machine(node: &Node, machine_id: &str) -> bool {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    info.is_some_and(|info| !info.machine_id.is_empty() && info.machine_id != machine_id)
+}
+
+/// Whether a server counts for the quorum.
+pub fn is_voter(member: &MemberInfo) -> bool {
+    member.role == "voter"
+}
+
+// === impl ClusterArgs ===
+
+impl ClusterArgs {
+    /// Returns the same flags as global options.
+    pub fn global(&self) -> GlobalArgs {
+        GlobalArgs {
+            kubeconfig: self.kubeconfig.clone(),
+            context: self.context.clone(),
+            ..GlobalArgs::default()
+        }
+    }
+}
+
+// === impl Cluster ===
+
+impl Cluster {
+    /// Reads the state.
+    pub async fn read(client: &Client) -> Result<Cluster> {
+        let ca = client.request_text(Client::new_request(Method::GET, admin_api::CA)?).await?;
+        let network = match client.get_path(overlay::status::PATH).await {
+            Err(error) if error.is_not_found() => NetworkStatus::default(),
+            network => network?,
+        };
+        Ok(Cluster {
+            url: client.server_url().unwrap_or_default(),
+            ca,
+            nodes: client.list(None, &ListParams::all()).await?.items,
+            members: client.get_path(admin_api::MEMBERS).await?,
+            network,
+        })
+    }
+
+    /// Returns the Node with this name.
+    pub fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.name() == name)
+    }
+
+    /// Returns the server with this ID.
+    pub fn member(&self, id: u64) -> Option<&MemberInfo> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    /// Returns the host of [`Cluster::url`], without brackets, and the port.
+    pub fn api_address(&self) -> Option<(String, u16)> {
+        let url: http::Uri = self.url.parse().ok()?;
+        Some((url.host()?.trim_matches(['[', ']']).to_owned(), url.port_u16().unwrap_or(443)))
+    }
+
+    /// Returns the known addresses of a server's API: the one that it advertises, then those that other hosts see.
+    pub fn addresses_of(&self, member: &MemberInfo) -> Vec<std::net::SocketAddr> {
+        let Ok(advertised) = member.address.parse::<std::net::SocketAddr>() else { return Vec::new() };
+        let hosts = self.network.hosts.iter().filter(|host| host.server.as_ref() == Some(&member.name));
+        let seen =
+            hosts.flat_map(|host| &host.endpoints).map(|endpoint| (endpoint.ip(), advertised.port()).into());
+        std::iter::once(advertised).chain(seen).collect()
+    }
+}

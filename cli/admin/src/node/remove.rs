@@ -1,0 +1,215 @@
+//! `orlop node remove`: drains a node, removes its server, cleans its host, and deletes the Node.
+//!
+//! The Node is deleted last: it has the SSH destination, with which an interrupted command continues.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use api_typed::object::Object as _;
+use apiserver_core::admin_api::{MEMBERS, MemberInfo};
+use clap::Args;
+use client::Client;
+use client::params::{DeleteOptions, ListParams};
+use http::Method;
+use k8s_openapi::api::core::v1::Node;
+use kubectl::client_config::CliSession;
+use kubectl::drain::DrainArgs;
+use kubectl::duration::parse_duration;
+use kubectl::error::{Error, Result, message};
+use kubectl::help::examples;
+use kubectl::printers::print_line;
+use kubectl::report;
+
+use super::cluster::{Cluster, ClusterArgs, describe, is_voter};
+use super::destination::{self, Destination};
+use super::host::{HostFacts, Installation};
+use super::host_config::UserConfig;
+use super::ssh::{HostKey, Shell, SshArgs};
+use super::{probe, remove_plan};
+
+/// Arguments of `orlop node remove`.
+#[derive(Args, Debug)]
+#[command(after_help = examples(&[
+    ("Remove a node that `orlop node add` has added", "orlop node remove host-2"),
+    ("Remove a node whose host no longer exists", "orlop node remove host-2 --dead"),
+]))]
+pub struct NodeRemoveArgs {
+    /// Name of the node
+    #[arg(value_name = "NODE")]
+    name: String,
+    /// Host to log in to: [USER@]HOST[:PORT]. Default: the one through which the node was added
+    #[arg(long = "ssh", value_name = "DESTINATION")]
+    destination: Option<Destination>,
+    /// The host is off for good: do not drain the node, and do not log in to it
+    #[arg(long, conflicts_with = "destination")]
+    dead: bool,
+    /// Remove the node although claims have their volumes on it. Their files stay on the host
+    #[arg(long)]
+    abandon_volumes: bool,
+    /// Also evict pods without a controller; they are not re-created
+    #[arg(long)]
+    force: bool,
+    /// Also evict pods with emptyDir volumes; their data is deleted
+    #[arg(long)]
+    delete_emptydir_data: bool,
+    /// Time to wait until the pods are evicted; 0 waits forever
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    ssh: SshArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// Host that is known to be that of the node.
+struct Host {
+    shell: Shell,
+    installation: Option<Installation>,
+    /// Its configuration file without the settings of `node add`.
+    config: String,
+    /// IP addresses at which this machine reaches it.
+    addresses: Vec<IpAddr>,
+}
+
+/// Runs `orlop node remove`.
+pub async fn run(arguments: &NodeRemoveArgs) -> Result<()> {
+    let name = &arguments.name;
+    let session = CliSession::open(&arguments.cluster.global(), "orlop").await?;
+    let client = &session.client;
+    let cluster = Cluster::read(client).await.map_err(|error| session.connection_error(error))?;
+    let mut host = if arguments.dead { None } else { Some(connect(arguments, &cluster).await?) };
+    let (mut server, mut abandoned) = check(arguments, client, host.as_ref()).await?;
+    let installation = host.as_ref().and_then(|host| host.installation.clone());
+    if installation.is_some() && cluster.node(name).is_some() {
+        let drain = DrainArgs::ignoring_daemon_sets(arguments.force, arguments.delete_emptydir_data);
+        probe::delete_pods(client, name).await?;
+        drain.pods_to_evict(&session, name).await?;
+        let draining = async {
+            drain.drain_node(&session, name, arguments.timeout).await?;
+            // A drain takes long enough for a server to fail, or for a volume to be created.
+            check(arguments, client, host.as_ref()).await
+        };
+        (server, abandoned) = draining.await.map_err(|error| {
+            Error::Message(format!(
+                "{}\nNode {name} stays cordoned. Repeat the command, or run `orlop uncordon {name}`",
+                describe(&error)
+            ))
+        })?;
+    }
+    if let Some(server) = &server {
+        remove_server(client, server).await?;
+    }
+    if let (Some(host), Some(Installation { role, .. })) = (&mut host, installation) {
+        report!("uninstalling orlop from the host");
+        let (script, arguments) =
+            (include_str!("scripts/uninstall.sh"), [role.name(), role.data_dir(), &host.config]);
+        for line in
+            host.shell.check("uninstall orlop", script, &arguments).await?.lines().filter(|it| !it.is_empty())
+        {
+            report!("{line}");
+        }
+    }
+    match client.delete::<Node>(None, name, &DeleteOptions::default()).await {
+        Err(error) if !error.is_not_found() => return Err(error.into()),
+        _ => {}
+    }
+    if !abandoned.is_empty() {
+        report!("warning: pods that use these claims cannot start any more: {}", abandoned.join(", "));
+    }
+    if arguments.dead {
+        let keys = if server.is_some() {
+            ". Its disk has the keys of the cluster: see `orlop key rotate`"
+        } else {
+            ""
+        };
+        report!(
+            "the host was not cleaned; if it returns, run `orlop node remove {name} --ssh DESTINATION`{keys}"
+        );
+    }
+    print_line(&format!("node {name} removed"))
+}
+
+/// Logs in to the host, and checks that it is the node.
+async fn connect(arguments: &NodeRemoveArgs, cluster: &Cluster) -> Result<Host> {
+    let name = &arguments.name;
+    let advice = "name its host with --ssh, or use --dead if it is gone";
+    let (destination, host_key) = match (&arguments.destination, cluster.node(name)) {
+        (Some(destination), _) => (destination.clone(), HostKey::Configured),
+        (None, None) => {
+            return message(format!("there is no node {name}; to clean a host that was one, {advice}"));
+        }
+        (None, Some(node)) => match node.annotation(destination::ANNOTATION).map(str::parse) {
+            Some(Ok(destination)) => (destination, HostKey::MustBeKnown),
+            _ => return message(format!("node {name} has no valid SSH destination; {advice}")),
+        },
+    };
+    report!("checking {destination}");
+    let connected = arguments.ssh.connect(&destination, host_key).await;
+    let mut shell =
+        connected.map_err(|error| Error::Message(format!("{}\nOtherwise, {advice}", describe(&error))))?;
+    let facts = HostFacts::read(&mut shell).await?;
+    let installation = remove_plan::identify(cluster, name, &facts)?;
+    if installation.is_none() {
+        report!("the host has no node, so nothing is removed from it");
+    }
+    let mut addresses = resolve(&arguments.ssh.host_name(&destination).await?).await;
+    if std::fs::read_to_string("/etc/machine-id").is_ok_and(|own| own.trim() == facts.get("machine-id")) {
+        addresses.extend([IpAddr::from([127, 0, 0, 1]), std::net::Ipv6Addr::LOCALHOST.into()]);
+    }
+    let config = UserConfig::parse(&facts.file("config"))?.text;
+    Ok(Host { shell, installation, config, addresses })
+}
+
+/// Returns the IP addresses of a name. One that only a jump host can resolve has none.
+async fn resolve(host: &str) -> Vec<IpAddr> {
+    tokio::net::lookup_host((host, 0)).await.into_iter().flatten().map(|address| address.ip()).collect()
+}
+
+/// Checks the present state of the cluster. Returns the server to remove, and the claims that lose their volumes.
+async fn check(
+    arguments: &NodeRemoveArgs,
+    client: &Client,
+    host: Option<&Host>,
+) -> Result<(Option<MemberInfo>, Vec<String>)> {
+    let (name, cluster) = (&arguments.name, Cluster::read(client).await?);
+    let server = match host.and_then(|host| host.installation.as_ref()) {
+        Some(installation) => installation.server.as_ref().and_then(|server| cluster.member(server.member)),
+        None => {
+            let server = remove_plan::server_of(&cluster, name);
+            remove_plan::check_dead(&cluster, name, server)?;
+            server
+        }
+    };
+    if let Some(server) = server {
+        remove_plan::check_quorum(&cluster, server)?;
+        if let (Some(host), Some((api, _))) = (host, cluster.api_address()) {
+            remove_plan::check_access(&cluster, server, &resolve(&api).await, &host.addresses)?;
+        }
+    }
+    let claims =
+        remove_plan::stranded_claims(&cluster, name, &client.list(None, &ListParams::all()).await?.items);
+    if !claims.is_empty() && !arguments.abandon_volumes {
+        return message(format!(
+            "only node {name} has the volumes of these claims: {}; move them with `orlop volume move CLAIM --to-node NODE`, delete them, or use --abandon-volumes",
+            claims.join(", ")
+        ));
+    }
+    Ok((server.cloned(), claims))
+}
+
+async fn remove_server(client: &Client, server: &MemberInfo) -> Result<()> {
+    let request = |method, path: String| Client::new_request_with_body(method, &path, "application/json", "");
+    let cluster = Cluster::read(client).await?;
+    let successor = remove_plan::check_quorum(&cluster, server)?;
+    if cluster.member(server.id).is_some_and(|server| server.leader) {
+        client
+            .request_bytes(request(Method::POST, format!("{MEMBERS}/{}/transfer-leader", successor.id))?)
+            .await?;
+    }
+    client.request_bytes(request(Method::DELETE, format!("{MEMBERS}/{}", server.id))?).await?;
+    report!("server {} removed", server.name);
+    if cluster.members.iter().filter(|member| member.id != server.id && is_voter(member)).count() == 2 {
+        report!("warning: a cluster of two servers stops if either fails; add a third one");
+    }
+    Ok(())
+}

@@ -1,0 +1,101 @@
+//! Decides whether a node can be removed without losing data or the quorum.
+
+use std::net::IpAddr;
+
+use api_typed::node::is_node_ready;
+use api_typed::object::Object as _;
+use api_typed::storage::{claim_ref, volume_node_affinity};
+use apiserver_core::admin_api::MemberInfo;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use kubectl::error::{Result, message};
+
+use super::cluster::{Cluster, is_other_machine, is_voter};
+use super::host::{HostFacts, Installation};
+use crate::join::is_same_cluster;
+
+/// Returns the installation of a host, after checking that the host is the node `name` of this cluster. `None` if an
+/// earlier command has cleaned the host.
+pub fn identify(cluster: &Cluster, name: &str, facts: &HostFacts) -> Result<Option<Installation>> {
+    let (node, installation) = (cluster.node(name), facts.installation()?);
+    let problem = match &installation {
+        Some(it) if !is_same_cluster(&it.ca, &cluster.ca) => "it belongs to another cluster".to_owned(),
+        Some(it) if it.node != name => format!("it is node {}", it.node),
+        _ if node.is_some_and(|node| is_other_machine(node, facts.get("machine-id"))) => {
+            "its machine ID is not that of the Node".to_owned()
+        }
+        _ => return Ok(installation),
+    };
+    message(format!(
+        "the host is not node {name}: {problem}. Name the right one with --ssh, or use --dead if it is gone"
+    ))
+}
+
+/// Returns the server on the host of the node `name`, as far as the cluster knows.
+pub fn server_of<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a MemberInfo> {
+    let host = cluster.network.hosts.iter().find(|host| host.name == name);
+    let server = host.map_or(Some(name), |host| host.server.as_deref())?;
+    cluster.members.iter().find(|member| member.name == server)
+}
+
+/// Fails if a host that is said to be gone still works.
+pub fn check_dead(cluster: &Cluster, name: &str, server: Option<&MemberInfo>) -> Result<()> {
+    if cluster.node(name).is_none() && server.is_none() {
+        return message(format!("there is no node or server named {name}; see `orlop get nodes`"));
+    }
+    if cluster.node(name).is_some_and(is_node_ready) || server.is_some_and(|it| it.applied_index.is_some()) {
+        return message(format!(
+            "{name} still counts as running; remove it without --dead, or turn it off and wait until it is NotReady"
+        ));
+    }
+    Ok(())
+}
+
+/// Fails unless a majority of the other voters is reachable. Returns the one that can lead instead of `server`.
+pub fn check_quorum<'a>(cluster: &'a Cluster, server: &MemberInfo) -> Result<&'a MemberInfo> {
+    let others: Vec<&MemberInfo> =
+        cluster.members.iter().filter(|it| it.id != server.id && is_voter(it)).collect();
+    let (reachable, down): (Vec<&MemberInfo>, Vec<&MemberInfo>) =
+        others.iter().partition(|member| member.applied_index.is_some());
+    let name = &server.name;
+    match reachable.iter().max_by_key(|member| member.applied_index) {
+        Some(successor) if reachable.len() > others.len() / 2 => Ok(successor),
+        _ if others.is_empty() => message(format!(
+            "{name} is the only server, and the cluster would be lost with it; add another one with `orlop node add --server` first"
+        )),
+        _ => message(format!(
+            "without {name}, the cluster would lose its quorum, because these servers do not answer: {}; start them, or remove them first with --dead",
+            down.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+        )),
+    }
+}
+
+/// Fails if the kubeconfig reaches the cluster through `server`. `api` has the IP addresses of the kubeconfig's server,
+/// and `host` further ones of the host of `server`.
+pub fn check_access(cluster: &Cluster, server: &MemberInfo, api: &[IpAddr], host: &[IpAddr]) -> Result<()> {
+    let own = cluster.addresses_of(server);
+    // A name for several servers keeps working.
+    if api.is_empty() || !api.iter().all(|ip| host.contains(ip) || own.iter().any(|it| it.ip() == *ip)) {
+        return Ok(());
+    }
+    let others = cluster.members.iter().filter(|member| member.id != server.id);
+    message(format!(
+        "the kubeconfig reaches the cluster through {}; first point it to another server ({}) with `orlop config set-cluster CLUSTER --server https://ADDRESS`",
+        server.name,
+        others.map(|member| format!("{} at {}", member.name, member.address)).collect::<Vec<_>>().join(", ")
+    ))
+}
+
+/// Returns the claims, as `NAMESPACE/NAME`, whose volumes no other node than `name` can use.
+pub fn stranded_claims(cluster: &Cluster, name: &str, volumes: &[PersistentVolume]) -> Vec<String> {
+    let is_stranded = |volume: &PersistentVolume| {
+        if let Some(node) = api_typed::local_volume::node_of(volume) {
+            return node == name;
+        }
+        let affinity = volume_node_affinity(volume);
+        let fits = |node: &&Node| affinity.matches(node.name(), &node.metadata.labels);
+        affinity.terms.is_some() && cluster.nodes.iter().filter(fits).map(|node| node.name()).eq([name])
+    };
+    let claims = volumes.iter().filter(|volume| is_stranded(volume)).filter_map(claim_ref);
+    let text = |field: &Option<String>| field.clone().unwrap_or_default();
+    claims.map(|claim| format!("{}/{}", text(&claim.namespace), text(&claim.name))).collect()
+}

@@ -1,0 +1,32 @@
+# Removes the role $1 with the data directory $2, and leaves the configuration $3. Prints the paths that are left.
+# Only what is known to be disposable is deleted: local volumes, backups and manifests stay.
+data=$(readlink -f "$2")
+output=$(systemctl disable --now "orlop-$1.service" 2>&1) || { echo "$output"; exit 1; }
+if ! flock -n "$data/lock" true; then
+    echo "a server that systemd has not started is running in $data; stop it"
+    exit 1
+fi
+if [ -d "$data/nodes" ]; then
+    output=$(orlop reset --data-dir "$2" 2>&1) || { echo "$output"; exit 1; }
+    echo "$output" | grep -v '^removed node ' || true
+fi
+cd "$data"
+rm -rf --one-file-system store images kubeconfig addresses.json agent.enabled lock
+for node in nodes/*/; do
+    [ -d "$node" ] || continue
+    find "$node" -mindepth 1 -maxdepth 1 ! -name local-volumes ! -name local-snapshots \
+        -exec rm -rf --one-file-system {} +
+done
+[ ! -d nodes ] || find nodes -maxdepth 2 -type d -empty -delete
+# Last, because these identify the host when the command is repeated.
+rm -rf server.json pki
+cd /
+rmdir "$data/manifests" "$2" 2>/dev/null || true
+rm -rf "/etc/systemd/system/orlop-$1.service" /usr/local/bin/orlop /usr/local/bin/.orlop-upload
+if [ -n "$3" ]; then printf %s "$3" >/etc/orlop/config.yaml; else rm -f /etc/orlop/config.yaml; fi
+[ -s "/etc/orlop/$1.env" ] || rm -f "/etc/orlop/$1.env"
+rmdir /etc/orlop 2>/dev/null || true
+systemctl daemon-reload
+for path in "$2"/* /etc/orlop/* /usr/bin/orlop; do
+    [ ! -e "$path" ] || du -sh "$path" | awk -F '\t' '{ print "left on the host: " $2 " (" $1 ")" }'
+done

@@ -1,0 +1,329 @@
+//! Root shell on another host, through one process of the system's `ssh`.
+//!
+//! All scripts and data go to the standard input of that shell. So the user authenticates once, and no secret is in the
+//! arguments of a process. Because a shell reads ahead, nothing is sent before the host has answered the previous step.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use clap::Args;
+use kubectl::error::{Error, Result, message};
+use kubectl::report;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::time::{Instant, timeout};
+
+use super::destination::Destination;
+use crate::token::random_text;
+
+/// Maximum size of the output of one script.
+const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+/// Maximum duration of one script, or of a login with its prompts.
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time between two messages about a long upload.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Options that take precedence over the user's: the host gets no access to this machine, and only runs the shell.
+const FIXED_OPTIONS: [&str; 5] = ["-T", "-a", "-x", "-oClearAllForwardings=yes", "-oRemoteCommand=none"];
+/// Options that `--ssh-option` can override.
+const DEFAULT_OPTIONS: [&str; 2] = ["-oConnectTimeout=20", "-oServerAliveInterval=15"];
+/// Lock that the shell holds until it exits. The file has its process ID.
+const LOCK: &str = "/run/orlop-node.lock";
+
+/// Flags for the SSH connection.
+#[derive(Args, Debug, Default)]
+#[command(next_help_heading = "SSH options")]
+pub struct SshArgs {
+    /// Private key for SSH. Default: the keys of ssh-agent and ~/.ssh/config
+    #[arg(short, long, value_name = "FILE")]
+    identity_file: Option<PathBuf>,
+    /// Option for ssh, such as ProxyJump=bastion. Can be repeated
+    #[arg(long, value_name = "NAME=VALUE")]
+    ssh_option: Vec<String>,
+    /// Read the password for sudo from the first line of stdin, instead of asking for it
+    #[arg(long)]
+    sudo_password_stdin: bool,
+}
+
+/// Whether ssh may offer to accept an unknown host key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostKey {
+    /// As the user has configured.
+    Configured,
+    /// No: the user has not named this destination.
+    MustBeKnown,
+}
+
+/// Shell on another host.
+pub struct Shell {
+    /// Name of the host in messages.
+    label: String,
+    /// Start of the lines that end a step. It is random, so that no banner or log contains it.
+    marker: String,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+    _process: Child,
+}
+
+/// Result of a script.
+#[derive(Debug)]
+pub struct Output {
+    /// Whether its exit status was 0.
+    pub is_success: bool,
+    /// Its stdout and stderr.
+    pub text: String,
+}
+
+/// Returns a word of a POSIX shell with exactly this value.
+fn quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+// === impl SshArgs ===
+
+impl SshArgs {
+    /// Returns the arguments of `ssh` up to the host. Of two values for an option, ssh uses the first.
+    fn arguments(&self, destination: &Destination, host_key: HostKey) -> Vec<std::ffi::OsString> {
+        let mut arguments: Vec<std::ffi::OsString> = FIXED_OPTIONS.map(Into::into).into();
+        if host_key == HostKey::MustBeKnown {
+            arguments.push("-oStrictHostKeyChecking=yes".into());
+        }
+        arguments.extend(self.identity_file.iter().flat_map(|file| ["-i".into(), file.into()]));
+        arguments.extend(self.ssh_option.iter().flat_map(|option| ["-o".into(), option.into()]));
+        arguments.extend(DEFAULT_OPTIONS.map(Into::into));
+        arguments.extend(destination.arguments().into_iter().map(Into::into));
+        arguments
+    }
+
+    /// Returns the name or address that ssh connects to, which differs from the destination for an alias.
+    pub async fn host_name(&self, destination: &Destination) -> Result<String> {
+        let mut command = Command::new("ssh");
+        command.arg("-G").args(self.arguments(destination, HostKey::Configured));
+        let output = command.stdin(Stdio::null()).output().await.map_err(|error| cannot_run(&error))?;
+        match String::from_utf8_lossy(&output.stdout).lines().find_map(|line| line.strip_prefix("hostname "))
+        {
+            Some(name) => Ok(name.trim().trim_end_matches('.').to_ascii_lowercase()),
+            None => message(format!(
+                "ssh rejects its options: {}",
+                String::from_utf8_lossy(&output.stderr).trim()
+            )),
+        }
+    }
+
+    /// Logs in and becomes root. Fails if another `orlop node` command is working on the host.
+    pub async fn connect(&self, destination: &Destination, host_key: HostKey) -> Result<Shell> {
+        let mut command = Command::new("ssh");
+        command.args(self.arguments(destination, host_key)).arg("sh");
+        let mut shell = Shell::start(command, destination.to_string())?;
+        let login = shell.run("id -u", &[]).await.map_err(|_| {
+            Error::Message(format!(
+                "cannot log in to {destination}; check that `ssh` can, with the same options"
+            ))
+        })?;
+        if login.text != "0" {
+            self.become_root(&mut shell).await?;
+        }
+        let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+        shell.step(&format!("export PATH={path} LC_ALL=C; umask 022; cd /")).await?;
+        // The checks of the host explain why other systems are not supported.
+        let lock = format!("! command -v flock || {{ exec 9>>{LOCK}; flock -w 10 9 && echo $$ >{LOCK}; }}");
+        if !shell.step(&lock).await?.is_success {
+            let process = shell.run(&format!("cat {LOCK}"), &[]).await?.text;
+            return message(format!(
+                "another `orlop node` command is working on {destination}; wait for it. If it has lost its connection, end process {process} on the host"
+            ));
+        }
+        Ok(shell)
+    }
+
+    async fn become_root(&self, shell: &mut Shell) -> Result<()> {
+        let (label, marker) = (shell.label.clone(), shell.marker.clone());
+        if !shell.run("command -v sudo", &[]).await?.is_success {
+            return message(format!("{label} is not root, and the host has no sudo; log in as root"));
+        }
+        let root_shell = quote(&format!("echo; echo {marker} 0; exec sh"));
+        if shell.run("sudo -k -n sh -c :", &[]).await?.is_success {
+            shell.send(format!("exec sudo -n sh -c {root_shell}\n").as_bytes()).await?;
+            return shell.receive().await.map(drop);
+        }
+        let password = self.sudo_password(&label)?;
+        // A wrong password must not end the shell. `printf` is built in, so no process has the password as an argument.
+        let check = shell.run("printf '%s\\n' \"$1\" | sudo -k -S -p '' sh -c :", &[&password]).await?;
+        if !check.is_success {
+            return message(format!("cannot become root on {label} with sudo: {}", check.text));
+        }
+        shell.send(format!("echo {marker} 0; exec sudo -k -S -p '' sh -c {root_shell}\n").as_bytes()).await?;
+        shell.receive().await?;
+        shell.send(format!("{password}\n").as_bytes()).await?;
+        shell.receive().await.map(drop)
+    }
+
+    fn sudo_password(&self, label: &str) -> Result<String> {
+        if self.sudo_password_stdin {
+            let line = std::io::stdin().lines().next().transpose()?;
+            return line.ok_or_else(|| Error::Message("--sudo-password-stdin: stdin is empty".to_owned()));
+        }
+        kubectl::read_password(&format!("Password for sudo on {label}: "))?.ok_or_else(|| {
+            Error::Message(format!(
+                "sudo on {label} needs a password; use a terminal or --sudo-password-stdin"
+            ))
+        })
+    }
+}
+
+fn cannot_run(error: &std::io::Error) -> Error {
+    Error::Message(format!("cannot run ssh: {error}; install the client of OpenSSH"))
+}
+
+// === impl Shell ===
+
+impl Shell {
+    fn start(mut command: Command, label: String) -> Result<Shell> {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut process = command.spawn().map_err(|error| cannot_run(&error))?;
+        let (Some(input), Some(output)) = (process.stdin.take(), process.stdout.take()) else {
+            return message("cannot connect to the input and output of ssh");
+        };
+        let marker = format!("orlop-{}", random_text(16));
+        Ok(Shell { label, marker, input, output: BufReader::new(output), _process: process })
+    }
+
+    /// Runs a script with `set -e` and these arguments. Once it has started, a lost connection does not stop it.
+    pub async fn run(&mut self, script: &str, arguments: &[&str]) -> Result<Output> {
+        self.step(&Self::captured(&format!("{} </dev/null", Self::subshell(script, arguments)))).await
+    }
+
+    /// Like [`Shell::run`], but returns only the output, and fails with `cannot {action}` if the script does.
+    pub async fn check(&mut self, action: &str, script: &str, arguments: &[&str]) -> Result<String> {
+        let output = self.run(script, arguments).await?;
+        self.require(action, output)
+    }
+
+    /// Like [`Shell::check`], with `data` as the standard input of the script.
+    pub async fn upload(
+        &mut self,
+        action: &str,
+        script: &str,
+        arguments: &[&str],
+        data: &[u8],
+    ) -> Result<()> {
+        // What the script does not read must never reach the shell, which would run it.
+        let source = format!("{{ head -c {} || kill -9 $$; }}", data.len());
+        let sink =
+            format!("{{ {}; status=$?; cat >/dev/null; exit $status; }}", Self::subshell(script, arguments));
+        let (command, marker) = (Self::captured(&format!("{source} | {sink}")), self.marker.clone());
+        self.send(format!("{{ echo {marker} 0; {command}; echo {marker} $?; }}\n").as_bytes()).await?;
+        self.receive().await?;
+        let (mut sent, mut reported) = (0, Instant::now());
+        for chunk in data.chunks(1 << 16) {
+            self.send(chunk).await?;
+            sent += chunk.len();
+            if reported.elapsed() >= PROGRESS_INTERVAL {
+                report!("  {} of {} MiB", sent >> 20, data.len() >> 20);
+                reported = Instant::now();
+            }
+        }
+        let output = self.receive().await?;
+        self.require(action, output).map(drop)
+    }
+
+    fn require(&self, action: &str, output: Output) -> Result<String> {
+        if output.is_success {
+            Ok(output.text)
+        } else {
+            message(format!("cannot {action} on {}:\n{}", self.label, output.text))
+        }
+    }
+
+    fn subshell(script: &str, arguments: &[&str]) -> String {
+        let arguments: Vec<String> = arguments.iter().map(|argument| quote(argument)).collect();
+        format!("(set -e -- {}\n{script}\n) 2>&1 9>&-", arguments.join(" "))
+    }
+
+    /// Delays the output of a command until its end, so that it gets no SIGPIPE.
+    fn captured(command: &str) -> String {
+        format!("output=$( {command} ); status=$?; printf '%s\\n' \"$output\"; (exit $status)")
+    }
+
+    /// Runs a command in the shell itself. Because of the braces, a truncated command is a syntax error.
+    async fn step(&mut self, command: &str) -> Result<Output> {
+        let marker = self.marker.clone();
+        self.send(format!("{{ echo; echo {marker} 0; {command}; echo {marker} $?; }}\n").as_bytes()).await?;
+        // This skips what the user's startup files have printed.
+        self.receive().await?;
+        self.receive().await
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> Result<()> {
+        let sending = async {
+            self.input.write_all(bytes).await?;
+            self.input.flush().await
+        };
+        if matches!(timeout(STEP_TIMEOUT, sending).await, Ok(Ok(()))) { Ok(()) } else { Err(self.lost()) }
+    }
+
+    /// Returns the output up to the next marker.
+    async fn receive(&mut self) -> Result<Output> {
+        let (deadline, mut text) = (Instant::now() + STEP_TIMEOUT, String::new());
+        let mut output = (&mut self.output).take(MAX_OUTPUT_BYTES);
+        loop {
+            let mut line = Vec::new();
+            match tokio::time::timeout_at(deadline, output.read_until(b'\n', &mut line)).await {
+                Ok(Ok(1..)) => {}
+                Ok(_) => return Err(self.lost()),
+                Err(_) => return message(format!("{} has not answered for {STEP_TIMEOUT:?}", self.label)),
+            }
+            let line = String::from_utf8_lossy(&line);
+            if let Some(status) = line.strip_prefix(&self.marker) {
+                return Ok(Output { is_success: status.trim() == "0", text: text.trim_end().to_owned() });
+            }
+            text.push_str(&line);
+        }
+    }
+
+    fn lost(&self) -> Error {
+        Error::Message(format!("lost the connection to {}; repeat the command to continue", self.label))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct TestCli {
+        #[command(flatten)]
+        ssh: SshArgs,
+    }
+
+    #[test]
+    fn options_of_the_user_override_only_the_defaults() {
+        let cli = TestCli::parse_from(["t", "--identity-file", "key", "--ssh-option", "ConnectTimeout=1"]);
+        let arguments = cli.ssh.arguments(&"root@a".parse().unwrap(), HostKey::MustBeKnown);
+        assert_eq!(
+            arguments.join(" ".as_ref()),
+            "-T -a -x -oClearAllForwardings=yes -oRemoteCommand=none -oStrictHostKeyChecking=yes -i key \
+             -o ConnectTimeout=1 -oConnectTimeout=20 -oServerAliveInterval=15 -l root -- a"
+        );
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn banners_arguments_and_unread_data_are_never_run_or_returned() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "printf 'Welcome, without a newline'; exec sh"]);
+        let mut shell = Shell::start(command, "a".to_owned()).unwrap();
+        let hostile = "'; exit 3\n$(exit 4) \\";
+        assert_eq!(shell.check("print", "printf %s \"$1\"", &[hostile]).await.unwrap(), hostile);
+        let data = b"exit 5\n".repeat(100_000);
+        let error = shell.upload("write", "echo full >&2; false; true", &[], &data).await.unwrap_err();
+        assert_eq!(error.to_string(), "cannot write on a:\nfull");
+        shell.upload("count", "[ $(wc -c) = $1 ]", &["700000"], &data).await.unwrap();
+        assert!(!shell.run("false; true", &[]).await.unwrap().is_success);
+        assert!(
+            shell.run("kill -9 $$", &[]).await.unwrap_err().to_string().starts_with("lost the connection")
+        );
+    }
+}

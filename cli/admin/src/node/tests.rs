@@ -1,0 +1,186 @@
+//! Tests of the decisions of `node add` and `node remove`.
+
+use apiserver_core::admin_api::MemberInfo;
+use kubectl::error::Result;
+use serde_json::{Value, from_value, json};
+
+use super::add_plan::{self, Request};
+use super::cluster::Cluster;
+use super::host::HostFacts;
+use super::remove_plan;
+
+const FRESH: &str =
+    "system=Linux\nsystemd=yes\nhostname=New\nmachine-id=m\nfree-server=9999999\nfree-agent=9999999\n";
+
+fn ca(key: &str, content: &str) -> String {
+    format!("{key}-----BEGIN CERTIFICATE-----\n{key}{content}\n{key}-----END CERTIFICATE-----\n")
+}
+
+fn facts(more: &str) -> HostFacts {
+    HostFacts::parse(&format!("{FRESH}{more}"))
+}
+
+fn agent(name: &str, content: &str) -> String {
+    format!("agent-node={name}\n{}", ca("agent-node-ca=", content))
+}
+
+fn server(name: &str, member: u64) -> String {
+    let file = json!({"name": name, "member": member, "address": "10.0.0.1:6443", "joined": member > 1});
+    format!("server={file}\n{}", ca("server-ca=", "AAAA"))
+}
+
+/// Returns a cluster with the ready nodes a and w, and the servers a, b, …: `+` is a voter, `-` a voter that is down,
+/// and `l` a learner that is down.
+fn cluster(servers: &str) -> Cluster {
+    let node = |name: &str| {
+        let status =
+            json!({"conditions": [{"type": "Ready", "status": "True"}], "nodeInfo": {"machineID": "m"}});
+        from_value(
+            json!({"metadata": {"name": name, "labels": {"host": name, "zone": "z"}}, "status": status}),
+        )
+    };
+    let member = |((state, id), name): ((char, u64), char)| MemberInfo {
+        id,
+        name: name.to_string(),
+        address: format!("10.0.0.{id}:6443"),
+        role: if state == 'l' { "learner" } else { "voter" }.to_owned(),
+        leader: id == 1,
+        applied_index: (state == '+').then_some(1),
+        available_bytes: None,
+    };
+    Cluster {
+        url: "https://api.example.com:6443/".to_owned(),
+        ca: ca("", "AAAA"),
+        nodes: vec![node("a").unwrap(), node("w").unwrap()],
+        members: servers.chars().zip(1..).zip('a'..).map(member).collect(),
+        network: Default::default(),
+    }
+}
+
+#[track_caller]
+fn check<T: std::fmt::Debug>(result: Result<T>, expected: &str) {
+    let text = result.map_or_else(|error| error.to_string(), |value| format!("ok {value:?}"));
+    assert!(text.contains(expected), "{text}");
+}
+
+#[test]
+fn fresh_host_is_checked_before_it_is_installed() {
+    let cluster = cluster("+-l");
+    let plan = |is_server, name, more: &str| {
+        add_plan::plan(Request { is_server, name }, &facts(more), Some(&cluster))
+    };
+    check(plan(false, None, ""), r#"role: Agent, node: "new""#);
+    check(add_plan::plan(Request::default(), &facts(""), None), "role: Server");
+    check(plan(false, None, "system=Darwin"), "need Linux");
+    check(plan(false, None, "systemd="), "does not run systemd");
+    check(plan(false, None, "free-agent=2048"), "has 2 MiB free");
+    check(plan(false, None, "free-agent="), "cannot read the free space");
+    check(plan(false, None, "hostname=my_host"), "not a valid name");
+    check(plan(false, None, "hostname=w"), "already has a node or server named w");
+    check(plan(true, Some("b"), ""), "already has a node or server named b");
+    check(plan(true, Some("c"), ""), "is_installed: false");
+    check(plan(true, None, "listening=192B"), "port 6443 of the host is in use");
+    check(plan(true, None, "listening=192B\nconfig=port: 7443"), "port: 7443");
+    check(plan(false, None, "config=node-name: x"), r#"node: "x""#);
+    check(plan(false, Some("y"), "config=node-name: x"), "sets the name x instead of y");
+    check(plan(false, None, "config=data-dir: /srv"), "sets data-dir");
+    check(plan(false, None, "join-flags=yes"), "sets ORLOP_JOIN");
+    check(plan(false, None, "server-node=node-1"), "local cluster");
+}
+
+#[test]
+fn installed_host_continues_only_as_what_it_is() {
+    let cluster = cluster("++");
+    let plan = |is_server, name, more: &str| {
+        add_plan::plan(Request { is_server, name }, &facts(more), Some(&cluster))
+    };
+    let first = |more: &str| add_plan::plan(Request::default(), &facts(more), None);
+    check(plan(false, None, &agent("w", "AAAA")), "is_installed: true");
+    check(plan(false, None, &agent("w", "BBBB")), "of another cluster");
+    check(plan(true, None, &agent("w", "AAAA")), "to make it a server");
+    check(plan(false, Some("x"), &agent("w", "AAAA")), "to rename it");
+    check(plan(false, None, &(agent("w", "AAAA") + "machine-id=other")), "another machine has that name");
+    check(plan(false, None, &server("a", 1)), "role: Server");
+    check(plan(true, None, &server("c", 3)), "was removed from the cluster");
+    check(first(&server("a", 1)), "is_installed: true");
+    check(first(&server("b", 2)), "of another cluster");
+    check(first(&agent("w", "AAAA")), "of another cluster");
+}
+
+#[test]
+fn host_tries_every_known_address_of_the_servers_except_loopback() {
+    let mut cluster = cluster("+");
+    let endpoints = ["10.0.0.1:51843", "[2001:db8::1]:51843"];
+    let hosts = json!([{"server": "a", "endpoints": endpoints}, {"endpoints": ["10.0.0.9:1"]}]);
+    cluster.network = from_value(json!({"hosts": hosts})).unwrap();
+    assert_eq!(
+        add_plan::join_addresses(&cluster),
+        ["api.example.com:6443", "10.0.0.1:6443", "[2001:db8::1]:6443"]
+    );
+    cluster.url = "https://[::1]:6443".to_owned();
+    assert_eq!(add_plan::join_addresses(&cluster), ["10.0.0.1:6443", "[2001:db8::1]:6443"]);
+}
+
+#[test]
+fn only_the_host_of_the_node_is_cleaned() {
+    let identify = |more: &str| remove_plan::identify(&cluster("+"), "w", &facts(more));
+    check(identify(&agent("w", "AAAA")), "ok Some");
+    check(identify(""), "ok None");
+    check(identify(&server("a", 1)), "it is node a");
+    check(identify(&agent("w", "BBBB")), "another cluster");
+    check(identify(&(agent("w", "AAAA") + "machine-id=other")), "machine ID");
+}
+
+#[test]
+fn server_is_removed_only_if_the_others_have_a_quorum() {
+    let lost = "would lose its quorum";
+    for (servers, expected) in [
+        ("+", "only server"),
+        ("+l", "only server"),
+        ("++", "ok"),
+        ("++-", lost),
+        ("-++", "ok"),
+        ("+++-", "ok"),
+        ("+++--", lost),
+    ] {
+        let cluster = cluster(servers);
+        check(remove_plan::check_quorum(&cluster, &cluster.members[0]), expected);
+    }
+}
+
+#[test]
+fn running_host_is_not_dead() {
+    let cluster = cluster("++-");
+    let dead = |name| remove_plan::check_dead(&cluster, name, remove_plan::server_of(&cluster, name));
+    check(dead("w"), "still counts as running");
+    check(dead("b"), "still counts as running");
+    check(dead("c"), "ok ()");
+    check(dead("x"), "there is no node");
+}
+
+#[test]
+fn server_of_the_kubeconfig_is_not_removed() {
+    let cluster = cluster("++");
+    let (private, public, other) = ([10, 0, 0, 1].into(), [203, 0, 113, 1].into(), [10, 0, 0, 2].into());
+    let access = |api: &[_]| remove_plan::check_access(&cluster, &cluster.members[0], api, &[public]);
+    check(access(&[private]), "b at 10.0.0.2:6443");
+    check(access(&[public]), "through a");
+    check(access(&[public, other]), "ok ()");
+}
+
+#[test]
+fn claims_that_no_other_node_can_use_are_stranded() {
+    let volume = |claim: Value, key: &str, value: &str| {
+        let terms = json!([{"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]}]);
+        let spec = json!({"claimRef": claim, "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}});
+        from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+    };
+    let claim = |name: &str| json!({"namespace": "n", "name": name});
+    let volumes = [
+        volume(claim("here"), "host", "w"),
+        volume(claim("there"), "host", "a"),
+        volume(claim("zonal"), "zone", "z"),
+        volume(Value::Null, "host", "w"),
+    ];
+    assert_eq!(remove_plan::stranded_claims(&cluster("+"), "w", &volumes), ["n/here"]);
+}
