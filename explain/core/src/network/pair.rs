@@ -1,6 +1,7 @@
 //! Combines the two directions between two hosts into one path, with its reason and what to do about it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 
 use overlay::status::{HostStatus, NetworkStatus, NoDirectPath, PathKind, PeerReport};
 use serde::Serialize;
@@ -234,6 +235,10 @@ fn explain(reason: NoDirectPath, from: &HostStatus, to: &HostStatus) -> (String,
 }
 
 fn with_endpoints(host: &HostStatus) -> String {
-    let endpoints: Vec<String> = host.endpoints.iter().take(MAX_ENDPOINTS).map(ToString::to_string).collect();
+    // Behind NAT, other hosts send to the address of the router.
+    let is_private = |it: &&SocketAddr| matches!(it.ip(), IpAddr::V4(address) if address.is_private());
+    let has_public = !host.endpoints.iter().all(|it| is_private(&it));
+    let endpoints = host.endpoints.iter().filter(|it| !has_public || !is_private(it));
+    let endpoints: Vec<String> = endpoints.take(MAX_ENDPOINTS).map(ToString::to_string).collect();
     if endpoints.is_empty() { host.name.clone() } else { format!("{} ({})", host.name, endpoints.join(", ")) }
 }
