@@ -21,11 +21,11 @@ fn test_part<'a>(path: &Path, text: &'a str) -> &'a str {
     if is_test_file { text } else { text.split_once("mod tests {").map_or("", |(_, tests)| tests) }
 }
 
-/// Returns the names of the long flags in the test code of a Rust file or a transcript, without those in comments.
+/// Returns the names of the long flags in the test code of a Rust file, script or transcript, without those in comments.
 fn flags_in(path: &Path, text: &str) -> BTreeSet<String> {
     let comment = match path.extension().and_then(|extension| extension.to_str()) {
         Some("rs") => "//",
-        Some("txt") => "#",
+        Some("txt" | "sh") => "#",
         _ => return BTreeSet::new(),
     };
     let mut flags = BTreeSet::new();

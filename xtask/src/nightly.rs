@@ -38,6 +38,7 @@ const STAGES: &[Stage] = &[
         run: certificates,
     },
     Stage { name: "vm", needs: &[&[ROOT, QEMU, DEBOOTSTRAP, E2FSCK]], run: vm },
+    Stage { name: "node-add", needs: &[CONTAINERS, &[IP, NFT, PYTHON, SSHD, UNSHARE]], run: node_add },
     Stage { name: "simulator", needs: &[&[GIT]], run: simulator },
     Stage {
         name: "load",
@@ -160,6 +161,10 @@ fn gateway_api() -> Result<()> {
     let kubectl = programs::kubectl().context("kubectl is not installed")?;
     let path = kubectl.parent().map(Path::to_owned).into_iter().chain(programs::search_path());
     execute(script("e2e/gateway-api/run").arg(orlop).env("PATH", std::env::join_paths(path)?))
+}
+
+fn node_add() -> Result<()> {
+    execute(script("e2e/networks/tests/node-add.sh").arg(cargo::build_orlop("release")?))
 }
 
 fn vm() -> Result<()> {

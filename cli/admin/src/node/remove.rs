@@ -40,7 +40,7 @@ pub struct NodeRemoveArgs {
     /// Host to log in to: [USER@]HOST[:PORT]. Default: the one through which the node was added
     #[arg(long = "ssh", value_name = "DESTINATION")]
     destination: Option<Destination>,
-    /// The host is off for good: do not drain the node, and do not log in to it
+    /// The host is permanently off: do not drain the node, and do not log in to it
     #[arg(long, conflicts_with = "destination")]
     dead: bool,
     /// Remove the node although claims have their volumes on it. Their files stay on the host

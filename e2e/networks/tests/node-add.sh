@@ -1,14 +1,14 @@
 #!/bin/bash
-# node-add ORLOP [SITE...]: builds a cluster with `orlop node add` from a laptop, and removes hosts from it again.
+# node-add.sh ORLOP [SITE...]: builds a cluster with `orlop node add` from a laptop, and removes hosts from it again.
 # Needs root, openssh-server and sudo. The sites have the hosts a, b, c, w and laptop; all must be able to reach a.
 set -euo pipefail
 
-orlop=$(realpath "${1:?usage: node-add ORLOP [SITE...]}")
+orlop=$(realpath "${1:?usage: node-add.sh ORLOP [SITE...]}")
 shift
 (($#)) || set -- a=cloud b=cloud c=public w,laptop=public
 LAB_DIR=$(mktemp -d)
 export LAB_DIR
-lab=$(dirname "$(realpath "$0")")/lab
+lab=$(dirname "$(realpath "$0")")/../lab
 cd /
 "$lab" up --owner $$ "$@" >/dev/null
 declare -A ip
@@ -44,6 +44,7 @@ on w 'test ! -e /etc/orlop; test -z "$(ls -A /usr/local/bin | grep orlop)"'
 
 echo '== sudo with a password, and repetition'
 on w 'useradd -M -d / ann; echo "ann:it is'\''secret" | chpasswd; echo "ann ALL=(ALL) ALL" >/etc/sudoers.d/ann'
+# The SSH server reads the authorized key as the user.
 chmod 711 "$LAB_DIR"
 refuses 'needs a password' node add "ann@${ip[w]}" </dev/null
 refuses 'cannot become root' node add "ann@${ip[w]}" --sudo-password-stdin <<<wrong
