@@ -1,4 +1,4 @@
-//! `orlop node`: adds hosts to a cluster and removes them, through the system's `ssh` (ADR 050).
+//! `orlop node`: adds hosts to a cluster and removes them, through the system's `ssh` (ADR 049).
 //!
 //! `add` and `remove` have the steps. What they decide is in `add_plan`, `remove_plan`, `host_config` and `kubeconfig`.
 
