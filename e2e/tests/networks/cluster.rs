@@ -39,6 +39,8 @@ pub struct Cluster {
     pub plan: Plan,
     /// Whether durations are checked.
     pub is_measured: bool,
+    /// Time from the start of the last node until all pods were connected.
+    pub join_time: Duration,
     missed_limits: RefCell<Vec<String>>,
 }
 
@@ -66,7 +68,13 @@ impl Plan {
 
     fn execute(self, is_measured: bool, test: impl FnOnce(&Cluster) -> Result<()>) -> Result<()> {
         let lab = Lab::up(self.sites)?;
-        let cluster = Cluster { lab, plan: self, is_measured, missed_limits: RefCell::default() };
+        let mut cluster = Cluster {
+            lab,
+            plan: self,
+            is_measured,
+            join_time: Duration::ZERO,
+            missed_limits: RefCell::default(),
+        };
         let outcome = cluster.start().and_then(|()| test(&cluster));
         outcome.map_err(|error| anyhow::anyhow!("{}: {error:#}\n{}", self.sites, cluster.logs()))?;
         let missed = cluster.missed_limits.take();
@@ -78,7 +86,7 @@ impl Plan {
 // === impl Cluster ===
 
 impl Cluster {
-    fn start(&self) -> Result<()> {
+    fn start(&mut self) -> Result<()> {
         self.start_unit("a", "server", "")?;
         // Creates the DaemonSet, so that the other nodes start their pods when they join.
         self.wait_for_traffic()?;
@@ -95,7 +103,7 @@ impl Cluster {
             Ok(())
         })?;
         self.wait_for_traffic()?;
-        self.record("from the last join until all pods are connected", joined.elapsed(), 10);
+        self.join_time = joined.elapsed();
         self.wait_for_paths()
     }
 

@@ -34,7 +34,10 @@ const ALL: &[Plan] = &[
 /// Tests all topologies, also after one has failed.
 pub fn each() -> Result<()> {
     let test = |plan: &Plan| {
-        plan.measure(|cluster| encryption::check_no_clear_text(cluster, &cluster.pods()?, "a-router"))
+        plan.measure(|cluster| {
+            cluster.record("from the last join until all pods are connected", cluster.join_time, 10);
+            encryption::check_no_clear_text(cluster, &cluster.pods()?, "a-router")
+        })
     };
     let errors: Vec<_> = ALL.iter().filter_map(|plan| test(plan).err()).map(|it| format!("{it:#}")).collect();
     ensure!(errors.is_empty(), "{}", errors.join("\n"));
