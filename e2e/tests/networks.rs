@@ -21,7 +21,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use e2e::harness::{self, Case, Threads};
-use preconditions::LIBFAKETIME;
 
 const TESTS: &[Case] = &[
     ("hosts_anywhere_form_an_encrypted_cluster", &[], anywhere),
@@ -38,7 +37,7 @@ const LONG_TESTS: &[Case] = &[
     ("rebooted_servers_accept_writes_soon", &[], || topologies::THREE_HOMES.measure(changes::reboot_servers)),
     ("keys_are_rotated_and_revoked_soon", &[], changes::keys),
     ("traffic_outlasts_killed_processes", &[], changes::killed_processes),
-    ("host_returns_with_an_earlier_clock", &[LIBFAKETIME], changes::earlier_clock),
+    ("host_returns_with_an_earlier_clock", &[], changes::earlier_clock),
     ("tunnel_costs_no_more_than_wireguard_go", &[], cost::compare),
 ];
 

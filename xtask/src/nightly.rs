@@ -50,11 +50,7 @@ const STAGES: &[Stage] = &[
         needs: &[CONTAINERS, &[IP, UNSHARE, E2FSCK, MARIADB, PGBENCH, REDIS]],
         run: operations,
     },
-    Stage {
-        name: "networks",
-        needs: &[CONTAINERS, &[GO, IP, LIBFAKETIME, NFT, PYTHON, UNSHARE]],
-        run: networks,
-    },
+    Stage { name: "networks", needs: &[CONTAINERS, &[GO, IP, NFT, PYTHON, UNSHARE]], run: networks },
     Stage { name: "backups", needs: &[CONTAINERS, &[GIT, KUBECTL, LOOP_DEVICES]], run: backups },
     Stage { name: "web", needs: &[CONTAINERS, &[CHROMIUM, GO, NODE]], run: web },
     Stage { name: "fuzz", needs: &[&[CXX]], run: fuzz },

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use e2e::wait::eventually;
 use overlay::status::PathKind;
-use preconditions::programs;
 
 use crate::cluster::{self, Cluster, Plan, pairs};
 use crate::topologies::{HOMES, PUBLIC};
@@ -163,22 +162,21 @@ pub fn killed_processes() -> Result<()> {
 
 /// Peers reject a handshake whose timestamp is before that of the previous one.
 pub fn earlier_clock() -> Result<()> {
-    let library = programs::libfaketime().context("libfaketime is not installed")?;
-    let settings = format!(
-        "[Service]\nEnvironment=LD_PRELOAD={} FAKETIME=-1h FAKETIME_DONT_FAKE_MONOTONIC=1 \
-         FAKETIME_DISABLE_SHM=1 NO_FAKE_STAT=1",
-        library.display()
-    );
+    let (source, library) =
+        (concat!(env!("CARGO_MANIFEST_DIR"), "/networks/earlier_clock.c"), "/var/lib/clock.so");
     HOMES.measure(|cluster| {
-        let (lab, dir) = (&cluster.lab, "/etc/systemd/system/orlop-agent.service.d");
-        lab.run("b", &format!("mkdir {dir}; echo '{settings}' > {dir}/clock.conf"))?;
+        let lab = &cluster.lab;
+        lab.run(
+            "b",
+            &format!("cc -shared -fPIC -o {library} '{source}'; echo {library} > /etc/ld.so.preload"),
+        )?;
         lab.command(&["reboot", "b"])?;
         let booted = Instant::now();
         eventually("the pod runs again", || lab.process("b", "environ", "LAB_POD=1"))?;
         cluster.wait_for_traffic()?;
         cluster.record("from the reboot until all pods are connected", booted.elapsed(), 15);
         let libraries = std::fs::read_to_string(lab.wireguard_process("b")?.join("maps"))?;
-        ensure!(libraries.contains("libfaketime"), "the WireGuard process has the real clock");
+        ensure!(libraries.contains(library), "the WireGuard process has the real clock");
         cluster.wait_for_paths()
     })
 }
