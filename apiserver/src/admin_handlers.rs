@@ -106,7 +106,7 @@ impl ServerState {
             (&Method::POST, admin_api::JOIN_NODE, _) => self.join_node(&parse_body(request)?, caller).await,
             (&Method::POST, admin_api::JOIN_SERVER, _) => self.join_server(parse_body(request)?).await,
             (&Method::POST, admin_api::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
-            (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.network_status())),
+            (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.relay.status())),
             (&Method::POST, admin_api::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
             (&Method::GET, _, Some("")) => Ok(json_response(
                 &self.store.members().await.into_iter().map(to_member_info).collect::<Vec<_>>(),

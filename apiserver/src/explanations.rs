@@ -158,7 +158,7 @@ impl Source for ServerSource<'_> {
     fn network(&self) -> (NetworkStatus, Vec<String>) {
         // Asking for the roles could take a second, so a server that is still a learner counts as a voter.
         let servers = self.state.store.membership().iter().map(|(_, member)| member.name.clone()).collect();
-        (self.state.network_status(), servers)
+        (self.state.relay.status(), servers)
     }
 }
 

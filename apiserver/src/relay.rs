@@ -17,7 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use store::{KvEvent, Observer, Snapshot, Store};
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::server_state::ServerState;
+use crate::tls::TlsConfig;
 
 pub(crate) use connection::serve;
 
@@ -99,42 +99,10 @@ impl Relay {
         }
     }
 
-    /// Returns the address of the server `name` in the overlay network, if its node's WireGuard process runs.
-    pub(crate) fn api_address(&self, name: &str) -> Option<SocketAddr> {
-        let list = self.peers.borrow().clone();
-        let (node, host) = list.node_of_server(name)?;
-        let seen_at = self.reports.lock().get(node).map_or(self.started_at, |(_, at)| *at);
-        host.api_address().filter(|_| seen_at.elapsed() < OVERLAY_TIMEOUT)
-    }
-}
-
-/// Updates the peer list, and the overlay addresses in the server's certificate, until the server stops.
-pub(crate) async fn run(state: Arc<ServerState>) {
-    let relay = &state.relay;
-    let follow = async {
-        loop {
-            let (list, member) = (relay.peers.borrow().clone(), relay.store.leadership().borrow().member);
-            let own = list.servers.iter().find(|server| server.member == member);
-            if let Some((_, host)) = own.and_then(|server| list.node_of_server(&server.name))
-                && let Err(error) = state.tls.set_overlay_addresses(&host.addresses)
-            {
-                tracing::warn!(%error, "cannot add the overlay addresses to the server certificate");
-            }
-            relay.changed.notified().await;
-            relay.update();
-            tokio::time::sleep(UPDATE_DELAY).await;
-        }
-    };
-    state.stop.run_until_cancelled(follow).await;
-}
-
-// === impl ServerState ===
-
-impl ServerState {
     /// Returns the hosts of the overlay network, with their last reports to this server.
-    pub(crate) fn network_status(&self) -> NetworkStatus {
-        let list = self.relay.peers.borrow().clone();
-        let reports = self.relay.reports.lock();
+    pub(crate) fn status(&self) -> NetworkStatus {
+        let list = self.peers.borrow().clone();
+        let reports = self.reports.lock();
         let hosts = list.hosts.iter().map(|(name, host)| {
             let report = reports.get(name);
             HostStatus {
@@ -148,6 +116,30 @@ impl ServerState {
             }
         });
         NetworkStatus { hosts: hosts.collect(), key_generation: list.key_generation }
+    }
+
+    /// Returns the address of the server `name` in the overlay network, if its node's WireGuard process runs.
+    pub(crate) fn api_address(&self, name: &str) -> Option<SocketAddr> {
+        let list = self.peers.borrow().clone();
+        let (node, host) = list.node_of_server(name)?;
+        let seen_at = self.reports.lock().get(node).map_or(self.started_at, |(_, at)| *at);
+        host.api_address().filter(|_| seen_at.elapsed() < OVERLAY_TIMEOUT)
+    }
+}
+
+/// Updates the peer list, and the overlay addresses in the server's certificate. Never returns.
+pub(crate) async fn run(relay: &Relay, tls: &TlsConfig) {
+    loop {
+        let (list, member) = (relay.peers.borrow().clone(), relay.store.leadership().borrow().member);
+        let own = list.servers.iter().find(|server| server.member == member);
+        if let Some((_, host)) = own.and_then(|server| list.node_of_server(&server.name))
+            && let Err(error) = tls.set_overlay_addresses(&host.addresses)
+        {
+            tracing::warn!(%error, "cannot add the overlay addresses to the server certificate");
+        }
+        relay.changed.notified().await;
+        relay.update();
+        tokio::time::sleep(UPDATE_DELAY).await;
     }
 }
 

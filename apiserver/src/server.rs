@@ -208,7 +208,9 @@ impl Server {
         });
         tasks.spawn(oidc.refresh_loop(stop.clone()));
         tasks.spawn(tls.clone().renew_loop(stop));
-        tasks.spawn(relay::run(state.clone()));
+        let shared = state.clone();
+        let updates = async move { relay::run(&shared.relay, &shared.tls).await };
+        tasks.spawn(state.stop.clone().run_until_cancelled_owned(updates));
         let acceptor = Arc::new(ConnectionAcceptor {
             state: state.clone(),
             tls,
