@@ -117,9 +117,9 @@ fn idle_pairs_are_no_fault_in_a_large_cluster() {
 fn texts_of_nodes_are_bounded_and_escaped() {
     let mut status = mesh(&["a", "b"]);
     let hostile = "\x1b[2J\u{202e}".repeat(1000);
-    let stranger =
+    let unknown =
         PeerReport { name: hostile.clone(), ..set(&mut status, "a", "b", relayed(&hostile)).clone() };
-    report(&mut status, "a").peers.push(stranger);
+    report(&mut status, "a").peers.push(unknown);
     report(&mut status, "a").errors = vec![hostile; 100];
     assert_eq!(findings(&status, ""), ["Broken NetworkError a", "Notice Relayed a"]);
     let network = evaluate(&status, "");
