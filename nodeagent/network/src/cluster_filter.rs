@@ -22,7 +22,7 @@ use hostnet::nftables::{
 };
 use hostnet::{Ipv4Net, NetError, netns};
 use network_core::NetworkConfig;
-use network_core::routes::PodRoute;
+use network_core::peers::PodRoute;
 
 use crate::{LINK_PREFIX, NetworkError, ipv4};
 use encryption::Encryption;

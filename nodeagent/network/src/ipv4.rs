@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use hostnet::Ipv4Net;
-use network_core::routes::PodRoute;
+use network_core::peers::PodRoute;
 use network_core::{IpNet, ipam};
 
 use crate::NetworkError;

@@ -34,8 +34,8 @@ use hostnet::{Ipv4Net, NetError};
 use network_core::firewall::pod_traffic;
 use network_core::host_networks::HostNetwork;
 use network_core::ipam::{Exhausted, HostLocalIpam};
+use network_core::peers::PodRoute;
 use network_core::probes::{Peer, ProbeReport};
-use network_core::routes::PodRoute;
 use network_core::{IpNet, NetworkConfig};
 use tokio::sync::{Mutex, RwLock, watch};
 

@@ -7,8 +7,9 @@ use hostnet::icmp::EchoSocket;
 use hostnet::links::Netlink;
 use hostnet::{Ipv4Net, NetError};
 use network_core::host_networks::HostNetwork;
+use network_core::peers::PodRoute;
 use network_core::probes::probe_address;
-use network_core::routes::{PodRoute, ROUND_INTERVAL, RouteProber};
+use network_core::routes::{ROUND_INTERVAL, RouteProber};
 
 use crate::{NetworkError, ROUTE_PROTOCOL, ipv4, is_own_link};
 

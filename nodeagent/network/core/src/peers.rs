@@ -10,7 +10,6 @@ use jiff::Timestamp;
 
 use crate::NetworkConfig;
 use crate::cidr::{IpFamily, overlap};
-use crate::routes::PodRoute;
 
 /// What a node says about its network. In both lists, only the first entry of each IP family counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +22,15 @@ pub struct NodeClaim {
     pub ips: Vec<IpAddr>,
     /// Pod CIDRs.
     pub pod_cidrs: Vec<IpNet>,
+}
+
+/// Route to the pods of another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PodRoute {
+    /// Pod CIDR of the other node.
+    pub cidr: IpNet,
+    /// IP address of the other node, which is the gateway.
+    pub via: IpAddr,
 }
 
 /// Pod network of a node, as the claims of all nodes describe it.

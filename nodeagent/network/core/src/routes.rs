@@ -12,22 +12,13 @@ use ipnet::IpNet;
 
 use crate::NetworkConfig;
 use crate::cidr::IpFamily;
-use crate::peers::{NodeClaim, PeerPlan};
+use crate::peers::{NodeClaim, PeerPlan, PodRoute};
 use crate::probes::probe_address;
 
 /// Time between two rounds of [`RouteProber`].
 pub const ROUND_INTERVAL: Duration = Duration::from_millis(400);
 /// Number of consecutive rounds that add or remove a route.
 const ROUNDS: u8 = 4;
-
-/// Route to the pods of another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PodRoute {
-    /// Pod CIDR of the other node.
-    pub cidr: IpNet,
-    /// IP address of the other node, which is the gateway.
-    pub via: IpAddr,
-}
 
 /// Results of the probes of routes through trusted networks.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use futures::FutureExt;
 use image::{ImageStore, ImageStoreConfig, SelfImage};
 use network::local_network::{self, LocalNetwork, LocalNetworkConfig};
 use network_core::IpNet;
-use network_core::routes::PodRoute;
+use network_core::peers::PodRoute;
 use preconditions::{CONTAINERS, Need, harness};
 use runtime::{EmbeddedRuntime, EmbeddedRuntimeConfig};
 
