@@ -135,6 +135,10 @@ impl PathSelector {
         for (path, candidate) in &mut self.candidates {
             candidate.is_listed = paths.contains(path);
         }
+        // A peer can name other endpoints in each ping.
+        if self.candidates.len() > MAX_CANDIDATES {
+            self.candidates.retain(|path, it| it.is_listed || self.selected == Some(*path));
+        }
         for path in paths {
             self.candidates.entry(*path).or_insert_with(|| Candidate::new(*path, true, now));
         }
@@ -312,5 +316,21 @@ impl PathSelector {
         } else {
             NoDirectPath::NoAnswer
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_that_keeps_naming_new_endpoints_has_few_candidates() {
+        let mut selector = PathSelector::new(Duration::ZERO, 0);
+        for port in 1..1000 {
+            let path = Path::Direct(SocketAddr::from(([192, 0, 2, 1], port)));
+            selector.set_candidates(&BTreeSet::from([path]), Duration::ZERO);
+            assert!(selector.candidates.contains_key(&path));
+            assert!(selector.candidates.len() <= MAX_CANDIDATES + 1);
+        }
     }
 }
