@@ -61,7 +61,16 @@ struct Record {
 
 /// Returns whether `user` is a node that may be in the overlay network.
 pub fn is_admitted(snapshot: &Snapshot, user: &User) -> bool {
-    user.node().is_some_and(|name| node_names::claimed_by(snapshot, name).unwrap_or_default() == user.uid)
+    user.node().is_some_and(|name| has_name(snapshot, name, &user.uid))
+}
+
+/// Returns whether the host with this UID is the node `name`. A certificate of an earlier version has no UID, and so no
+/// claim: it counts while the Node exists.
+fn has_name(snapshot: &Snapshot, name: &str, uid: &str) -> bool {
+    match node_names::claimed_by(snapshot, name) {
+        Some(claim) => claim == uid,
+        None => uid.is_empty() && snapshot.get(&storage_keys::object("", "nodes", "", name)).is_some(),
+    }
 }
 
 /// Returns the transaction that stores what the node `user` says about itself; `None` if that is stored already. At the
@@ -125,9 +134,7 @@ pub fn key_generation(snapshot: &Snapshot) -> u64 {
 /// Returns the peer list.
 pub fn peer_list(snapshot: &Snapshot, config: &OverlayConfig, servers: Vec<Server>) -> PeerList {
     // A restored server takes over the name of its node, and has a new key.
-    let is_current = |(name, record): &(&str, Record)| {
-        node_names::claimed_by(snapshot, name).unwrap_or_default() == record.uid
-    };
+    let is_current = |(name, record): &(&str, Record)| has_name(snapshot, name, &record.uid);
     let host = |(name, Record { uid, id, registration }): (&str, Record)| {
         let server = node_names::server_name(&uid).map(str::to_owned);
         let addresses = config.overlay_cidrs.iter().map(|cidr| address(*cidr, id)).collect();
@@ -171,7 +178,9 @@ pub fn affects_peer_list(event: &KvEvent) -> bool {
     }
     let cidr = |node| json_scan::text(node, &["spec", "podCIDR"]);
     match &event.change {
-        KvChange::Put { value, previous } => cidr(value) != previous.as_deref().and_then(cidr),
+        KvChange::Put { value, previous } => {
+            previous.as_deref().is_none_or(|previous| cidr(value) != cidr(previous))
+        }
         KvChange::Delete { .. } => true,
     }
 }
@@ -285,6 +294,18 @@ mod tests {
         let expected =
             [r#"a Some("s") [10.243.0.1, fd00::1] [10.244.1.0/24]"#, "c None [10.243.0.2, fd00::2] []"];
         assert_eq!(cluster.hosts(), expected);
+    }
+
+    #[test]
+    fn certificate_without_a_uid_is_revoked_with_the_node() {
+        let mut cluster = Cluster::default();
+        let node = storage_keys::object("", "nodes", "", "a");
+        cluster.0.insert(node.clone(), "{}".into());
+        assert_eq!(cluster.register("a", "", &[1]), Ok(true));
+        assert_eq!(cluster.hosts().len(), 1);
+        cluster.0.remove(&node);
+        assert_eq!(cluster.register("a", "", &[1]), Err(RegistrationError::Revoked));
+        assert!(cluster.hosts().is_empty());
     }
 
     #[test]
