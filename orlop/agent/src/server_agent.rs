@@ -91,7 +91,7 @@ impl ServerAgent {
     pub async fn request_identity(&self, client: &Client) -> Result<Option<NodeIdentity>> {
         let existing = join::existing_node(&self.layout())?;
         if let Some(node) = &existing
-            && self.is_accepted(&node.name, &node.file).await
+            && self.is_accepted(&node.name, &node.file).await?
         {
             return Ok(None);
         }
@@ -104,9 +104,14 @@ impl ServerAgent {
     }
 
     /// Returns whether the server accepts the node's identity, and has its Node. After a restore, neither is certain.
-    async fn is_accepted(&self, name: &str, file: &AgentConfig) -> bool {
-        let Ok(client) = file.connect_to(&self.server.local.to_string()) else { return false };
-        client.get::<Node>(None, name).await.is_ok()
+    /// Fails if the server cannot tell: joining again revokes the WireGuard key, which the quorum may need.
+    async fn is_accepted(&self, name: &str, file: &AgentConfig) -> Result<bool> {
+        let Ok(client) = file.connect_to(&self.server.local.to_string()) else { return Ok(false) };
+        match client.get::<Node>(None, name).await {
+            // Without a `Status`, the TLS handshake may have failed.
+            Err(error) if error.status().is_some() && error.is_transient() => Err(error.into()),
+            result => Ok(result.is_ok()),
+        }
     }
 
     /// Saves an identity. The agent must not be running, because it renews the same files.
