@@ -205,13 +205,16 @@ impl Addition<'_> {
         config.with_settings(&settings)
     }
 
-    /// Returns the first address at which the host reaches a server of this cluster.
+    /// Returns the value of `--join`. It begins with an address at which the host reaches a server of this cluster; the
+    /// others serve when the host joins again after that server is gone.
     async fn find_server(&mut self, executable: &str, cluster: &Cluster) -> Result<String> {
         let mut failures = String::new();
-        for address in add_plan::join_addresses(cluster) {
+        let mut addresses = add_plan::join_addresses(cluster);
+        for (index, address) in addresses.clone().into_iter().enumerate() {
             let output = self.shell.run(GET_CA, &[executable, &address, admin_api::CA]).await?;
             if output.is_success && is_same_cluster(&output.text, &cluster.ca) {
-                return Ok(address);
+                addresses[..=index].rotate_right(1);
+                return Ok(addresses.join(","));
             }
             let reason = if output.is_success { "it belongs to another cluster" } else { &output.text };
             failures.push_str(&format!("\n  {address}: {reason}"));
