@@ -13,7 +13,7 @@ use serde::Serialize;
 
 pub(crate) use self::pair::Reports;
 pub use self::pair::{Pair, PathState};
-pub use self::quorum::Quorum;
+pub use self::quorum::{Quorum, depending_on};
 use crate::finding::Finding;
 
 /// State of the overlay network.

@@ -182,6 +182,9 @@ async fn check(
     };
     if let Some(server) = server {
         remove_plan::check_quorum(&cluster, server)?;
+        if host.is_some() {
+            remove_plan::check_relay(&cluster, server)?;
+        }
         if let (Some(host), Some((api, _))) = (host, cluster.api_address()) {
             remove_plan::check_access(&cluster, server, &resolve(&api).await, &host.addresses)?;
         }

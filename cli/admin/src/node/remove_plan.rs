@@ -69,6 +69,21 @@ pub fn check_quorum<'a>(cluster: &'a Cluster, server: &MemberInfo) -> Result<&'a
     }
 }
 
+/// Fails if other hosts need `server` as their relay.
+pub fn check_relay(cluster: &Cluster, server: &MemberInfo) -> Result<()> {
+    let others = cluster.members.iter().filter(|it| it.id != server.id && is_voter(it));
+    let others: Vec<String> = others.map(|member| member.name.clone()).collect();
+    let hosts = explain_core::network::depending_on(&cluster.network, &server.name, &others);
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    message(format!(
+        "these hosts reach the other servers only through {}: {}; first make the API port of another server reachable for them, and check with `orlop status`",
+        server.name,
+        hosts.join(", ")
+    ))
+}
+
 /// Fails if the kubeconfig reaches the cluster through `server`. `api` has the IP addresses of the kubeconfig's server,
 /// and `host` further ones of the host of `server`.
 pub fn check_access(cluster: &Cluster, server: &MemberInfo, api: &[IpAddr], host: &[IpAddr]) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Finds the servers whose loss leaves no majority of voters that reach each other.
 
-use overlay::status::{HostStatus, PathKind};
+use overlay::status::{HostStatus, NetworkStatus, PathKind};
 
 use super::findings::about;
 use super::pair::{Reports, common_relays, relays};
@@ -35,9 +35,7 @@ struct Voter<'a> {
 
 /// Returns the dependency, and a finding for each server that the quorum needs because it is a relay.
 pub(super) fn evaluate<'a>(reports: &Reports<'a>, names: &'a [String]) -> (Quorum, Vec<Finding>) {
-    let host_of =
-        |name: &String| reports.hosts.values().copied().find(|host| host.server.as_ref() == Some(name));
-    let voters: Vec<Voter<'a>> = names.iter().map(|name| Voter { name, host: host_of(name) }).collect();
+    let voters = voters(reports, names);
     if has_quorum(reports, &voters, None) == Link::No {
         return (Quorum::Unknown, Vec::new());
     }
@@ -53,6 +51,29 @@ pub(super) fn evaluate<'a>(reports: &Reports<'a>, names: &'a [String]) -> (Quoru
         }
     }
     (if needed.is_empty() { known } else { Quorum::DependsOn(needed) }, findings)
+}
+
+/// Returns the hosts that need the server `removed` as their relay: the `remaining` voters if they have no quorum
+/// without it, and the nodes that reach no other server. Hosts without a current report are not among them.
+pub fn depending_on(status: &NetworkStatus, removed: &str, remaining: &[String]) -> Vec<String> {
+    let reports = Reports::new(status, &|_| false);
+    let voters = voters(&reports, remaining);
+    let has_quorum = has_quorum(&reports, &voters, Some(removed)) != Link::No;
+    let mut names = if has_quorum { Vec::new() } else { remaining.to_vec() };
+    for host in status.hosts.iter().filter(|host| host.server.is_none()) {
+        let mut paths = voters.iter().filter_map(|voter| reports.direction(host, voter.host?));
+        let has_path = paths.any(|it| matches!(it.path, PathKind::Direct { .. } | PathKind::Plain));
+        if !has_path && relays(host).into_iter().eq([removed]) {
+            names.push(host.name.clone());
+        }
+    }
+    names
+}
+
+fn voters<'a>(reports: &Reports<'a>, names: &'a [String]) -> Vec<Voter<'a>> {
+    let host_of =
+        |name: &String| reports.hosts.values().copied().find(|host| host.server.as_ref() == Some(name));
+    names.iter().map(|name| Voter { name, host: host_of(name) }).collect()
 }
 
 /// Returns whether a voter can be the leader without the server `lost`. Followers need not reach each other.
@@ -81,6 +102,10 @@ fn link<'a>(reports: &Reports<'a>, a: Voter<'a>, b: Voter<'a>, lost: Option<&str
     }
     if is_unreachable {
         return Link::No;
+    }
+    // The WireGuard process of a stopped server still has paths.
+    if is_down(a) || is_down(b) {
+        return Link::Unknown;
     }
     let is_left = |server: &str| Some(server) != lost;
     let survives = |path: &Option<&PathKind>| match path {

@@ -166,6 +166,25 @@ fn relayed_servers_with_another_way_do_not_depend_on_their_relay() {
 }
 
 #[test]
+fn stopped_server_with_working_paths_does_not_make_the_quorum_tolerant() {
+    assert_eq!(evaluate(&mesh(&["s1", "s2", "s3"]), "s3").quorum, Quorum::Unknown);
+}
+
+#[test]
+fn hosts_depend_on_their_only_relay() {
+    let remaining = ["s2", "s3"].map(str::to_owned);
+    assert_eq!(depending_on(&behind_nat(), "s1", &remaining), remaining);
+    assert!(depending_on(&behind_nat(), "s1", &remaining[..1]).is_empty());
+    let mut status = mesh(&["a", "s1", "s2", "s3"]);
+    set(&mut status, "a", "s2", relayed("s1"));
+    assert!(depending_on(&status, "s1", &remaining).is_empty());
+    set(&mut status, "a", "s3", relayed("s1"));
+    assert_eq!(depending_on(&status, "s1", &remaining), ["a"]);
+    report(&mut status, "a").servers.push(connection("s2", false));
+    assert!(depending_on(&status, "s1", &remaining).is_empty());
+}
+
+#[test]
 fn quorum_is_not_called_tolerant_without_reports() {
     assert_eq!(evaluate(&mesh(&["a", "b"]), "").quorum, Quorum::Unknown);
     let mut status = mesh(&["s1", "s2", "s3"]);
