@@ -324,8 +324,8 @@ fn child_of(parent: u32, word: &str) -> Result<i32> {
 fn killed_under_writes() -> Result<()> {
     let dir = ClusterDir::new(1)?;
     let acknowledged = Mutex::new(Vec::new());
-    let total = AtomicUsize::new(0);
     for round in 0..KILLS {
+        let total = AtomicUsize::new(0);
         let cluster = dir.start_hollow()?;
         let api = cluster.api()?;
         let stop = AtomicBool::new(false);
@@ -347,17 +347,20 @@ fn killed_under_writes() -> Result<()> {
                     }
                 });
             }
+            let writing = eventually("ten writes are acknowledged", || {
+                ensure!(total.load(Ordering::Relaxed) >= 10);
+                Ok(())
+            });
             // Kill at a different time in each round.
             std::thread::sleep(Duration::from_millis(300 + 170 * round as u64));
             let killed = cluster.kill();
             stop.store(true, Ordering::Relaxed);
-            killed
+            writing.and(killed)
         })?;
         let cluster = dir.start_hollow()?;
         check_all_exist(&cluster, &acknowledged.lock()).with_context(|| format!("after kill {round}"))?;
         cluster.kill()?;
     }
-    ensure!(total.load(Ordering::Relaxed) > 10 * KILLS, "only {total:?} writes were acknowledged");
     Ok(())
 }
 
