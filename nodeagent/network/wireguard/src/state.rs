@@ -33,7 +33,7 @@ pub(crate) struct Key {
     created: i64,
 }
 
-/// What is known of the other hosts.
+/// Peer list and last working addresses. They are saved, so that a restarted node reaches its peers without a quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct SavedPeers {
