@@ -16,6 +16,8 @@ use super::schedule;
 
 /// Time after which a program counts as hanging. `ORLOP_TIMEOUT_FACTOR` multiplies it.
 const TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// The same for programs in the background, which get little processor time until the others have ended.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 /// Niceness of programs in the background.
 const NICENESS: i32 = 15;
 /// Directory in which all clusters of a host keep their namespaces.
@@ -26,7 +28,8 @@ const STDERR_LINES: usize = 60;
 /// Runs a program with further arguments. `pass` is a part of the names of its log files.
 pub fn run(program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
     let factor = std::env::var("ORLOP_TIMEOUT_FACTOR").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
-    run_within(TIMEOUT * factor, program, pass, arguments)
+    let timeout = if schedule::is_background(&program.name) { BACKGROUND_TIMEOUT } else { TIMEOUT };
+    run_within(timeout * factor, program, pass, arguments)
 }
 
 fn run_within(timeout: Duration, program: &Program, pass: &str, arguments: &[&str]) -> ProgramResult {
