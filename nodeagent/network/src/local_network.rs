@@ -14,10 +14,10 @@ use hostfile::{Access, Durability};
 use nix::sched::CloneFlags;
 use serde::{Deserialize, Serialize};
 
+use cidr_core::overlap;
 use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
 use hostnet::links::{Netlink, VethEnd};
 use hostnet::{Ipv4Net, NetError, netns};
-use network_core::cidr::overlap;
 
 /// Blocks from which the subnet of a bridge is selected, in order of preference. They contain no default pod or service
 /// CIDR of Kubernetes distributions. The last two are not private networks, but no host on the Internet has an address

@@ -1,10 +1,10 @@
 //! CIDRs and DNS domain of a cluster.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Context, Result, bail};
+use cidr_core::{IpNet, overlap};
 use hostnet::Ipv4Net;
-use network_core::cidr::overlap;
 use serde::{Deserialize, Serialize};
 
 /// Prefix length of the pod CIDR of each node.
@@ -98,6 +98,35 @@ impl ClusterNetwork {
             bail!("overlay CIDR {overlay} overlaps {other}; choose another one with --overlay-cidr");
         }
         Ok(())
+    }
+
+    /// Returns the pod CIDRs: one for each IP family of the cluster, the primary one first.
+    ///
+    /// # Errors
+    /// When one is invalid.
+    pub fn pod_cidrs(&self) -> Result<Vec<IpNet>> {
+        Ok(vec![self.pods()?.into()])
+    }
+
+    /// Returns the service CIDRs, in the order of [`Self::pod_cidrs`].
+    ///
+    /// # Errors
+    /// When one is invalid.
+    pub fn service_cidrs(&self) -> Result<Vec<IpNet>> {
+        Ok(vec![self.services()?.into()])
+    }
+
+    /// Returns the CIDRs of the overlay addresses, in the order of [`Self::pod_cidrs`].
+    ///
+    /// # Errors
+    /// When one is invalid.
+    pub fn overlay_cidrs(&self) -> Result<Vec<IpNet>> {
+        Ok(vec![self.overlay()?.into()])
+    }
+
+    /// Returns the Service IPs of the cluster DNS, in the order of [`Self::pod_cidrs`].
+    pub fn dns_ips(&self) -> Vec<IpAddr> {
+        vec![self.cluster_dns.into()]
     }
 
     /// Returns the CIDR of the overlay addresses.

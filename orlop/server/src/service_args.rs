@@ -1,10 +1,10 @@
 //! Flags for the addresses of Services outside the cluster.
 
 use anyhow::{Result, ensure};
+use cidr_core::overlap;
 use clap::Args;
 use controller::{AddressRange, LoadBalancerOptions};
 use hostnet::Ipv4Net;
-use network_core::cidr::overlap;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
+use cidr_core::IpFamily;
 use ipnet::IpNet;
 
 use crate::NetworkConfig;
-use crate::cidr::IpFamily;
 
 const DNS_PORT: u16 = 53;
 

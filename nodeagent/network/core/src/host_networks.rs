@@ -2,9 +2,8 @@
 
 use std::fmt;
 
+use cidr_core::overlap;
 use ipnet::IpNet;
-
-use crate::cidr::overlap;
 
 /// Shortest prefix of a route that counts as a network of the host. VPNs split the default route into shorter ones.
 pub const MIN_PREFIX: u8 = 8;

@@ -9,7 +9,6 @@
 //!
 //! It knows no objects of the Kubernetes API, because the container runtime depends on it.
 
-pub mod cidr;
 pub mod firewall;
 pub mod host_networks;
 pub mod ipam;

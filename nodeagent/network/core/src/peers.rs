@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use cidr_core::{IpFamily, overlap};
 use ipnet::IpNet;
 use jiff::Timestamp;
 
 use crate::NetworkConfig;
-use crate::cidr::{IpFamily, overlap};
 
 /// What a node says about its network. In both lists, only the first entry of each IP family counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use cidr_core::IpFamily;
 use ipnet::IpNet;
 
 use crate::NetworkConfig;
-use crate::cidr::IpFamily;
 use crate::peers::{NodeClaim, PeerPlan, PodRoute};
 use crate::probes::probe_address;
 

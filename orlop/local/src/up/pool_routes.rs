@@ -1,10 +1,10 @@
 //! Makes the address pool of a local cluster reachable from the host.
 
 use anyhow::{Context, Result, bail, ensure};
+use cidr_core::overlap;
 use hostnet::Ipv4Net;
 use hostnet::links::Netlink;
 use network::local_network::LocalNetwork;
-use network_core::cidr::overlap;
 
 use server::service_args::LoadBalancerArgs;
 

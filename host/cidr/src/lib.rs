@@ -1,11 +1,12 @@
 //! IP families, and functions for networks that [`IpNet`] lacks.
 
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::IpNet;
+pub use ipnet::IpNet;
 
 /// Version of the Internet Protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum IpFamily {
     /// IPv4.
     V4,
@@ -14,6 +15,43 @@ pub enum IpFamily {
 }
 
 impl IpFamily {
+    /// Both families.
+    pub const ALL: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
+
+    /// Returns the name in the Kubernetes API: `IPv4` or `IPv6`.
+    pub fn name(self) -> &'static str {
+        match self {
+            IpFamily::V4 => "IPv4",
+            IpFamily::V6 => "IPv6",
+        }
+    }
+
+    /// Returns the family with this [name](Self::name).
+    pub fn from_name(name: &str) -> Option<IpFamily> {
+        IpFamily::ALL.into_iter().find(|family| family.name() == name)
+    }
+
+    /// Returns the other family.
+    pub fn other(self) -> IpFamily {
+        match self {
+            IpFamily::V4 => IpFamily::V6,
+            IpFamily::V6 => IpFamily::V4,
+        }
+    }
+
+    /// Returns the unspecified address: `0.0.0.0` or `::`.
+    pub fn unspecified(self) -> IpAddr {
+        match self {
+            IpFamily::V4 => Ipv4Addr::UNSPECIFIED.into(),
+            IpFamily::V6 => Ipv6Addr::UNSPECIFIED.into(),
+        }
+    }
+
+    /// Returns whether an address or a network is of this family.
+    pub fn has(self, network: impl Into<IpNet>) -> bool {
+        IpFamily::of(network) == self
+    }
+
     /// Returns the family of an address or a network.
     pub fn of(network: impl Into<IpNet>) -> IpFamily {
         match network.into() {
@@ -24,7 +62,13 @@ impl IpFamily {
 
     /// Returns the first address or network of this family.
     pub fn first<T: Into<IpNet> + Copy>(self, list: &[T]) -> Option<T> {
-        list.iter().copied().find(|item| IpFamily::of(*item) == self)
+        list.iter().copied().find(|item| self.has(*item))
+    }
+}
+
+impl fmt::Display for IpFamily {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.name())
     }
 }
 
@@ -35,7 +79,7 @@ pub fn overlap(one: impl Into<IpNet>, other: impl Into<IpNet>) -> bool {
 }
 
 /// Returns the address at an offset from the network address. `None` if the network is smaller.
-pub(crate) fn nth(network: IpNet, offset: u128) -> Option<IpAddr> {
+pub fn nth(network: IpNet, offset: u128) -> Option<IpAddr> {
     let number = number(network.network()).checked_add(offset)?;
     let ip = match network {
         IpNet::V4(_) => IpAddr::V4(Ipv4Addr::from_bits(number.try_into().ok()?)),
@@ -45,12 +89,12 @@ pub(crate) fn nth(network: IpNet, offset: u128) -> Option<IpAddr> {
 }
 
 /// Returns an address's offset from the network address. `None` if it is not in the network.
-pub(crate) fn offset(network: IpNet, ip: IpAddr) -> Option<u128> {
+pub fn offset(network: IpNet, ip: IpAddr) -> Option<u128> {
     network.contains(&ip).then(|| number(ip) - number(network.network()))
 }
 
 /// Returns the offset of a network's last address.
-pub(crate) fn last_offset(network: IpNet) -> u128 {
+pub fn last_offset(network: IpNet) -> u128 {
     number(network.hostmask())
 }
 
