@@ -23,6 +23,7 @@ pub mod observation;
 pub mod pod;
 pub mod pod_identity;
 pub mod replica_set;
+pub mod service;
 pub mod service_cidr;
 pub mod size;
 pub mod snapshot;

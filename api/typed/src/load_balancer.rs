@@ -3,8 +3,9 @@
 //! Users can change the specification and the metadata of their Services, but not the status. So a node serves only the
 //! addresses and ports of the status.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
@@ -23,7 +24,7 @@ const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balan
 pub enum AddressSource {
     /// Each node serves the ports on its own address.
     Nodes,
-    /// One address of the pool, which one node announces.
+    /// One address of the pool for each IP family, which one node announces.
     Pool,
 }
 
@@ -71,8 +72,8 @@ pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     status.and_then(|status| status.ingress.as_deref()).unwrap_or_default()
 }
 
-/// Returns the IPv4 address of an item of [`ingress`].
-pub fn ingress_address(ingress: &LoadBalancerIngress) -> Option<Ipv4Addr> {
+/// Returns the address of an item of [`ingress`].
+pub fn ingress_address(ingress: &LoadBalancerIngress) -> Option<IpAddr> {
     ingress.ip.as_ref()?.parse().ok()
 }
 
@@ -82,25 +83,32 @@ pub fn assigned_ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
     ports.map(|port| (port.protocol.as_str(), port.port))
 }
 
-/// Label of a node whose first `InternalIP` is an address in the overlay network, which only other nodes reach.
+/// Label of a node whose first `InternalIP`s, one for each IP family of the cluster, are addresses in the overlay network,
+/// which only other nodes reach.
 pub const OVERLAY_LABEL: &str = "orlop.dev/overlay";
 
-/// Returns the overlay address of a node, if it has one.
-pub fn overlay_address(node: &Node) -> Option<Ipv4Addr> {
-    node.label(OVERLAY_LABEL).and_then(|_| node_address(node))
+/// Returns the overlay address of a node in a family, if it has one.
+pub fn overlay_address(node: &Node, family: IpFamily) -> Option<IpAddr> {
+    node.label(OVERLAY_LABEL)?;
+    // A node has a pod CIDR for each family of the cluster. Its host can also have an address of another family.
+    let families = node.spec.as_ref().and_then(|spec| spec.pod_cidrs.as_ref()).map_or(1, Vec::len);
+    internal_ips(node).take(families.max(1)).find(|ip| family.has(*ip))
 }
 
-/// Returns the IPv4 address of a node in the network of its host. Only a host without one has its overlay address.
-pub fn host_address(node: &Node) -> Option<Ipv4Addr> {
-    let (addresses, overlay) = (node.status.as_ref()?.addresses.as_ref()?.iter(), overlay_address(node));
-    let internal = addresses.filter(|it| it.type_ == "InternalIP").filter_map(|it| it.address.parse().ok());
-    internal.min_by_key(|address| Some(*address) == overlay)
+/// Returns the address of a node in the network of its host. Only a host without one has its overlay address.
+pub fn host_address(node: &Node, family: IpFamily) -> Option<IpAddr> {
+    let overlay = overlay_address(node, family);
+    internal_ips(node).filter(|ip| family.has(*ip)).min_by_key(|ip| Some(*ip) == overlay)
 }
 
-/// Returns the first IPv4 address of type `InternalIP` of a node, from which it connects to pods.
-pub fn node_address(node: &Node) -> Option<Ipv4Addr> {
-    let addresses = node.status.as_ref()?.addresses.as_ref()?.iter();
-    addresses.filter(|address| address.type_ == "InternalIP").find_map(|address| address.address.parse().ok())
+/// Returns a node's first `InternalIP` of a family, from which it connects to pods.
+pub fn node_address(node: &Node, family: IpFamily) -> Option<IpAddr> {
+    internal_ips(node).find(|ip| family.has(*ip))
+}
+
+fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
+    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    addresses.filter(|it| it.type_ == "InternalIP").filter_map(|it| it.address.parse().ok())
 }
 
 /// Returns whether a node is excluded from load balancers by its label.

@@ -1,8 +1,9 @@
 //! PodIdentity: the parts of a pod that NetworkPolicies refer to. The API server derives it from the pod, and nodes may
 //! read it for all pods.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use cidr_core::IpFamily;
 use kube_derive::CustomResource;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ use crate::custom_resource::impl_custom_resources;
     plural = "podidentities",
     namespaced
 )]
-#[kube(no_spec, doc = "Metadata, labels, address and named ports of a pod.")]
+#[kube(no_spec, doc = "Metadata, labels, addresses and named ports of a pod.")]
 #[kube(schema = "disabled", crates(kube_core = "kube_core"))]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodIdentityFields {
@@ -25,6 +26,9 @@ pub struct PodIdentityFields {
     pub node_name: Option<String>,
     /// Pod IP. `None` before the pod has started, after it has finished, and with `hostNetwork`.
     pub ip: Option<String>,
+    /// Pod IP of the other family, in a dual-stack cluster.
+    #[serde(rename = "secondaryIP", skip_serializing_if = "Option::is_none")]
+    pub secondary_ip: Option<String>,
     /// Named ports of the containers and sidecars.
     pub ports: Vec<NamedPort>,
 }
@@ -45,12 +49,18 @@ impl PodIdentity {
     pub fn is_equivalent(&self, other: &PodIdentity) -> bool {
         self.metadata.labels == other.metadata.labels
             && self.spec.ip == other.spec.ip
+            && self.spec.secondary_ip == other.spec.secondary_ip
             && self.spec.ports == other.spec.ports
     }
 
-    /// Returns the IPv4 address.
-    pub fn address(&self) -> Option<Ipv4Addr> {
-        self.spec.ip.as_ref()?.parse().ok()
+    /// Returns the pod IPs, the primary one first.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.spec.ip.iter().chain(&self.spec.secondary_ip).filter_map(|ip| ip.parse().ok())
+    }
+
+    /// Returns the pod IP of a family.
+    pub fn address(&self, family: IpFamily) -> Option<IpAddr> {
+        self.addresses().find(|ip| family.has(*ip))
     }
 }
 

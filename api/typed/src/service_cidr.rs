@@ -1,17 +1,19 @@
 //! Accessors for ServiceCIDRs.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use api::component::service_cidr::{self, Ipv4Net, READY, TERMINATING};
+use api::component::service_cidr::{self, READY, TERMINATING};
+use cidr_core::{IpFamily, IpNet};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use crate::condition::{self, Condition as _};
+use crate::service::cluster_ips;
 
-/// Returns the IPv4 range.
-pub fn ipv4_range(cidr: &ServiceCIDR) -> Option<Ipv4Net> {
-    service_cidr::ipv4_range(cidr.spec.as_ref()?.cidrs.iter().flatten().map(String::as_str))
+/// Returns the ranges: at most one for each IP family.
+pub fn ranges(cidr: &ServiceCIDR) -> Vec<IpNet> {
+    service_cidr::ranges(cidr.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten()).map(String::as_str))
 }
 
 /// Returns the condition `Ready`.
@@ -19,38 +21,42 @@ pub fn ready_condition(cidr: &ServiceCIDR) -> Option<&Condition> {
     condition::find(cidr.status.as_ref()?.conditions.as_deref()?, READY)
 }
 
-/// Returns the range if Services can have addresses in it: it is ready, or was ready until its deletion.
-pub fn served_range(cidr: &ServiceCIDR) -> Option<Ipv4Net> {
-    ready_condition(cidr).filter(|ready| ready.is_true() || ready.reason == TERMINATING)?;
-    ipv4_range(cidr)
+/// Returns the ranges if Services can have addresses in them: the ServiceCIDR is ready, or was ready until its deletion.
+pub fn served_ranges(cidr: &ServiceCIDR) -> Vec<IpNet> {
+    let is_served = ready_condition(cidr).is_some_and(|ready| ready.is_true() || ready.reason == TERMINATING);
+    if is_served { ranges(cidr) } else { Vec::new() }
 }
 
-/// Whether a cluster IP keeps a deleted `range`, because none of the `remaining` ranges has it.
-pub fn needs_range(ip: Ipv4Addr, range: Ipv4Net, remaining: &[Ipv4Net]) -> bool {
-    range.contains(&ip) && !remaining.iter().any(|other| other.contains(&ip))
+/// Whether a cluster IP keeps the ranges of a `deleted` ServiceCIDR, because none of the `remaining` ranges has it.
+pub fn needs_range(ip: IpAddr, deleted: &[IpNet], remaining: &[IpNet]) -> bool {
+    covers(deleted, ip.into()) && !covers(remaining, ip.into())
 }
 
-/// Returns the ranges that a node serves in addition to the `configured` one: sorted, and without overlaps among them.
+/// Returns the ranges that a node serves in addition to the `configured` ones, in the families of these: sorted, and
+/// without overlaps among them.
 pub fn additional_ranges<'a>(
     cidrs: impl Iterator<Item = &'a ServiceCIDR>,
-    configured: Ipv4Net,
-) -> Vec<Ipv4Net> {
-    let ranges: Vec<Ipv4Net> =
-        cidrs.filter_map(served_range).filter(|range| !configured.contains(range)).collect();
-    Ipv4Net::aggregate(&ranges)
+    configured: &[IpNet],
+) -> Vec<IpNet> {
+    additional(cidrs.flat_map(served_ranges), configured)
 }
 
-/// Returns the cluster IPs outside the `configured` range, in the form of [`additional_ranges`]. A node uses them while
+/// Returns the cluster IPs outside the `configured` ranges, in the form of [`additional_ranges`]. A node uses them while
 /// it does not know the ServiceCIDRs.
 pub fn additional_cluster_ips<'a>(
     services: impl Iterator<Item = &'a Service>,
-    configured: Ipv4Net,
-) -> Vec<Ipv4Net> {
-    let specs = services.filter_map(|service| service.spec.as_ref());
-    let ips = specs.flat_map(|spec| spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten()));
-    let ips = ips.filter_map(|ip| ip.parse::<Ipv4Addr>().ok()).filter(|ip| !configured.contains(ip));
-    let ranges: Vec<Ipv4Net> = ips.map(Ipv4Net::from).collect();
-    Ipv4Net::aggregate(&ranges)
+    configured: &[IpNet],
+) -> Vec<IpNet> {
+    additional(services.flat_map(cluster_ips).map(IpNet::from), configured)
+}
+
+fn additional(ranges: impl Iterator<Item = IpNet>, configured: &[IpNet]) -> Vec<IpNet> {
+    let ranges = ranges.filter(|range| IpFamily::of(*range).first(configured).is_some());
+    IpNet::aggregate(&ranges.filter(|range| !covers(configured, *range)).collect())
+}
+
+fn covers(ranges: &[IpNet], part: IpNet) -> bool {
+    ranges.iter().any(|range| range.contains(&part))
 }
 
 #[cfg(test)]
@@ -64,8 +70,8 @@ mod tests {
         let services = ["10.96.0.1", "None", "10.1.0.7"].map(|ip| -> Service {
             serde_json::from_value(json!({"spec": {"clusterIP": ip, "clusterIPs": [ip]}})).unwrap()
         });
-        let ranges = additional_cluster_ips(services.iter(), "10.96.0.0/16".parse().unwrap());
-        assert_eq!(ranges, ["10.1.0.7/32".parse::<Ipv4Net>().unwrap()]);
+        let ranges = additional_cluster_ips(services.iter(), &["10.96.0.0/16".parse().unwrap()]);
+        assert_eq!(ranges, ["10.1.0.7/32".parse::<IpNet>().unwrap()]);
     }
 
     #[test]
@@ -83,7 +89,9 @@ mod tests {
                 json!({"spec": {"cidrs": ["fd00::/108", range]}, "status": {"conditions": conditions}});
             serde_json::from_value(object).unwrap()
         });
-        let ranges = additional_ranges(cidrs.iter(), "10.96.0.0/16".parse().unwrap());
+        let ranges = additional_ranges(cidrs.iter(), &["10.96.0.0/16".parse().unwrap()]);
         assert_eq!(format!("{ranges:?}"), "[10.1.0.0/24, 10.2.0.0/24]");
+        let ranges = additional_ranges(cidrs.iter(), &["fd01::/112".parse().unwrap()]);
+        assert_eq!(format!("{ranges:?}"), "[fd00::/108]");
     }
 }
