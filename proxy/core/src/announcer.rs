@@ -1,4 +1,4 @@
-//! Decides which node has an address of the pool, only from the ARP packets of the nodes' network.
+//! Decides which node has an address of the pool, only from the ARP or NDP packets of the nodes' network.
 //!
 //! As in VRRP (RFC 9568), the node that has the address announces it regularly, and the others wait for its silence.
 //! As in address conflict detection (RFC 5227), a node takes the address only if nobody answers its probes. No API
@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use client_core::clock::MonotonicTime;
@@ -37,11 +37,11 @@ pub type Mac = [u8; 6];
 /// What the node must do for an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Broadcast an ARP probe.
+    /// Ask whether another host has the address.
     Probe,
     /// Report that this node takes the address. [`Action::Announce`] follows.
     ReportTakeover,
-    /// Add or renew the address for [`ADDRESS_LIFETIME`], and broadcast an ARP announcement.
+    /// Add or renew the address for [`ADDRESS_LIFETIME`], and announce it to all hosts.
     Announce,
     /// Remove the address.
     Withdraw,
@@ -49,11 +49,11 @@ pub enum Action {
     ReportConflict(Mac),
 }
 
-/// ARP packet of another host that has an address.
+/// ARP or NDP packet of another host that has an address.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim {
     /// The address.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// MAC address of that host.
     pub sender: Mac,
     /// Whether the packet is an announcement, rather than a reply or a request for another address.
@@ -64,8 +64,8 @@ pub struct Claim {
 #[derive(Debug)]
 pub struct Announcer {
     node_name: String,
-    candidates: BTreeMap<Ipv4Addr, Candidate>,
-    actions: Vec<(Ipv4Addr, Action)>,
+    candidates: BTreeMap<IpAddr, Candidate>,
+    actions: Vec<(IpAddr, Action)>,
 }
 
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl Announcer {
     }
 
     /// Sets the addresses that this node may announce.
-    pub fn set_addresses(&mut self, addresses: impl Iterator<Item = Ipv4Addr>, now: MonotonicTime) {
+    pub fn set_addresses(&mut self, addresses: impl Iterator<Item = IpAddr>, now: MonotonicTime) {
         let mut previous = std::mem::take(&mut self.candidates);
         for address in addresses {
             let candidate = previous.remove(&address).unwrap_or_else(|| {
@@ -137,7 +137,7 @@ impl Announcer {
     }
 
     /// Returns the actions that are due, in order.
-    pub fn poll_actions(&mut self, now: MonotonicTime) -> Vec<(Ipv4Addr, Action)> {
+    pub fn poll_actions(&mut self, now: MonotonicTime) -> Vec<(IpAddr, Action)> {
         for (address, candidate) in self.candidates.iter_mut().filter(|(_, candidate)| candidate.due <= now) {
             let has_expired = now + ANNOUNCE_INTERVAL >= candidate.due + ADDRESS_LIFETIME;
             let (state, delay, actions): (_, _, &[Action]) = match candidate.state {

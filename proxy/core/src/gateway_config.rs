@@ -138,7 +138,7 @@ impl GatewayInputs {
             served: node.served_addresses().filter(|it| *it != self.address).collect(),
             has_ipv6: node.host_addresses.iter().any(IpAddr::is_ipv6),
         };
-        let served = || self.load_balancers.values().filter(|_| node.load_balancer_address.is_some());
+        let served = || self.load_balancers.values().filter(|_| !node.load_balancer_addresses.is_empty());
         self.relays = served().filter_map(|it| it.relays(&self.other_addresses.served)).collect();
         let ports =
             self.fragments.values().chain(&self.relays).flat_map(|fragment| fragment.services.values());
@@ -158,7 +158,7 @@ impl GatewayInputs {
         addresses::add_listeners(&mut config, &self.other_addresses);
         let slices = self.services.iter().flat_map(|service| slices_of(service));
         let unreachable = slices.flat_map(|slice| addresses_on(&slice, &node.unreachable_nodes));
-        Config { unreachable_addresses: unreachable.map(IpAddr::V4).collect(), ..config }
+        Config { unreachable_addresses: unreachable.collect(), ..config }
     }
 
     /// Returns the objects that need each socket of the last configuration.
@@ -286,6 +286,7 @@ mod tests {
             json!({"loadBalancerSourceRanges": ["10.0.0.0/8"]}),
             "[2001:db8::1]:80 Some([10.0.0.0/8]);",
         );
+        check(&["2001:db8::1"], json!({"ipFamilies": ["IPv4", "IPv6"]}), "");
         check(&["2001:db8::1"], json!({"externalTrafficPolicy": "Local"}), "");
     }
 }

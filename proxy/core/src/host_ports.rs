@@ -1,36 +1,41 @@
 //! Computes frontends for the `hostPort`s of a pod. They are handled like node ports.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use api_typed::pod::is_terminal;
+use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::services::{AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, port_number};
+use crate::services::{
+    AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, addresses, port_number,
+};
 
 /// Computes the host port frontends of a pod on this node. Pods with `hostNetwork`, finished pods and pods without an
 /// IP have none.
 pub fn build_host_port_rules(pod: &Pod) -> ServiceRules {
     let mut rules = ServiceRules::new();
     let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return rules };
-    let finished = is_terminal(pod);
-    let address = status.pod_ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok());
-    // With `route_localnet`, a forged pod IP would expose servers on the node's loopback interface.
-    let address = address.filter(|ip| !ip.is_loopback());
-    let Some(address) = address.filter(|_| !finished && spec.host_network != Some(true)) else {
+    if is_terminal(pod) || spec.host_network == Some(true) {
         return rules;
-    };
+    }
+    let listed = status.pod_ip.iter().chain(status.pod_ips.iter().flatten().map(|it| &it.ip));
+    // With `route_localnet`, a forged pod IP would expose servers on the node's loopback interface.
+    let pod_ips: Vec<IpAddr> = addresses(listed).filter(|ip| !ip.is_loopback()).collect();
     for port in spec.containers.iter().flat_map(|container| container.ports.iter().flatten()) {
         let ports = (port.host_port.and_then(port_number), port_number(port.container_port));
         let (Some(host_port), Some(container_port)) = ports else { continue };
         let Some(protocol) = Protocol::parse(port.protocol.as_deref()) else { continue };
-        // Without `hostIP` the port is open on all addresses of the node.
+        // Without `hostIP` the port is open on all addresses of the node, in each family of the pod.
         let host_ip = port.host_ip.as_deref().filter(|ip| !matches!(*ip, "" | "::"));
-        // A port on an IPv6 address must not be opened on any IPv4 address.
-        let Ok(host_ip) = host_ip.map_or(Ok(Ipv4Addr::UNSPECIFIED), str::parse) else { continue };
-        let backends = vec![Backend { address, port: container_port, is_local: true }];
-        let address_use = if host_ip.is_unspecified() { AddressUse::Shared } else { AddressUse::HostIp };
-        let pool = BackendPool { backends, address_use, ..BackendPool::default() };
-        rules.insert(Frontend { address: host_ip, protocol, port: host_port }, pool);
+        let Ok(host_ip) = host_ip.map(str::parse::<IpAddr>).transpose() else { continue };
+        for family in IpFamily::ALL.into_iter().filter(|family| host_ip.is_none_or(|ip| family.has(ip))) {
+            let Some(address) = family.first(&pod_ips) else { continue };
+            let host_ip = host_ip.unwrap_or(family.unspecified());
+            let backends = vec![Backend { address, port: container_port, is_local: true }];
+            let address_use = if host_ip.is_unspecified() { AddressUse::Shared } else { AddressUse::HostIp };
+            let pool = BackendPool { backends, address_use, ..BackendPool::default() };
+            rules.insert(Frontend { address: host_ip, protocol, port: host_port }, pool);
+        }
     }
     rules
 }
@@ -61,6 +66,15 @@ mod tests {
         let one = r#"{"containers":[{"name":"c","ports":[{"containerPort":80,"hostPort":80,"hostIP":"10.89.0.11"}]}]}"#;
         check(one, RUNNING, &["10.89.0.11:80 -> 10.244.0.2:80"]);
         check(&one.replace("10.89.0.11", "::1"), RUNNING, &[]);
+    }
+
+    #[test]
+    fn host_ip_chooses_the_family_of_a_dual_stack_pod() {
+        let status = r#"{"podIP":"10.244.0.2","podIPs":[{"ip":"10.244.0.2"},{"ip":"fd00::2"}]}"#;
+        let on = |ip: &str| format!("{{{PORTS}}}").replace("8080", &format!(r#"8080,"hostIP":"{ip}""#));
+        check(&on(""), status, &["0.0.0.0:8080 -> 10.244.0.2:80", ":::8080 -> fd00::2:80"]);
+        check(&on("0.0.0.0"), status, &["0.0.0.0:8080 -> 10.244.0.2:80"]);
+        check(&on("2001:db8::1"), status, &["2001:db8::1:8080 -> fd00::2:80"]);
     }
 
     #[test]

@@ -4,6 +4,9 @@
 //! isolated pod and direction, a chain for each policy that selects such a pod, and sets with the peers of each rule.
 //! So the number of rules does not depend on the number of pods in the cluster.
 //!
+//! Each IP family of the cluster has a filter of its own, compiled from the same policies. A policy isolates its pods in
+//! all of them, also if its IP blocks name only one.
+//!
 //! The semantics are those of <https://kubernetes.io/docs/concepts/services-networking/network-policies/>.
 
 mod flow;
@@ -13,14 +16,14 @@ mod ip_blocks;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use api_typed::component::label_selector;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::pod_identity::PodIdentity;
+use cidr_core::{IpFamily, IpNet};
 use client_core::reflector::Indexer;
-use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
@@ -52,7 +55,7 @@ pub struct LocalPod {
     pub uid: String,
 }
 
-/// Everything that the filter of a node depends on.
+/// Everything that the filter of a node for one IP family depends on. All addresses are of that family.
 #[derive(Clone)]
 pub struct PolicyInput {
     /// Policies of all namespaces.
@@ -62,11 +65,11 @@ pub struct PolicyInput {
     /// Pods of all nodes.
     pub pods: Indexer<PodIdentity>,
     /// Pods of this node by address. Their status may not have this address yet.
-    pub local: BTreeMap<Ipv4Addr, LocalPod>,
+    pub local: BTreeMap<IpAddr, LocalPod>,
     /// Pod CIDR of the cluster.
-    pub pod_cidr: Ipv4Net,
+    pub pod_cidr: IpNet,
     /// Address of the cluster DNS.
-    pub dns: Ipv4Addr,
+    pub dns: IpAddr,
     /// Gateways of all nodes.
     pub gateways: Gateways,
 }
@@ -76,7 +79,7 @@ pub struct PolicyInput {
 pub struct PolicyRuleset {
     /// Isolated pods, with the names of their chains. A pod may connect to itself; any other connection needs a rule
     /// in one of the chains. Pods that are not listed for a direction have no restrictions in it.
-    pub isolated: BTreeMap<(Direction, Ipv4Addr), Vec<String>>,
+    pub isolated: BTreeMap<(Direction, IpAddr), Vec<String>>,
     /// Chains by name: one for each policy and direction.
     pub chains: BTreeMap<String, Vec<AllowRule>>,
     /// Sets by name.
@@ -91,9 +94,9 @@ pub struct PolicyRuleset {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GatewaySource {
     /// Source address.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// Addresses of the pods.
-    pub destinations: BTreeSet<Ipv4Addr>,
+    pub destinations: BTreeSet<IpAddr>,
 }
 
 /// Rule that allows the connections which meet both conditions.
@@ -115,7 +118,7 @@ pub enum PeerMatch {
     /// The gateway of this node, whatever its address.
     LocalGateway,
     /// This address.
-    Address(Ipv4Addr),
+    Address(IpAddr),
     /// The addresses in the [`Set::Pods`] or [`Set::Ranges`] with this name.
     Set(String),
 }
@@ -135,15 +138,15 @@ pub enum PortMatch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Set {
     /// Addresses of pods or gateways.
-    Pods(BTreeSet<Ipv4Addr>),
+    Pods(BTreeSet<IpAddr>),
     /// Sorted address ranges that neither overlap nor touch. They never change: other ranges get another name.
-    Ranges(Vec<RangeInclusive<Ipv4Addr>>),
+    Ranges(Vec<RangeInclusive<IpAddr>>),
     /// Named ports of pods, resolved to numbers.
-    Ports(BTreeSet<(Ipv4Addr, Protocol, u16)>),
+    Ports(BTreeSet<(IpAddr, Protocol, u16)>),
 }
 
 /// Pod with the address that it has.
-type AddressedPod<'a> = (Ipv4Addr, &'a PodIdentity);
+type AddressedPod<'a> = (IpAddr, &'a PodIdentity);
 
 /// Returns the packet filter of the node. It is empty if no policy selects a pod or the gateway of the node.
 pub fn compile(input: &PolicyInput) -> PolicyRuleset {
@@ -202,7 +205,7 @@ fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
             let selected = remaining.entry(namespace).or_insert_with(all).extract_if(.., |pod| {
                 selector.as_ref().is_none_or(|selector| selector.matches(&pod.metadata.labels))
             });
-            destinations.extend(selected.filter_map(PodIdentity::address));
+            destinations.extend(selected.filter_map(|pod| pod.address(input.family())));
         }
     }
     destinations.retain(|address| input.pod_cidr.contains(address) && !input.local.contains_key(address));
@@ -213,8 +216,7 @@ fn gateway_source(input: &PolicyInput) -> Option<GatewaySource> {
 pub fn policies_blocking_gateway(ruleset: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<(ObjectKey, u16)> {
     let mut blocking = BTreeSet::new();
     for endpoint in &input.gateways.endpoints {
-        let SocketAddr::V4(endpoint) = endpoint else { continue };
-        let (address, port) = (*endpoint.ip(), endpoint.port());
+        let (address, port) = (endpoint.ip(), endpoint.port());
         let flow =
             Flow { direction: Direction::Ingress, pod: address, peer: None, protocol: Protocol::Tcp, port };
         blocking.extend(blocking_policies(ruleset, input, &flow).into_iter().map(|policy| (policy, port)));
@@ -224,7 +226,7 @@ pub fn policies_blocking_gateway(ruleset: &PolicyRuleset, input: &PolicyInput) -
 
 /// Returns the peers in `previous` whose pod is gone. Their connections must be forgotten, or the next pod with one of
 /// these addresses could continue them.
-pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<Ipv4Addr> {
+pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet<IpAddr> {
     let mut departed = BTreeSet::new();
     for set in previous.sets.values() {
         if let Set::Pods(addresses) = set {
@@ -243,9 +245,9 @@ pub fn departed_peers(previous: &PolicyRuleset, input: &PolicyInput) -> BTreeSet
 
 /// Returns the addresses that a new sandbox of the pod `uid` on `node` must not get: other nodes attribute them to other
 /// pods, whose status is not up to date.
-pub fn reserved_addresses(pods: &Indexer<PodIdentity>, node: &str, uid: &str) -> BTreeSet<Ipv4Addr> {
+pub fn reserved_addresses(pods: &Indexer<PodIdentity>, node: &str, uid: &str) -> BTreeSet<IpAddr> {
     let others = pods.iter().filter(|pod| pod.spec.node_name.as_deref() == Some(node) && pod.uid() != uid);
-    others.filter_map(|pod| pod.address()).collect()
+    others.flat_map(|pod| pod.addresses()).collect()
 }
 
 fn directions(policy: &NetworkPolicy) -> impl Iterator<Item = Direction> {
@@ -288,6 +290,11 @@ impl Direction {
 // === impl PolicyInput ===
 
 impl PolicyInput {
+    /// Returns the family of the filter.
+    pub fn family(&self) -> IpFamily {
+        IpFamily::of(self.pod_cidr)
+    }
+
     /// Returns `None` if the pod is not in the cache yet, or was deleted while it still runs.
     fn identity(&self, local: &LocalPod) -> Option<&PodIdentity> {
         self.pods.get(&local.key).map(AsRef::as_ref).filter(|pod| pod.uid() == local.uid)
@@ -297,7 +304,7 @@ impl PolicyInput {
     /// addresses of local pods, nor for addresses that no pod can have.
     fn addressed_pods(&self) -> impl Iterator<Item = AddressedPod<'_>> {
         let local = self.local.iter().filter_map(|(address, local)| Some((*address, self.identity(local)?)));
-        let claimed = self.pods.iter().filter_map(|pod| Some((pod.address()?, pod.as_ref())));
+        let claimed = self.pods.iter().filter_map(|pod| Some((pod.address(self.family())?, pod.as_ref())));
         local.chain(
             claimed
                 .filter(|(address, _)| self.pod_cidr.contains(address) && !self.local.contains_key(address)),

@@ -81,6 +81,7 @@ fn assigned_at(service: &Service, frontend: Frontend) -> i64 {
 /// Returns whether a host port would take the connections to a frontend.
 fn overlaps(host_port: Frontend, frontend: Frontend) -> bool {
     (host_port.protocol, host_port.port) == (frontend.protocol, frontend.port)
+        && host_port.address.is_ipv4() == frontend.address.is_ipv4()
         && (host_port.address.is_unspecified() || host_port.address == frontend.address)
 }
 

@@ -5,9 +5,10 @@
 //! service only touches its own map elements.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use cidr_core::IpNet;
 
 use crate::services::{AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity};
 
@@ -44,7 +45,7 @@ pub struct Selector {
     pub size: u32,
     /// Whether connections are marked for masquerading.
     pub masquerade: bool,
-    /// Whether the frontends have the address 0.0.0.0.
+    /// Whether the frontends have the unspecified address.
     pub is_node_port: bool,
     /// Whose backends are looked up.
     pub clients: Clients,
@@ -67,15 +68,15 @@ pub enum Entry {
     /// Backend with this ID.
     AffinityBackend(Frontend, Clients, u32, Backend),
     /// Backend address whose connections to itself are masqueraded: a pod can reach itself through a service.
-    Hairpin(Ipv4Addr),
+    Hairpin(IpAddr),
     /// Backend address on this node.
-    LocalBackend(Ipv4Addr),
+    LocalBackend(IpAddr),
     /// Frontend that only clients of its source ranges may connect to.
     Restricted(Frontend),
     /// Source range of a restricted frontend.
-    SourceRange(Frontend, Ipv4Net),
+    SourceRange(Frontend, IpNet),
     /// Address whose ports without a frontend are closed.
-    PoolAddress(Ipv4Addr),
+    PoolAddress(IpAddr),
 }
 
 /// One change of the nftables table. The order of changes in a transaction matters.
@@ -97,7 +98,7 @@ pub struct RulesetUpdate {
     pub stale_udp_frontends: Vec<Frontend>,
 }
 
-/// Desired frontends of all services, and the rules in the kernel.
+/// Desired frontends of all services in one IP family, and the rules in the kernel.
 #[derive(Clone, Debug, Default)]
 pub struct Ruleset {
     /// Frontends of each service.
@@ -257,10 +258,17 @@ impl Ruleset {
     }
 }
 
-/// Returns the entries for session affinity. The ID of a backend is made of its address and port. If two backends with
-/// different ports get the same ID, only one of them is used.
+/// Returns the entries for session affinity. The ID of a backend is made of its address and port. If two backends
+/// get the same ID, only one of them is used.
 fn affinity_entries(frontend: Frontend, clients: Clients, backends: &[Backend]) -> Vec<Entry> {
-    let id = |backend: &Backend| backend.address.to_bits() ^ (u32::from(backend.port) << 16);
+    let id = |backend: &Backend| match backend.address {
+        IpAddr::V4(address) => address.to_bits() ^ (u32::from(backend.port) << 16),
+        IpAddr::V6(address) => {
+            let mut hasher = DefaultHasher::new();
+            (address, backend.port).hash(&mut hasher);
+            hasher.finish() as u32
+        }
+    };
     let by_id: BTreeMap<u32, Backend> = backends.iter().map(|backend| (id(backend), *backend)).collect();
     let ids = (0..)
         .zip(backends)

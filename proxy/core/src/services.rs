@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use api_typed::endpoints::HEADLESS_LABEL;
-use api_typed::load_balancer::{has_local_policy, is_excluded, node_address};
+use api_typed::load_balancer::{has_local_policy, host_address, is_excluded, node_address};
 use api_typed::object::Object;
-use ipnet::Ipv4Net;
+use api_typed::service::{cluster_ips, ip_families};
+use cidr_core::{IpFamily, IpNet};
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
@@ -66,11 +67,12 @@ impl Protocol {
     }
 }
 
-/// Address and port that clients connect to. A node port has the address 0.0.0.0: all addresses of the node.
+/// Address and port that clients connect to. A node port has the address 0.0.0.0 or `::`: all addresses of the
+/// node in that family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Frontend {
-    /// Service IP, external IP, address of a load balancer, or 0.0.0.0.
-    pub address: Ipv4Addr,
+    /// Service IP, external IP, address of a load balancer, or the unspecified address.
+    pub address: IpAddr,
     /// Transport.
     pub protocol: Protocol,
     /// Port in host byte order.
@@ -81,7 +83,7 @@ pub struct Frontend {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Backend {
     /// Address of the endpoint, normally a pod IP.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     /// Port in host byte order.
     pub port: u16,
     /// Whether the endpoint is on this node. Its replies then pass this node without masquerading.
@@ -134,7 +136,7 @@ pub struct BackendPool {
     /// port as an external IP or a host port, but do not get it.
     pub exclusive: bool,
     /// Networks of the clients that may connect. `None`: all.
-    pub source_ranges: Option<Vec<Ipv4Net>>,
+    pub source_ranges: Option<Vec<IpNet>>,
     /// What else the address is used for.
     pub address_use: AddressUse,
 }
@@ -149,10 +151,10 @@ pub struct LocalNode {
     pub name: String,
     /// Zone, for topology hints.
     pub zone: Option<String>,
-    /// Main address, unless it is a loopback address.
+    /// Main IPv4 address, unless it is a loopback address.
     pub address: Option<Ipv4Addr>,
-    /// Main address on which the node serves load balancers. `None` if it serves none.
-    pub load_balancer_address: Option<Ipv4Addr>,
+    /// Main address of each family on which the node serves load balancers. Empty if it serves none.
+    pub load_balancer_addresses: Vec<IpAddr>,
     /// Each `InternalIP` and `ExternalIP` in the status of the Node. Empty if it serves no load balancers.
     pub listed_addresses: BTreeSet<IpAddr>,
     /// Addresses that the host has.
@@ -172,8 +174,14 @@ impl LocalNode {
         LocalNode {
             name: name.to_owned(),
             zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
-            address: node.and_then(node_address).filter(|address| !address.is_loopback()),
-            load_balancer_address: serving.and_then(api_typed::load_balancer::host_address),
+            address: match node.and_then(|node| node_address(node, IpFamily::V4)) {
+                Some(IpAddr::V4(address)) if !address.is_loopback() => Some(address),
+                _ => None,
+            },
+            load_balancer_addresses: IpFamily::ALL
+                .into_iter()
+                .filter_map(|it| host_address(serving?, it))
+                .collect(),
             listed_addresses: entries.filter_map(|entry| entry.address.parse().ok()).collect(),
             host_addresses: BTreeSet::new(),
             gateway_sockets: None,
@@ -188,18 +196,25 @@ impl LocalNode {
     }
 }
 
-/// Returns the backends of a Service's port on a node, for the traffic policy `Cluster`.
+/// Returns the backends of a Service's port on a node, for the traffic policy `Cluster`. A dual-stack pod counts once:
+/// IPv6 is used only without IPv4 backends.
 pub fn cluster_backends(port_name: &str, slices: &[&EndpointSlice], node: &LocalNode) -> Vec<Backend> {
-    PortEndpoints::new(port_name, slices, node).all()
+    let mut all = IpFamily::ALL.into_iter().map(|it| PortEndpoints::new(port_name, it, slices, node).all());
+    all.find(|backends| !backends.is_empty()).unwrap_or_default()
+}
+
+/// Returns the IP families of a Service. It is served in no other one, whatever addresses it lists.
+pub fn families(service: &Service) -> BTreeSet<IpFamily> {
+    ip_families(service).into_iter().chain(cluster_ips(service).map(IpFamily::of)).collect()
 }
 
 /// Returns the addresses of the endpoints that are on one of `nodes`.
-pub fn addresses_on(slice: &EndpointSlice, nodes: &BTreeSet<String>) -> Vec<Ipv4Addr> {
+pub fn addresses_on(slice: &EndpointSlice, nodes: &BTreeSet<String>) -> Vec<IpAddr> {
     let endpoints = slice.endpoints.iter().flatten().filter(|endpoint| is_on_any(endpoint, nodes));
     addresses(endpoints.flat_map(|endpoint| &endpoint.addresses)).collect()
 }
 
-/// Computes the frontends of a Service on a node.
+/// Computes the frontends of a Service on a node, in each of its families. Backends have the family of their frontend.
 ///
 /// Follows <https://kubernetes.io/docs/reference/networking/virtual-ips/>: traffic goes to ready endpoints; if there
 /// are none, to endpoints that are terminating but still serving. If `internalTrafficPolicy` or `externalTrafficPolicy`
@@ -219,14 +234,15 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
     let slices =
         &Vec::from_iter(slices.iter().copied().filter(|slice| slice.label(HEADLESS_LABEL).is_none()));
     let plain = BackendPool { selection: session_affinity(spec), ..BackendPool::default() };
-    for port in spec.ports.iter().flatten() {
+    let ports = || spec.ports.iter().flatten();
+    for (family, port) in families(service).into_iter().flat_map(|it| ports().map(move |port| (it, port))) {
         let (Some(protocol), Some(number)) =
             (Protocol::parse(port.protocol.as_deref()), port_number(port.port))
         else {
             continue;
         };
         let frontend = |address| Frontend { address, protocol, port: number };
-        let endpoints = PortEndpoints::new(port.name.as_deref().unwrap_or_default(), slices, node);
+        let endpoints = PortEndpoints::new(port.name.as_deref().unwrap_or_default(), family, slices, node);
         let external = match has_local_policy(service) {
             true => BackendPool {
                 backends: endpoints.local(),
@@ -235,12 +251,12 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
             },
             false => BackendPool { backends: endpoints.all(), masquerade: true, ..plain.clone() },
         };
-        for address in addresses(spec.external_ips.iter().flatten()) {
+        for address in addresses(spec.external_ips.iter().flatten()).filter(|it| family.has(*it)) {
             rules.entry(frontend(address)).or_insert_with(|| external.clone());
         }
-        rules.extend(load_balancer::rules(service, (protocol, number), &external, node));
+        rules.extend(load_balancer::rules(service, family, (protocol, number), &external, node));
         if let Some(port) = port.node_port.and_then(port_number) {
-            let node_port = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol, port };
+            let node_port = Frontend { address: family.unspecified(), protocol, port };
             rules.insert(node_port, BackendPool { exclusive: true, ..external });
         }
         let backends = match spec.internal_traffic_policy.as_deref() {
@@ -248,7 +264,7 @@ pub fn build_service_rules(service: &Service, slices: &[&EndpointSlice], node: &
             _ => endpoints.all(),
         };
         let internal = BackendPool { backends, exclusive: true, ..plain.clone() };
-        for address in addresses(spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip)) {
+        for address in cluster_ips(service).filter(|it| family.has(*it)) {
             rules.insert(frontend(address), internal.clone());
         }
     }
@@ -264,8 +280,8 @@ fn session_affinity(spec: &ServiceSpec) -> SessionAffinity {
     SessionAffinity::ClientIp(seconds.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_AFFINITY_SECONDS))
 }
 
-fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> impl Iterator<Item = Ipv4Addr> {
-    // Skips "None", "" and IPv6 addresses: the service rules are IPv4 only.
+pub(crate) fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> impl Iterator<Item = IpAddr> {
+    // Skips "None" and "".
     texts.filter_map(|text| text.parse().ok())
 }
 

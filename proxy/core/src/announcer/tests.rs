@@ -1,8 +1,10 @@
 //! Tests of the announcers of several nodes on one network, in simulated time.
 
+use std::net::Ipv4Addr;
+
 use super::*;
 
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
+const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 const STEP_MS: u64 = 5;
 
 struct Node {

@@ -1,20 +1,21 @@
 //! What the gateway of a node does for load balancers on the addresses of the nodes.
 //!
-//! Pods have only IPv4, and nftables cannot translate between the families. So the gateway accepts the TCP connections
-//! to the IPv6 addresses that the Node lists, and relays them.
+//! nftables cannot translate between the families. So for a Service without IPv6, the gateway accepts the TCP
+//! connections to the IPv6 addresses that the Node lists, and relays them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use api_typed::load_balancer::has_local_policy;
 use api_typed::object::Object as _;
+use cidr_core::IpFamily;
 use gateway_core::fragment::{Address, Attachment, Fragment, Host, ServicePort, Source};
 use gateway_core::model::{self, Backend, IpNet, StreamRoute, VirtualHost};
 use k8s_openapi::api::core::v1::Service;
 
 use crate::port_owners::source_of;
-use crate::services::Protocol;
 use crate::services::load_balancer::{admitted_networks, ports_on_nodes};
+use crate::services::{Protocol, families};
 
 /// Load balancer that holds TCP ports of the nodes.
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +24,8 @@ pub(super) struct LoadBalancer {
     /// Number and name of each port.
     ports: Vec<(u16, String)>,
     source_ranges: Option<Vec<IpNet>>,
-    /// `externalTrafficPolicy: Local` promises pods the address of the client, which a relay would hide.
+    /// `externalTrafficPolicy: Local` promises pods the address of the client, which a relay would hide. A Service
+    /// with IPv6 needs none.
     may_relay: bool,
 }
 
@@ -42,7 +44,9 @@ impl LoadBalancer {
             source: source_of(service),
             ports,
             source_ranges: admitted_networks(service),
-            may_relay: !has_local_policy(service) && !service.is_terminating(),
+            may_relay: !has_local_policy(service)
+                && !service.is_terminating()
+                && !families(service).contains(&IpFamily::V6),
         })
     }
 

@@ -1,6 +1,6 @@
 //! What a compiled packet filter does with one connection.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use api_typed::object::{Object, ObjectKey};
 
@@ -13,9 +13,9 @@ pub struct Flow {
     /// Direction, as the pod sees it.
     pub direction: Direction,
     /// Address of the pod.
-    pub pod: Ipv4Addr,
+    pub pod: IpAddr,
     /// Address of the other side. `None` stands for the gateway of this node.
-    pub peer: Option<Ipv4Addr>,
+    pub peer: Option<IpAddr>,
     /// Protocol.
     pub protocol: Protocol,
     /// Destination port.

@@ -4,12 +4,12 @@
 //! nothing else uses: the node's own address is also the source of masqueraded connections to node ports.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
 use api_typed::load_balancer::node_address;
 use api_typed::object::Object;
-use ipnet::Ipv4Net;
+use cidr_core::{IpFamily, IpNet, nth};
 use k8s_openapi::api::core::v1::Node;
 
 /// Namespace of the pod that a gateway counts as.
@@ -32,9 +32,9 @@ pub struct Gateways {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GatewayNode {
     /// Pod CIDR of the node.
-    pub pod_cidr: Ipv4Net,
+    pub pod_cidr: IpNet,
     /// Main address of the node.
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<IpAddr>,
 }
 
 // === impl Gateways ===
@@ -44,12 +44,13 @@ impl Gateways {
     pub fn new<'a>(
         nodes: impl Iterator<Item = &'a Node>,
         own_name: &str,
-        cluster_cidr: Ipv4Net,
+        cluster_cidr: IpNet,
         endpoints: BTreeSet<SocketAddr>,
     ) -> Gateways {
         let mut gateways = Gateways { endpoints, ..Gateways::default() };
         for node in nodes {
-            let gateway = GatewayNode::of(node).filter(|it| cluster_cidr.contains(&it.pod_cidr));
+            let gateway = GatewayNode::of(node, IpFamily::of(cluster_cidr))
+                .filter(|it| cluster_cidr.contains(&it.pod_cidr));
             if node.name() == own_name {
                 gateways.local = gateway;
             } else {
@@ -63,32 +64,33 @@ impl Gateways {
 // === impl GatewayNode ===
 
 impl GatewayNode {
-    /// Returns `None` if the node has no IPv4 pod CIDR.
-    pub fn of(node: &Node) -> Option<GatewayNode> {
+    /// Returns `None` if the node has no pod CIDR of this family.
+    pub fn of(node: &Node, family: IpFamily) -> Option<GatewayNode> {
         let spec = node.spec.as_ref()?;
-        let mut cidrs = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
-        Some(GatewayNode { pod_cidr: cidrs.find_map(|cidr| cidr.parse().ok())?, address: node_address(node) })
+        let cidrs = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
+        let pod_cidr = cidrs.filter_map(|cidr| cidr.parse::<IpNet>().ok()).find(|cidr| family.has(*cidr))?;
+        Some(GatewayNode { pod_cidr, address: node_address(node, family) })
     }
 
     /// Returns the source address that identifies the gateway: the first one of the pod CIDR, which no pod gets.
-    pub fn identity(&self) -> Ipv4Addr {
+    pub fn identity(&self) -> IpAddr {
         self.pod_cidr.network()
     }
 
     /// Whether IP blocks contain an address of the gateway: its identity, or one from which the node itself connects.
-    pub(super) fn is_in(&self, ranges: &[RangeInclusive<Ipv4Addr>]) -> bool {
-        let addresses = [Some(self.identity()), self.pod_cidr.hosts().next(), self.address];
+    pub(super) fn is_in(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
+        let addresses = [Some(self.identity()), nth(self.pod_cidr, 1), self.address];
         addresses.iter().flatten().any(|address| contains(ranges, address))
     }
 
     /// Whether IP blocks allow the gateway, but may lack the address from which its node connects. That depends on
     /// whether the packets go through a tunnel.
-    pub(super) fn needs_identity_for(&self, ranges: &[RangeInclusive<Ipv4Addr>]) -> bool {
-        let sources = [self.pod_cidr.hosts().next(), self.address];
+    pub(super) fn needs_identity_for(&self, ranges: &[RangeInclusive<IpAddr>]) -> bool {
+        let sources = [nth(self.pod_cidr, 1), self.address];
         self.is_in(ranges) && !sources.iter().all(|it| it.is_some_and(|address| contains(ranges, &address)))
     }
 }
 
-fn contains(ranges: &[RangeInclusive<Ipv4Addr>], address: &Ipv4Addr) -> bool {
+fn contains(ranges: &[RangeInclusive<IpAddr>], address: &IpAddr) -> bool {
     ranges.iter().any(|range| range.contains(address))
 }

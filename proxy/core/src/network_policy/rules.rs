@@ -1,12 +1,13 @@
 //! Compiles the rules of one policy: resolves selectors to addresses, and named ports to numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use api_typed::component::label_selector;
 use api_typed::object::Object;
 use api_typed::pod_identity::{NamedPort, PodIdentity, PodIdentityFields};
+use cidr_core::IpFamily;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -74,7 +75,7 @@ impl<'a> RuleCompiler<'a> {
                 let addresses = peer_pods.iter().map(|(address, _)| *address).collect();
                 peers.push(PeerMatch::Set(add_set("pods", Set::Pods(addresses))));
             }
-            let ranges = rule.ranges();
+            let ranges = rule.ranges(self.input.family());
             if direction == Direction::Ingress {
                 let (is_local_allowed, remote) = self.gateways(rule, &ranges);
                 peers.extend(is_local_allowed.then_some(PeerMatch::LocalGateway));
@@ -116,11 +117,7 @@ impl<'a> RuleCompiler<'a> {
     }
 
     /// Returns whether an ingress rule allows the gateway of this node, and the identities of the others that it allows.
-    fn gateways(
-        &self,
-        rule: &PolicyRule<'_>,
-        ranges: &[RangeInclusive<Ipv4Addr>],
-    ) -> (bool, BTreeSet<Ipv4Addr>) {
+    fn gateways(&self, rule: &PolicyRule<'_>, ranges: &[RangeInclusive<IpAddr>]) -> (bool, BTreeSet<IpAddr>) {
         let (gateways, is_selected) = (&self.input.gateways, selects_gateway(self.input, rule));
         let remote = gateways.remote.iter().filter(|gateway| is_selected || gateway.is_in(ranges));
         let is_local_allowed = is_selected || gateways.local.is_some_and(|gateway| gateway.is_in(ranges));
@@ -155,15 +152,15 @@ impl<'a> RuleCompiler<'a> {
 // === impl PolicyRule ===
 
 impl PolicyRule<'_> {
-    fn ranges(&self) -> Vec<RangeInclusive<Ipv4Addr>> {
-        ip_blocks::ranges(self.peers.iter().filter_map(|peer| peer.ip_block.as_ref()))
+    fn ranges(&self, family: IpFamily) -> Vec<RangeInclusive<IpAddr>> {
+        ip_blocks::ranges(family, self.peers.iter().filter_map(|peer| peer.ip_block.as_ref()))
     }
 
     /// Returns the ports of `pods` that this rule has by name.
     fn resolve_names<'p>(
         &self,
         pods: impl Iterator<Item = &'p AddressedPod<'p>>,
-    ) -> BTreeSet<(Ipv4Addr, Protocol, u16)> {
+    ) -> BTreeSet<(IpAddr, Protocol, u16)> {
         let resolve = |address, declared: &NamedPort| {
             let protocol = Protocol::parse(declared.protocol.as_deref())?;
             let is_listed = self.ports.iter().any(|port| {
@@ -205,9 +202,9 @@ fn select<'p>(
 /// Whether the ingress rules of a policy recognize a gateway only by its identity.
 pub fn needs_identity(input: &PolicyInput, policy: &NetworkPolicy, gateway: &GatewayNode) -> bool {
     size(policy, Direction::Ingress) <= MAX_SIZE_PER_NAMESPACE
-        && rules(policy, Direction::Ingress)
-            .iter()
-            .any(|rule| selects_gateway(input, rule) || gateway.needs_identity_for(&rule.ranges()))
+        && rules(policy, Direction::Ingress).iter().any(|rule| {
+            selects_gateway(input, rule) || gateway.needs_identity_for(&rule.ranges(input.family()))
+        })
 }
 
 /// Whether the selectors of a rule select the pod that a gateway counts as.
@@ -217,7 +214,7 @@ fn selects_gateway(input: &PolicyInput, rule: &PolicyRule<'_>) -> bool {
         metadata: ObjectMeta { labels, ..ObjectMeta::default() },
         spec: PodIdentityFields::default(),
     };
-    let pods = PodsByNamespace::from([(GATEWAY_NAMESPACE, vec![(Ipv4Addr::UNSPECIFIED, &pod)])]);
+    let pods = PodsByNamespace::from([(GATEWAY_NAMESPACE, vec![(input.family().unspecified(), &pod)])]);
     !select(input, rule, &pods).is_empty()
 }
 

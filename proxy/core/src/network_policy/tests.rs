@@ -2,6 +2,8 @@
 
 mod gateway;
 
+use std::net::Ipv4Addr;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -10,15 +12,15 @@ use serde_json::{Value, json};
 
 use super::*;
 
-const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+const DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10));
 const NAMESPACES: [&str; 3] = ["x", "y", "kube-system"];
 const PROTOCOLS: [(Protocol, &str); 3] =
     [(Protocol::Tcp, "TCP"), (Protocol::Udp, "UDP"), (Protocol::Sctp, "SCTP")];
 
 #[derive(Clone, Copy, Debug)]
 struct Connection {
-    source: Ipv4Addr,
-    destination: Ipv4Addr,
+    source: IpAddr,
+    destination: IpAddr,
     /// `None` for a protocol without ports.
     port: Option<(Protocol, u16)>,
 }
@@ -31,8 +33,8 @@ struct Cluster {
     policies: Vec<Value>,
 }
 
-fn address(number: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 244, 0, number as u8)
+fn address(number: usize) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::new(10, 244, 0, number as u8))
 }
 
 fn list(value: &Value) -> &[Value] {
@@ -72,8 +74,9 @@ impl Cluster {
     fn input(&self) -> PolicyInput {
         let pods: Indexer<PodIdentity> = indexer(&self.pods);
         let local = pods.iter().filter(|pod| pod.spec.node_name.as_deref() == Some("here"));
-        let local =
-            local.map(|pod| (pod.address().unwrap(), LocalPod { key: pod.key(), uid: pod.uid().to_owned() }));
+        let local = local.map(|pod| {
+            (pod.address(IpFamily::V4).unwrap(), LocalPod { key: pod.key(), uid: pod.uid().to_owned() })
+        });
         PolicyInput {
             policies: indexer(&self.policies),
             namespaces: indexer(&self.namespaces),
@@ -85,7 +88,7 @@ impl Cluster {
         }
     }
 
-    fn pod(&self, address: Ipv4Addr) -> Option<&Value> {
+    fn pod(&self, address: IpAddr) -> Option<&Value> {
         self.pods.iter().find(|pod| pod["ip"] == address.to_string())
     }
 
@@ -137,12 +140,12 @@ impl Cluster {
         &self,
         entry: &Value,
         policy_namespace: &Value,
-        address: Ipv4Addr,
+        address: IpAddr,
         pod: Option<&Value>,
     ) -> bool {
         if let Some(block) = entry.get("ipBlock") {
             let contains = |cidr: &Value| {
-                cidr.as_str().unwrap().parse::<Ipv4Net>().is_ok_and(|cidr| cidr.contains(&address))
+                cidr.as_str().unwrap().parse::<IpNet>().is_ok_and(|cidr| cidr.contains(&address))
             };
             return contains(&block["cidr"]) && !list(&block["except"]).iter().any(contains);
         }
@@ -184,7 +187,7 @@ fn port_matches(entry: &Value, connection: Connection, destination: Option<&Valu
 }
 
 /// Returns the addresses of the selected pod and of its peer.
-fn ends(direction: Direction, connection: Connection) -> (Ipv4Addr, Ipv4Addr) {
+fn ends(direction: Direction, connection: Connection) -> (IpAddr, IpAddr) {
     match direction {
         Direction::Ingress => (connection.destination, connection.source),
         Direction::Egress => (connection.source, connection.destination),
@@ -287,7 +290,7 @@ proptest! {
     #[test]
     fn filter_allows_exactly_what_the_policies_allow(cluster in any_cluster()) {
         let ruleset = compile(&cluster.input());
-        let peers = (0..6).map(address).chain([DNS, Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::BROADCAST]);
+        let peers = (0..6).map(address).chain([DNS, IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V4(Ipv4Addr::BROADCAST)]);
         let ports = PROTOCOLS.iter().flat_map(|(protocol, _)| [53, 80, 81, 82].map(|port| Some((*protocol, port))));
         for (peer, port) in peers.flat_map(|peer| ports.clone().chain([None]).map(move |port| (peer, port))) {
             for own in [address(0), address(2)] {
@@ -298,11 +301,12 @@ proptest! {
                 }
             }
         }
+        let number = |address: &IpAddr| cidr_core::offset(IpNet::default(), *address).unwrap();
         // The kernel rejects other ranges.
         for set in ruleset.sets.values() {
             if let Set::Ranges(ranges) = set {
                 prop_assert!(ranges.iter().all(|range| !range.is_empty()));
-                prop_assert!(ranges.is_sorted_by(|one, next| one.end().to_bits() + 1 < next.start().to_bits()));
+                prop_assert!(ranges.is_sorted_by(|one, next| number(one.end()) + 1 < number(next.start())));
             }
         }
     }
@@ -316,7 +320,7 @@ fn clients_only(apps: &[&str]) -> Cluster {
     Cluster::new(vec![json!({})], pods, vec![("x", spec)])
 }
 
-fn reaches_first_pod(input: &PolicyInput, source: Ipv4Addr) -> bool {
+fn reaches_first_pod(input: &PolicyInput, source: IpAddr) -> bool {
     passes(&compile(input), Direction::Ingress, Connection { source, destination: address(0), port: None })
 }
 
@@ -345,7 +349,7 @@ fn local_pod_is_a_peer_before_its_status_has_the_address() {
 
 #[test]
 fn status_cannot_claim_local_or_external_addresses() {
-    for claimed in [address(2), Ipv4Addr::new(192, 0, 2, 1)] {
+    for claimed in [address(2), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1))] {
         let mut cluster = clients_only(&["server", "client", "other"]);
         cluster.pods[1]["ip"] = json!(claimed);
         assert!(!reaches_first_pod(&cluster.input(), claimed), "{claimed}");
@@ -373,5 +377,36 @@ fn oversized_policy_allows_nothing() {
             json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": vec![json!({}); rules]});
         assert_eq!(reaches_first_pod(&cluster.input(), address(1)), is_allowed);
         assert_eq!(compile(&cluster.input()).oversized.is_empty(), is_allowed);
+    }
+}
+
+/// Returns whether the IPv6 filter lets `source` reach fd00::1, which accepts these peers. The pod fd00::2 is a `client`.
+fn reaches_by_ipv6(from: &Value, source: &str) -> bool {
+    let mut cluster = clients_only(&["server", "client"]);
+    (cluster.pods[0]["secondaryIP"], cluster.pods[1]["secondaryIP"]) = (json!("fd00::1"), json!("fd00::2"));
+    cluster.policies[0]["spec"]["ingress"][0]["from"] = json!([from]);
+    let (input, destination) = (cluster.input(), "fd00::1".parse().unwrap());
+    let local = [(destination, input.local[&address(0)].clone())].into();
+    let input = PolicyInput { local, pod_cidr: "fd00::/56".parse().unwrap(), ..input };
+    let connection = Connection { source: source.parse().unwrap(), destination, port: None };
+    passes(&compile(&input), Direction::Ingress, connection)
+}
+
+#[test]
+fn ipv6_filter_has_the_ipv6_addresses_of_peers() {
+    let clients = json!({"podSelector": {"matchLabels": {"app": "client"}}});
+    let block = |cidr: &str, except: &[&str]| json!({"ipBlock": {"cidr": cidr, "except": except}});
+    let (all, highest) = (block("::/0", &["::/1", "fd00::2/128"]), "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff");
+    for (from, source, expected) in [
+        (&clients, "fd00::2", true),
+        (&clients, "fd00::3", false),
+        (&block("0.0.0.0/0", &[]), "fd00::2", false),
+        (&all, "fd00::2", false),
+        (&all, "2001:db8::1", false),
+        (&all, "fd00::3", true),
+        (&all, highest, true),
+        (&block("::/0", &["8000::/1"]), highest, false),
+    ] {
+        assert_eq!(reaches_by_ipv6(from, source), expected, "{from} {source}");
     }
 }

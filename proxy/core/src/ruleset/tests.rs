@@ -1,5 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use std::net::Ipv4Addr;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -81,11 +83,11 @@ fn has_same_key(one: Entry, other: Entry) -> bool {
 }
 
 fn backend(last: u8) -> Backend {
-    Backend { address: Ipv4Addr::new(10, 244, 0, last), port: 8080, is_local: last < 4 }
+    Backend { address: IpAddr::V4(Ipv4Addr::new(10, 244, 0, last)), port: 8080, is_local: last < 4 }
 }
 
 fn frontend(service: u8, protocol: Protocol) -> Frontend {
-    Frontend { address: Ipv4Addr::new(10, 96, 0, service), protocol, port: 80 }
+    Frontend { address: IpAddr::V4(Ipv4Addr::new(10, 96, 0, service)), protocol, port: 80 }
 }
 
 fn rules(service: u8, protocol: Protocol, backends: &[u8]) -> ServiceRules {

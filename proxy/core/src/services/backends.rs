@@ -2,26 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cidr_core::IpFamily;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
 
-use super::{Backend, LocalNode, port_number};
+use super::{Backend, LocalNode, addresses, port_number};
 
 /// Endpoints of one port of a Service, each with its port number.
 pub struct PortEndpoints<'a> {
     endpoints: Vec<(&'a Endpoint, u16)>,
+    family: IpFamily,
     node: &'a LocalNode,
 }
 
 impl<'a> PortEndpoints<'a> {
-    /// Collects the IPv4 endpoints of a port.
-    pub fn new(port_name: &str, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
+    /// Collects the endpoints of a port in one family.
+    pub fn new(port_name: &str, family: IpFamily, slices: &[&'a EndpointSlice], node: &'a LocalNode) -> Self {
         let mut endpoints = Vec::new();
-        for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
+        for slice in slices.iter().filter(|slice| slice.address_type == family.name()) {
             if let Some(number) = target_port(port_name, slice) {
                 endpoints.extend(slice.endpoints.iter().flatten().map(|endpoint| (endpoint, number)));
             }
         }
-        PortEndpoints { endpoints, node }
+        PortEndpoints { endpoints, family, node }
     }
 
     /// Returns the backends for the traffic policy `Local`.
@@ -38,7 +40,7 @@ impl<'a> PortEndpoints<'a> {
     pub fn all(&self) -> Vec<Backend> {
         let mut endpoints = self.endpoints.clone();
         endpoints.retain(|(endpoint, _)| !is_on_any(endpoint, &self.node.unreachable_nodes));
-        let reachable = PortEndpoints { endpoints, node: self.node }.preferred();
+        let reachable = PortEndpoints { endpoints, ..*self }.preferred();
         if reachable.is_empty() { self.preferred() } else { reachable }
     }
 
@@ -73,7 +75,7 @@ impl<'a> PortEndpoints<'a> {
         // An endpoint can be in several slices.
         let mut backends = BTreeMap::new();
         for (endpoint, port) in self.endpoints.iter().filter(|(endpoint, _)| matches(endpoint)) {
-            for address in endpoint.addresses.iter().filter_map(|text| text.parse().ok()) {
+            for address in addresses(endpoint.addresses.iter()).filter(|it| self.family.has(*it)) {
                 let backend = Backend { address, port: *port, is_local: is_on(endpoint, self.node) };
                 backends.insert((address, port), backend);
             }

@@ -1,19 +1,19 @@
 //! What a node does for a Service of type LoadBalancer: frontends, bound ports, announcements and health checks.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use api_typed::load_balancer::{
     AddressSource, assigned_ports, has_local_policy, ingress, ingress_address, is_gateway, is_load_balancer,
 };
 use api_typed::object::Object;
+use cidr_core::{IpFamily, IpNet};
 use gateway_core::addresses::{self, SOURCE_RANGES_ANNOTATION};
-use ipnet::{IpNet, Ipv4Net};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use super::backends::{is_on, is_ready, is_serving_while_terminating};
-use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, port_number};
+use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number};
 
 /// Returns frontends that refuse connections, for the ports that a Service holds on an address of the pool. They apply
 /// where [`rules`] has none, so the address never leads to the programs of the node that announces it.
@@ -30,9 +30,10 @@ pub(super) fn closed_pool_ports(service: &Service) -> ServiceRules {
     rules
 }
 
-/// Returns the frontends of a port on the addresses of the load balancer. `external` has their backends.
+/// Returns the frontends of a port on the load balancer's addresses of one family. `external` has their backends.
 pub(super) fn rules(
     service: &Service,
+    family: IpFamily,
     (protocol, port): (Protocol, u16),
     external: &BackendPool,
     node: &LocalNode,
@@ -44,7 +45,7 @@ pub(super) fn rules(
     }
     let (addresses, pool) = match (source, is_gateway(service)) {
         (Some(AddressSource::Nodes), true) => return ServiceRules::new(),
-        (Some(AddressSource::Nodes), false) => (own_addresses(node), external.clone()),
+        (Some(AddressSource::Nodes), false) => (own_addresses(service, node), external.clone()),
         (Some(AddressSource::Pool), true) => {
             // Any user can set the label, and a program that listens on all addresses would get the connections.
             let mut addresses = virtual_addresses(service);
@@ -56,32 +57,34 @@ pub(super) fn rules(
         }
         (None, _) => (virtual_addresses(service), external.clone()),
     };
-    let rule = |address: Ipv4Addr| {
+    let rule = |address: IpAddr| {
         let source_ranges = source_ranges(service, address, node);
         let pool = BackendPool { source_ranges, exclusive: source.is_some(), ..pool.clone() };
         (Frontend { address, protocol, port }, pool)
     };
-    addresses.into_iter().map(rule).collect()
+    addresses.into_iter().filter(|it| family.has(*it)).map(rule).collect()
 }
 
-/// Returns the IPv4 addresses on which a node serves the load balancers that have no address of their own.
-fn own_addresses(node: &LocalNode) -> Vec<Ipv4Addr> {
-    let Some(main) = node.load_balancer_address else { return Vec::new() };
-    let others = node.served_addresses().filter_map(|address| match address {
-        IpAddr::V4(address) if address != main => Some(address),
-        _ => None,
-    });
-    std::iter::once(main).chain(others).collect()
+/// Returns the addresses on which a node serves a load balancer that has no address of its own.
+fn own_addresses(service: &Service, node: &LocalNode) -> Vec<IpAddr> {
+    let main = &node.load_balancer_addresses;
+    let others = node.served_addresses().filter(|it| !main.is_empty() && !main.contains(it));
+    in_families(service, main.iter().copied().chain(others))
 }
 
-fn gateway_may_listen(node: &LocalNode, address: Ipv4Addr, port: u16) -> bool {
+fn gateway_may_listen(node: &LocalNode, address: IpAddr, port: u16) -> bool {
     node.gateway_sockets.as_ref().is_none_or(|sockets| sockets.contains(&(address, port).into()))
 }
 
 /// Returns the addresses that packets still have as their destination when they arrive at a node (KEP-1860).
-fn virtual_addresses(service: &Service) -> Vec<Ipv4Addr> {
+fn virtual_addresses(service: &Service) -> Vec<IpAddr> {
     let ingress = ingress(service).iter().filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
-    ingress.filter_map(ingress_address).collect()
+    in_families(service, ingress.filter_map(ingress_address))
+}
+
+fn in_families(service: &Service, addresses: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
+    let families = families(service);
+    addresses.filter(|it| families.contains(&IpFamily::of(*it))).collect()
 }
 
 fn ports(service: &Service) -> impl Iterator<Item = (Protocol, u16)> {
@@ -95,12 +98,12 @@ pub(crate) fn admitted_networks(service: &Service) -> Option<Vec<IpNet>> {
     addresses::source_ranges(field, service.annotation(SOURCE_RANGES_ANNOTATION))
 }
 
-/// Returns the networks that may connect to an address. Ranges that are invalid or for IPv6 match no client.
-fn source_ranges(service: &Service, address: Ipv4Addr, node: &LocalNode) -> Option<Vec<Ipv4Net>> {
-    let ipv4 = |range: IpNet| if let IpNet::V4(range) = range { Some(range) } else { None };
-    let mut ranges: Vec<Ipv4Net> = admitted_networks(service)?.into_iter().filter_map(ipv4).collect();
+/// Returns the networks that may connect to an address. Ranges that are invalid or of the other family match no client.
+fn source_ranges(service: &Service, address: IpAddr, node: &LocalNode) -> Option<Vec<IpNet>> {
+    let mut ranges = admitted_networks(service)?;
+    ranges.retain(|range| IpFamily::of(address).has(*range));
     // Connections of the announcing node come from the address itself.
-    if node.load_balancer_address.is_some_and(|own| ranges.iter().any(|range| range.contains(&own))) {
+    if node.load_balancer_addresses.iter().any(|own| ranges.iter().any(|range| range.contains(own))) {
         ranges.push(address.into());
     }
     Some(ranges)
@@ -111,7 +114,7 @@ fn source_ranges(service: &Service, address: Ipv4Addr, node: &LocalNode) -> Opti
 pub fn bound_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
     let ports = ports_on_nodes(service);
     let on = |address| ports.iter().map(move |&(protocol, port)| Frontend { address, protocol, port });
-    own_addresses(node).into_iter().flat_map(on).collect()
+    own_addresses(service, node).into_iter().flat_map(on).collect()
 }
 
 /// Returns the ports that a Service holds on the addresses of the nodes, unless it is that of a Gateway.
@@ -124,37 +127,42 @@ pub(crate) fn ports_on_nodes(service: &Service) -> Vec<(Protocol, u16)> {
     }
 }
 
-/// Returns the address of the pool that the node may announce. With `externalTrafficPolicy: Local`, it needs a ready
-/// endpoint, or a terminating one if no node has a ready one.
-pub fn announceable_address(
-    service: &Service,
-    slices: &[&EndpointSlice],
-    node: &LocalNode,
-) -> Option<Ipv4Addr> {
-    node.load_balancer_address?;
-    if !is_load_balancer(service) || AddressSource::of(service) != Some(AddressSource::Pool) {
-        return None;
+/// Returns the addresses of the pool that the node may announce. With `externalTrafficPolicy: Local`, it needs a ready
+/// endpoint in the family of the address, or a terminating one if no node has a ready one.
+pub fn announceable_addresses(service: &Service, slices: &[&EndpointSlice], node: &LocalNode) -> Vec<IpAddr> {
+    let is_in_pool = is_load_balancer(service) && AddressSource::of(service) == Some(AddressSource::Pool);
+    if !is_in_pool || node.load_balancer_addresses.is_empty() {
+        return Vec::new();
     }
+    let mut addresses = virtual_addresses(service);
     if has_local_policy(service) && !is_gateway(service) {
-        let is_usable = if endpoints(slices).any(is_ready) { is_ready } else { is_serving_while_terminating };
-        endpoints(slices).find(|endpoint| is_on(endpoint, node) && is_usable(endpoint))?;
+        addresses.retain(|address| {
+            let all = || endpoints(slices, IpFamily::of(*address));
+            let is_usable = if all().any(is_ready) { is_ready } else { is_serving_while_terminating };
+            all().any(|endpoint| is_on(endpoint, node) && is_usable(endpoint))
+        });
     }
-    ingress(service).first().and_then(ingress_address)
+    addresses
 }
 
-/// Returns the frontend of `healthCheckNodePort`.
-pub fn health_check_frontend(service: &Service) -> Option<Frontend> {
-    let port = port_number(service.spec.as_ref()?.health_check_node_port?)?;
-    let frontend = Frontend { address: Ipv4Addr::UNSPECIFIED, protocol: Protocol::Tcp, port };
-    (is_load_balancer(service) && has_local_policy(service)).then_some(frontend)
+/// Returns the frontends of `healthCheckNodePort`: one for each family of the Service.
+pub fn health_check_frontends(service: &Service) -> Vec<Frontend> {
+    let port = service.spec.as_ref().and_then(|spec| port_number(spec.health_check_node_port?));
+    let Some(port) = port.filter(|_| is_load_balancer(service) && has_local_policy(service)) else {
+        return Vec::new();
+    };
+    let frontend =
+        |family: IpFamily| Frontend { address: family.unspecified(), protocol: Protocol::Tcp, port };
+    families(service).into_iter().map(frontend).collect()
 }
 
-/// Returns the number of ready endpoints on the node, which a health check reports.
-pub fn local_endpoints(slices: &[&EndpointSlice], node: &LocalNode) -> usize {
-    let local = endpoints(slices).filter(|endpoint| is_on(endpoint, node) && is_ready(endpoint));
+/// Returns the number of ready endpoints on the node, which the health check of a family reports.
+pub fn local_endpoints(slices: &[&EndpointSlice], family: IpFamily, node: &LocalNode) -> usize {
+    let local = endpoints(slices, family).filter(|endpoint| is_on(endpoint, node) && is_ready(endpoint));
     local.filter_map(|endpoint| endpoint.addresses.first()).collect::<BTreeSet<_>>().len()
 }
 
-fn endpoints<'a>(slices: &[&'a EndpointSlice]) -> impl Iterator<Item = &'a Endpoint> {
-    slices.iter().flat_map(|slice| slice.endpoints.iter().flatten())
+fn endpoints<'a>(slices: &[&'a EndpointSlice], family: IpFamily) -> impl Iterator<Item = &'a Endpoint> {
+    let slices = slices.iter().filter(move |slice| slice.address_type == family.name());
+    slices.flat_map(|slice| slice.endpoints.iter().flatten())
 }

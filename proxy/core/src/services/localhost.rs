@@ -6,19 +6,20 @@
 
 use std::net::Ipv4Addr;
 
+use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::Service;
 
-use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, port_number};
+use super::{AddressUse, BackendPool, Frontend, LocalNode, Protocol, ServiceRules, families, port_number};
 
-/// Returns the frontends on which the proxy listens for a Service. A node without an address has none.
+/// Returns the frontends on which the proxy listens for a Service. There are none unless both the node and the Service
+/// have IPv4.
 pub fn localhost_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend> {
+    let has_ipv4 = node.address.is_some() && families(service).contains(&IpFamily::V4);
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports
-        .filter(|port| {
-            node.address.is_some() && Protocol::parse(port.protocol.as_deref()) == Some(Protocol::Tcp)
-        })
+        .filter(|port| has_ipv4 && Protocol::parse(port.protocol.as_deref()) == Some(Protocol::Tcp))
         .filter_map(|port| port.node_port.and_then(port_number))
-        .map(|port| Frontend { address: Ipv4Addr::LOCALHOST, protocol: Protocol::Tcp, port })
+        .map(|port| Frontend { address: Ipv4Addr::LOCALHOST.into(), protocol: Protocol::Tcp, port })
         .collect()
 }
 
@@ -28,7 +29,7 @@ pub fn localhost_frontends(service: &Service, node: &LocalNode) -> Vec<Frontend>
 /// The caller must remove the frontends that it cannot bind: another program must not get their connections.
 pub fn add_localhost_rules(rules: &mut ServiceRules, service: &Service, node: &LocalNode) {
     for frontend in localhost_frontends(service, node) {
-        let node_port = rules.get(&Frontend { address: Ipv4Addr::UNSPECIFIED, ..frontend });
+        let node_port = rules.get(&Frontend { address: IpFamily::V4.unspecified(), ..frontend });
         if node_port.is_some_and(|pool| !pool.backends.is_empty() || !pool.internal_backends.is_empty()) {
             let pool =
                 BackendPool { exclusive: true, address_use: AddressUse::Localhost, ..BackendPool::default() };

@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::load_balancer::{announceable_address, bound_frontends, local_endpoints};
+use super::load_balancer::{
+    announceable_addresses, bound_frontends, health_check_frontends, local_endpoints,
+};
 use super::*;
 
 /// The node `a` in the zone `x`, whose gateway listens on 192.0.2.7:80. It cannot reach the node `lost`.
@@ -11,7 +13,7 @@ pub(crate) fn node() -> LocalNode {
         name: "a".into(),
         zone: Some("x".into()),
         address: Some([10, 0, 0, 1].into()),
-        load_balancer_address: Some([10, 0, 0, 1].into()),
+        load_balancer_addresses: vec![[10, 0, 0, 1].into()],
         listed_addresses: BTreeSet::new(),
         host_addresses: BTreeSet::new(),
         gateway_sockets: Some([([192, 0, 2, 7], 80).into()].into()),
@@ -70,12 +72,27 @@ fn slice(endpoints: &[&str]) -> EndpointSlice {
     serde_json::from_value(json!({"addressType": "IPv4", "ports": ports, "endpoints": endpoints})).unwrap()
 }
 
+fn last_byte(address: IpAddr) -> u8 {
+    match address {
+        IpAddr::V4(address) => address.octets()[3],
+        IpAddr::V6(address) => address.octets()[15],
+    }
+}
+
+/// Returns a slice with the endpoint fd00::9, on the node `b`.
+fn ipv6_slice() -> EndpointSlice {
+    let mut slice = slice(&["9 b ready"]);
+    slice.address_type = "IPv6".into();
+    slice.endpoints.as_mut().unwrap()[0].addresses = vec!["fd00::9".into()];
+    slice
+}
+
 /// Backends are shown by the last byte of their address.
 #[track_caller]
 fn check(service: &Service, endpoints: &[&str], expected: &[&str]) {
     let show = |(frontend, pool): (Frontend, BackendPool)| {
         let bytes =
-            |all: &[Backend]| all.iter().map(|backend| backend.address.octets()[3]).collect::<Vec<_>>();
+            |all: &[Backend]| all.iter().map(|backend| last_byte(backend.address)).collect::<Vec<_>>();
         let properties = [
             (!pool.internal_backends.is_empty())
                 .then(|| format!(" internal {:?}", bytes(&pool.internal_backends))),
@@ -88,7 +105,7 @@ fn check(service: &Service, endpoints: &[&str], expected: &[&str]) {
         let properties: String = properties.into_iter().flatten().collect();
         format!("{}:{} {:?}{properties}", frontend.address, frontend.port, bytes(&pool.backends))
     };
-    let rules = build_service_rules(service, &[&slice(endpoints)], &node());
+    let rules = build_service_rules(service, &[&slice(endpoints), &ipv6_slice()], &node());
     assert_eq!(rules.into_iter().map(show).collect::<Vec<_>>(), expected);
 }
 
@@ -231,8 +248,8 @@ fn addresses_of_other_controllers_are_served_but_not_announced() {
         web.status.as_mut().unwrap().conditions = None;
         check(&web, BOTH, expected);
         assert_eq!(
-            (announceable_address(&web, &[], &node()), bound_frontends(&web, &node())),
-            (None, vec![])
+            (announceable_addresses(&web, &[], &node()), bound_frontends(&web, &node())),
+            (vec![], vec![])
         );
     }
 }
@@ -260,11 +277,58 @@ fn local_policy_is_announced_by_nodes_with_endpoints() {
         (&["2 a serving", "3 b unready"], true, 0),
     ] {
         let slices = [&slice(endpoints)];
-        let address = announceable_address(&web, &slices, &node());
+        let addresses = announceable_addresses(&web, &slices, &node());
         assert_eq!(
-            (address.is_some(), local_endpoints(&slices, &node())),
+            (!addresses.is_empty(), local_endpoints(&slices, IpFamily::V4, &node())),
             (is_announced, healthy),
             "{endpoints:?}"
         );
+    }
+}
+
+#[test]
+fn each_family_of_a_service_has_its_own_frontends_and_backends() {
+    let mut spec = json!({
+        "clusterIPs": ["10.96.0.7", "fd01::7"],
+        "externalIPs": ["2001:db8::7"],
+        "ports": [{"name": "http", "port": 80, "nodePort": 30080}],
+    });
+    let ipv4 = ["0.0.0.0:30080 [2, 3] masquerade", "10.96.0.7:80 [2, 3]"];
+    let ipv6 = [":::30080 [9] masquerade", "2001:db8::7:80 [9] masquerade shared", "fd01::7:80 [9]"];
+    check(&service(spec.clone()), BOTH, &[&ipv4[..], &ipv6].concat());
+    spec["clusterIPs"] = json!(["10.96.0.7"]);
+    check(&service(spec.clone()), BOTH, &ipv4);
+    (spec["clusterIP"], spec["clusterIPs"]) = (json!("fd01::7"), json!(["fd01::7"]));
+    check(&service(spec.clone()), BOTH, &ipv6);
+    assert_eq!(localhost::localhost_frontends(&service(spec), &node()), []);
+}
+
+#[test]
+fn dual_stack_load_balancer_is_restricted_announced_and_checked_by_family() {
+    let mut web = load_balancer(
+        "VIP",
+        json!({
+            "ipFamilies": ["IPv4", "IPv6"],
+            "loadBalancerSourceRanges": ["172.16.0.0/12"],
+            "externalTrafficPolicy": "Local",
+            "healthCheckNodePort": 30000,
+        }),
+    );
+    let ingress = web.status.as_mut().unwrap().load_balancer.as_mut().unwrap().ingress.as_mut().unwrap();
+    ingress.push(ingress[0].clone());
+    ingress[1].ip = Some("2001:db8::7".into());
+    let ipv4 = "192.0.2.7:80 [2] internal [2, 3] Pool from [172.16.0.0/12]";
+    check(&web, BOTH, &[ipv4, "2001:db8::7:80 [] internal [9] Pool from []"]);
+    let slices = [&slice(BOTH), &ipv6_slice()];
+    assert_eq!(announceable_addresses(&web, &slices, &node()), [IpAddr::from([192, 0, 2, 7])]);
+    assert_eq!(IpFamily::ALL.map(|family| local_endpoints(&slices, family, &node())), [1, 0]);
+    assert_eq!(health_check_frontends(&web).len(), 2);
+}
+
+#[test]
+fn gateway_uses_ipv6_backends_only_without_ipv4_ones() {
+    for (endpoints, expected) in [(BOTH, &[2, 3][..]), (&["2 a unready"], &[9])] {
+        let backends = cluster_backends("http", &[&ipv6_slice(), &slice(endpoints)], &node());
+        assert_eq!(Vec::from_iter(backends.iter().map(|it| last_byte(it.address))), expected);
     }
 }

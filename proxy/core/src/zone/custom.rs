@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use api_typed::object::Object;
+use api_typed::service::cluster_ips;
 use k8s_openapi::api::core::v1::Service;
 
 /// Annotation with lines in the format of `/etc/hosts`.
@@ -27,7 +28,7 @@ impl CustomRecords {
     /// Reads the annotations. `domain` is the cluster domain.
     pub(super) fn parse(service: &Service, domain: &str) -> CustomRecords {
         let mut records = CustomRecords::default();
-        let own_address = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_ref()?.parse().ok());
+        let own_addresses: Vec<IpAddr> = cluster_ips(service).collect();
         for annotation in [HOSTS, STUB_DOMAINS] {
             for line in service.annotation(annotation).unwrap_or_default().lines() {
                 let words = Vec::from_iter(line.split('#').next().unwrap_or_default().split_whitespace());
@@ -35,7 +36,7 @@ impl CustomRecords {
                 let result = if annotation == HOSTS {
                     records.add_host(first, rest, domain)
                 } else {
-                    records.add_stub_domain(first, rest, domain, own_address)
+                    records.add_stub_domain(first, rest, domain, &own_addresses)
                 };
                 if let Err(reason) = result {
                     records.problems.push(format!("The line {line:?} of {annotation} is ignored: {reason}"));
@@ -68,7 +69,7 @@ impl CustomRecords {
         name: &str,
         servers: &[&str],
         domain: &str,
-        own_address: Option<IpAddr>,
+        own_addresses: &[IpAddr],
     ) -> Result<(), &'static str> {
         let name = parse_name(name, domain)?;
         let parse =
@@ -76,7 +77,7 @@ impl CustomRecords {
         let servers: Option<Vec<SocketAddr>> = servers.iter().map(parse).collect();
         let servers =
             servers.filter(|it| !it.is_empty()).ok_or("IP addresses of servers must follow the domain")?;
-        if servers.iter().any(|server| Some(server.ip()) == own_address) {
+        if servers.iter().any(|server| own_addresses.contains(&server.ip())) {
             return Err("the cluster DNS cannot forward queries to itself");
         }
         self.stub_domains.entry(name).or_default().extend(servers);

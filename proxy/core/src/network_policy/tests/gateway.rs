@@ -2,15 +2,15 @@
 
 use super::*;
 
-const OTHER_NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
-const OTHER_GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 244, 9, 0);
+const OTHER_NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
+const OTHER_GATEWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 244, 9, 0));
 
 fn input(rules: Value) -> PolicyInput {
     let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
     let pods = vec![("x", json!({}), json!([])); 2];
     let node = |cidr: &str, address| GatewayNode { pod_cidr: cidr.parse().unwrap(), address: Some(address) };
     let gateways = Gateways {
-        local: Some(node("10.244.8.0/24", Ipv4Addr::new(192, 0, 2, 1))),
+        local: Some(node("10.244.8.0/24", IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)))),
         remote: vec![node("10.244.9.0/24", OTHER_NODE)],
         endpoints: [(address(0), 80).into(), (address(1), 80).into()].into(),
     };
