@@ -14,17 +14,15 @@ use parking_lot::Mutex;
 
 use crate::nfnetlink::{NetlinkError, Socket};
 use crate::nftables::{
-    self, BaseChain, FAMILY_INET, FAMILY_IPV4, NftExpr, NftTransaction, REGISTER, RawRule, match_network,
+    self, BaseChain, FAMILY_INET, FAMILY_IPV4, FAMILY_IPV6, HeaderAddress, NftExpr, NftTransaction, REGISTER,
+    RawRule, match_family, match_network, table_family,
 };
-use crate::{Ipv4Net, NetError, netns};
+use crate::{IpFamily, IpNet, NetError, netns};
 
 /// Prefix of the names of our own tables.
 const OWN_TABLES: &str = "orlop";
-/// Offsets in the IPv4 header.
-const SOURCE: u32 = 12;
-const DESTINATION: u32 = 16;
-const NFPROTO_IPV4: u8 = 2;
 const ICMP: u8 = 1;
+const ICMPV6: u8 = 58;
 
 /// Chain that a packet must pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -52,18 +50,18 @@ pub enum Match {
     /// The packet leaves through this network device.
     OutputLink(String),
     /// The source address is in this network.
-    Source(Ipv4Net),
+    Source(IpNet),
     /// The destination address is in this network.
-    Destination(Ipv4Net),
+    Destination(IpNet),
     /// The packet goes to this port.
     Port(Transport, u16),
-    /// The packet is ICMP.
+    /// The packet is ICMP or ICMPv6.
     Icmp,
     /// The packet mark has these bits.
     Mark(u32),
 }
 
-/// Rule that accepts packets which meet all conditions.
+/// Rule that accepts packets which meet all conditions. It is for IPv4, unless a condition has an IPv6 network.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AcceptRule {
     /// Chains that get the rule.
@@ -101,6 +99,20 @@ impl Transport {
             Transport::Tcp => 6,
             Transport::Udp => 17,
         }
+    }
+}
+
+// === impl AcceptRule ===
+
+impl AcceptRule {
+    fn family(&self) -> IpFamily {
+        let is_ipv6 =
+            |it: &Match| matches!(it, Match::Source(IpNet::V6(_)) | Match::Destination(IpNet::V6(_)));
+        if self.matches.iter().any(is_ipv6) { IpFamily::V6 } else { IpFamily::V4 }
+    }
+
+    fn belongs_in(&self, chain: &BaseChain) -> bool {
+        self.hook.number() == chain.hook && [FAMILY_INET, table_family(self.family())].contains(&chain.family)
     }
 }
 
@@ -158,19 +170,21 @@ impl FirewallExceptions {
         let failed = || NetError::of::<NetlinkError>("read the nf_tables rules");
         let socket = Socket::open().map_err(failed())?;
         let mut outcome = Ok(());
-        for family in [FAMILY_IPV4, FAMILY_INET] {
+        for family in [FAMILY_IPV4, FAMILY_IPV6, FAMILY_INET] {
             for chain in nftables::base_chains(&socket, family).map_err(failed())? {
                 if chain.kind == "filter" && !chain.table.starts_with(OWN_TABLES) {
                     outcome = outcome.and(self.update_chain(&socket, &chain, rules));
                 }
             }
         }
-        outcome.and(legacy::update(&self.owner, rules))
+        IpFamily::ALL
+            .into_iter()
+            .fold(outcome, |outcome, family| outcome.and(legacy::update(family, &self.owner, rules)))
     }
 
     fn update_chain(&self, socket: &Socket, chain: &BaseChain, rules: &[AcceptRule]) -> Result<(), NetError> {
         let wanted: Vec<(String, &AcceptRule)> =
-            comments(&self.owner, rules).filter(|(_, rule)| rule.hook.number() == chain.hook).collect();
+            comments(&self.owner, rules).filter(|(_, rule)| rule.belongs_in(chain)).collect();
         let failed = || format!("change chain {} of table {}", chain.name, chain.table);
         let present = nftables::rules(socket, chain.family, &chain.table, &chain.name)
             .map_err(NetError::of(failed()))?;
@@ -226,19 +240,26 @@ fn expressions(rule: &AcceptRule, family: u8) -> Vec<NftExpr> {
     let register = REGISTER;
     let mut list = Vec::new();
     if family == FAMILY_INET {
-        list.push(NftExpr::Family { register });
-        list.push(NftExpr::Equal { register, value: vec![NFPROTO_IPV4] });
+        list.extend(match_family(rule.family(), register));
     }
     let link_name = |name: &str| NftExpr::Equal { register, value: [name.as_bytes(), &[0]].concat() };
     for condition in &rule.matches {
         match condition {
             Match::InputLink(name) => list.extend([NftExpr::InputLink { register }, link_name(name)]),
             Match::OutputLink(name) => list.extend([NftExpr::OutputLink { register }, link_name(name)]),
-            Match::Source(network) => list.extend(match_network(*network, register, SOURCE, true)),
-            Match::Destination(network) => list.extend(match_network(*network, register, DESTINATION, true)),
+            Match::Source(network) => {
+                list.extend(match_network(*network, register, HeaderAddress::Source, true))
+            }
+            Match::Destination(network) => {
+                list.extend(match_network(*network, register, HeaderAddress::Destination, true))
+            }
             Match::Mark(bits) => list.extend(nftables::match_mark(*bits)),
             Match::Icmp => {
-                list.extend([NftExpr::Protocol { register }, NftExpr::Equal { register, value: vec![ICMP] }]);
+                let protocol = if rule.family() == IpFamily::V6 { ICMPV6 } else { ICMP };
+                list.extend([
+                    NftExpr::Protocol { register },
+                    NftExpr::Equal { register, value: vec![protocol] },
+                ]);
             }
             Match::Port(transport, port) => list.extend([
                 NftExpr::Protocol { register },

@@ -1,26 +1,32 @@
-//! Sends ICMP echo requests (RFC 792), and collects the replies.
+//! Sends ICMP echo requests (RFC 792, RFC 4443), and collects the replies.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn, bind, recv, sendto, setsockopt,
-    socket, sockopt,
+    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrStorage, bind, recvfrom, sendto,
+    setsockopt, socket, sockopt,
 };
 
 use crate::netns;
 
-const ECHO_REPLY: u32 = 0;
-const ECHO_REQUEST: u8 = 8;
-/// Offsets in a reply, which begins with an IP header without options.
-const SOURCE: usize = 12;
-const TYPE: u32 = 20;
-const DATA: u32 = 28;
+/// Numbers of one version of ICMP.
+struct Protocol {
+    request: u8,
+    reply: u32,
+    /// Offset of the ICMP message in a reply. In IPv4, it follows an IP header without options.
+    offset: u32,
+}
+
+const ICMP: Protocol = Protocol { request: 8, reply: 0, offset: 20 };
+const ICMPV6: Protocol = Protocol { request: 128, reply: 129, offset: 0 };
+/// Offset of the data in an ICMP message.
+const DATA: u32 = 8;
 /// Size of the send buffer in bytes. Requests to hosts that are off stay in it until ARP gives up.
 const SEND_BUFFER: usize = 1 << 20;
 /// Maximum number of replies that one call reads.
@@ -29,7 +35,7 @@ const MAX_REPLIES: usize = 4096;
 /// Raw socket that receives only the replies to its own requests. No method blocks.
 pub struct EchoSocket {
     socket: OwnedFd,
-    source: Ipv4Addr,
+    source: IpAddr,
     /// Random data of each request.
     token: u32,
     sequence: u16,
@@ -37,12 +43,15 @@ pub struct EchoSocket {
 
 impl EchoSocket {
     /// Opens a socket with the address `source` in the network namespace at `netns` (`None`: the current one).
-    pub fn open(netns: Option<&Path>, source: Ipv4Addr) -> io::Result<EchoSocket> {
+    pub fn open(netns: Option<&Path>, source: IpAddr) -> io::Result<EchoSocket> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let open = || socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp);
+        let open = || match source {
+            IpAddr::V4(_) => socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp),
+            IpAddr::V6(_) => socket(AddressFamily::Inet6, SockType::Raw, flags, SockProtocol::IcmpV6),
+        };
         let socket = netns::run_in(netns, open)??;
         let token = RandomState::new().hash_one(source) as u32;
-        attach_filter(&socket, token)?;
+        attach_filter(&socket, protocol(source), token)?;
         // The first option is not permitted in a user namespace.
         setsockopt(&socket, sockopt::SndBufForce, &SEND_BUFFER)
             .or_else(|_| setsockopt(&socket, sockopt::SndBuf, &SEND_BUFFER))?;
@@ -51,9 +60,9 @@ impl EchoSocket {
     }
 
     /// Sends a request.
-    pub fn send(&mut self, to: Ipv4Addr) -> io::Result<()> {
+    pub fn send(&mut self, to: IpAddr) -> io::Result<()> {
         self.sequence = self.sequence.wrapping_add(1);
-        let request = request(self.token, self.sequence);
+        let request = request(protocol(to), self.token, self.sequence);
         sendto(self.socket.as_raw_fd(), &request, &address(to), MsgFlags::empty())?;
         Ok(())
     }
@@ -61,52 +70,59 @@ impl EchoSocket {
     /// Sends a request to a neighbour, as if that were the gateway of the route to `to`. After this, [`EchoSocket::send`]
     /// must not be used.
     pub fn send_via(&mut self, to: Ipv4Addr, neighbour: Ipv4Addr) -> io::Result<()> {
+        let IpAddr::V4(source) = self.source else { return Err(Errno::EAFNOSUPPORT.into()) };
         socket2::SockRef::from(&self.socket).set_header_included_v4(true)?;
         self.sequence = self.sequence.wrapping_add(1);
         // The kernel sets length, identifier and checksum, and selects the route by the address of the call.
         let header = [0x45, 0, 0, 0, 0, 0, 0, 0, 64, libc::IPPROTO_ICMP as u8, 0, 0];
         let packet =
-            [&header[..], &self.source.octets(), &to.octets(), &request(self.token, self.sequence)].concat();
-        sendto(self.socket.as_raw_fd(), &packet, &address(neighbour), MsgFlags::empty())?;
+            [&header[..], &source.octets(), &to.octets(), &request(&ICMP, self.token, self.sequence)]
+                .concat();
+        sendto(self.socket.as_raw_fd(), &packet, &address(neighbour.into()), MsgFlags::empty())?;
         Ok(())
     }
 
     /// Returns the senders of the replies that have arrived since the last call.
-    pub fn take_replies(&self) -> BTreeSet<Ipv4Addr> {
-        let mut header = [0; TYPE as usize];
+    pub fn take_replies(&self) -> BTreeSet<IpAddr> {
         let next = || {
-            recv(self.socket.as_raw_fd(), &mut header, MsgFlags::empty()).ok()?;
-            header.get(SOURCE..)?.first_chunk::<4>().copied().map(Ipv4Addr::from)
+            let sender = recvfrom::<SockaddrStorage>(self.socket.as_raw_fd(), &mut [0]).ok()?.1?;
+            let ipv4 = sender.as_sockaddr_in().map(|it| it.ip().into());
+            ipv4.or(sender.as_sockaddr_in6().map(|it| it.ip().into()))
         };
         std::iter::from_fn(next).take(MAX_REPLIES).collect()
     }
 }
 
-fn address(ip: Ipv4Addr) -> SockaddrIn {
-    SocketAddrV4::new(ip, 0).into()
+fn protocol(ip: IpAddr) -> &'static Protocol {
+    if ip.is_ipv6() { &ICMPV6 } else { &ICMP }
+}
+
+fn address(ip: IpAddr) -> SockaddrStorage {
+    SocketAddr::new(ip, 0).into()
 }
 
 /// Encodes a request. The identifier is a part of the token, so that all requests to a host share a conntrack entry.
-fn request(token: u32, sequence: u16) -> Vec<u8> {
+fn request(protocol: &Protocol, token: u32, sequence: u16) -> Vec<u8> {
     let (high, low) = ((token >> 16) as u16, token as u16);
-    let mut words = [u16::from_be_bytes([ECHO_REQUEST, 0]), 0, low, sequence, high, low];
+    let mut words = [u16::from_be_bytes([protocol.request, 0]), 0, low, sequence, high, low];
     let add = |sum: u16, word: &u16| {
         let (sum, carry) = sum.overflowing_add(*word);
         sum + u16::from(carry)
     };
+    // For IPv6, the kernel replaces the checksum.
     words[1] = !words.iter().fold(0, add);
     words.iter().flat_map(|word| word.to_be_bytes()).collect()
 }
 
 /// Lets the kernel drop all packets but the replies with `token`. Otherwise, other ICMP traffic could fill the receive
 /// buffer and displace them.
-fn attach_filter(socket: &OwnedFd, token: u32) -> Result<(), Errno> {
+fn attach_filter(socket: &OwnedFd, protocol: &Protocol, token: u32) -> Result<(), Errno> {
     use libc::{BPF_ABS, BPF_B, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
     let instruction = |code: u32, k, jf| libc::sock_filter { code: code as u16, jt: 0, jf, k };
     let mut instructions = [
-        instruction(BPF_LD | BPF_B | BPF_ABS, TYPE, 0),
-        instruction(BPF_JMP | BPF_JEQ | BPF_K, ECHO_REPLY, 3),
-        instruction(BPF_LD | BPF_W | BPF_ABS, DATA, 0),
+        instruction(BPF_LD | BPF_B | BPF_ABS, protocol.offset, 0),
+        instruction(BPF_JMP | BPF_JEQ | BPF_K, protocol.reply, 3),
+        instruction(BPF_LD | BPF_W | BPF_ABS, protocol.offset + DATA, 0),
         instruction(BPF_JMP | BPF_JEQ | BPF_K, token, 1),
         instruction(BPF_RET | BPF_K, u32::MAX, 0),
         instruction(BPF_RET | BPF_K, 0, 0),
@@ -126,6 +142,9 @@ mod tests {
 
     #[test]
     fn checksum_includes_the_carries() {
-        assert_eq!(request(0xffff_fffe, 2), [8, 0, 0xf7, 0xff, 0xff, 0xfe, 0, 2, 0xff, 0xff, 0xff, 0xfe]);
+        assert_eq!(
+            request(&ICMP, 0xffff_fffe, 2),
+            [8, 0, 0xf7, 0xff, 0xff, 0xfe, 0, 2, 0xff, 0xff, 0xff, 0xfe]
+        );
     }
 }

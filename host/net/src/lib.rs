@@ -14,7 +14,8 @@ pub mod nftables;
 pub mod port_owner;
 pub mod ruleset_monitor;
 
-pub use ipnet::Ipv4Net;
+pub use cidr_core::IpFamily;
+pub use ipnet::{IpNet, Ipv4Net};
 
 /// Network operation that failed.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -3,26 +3,24 @@
 mod device_route;
 mod floating_address;
 mod host_addresses;
+mod routes;
 mod used_networks;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::os::fd::RawFd;
 use std::path::Path;
 
 use futures::{TryStream, TryStreamExt};
-use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::AddressAttribute;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkLayerType};
-use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
-};
-use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
+use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 
-use crate::{Ipv4Net, NetError};
+use crate::{IpFamily, IpNet, NetError};
 pub use device_route::DeviceRoute;
 pub use floating_address::EthernetLink;
 pub use host_addresses::watch_addresses;
+pub use routes::Route;
 pub use used_networks::UsedNetwork;
 
 /// MAC address.
@@ -41,19 +39,6 @@ pub struct Link {
     pub mac: Option<Mac>,
     /// Maximum size of an IP packet in bytes.
     pub mtu: u32,
-}
-
-/// IPv4 route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Route {
-    /// Destination.
-    pub to: Ipv4Net,
-    /// Next hop. `None` if the destination is reached directly through the link.
-    pub gateway: Option<Ipv4Addr>,
-    /// Index of the outgoing link.
-    pub link: Option<u32>,
-    /// Maximum size of an IP packet in bytes, if it is not that of the link.
-    pub mtu: Option<u32>,
 }
 
 /// One end of a new veth pair.
@@ -213,9 +198,19 @@ impl Netlink {
         }
     }
 
-    /// Adds an IPv4 address to a link. Succeeds if the link has it.
-    pub async fn add_address(&self, index: u32, ip: Ipv4Addr, prefix: u8) -> Result<(), NetError> {
-        match self.handle.address().add(index, IpAddr::V4(ip), prefix).execute().await {
+    /// Adds an address to a link. It can be used at once: there is no duplicate address detection. Succeeds if the link
+    /// has it.
+    pub async fn add_address(&self, index: u32, ip: impl Into<IpAddr>, prefix: u8) -> Result<(), NetError> {
+        let ip = ip.into();
+        let mut request = self.handle.address().add(index, ip, prefix);
+        if ip.is_ipv6() {
+            request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+        }
+        match request.execute().await {
+            Err(error) if ip.is_ipv6() && has_code(&error, libc::EACCES) => Err(NetError::new(
+                format!("set address {ip}"),
+                "IPv6 is disabled on this host; set the sysctl net.ipv6.conf.default.disable_ipv6 to 0",
+            )),
             Err(error) if !has_code(&error, libc::EEXIST) => {
                 Err(NetError::of(format!("set address {ip}"))(error))
             }
@@ -223,17 +218,12 @@ impl Netlink {
         }
     }
 
-    /// Returns the IPv4 networks configured on all links, with the link's index.
-    pub async fn addresses(&self) -> Result<Vec<(u32, Ipv4Net)>, NetError> {
+    /// Returns the networks configured on all links, with the link's index.
+    pub async fn addresses(&self) -> Result<Vec<(u32, IpNet)>, NetError> {
         let failed = NetError::of::<rtnetlink::Error>("list addresses");
         let messages: Vec<_> = self.dump(|| self.handle.address().get().execute()).await.map_err(failed)?;
         let network = |attributes: &[AddressAttribute], prefix: u8| {
-            attributes.iter().find_map(|attribute| match attribute {
-                AddressAttribute::Address(IpAddr::V4(ip)) => {
-                    Ipv4Net::new(*ip, prefix).ok().map(|net| net.trunc())
-                }
-                _ => None,
-            })
+            Some(IpNet::new(address(attributes)?, prefix).ok()?.trunc())
         };
         Ok(messages
             .iter()
@@ -241,195 +231,42 @@ impl Netlink {
             .collect())
     }
 
-    /// Replaces all IPv4 addresses of a link with this one. Connections from the same address survive.
-    pub async fn set_only_address(&self, index: u32, ip: Ipv4Addr, prefix: u8) -> Result<(), NetError> {
+    /// Replaces a link's addresses of the same IP family with this one, except link-local IPv6 addresses. Connections
+    /// from the same address survive.
+    pub async fn set_only_address(
+        &self,
+        index: u32,
+        ip: impl Into<IpAddr>,
+        prefix: u8,
+    ) -> Result<(), NetError> {
+        let ip = ip.into();
         let failed = || NetError::of::<rtnetlink::Error>(format!("set address {ip}"));
         self.add_address(index, ip, prefix).await?;
         let request = self.handle.address().get().set_link_index_filter(index);
-        let present = self.dump(|| request.execute()).await.map_err(failed())?;
-        for message in present.into_iter().filter(|message| message.header.family == AddressFamily::Inet) {
-            let wanted = AddressAttribute::Address(IpAddr::V4(ip));
-            if !(message.attributes.contains(&wanted) && message.header.prefix_len == prefix) {
+        for message in self.dump(|| request.execute()).await.map_err(failed())? {
+            let Some(found) = address(&message.attributes) else { continue };
+            let is_link_local = found.is_ipv6() && message.header.scope == AddressScope::Link;
+            let is_wanted = found == ip && message.header.prefix_len == prefix;
+            if IpFamily::of(ip).has(found) && !is_link_local && !is_wanted {
                 self.handle.address().del(message).execute().await.map_err(failed())?;
             }
         }
         Ok(())
     }
 
-    /// Sets the MAC address of a neighbour, for links without ARP.
-    pub async fn set_neighbour(&self, index: u32, ip: Ipv4Addr, mac: Mac) -> Result<(), NetError> {
-        let request = self.handle.neighbours().add(index, IpAddr::V4(ip)).link_layer_address(&mac).replace();
+    /// Sets the MAC address of a neighbour, for links without ARP and neighbour discovery.
+    pub async fn set_neighbour(&self, index: u32, ip: impl Into<IpAddr>, mac: Mac) -> Result<(), NetError> {
+        let ip = ip.into();
+        let request = self.handle.neighbours().add(index, ip).link_layer_address(&mac).replace();
         request.execute().await.map_err(NetError::of(format!("set the MAC address of {ip}")))
     }
-
-    /// Adds the default route.
-    pub async fn add_default_route(&self, gateway: Ipv4Addr) -> Result<(), NetError> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
-        self.add(route, "add the default route").await.map(|_| ())
-    }
-
-    /// Replaces the default route. `gateway` needs no route of its own: it is reached directly through the link.
-    pub async fn set_onlink_default_route(&self, index: u32, gateway: Ipv4Addr) -> Result<(), NetError> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).output_interface(index).onlink();
-        let request = self.handle.route().add(route.build()).replace();
-        request.execute().await.map_err(NetError::of("set the default route"))
-    }
-
-    /// Sets the route to an address that is reached directly through a link. Replaces only a route of `protocol`.
-    pub async fn set_host_route(&self, index: u32, ip: Ipv4Addr, protocol: u8) -> Result<(), NetError> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(ip, 32)
-            .output_interface(index)
-            .scope(RouteScope::Link)
-            .protocol(RouteProtocol::from(protocol))
-            .build();
-        let what = format!("set the route to {ip}");
-        if self.add(route.clone(), &what).await? {
-            return Ok(());
-        }
-        if !self.routes(protocol).await?.iter().any(|route| route.to == Ipv4Net::from(ip)) {
-            return Err(NetError::new(what, "another program has a route to this address"));
-        }
-        self.handle.route().add(route).replace().execute().await.map_err(NetError::of(what))
-    }
-
-    /// Sets the route to a network behind a link. Connections of the host itself get the source address `source`.
-    pub async fn set_link_route(
-        &self,
-        index: u32,
-        network: Ipv4Net,
-        source: Option<Ipv4Addr>,
-    ) -> Result<(), NetError> {
-        let mut route = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(network.network(), network.prefix_len())
-            .output_interface(index);
-        if let Some(source) = source {
-            route = route.pref_source(source);
-        }
-        let request = self.handle.route().add(route.build()).replace();
-        request.execute().await.map_err(NetError::of(format!("set the route to {network}")))
-    }
-
-    /// Deletes the route of [`Netlink::set_link_route`].
-    pub async fn delete_link_route(&self, index: u32, network: Ipv4Net) -> Result<(), NetError> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(network.network(), network.prefix_len())
-            .output_interface(index);
-        self.remove(route.build()).await
-    }
-
-    /// Adds an unreachable route, so that packets to `cidr` do not leave the host through the default route. Returns
-    /// whether the route is new.
-    pub async fn add_unreachable_route(&self, cidr: Ipv4Net, metric: u32) -> Result<bool, NetError> {
-        self.add(unreachable(cidr, metric), "add the unreachable route for the service CIDR").await
-    }
-
-    /// Deletes the route of [`Netlink::add_unreachable_route`].
-    pub async fn delete_unreachable_route(&self, cidr: Ipv4Net, metric: u32) -> Result<(), NetError> {
-        self.remove(unreachable(cidr, metric)).await
-    }
-
-    /// Adds a route through a gateway.
-    pub async fn add_route(&self, to: Ipv4Net, gateway: Ipv4Addr, protocol: u8) -> Result<(), NetError> {
-        let route = gateway_route(to, gateway, protocol).build();
-        self.add(route, &format!("add the route to {to}")).await.map(|_| ())
-    }
-
-    /// Deletes a route through a gateway.
-    pub async fn delete_route(&self, to: Ipv4Net, gateway: Ipv4Addr, protocol: u8) -> Result<(), NetError> {
-        self.remove(gateway_route(to, gateway, protocol).build()).await
-    }
-
-    /// Returns the IPv4 routes with a routing protocol number.
-    pub async fn routes(&self, protocol: u8) -> Result<Vec<Route>, NetError> {
-        let routes = self.all_routes().await?;
-        let own = routes.iter().filter(|message| message.header.protocol == RouteProtocol::from(protocol));
-        Ok(own.filter_map(route).collect())
-    }
-
-    /// Returns the route that the kernel chooses for another host. `None` if it has none, or if the address is not
-    /// that of a single other host.
-    pub async fn route_to(&self, host: Ipv4Addr) -> Result<Option<Route>, NetError> {
-        let request = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(host, 32).build();
-        match self.handle.route().get(request).execute().try_next().await {
-            Ok(found) => {
-                Ok(found.filter(|message| message.header.kind == RouteType::Unicast).as_ref().and_then(route))
-            }
-            // The code depends on why there is no route: none at all, `unreachable`, `blackhole` or `prohibit`.
-            Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
-            Err(error) => Err(NetError::of(format!("find the route to {host}"))(error)),
-        }
-    }
-
-    /// Returns the IPv4 destinations in all routing tables, without default routes.
-    pub async fn route_destinations(&self) -> Result<Vec<Ipv4Net>, NetError> {
-        Ok(self.all_routes().await?.iter().filter_map(destination).collect())
-    }
-
-    /// Returns the IPv4 routes of all tables.
-    async fn all_routes(&self) -> Result<Vec<RouteMessage>, NetError> {
-        let filter = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        self.dump(|| self.handle.route().get(filter).execute()).await.map_err(NetError::of("list routes"))
-    }
-
-    async fn add(&self, route: RouteMessage, what: &str) -> Result<bool, NetError> {
-        match self.handle.route().add(route).execute().await {
-            Ok(()) => Ok(true),
-            Err(error) if has_code(&error, libc::EEXIST) => Ok(false),
-            Err(error) => Err(NetError::of(what)(error)),
-        }
-    }
-
-    async fn remove(&self, route: RouteMessage) -> Result<(), NetError> {
-        match self.handle.route().del(route).execute().await {
-            Err(error) if !has_code(&error, libc::ESRCH) => Err(NetError::of("delete a route")(error)),
-            _ => Ok(()),
-        }
-    }
 }
 
-/// Converts a route. `None` for a default route.
-fn route(message: &RouteMessage) -> Option<Route> {
-    let mut route = Route { to: destination(message)?, gateway: None, link: None, mtu: None };
-    for attribute in &message.attributes {
-        match attribute {
-            RouteAttribute::Gateway(RouteAddress::Inet(ip)) => route.gateway = Some(*ip),
-            RouteAttribute::Oif(index) => route.link = Some(*index),
-            RouteAttribute::Metrics(metrics) => {
-                route.mtu = metrics.iter().find_map(|metric| match metric {
-                    RouteMetric::Mtu(bytes) => Some(*bytes),
-                    _ => None,
-                });
-            }
-            _ => {}
-        }
-    }
-    Some(route)
-}
-
-/// Returns the destination of a route. `None` for a default route.
-fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
-    message.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Destination(RouteAddress::Inet(ip)) => {
-            Ipv4Net::new(*ip, message.header.destination_prefix_length).ok()
-        }
+fn address(attributes: &[AddressAttribute]) -> Option<IpAddr> {
+    attributes.iter().find_map(|attribute| match attribute {
+        AddressAttribute::Address(ip) => Some(*ip),
         _ => None,
     })
-}
-
-fn gateway_route(to: Ipv4Net, gateway: Ipv4Addr, protocol: u8) -> RouteMessageBuilder<Ipv4Addr> {
-    RouteMessageBuilder::<Ipv4Addr>::new()
-        .destination_prefix(to.network(), to.prefix_len())
-        .gateway(gateway)
-        .protocol(RouteProtocol::from(protocol))
-}
-
-fn unreachable(network: Ipv4Net, metric: u32) -> RouteMessage {
-    RouteMessageBuilder::<Ipv4Addr>::new()
-        .destination_prefix(network.network(), network.prefix_len())
-        .kind(RouteType::Unreachable)
-        .priority(metric)
-        .build()
 }
 
 #[cfg(test)]

@@ -2,16 +2,20 @@
 //!
 //! Constants are from the kernel's `include/uapi/linux/netfilter/nf_tables.h`.
 
+mod addresses;
 mod filter;
 mod fingerprint;
 mod sets;
 
-use crate::Ipv4Net;
+use crate::IpFamily;
 use crate::nfnetlink::{
     NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket,
     attribute, number, text,
 };
 
+pub use addresses::{
+    HeaderAddress, address_bytes, address_registers, load_address, match_family, match_network, table_family,
+};
 pub use filter::{
     accept_established, match_established, match_mark, match_ports, replace_owned_table, set_mark,
 };
@@ -23,6 +27,8 @@ const SUBSYSTEM: u16 = 10;
 pub const FAMILY_INET: u8 = 1;
 /// Family of tables for IPv4.
 pub const FAMILY_IPV4: u8 = 2;
+/// Family of tables for IPv6.
+pub const FAMILY_IPV6: u8 = 10;
 const FAMILY_NONE: u8 = 0;
 const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
@@ -107,7 +113,7 @@ pub enum NftExpr {
     ConntrackState { register: u32 },
     /// Load the conntrack status of the packet (`IPS_*`).
     ConntrackStatus { register: u32 },
-    /// Load the IPv4 address to which the connection went before DNAT.
+    /// Load the address to which the connection went before DNAT.
     OriginalDestination { register: u32 },
     /// Continue only if the value is between two numbers in network byte order, inclusive.
     InRange { register: u32, first: Vec<u8>, last: Vec<u8> },
@@ -117,6 +123,8 @@ pub enum NftExpr {
     NotEqual { register: u32, value: Vec<u8> },
     /// `register = (register & mask) ^ xor`.
     Bitwise { register: u32, mask: [u8; 4], xor: [u8; 4] },
+    /// Clear the bits of an address that are not in `mask`, which has its length.
+    Mask { register: u32, mask: Vec<u8> },
     /// Put a constant into a register.
     Constant { register: u32, value: Vec<u8> },
     /// Load the type of the destination address (`RTN_*`).
@@ -186,9 +194,9 @@ pub struct RawRule {
 }
 
 impl NftTransaction {
-    /// Starts a transaction on an IPv4 table.
-    pub fn new(table: &str) -> NftTransaction {
-        NftTransaction::with_family(FAMILY_IPV4, table)
+    /// Starts a transaction on a table for one IP family. Its sets, NAT and ICMP errors are of that family.
+    pub fn new(family: IpFamily, table: &str) -> NftTransaction {
+        NftTransaction::with_family(table_family(family), table)
     }
 
     /// Starts a transaction on a table of any family.
@@ -271,7 +279,7 @@ impl NftTransaction {
     fn rule(&self, chain: &str, expressions: &[NftExpr]) -> NlAttributes {
         let mut list = NlAttributes::default();
         for expression in expressions {
-            let (name, data) = encode(expression);
+            let (name, data) = encode(expression, self.family);
             let mut element = NlAttributes::default().text(1, name);
             if let Some(data) = data {
                 element = element.nested(2, data);
@@ -434,6 +442,11 @@ fn immediate(register: u32, data: NlAttributes) -> (&'static str, NlAttributes) 
     ("immediate", NlAttributes::default().number(1, register).nested(2, data))
 }
 
+fn bitwise(register: u32, mask: &[u8], xor: &[u8]) -> (&'static str, NlAttributes) {
+    let registers = NlAttributes::default().number(1, register).number(2, register);
+    ("bitwise", registers.number(3, mask.len() as u32).nested(4, value(mask)).nested(5, value(xor)))
+}
+
 fn payload(register: u32, base: u32, offset: u32, length: u32) -> (&'static str, NlAttributes) {
     (
         "payload",
@@ -441,8 +454,10 @@ fn payload(register: u32, base: u32, offset: u32, length: u32) -> (&'static str,
     )
 }
 
-fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
+fn encode(expression: &NftExpr, family: u8) -> (&'static str, Option<NlAttributes>) {
     let attributes = NlAttributes::default();
+    // `NFT_CT_DST_IP6` or `NFT_CT_DST_IP`, and the ICMP code of "port unreachable".
+    let (destination_key, port_unreachable) = if family == FAMILY_IPV6 { (22, 4) } else { (20, 3) };
     let (name, data) = match expression {
         NftExpr::NetworkHeader { register, offset, length } => payload(*register, 1, *offset, *length),
         NftExpr::TransportHeader { register, offset, length } => payload(*register, 2, *offset, *length),
@@ -456,7 +471,7 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
         NftExpr::ConntrackState { register } => ("ct", attributes.number(1, *register).number(2, 0)),
         NftExpr::ConntrackStatus { register } => ("ct", attributes.number(1, *register).number(2, 2)),
         NftExpr::OriginalDestination { register } => {
-            ("ct", attributes.number(1, *register).number(2, 20).bytes(3, &[0]))
+            ("ct", attributes.number(1, *register).number(2, destination_key).bytes(3, &[0]))
         }
         NftExpr::InRange { register, first, last } => (
             "range",
@@ -468,10 +483,8 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
         NftExpr::NotEqual { register, value: bytes } => {
             ("cmp", attributes.number(1, *register).number(2, 1).nested(3, value(bytes)))
         }
-        NftExpr::Bitwise { register, mask, xor } => {
-            let registers = attributes.number(1, *register).number(2, *register).number(3, 4);
-            ("bitwise", registers.nested(4, value(mask)).nested(5, value(xor)))
-        }
+        NftExpr::Bitwise { register, mask, xor } => bitwise(*register, mask, xor),
+        NftExpr::Mask { register, mask } => bitwise(*register, mask, &vec![0; mask.len()]),
         NftExpr::Constant { register, value: bytes } => immediate(*register, value(bytes)),
         NftExpr::DestinationType { register } => {
             ("fib", attributes.number(1, *register).number(2, 3).number(3, 2))
@@ -498,30 +511,18 @@ fn encode(expression: &NftExpr) -> (&'static str, Option<NlAttributes>) {
         NftExpr::DeleteElement { set, key, value } => ("dynset", dynamic_set(set, 2, *key, *value)),
         NftExpr::Return => immediate(VERDICT, verdict(VERDICT_RETURN, None)),
         NftExpr::DestinationNat { address, port } => {
-            let to = attributes.number(1, 1).number(2, u32::from(FAMILY_IPV4));
+            let to = attributes.number(1, 1).number(2, u32::from(family));
             ("nat", to.number(3, *address).number(5, *port))
         }
         NftExpr::SourceNat { address } => {
-            ("nat", attributes.number(1, 0).number(2, u32::from(FAMILY_IPV4)).number(3, *address))
+            ("nat", attributes.number(1, 0).number(2, u32::from(family)).number(3, *address))
         }
         NftExpr::Masquerade => return ("masq", None),
         NftExpr::RejectTcp => ("reject", attributes.number(1, 1).bytes(2, &[0])),
-        NftExpr::RejectIcmp => ("reject", attributes.number(1, 0).bytes(2, &[3])),
+        NftExpr::RejectIcmp => ("reject", attributes.number(1, 0).bytes(2, &[port_unreachable])),
         NftExpr::Jump(chain) => immediate(VERDICT, verdict(VERDICT_JUMP, Some(chain))),
         NftExpr::Accept => immediate(VERDICT, verdict(1, None)),
         NftExpr::Drop => immediate(VERDICT, verdict(0, None)),
     };
     (name, Some(data))
-}
-
-/// Returns expressions that continue only if the address at `offset` of the IP header is inside (or outside) a network.
-pub fn match_network(network: Ipv4Net, register: u32, offset: u32, inside: bool) -> [NftExpr; 3] {
-    let value = network.network().octets().to_vec();
-    let compare =
-        if inside { NftExpr::Equal { register, value } } else { NftExpr::NotEqual { register, value } };
-    [
-        NftExpr::NetworkHeader { register, offset, length: 4 },
-        NftExpr::Bitwise { register, mask: network.netmask().octets(), xor: [0; 4] },
-        compare,
-    ]
 }

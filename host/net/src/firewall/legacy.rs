@@ -3,31 +3,36 @@
 use std::process::Command;
 
 use super::{AcceptRule, FilterHook, Match, Transport, comments, owner_comment};
-use crate::NetError;
+use crate::{IpFamily, NetError};
 
-/// Tables of `ip_tables` in the network namespace of the calling thread. The file is missing without the module.
-const TABLES: &str = "/proc/thread-self/net/ip_tables_names";
-/// Names of the program. `iptables` can also be the variant for nf_tables.
-const PROGRAMS: [&str; 2] = ["iptables-legacy", "iptables"];
 /// Services can have a `PATH` without the directories of system programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Makes `rules` the owner's only rules, in the network namespace of the calling thread. Does nothing if no program
+/// Makes the `rules` of an IP family the owner's only ones, in the network namespace of the calling thread. Does nothing if no program
 /// uses the table `filter`.
-pub fn update(owner: &str, rules: &[AcceptRule]) -> Result<(), NetError> {
-    let tables = std::fs::read_to_string(TABLES).unwrap_or_default();
+pub fn update(family: IpFamily, owner: &str, rules: &[AcceptRule]) -> Result<(), NetError> {
+    // The second program can also be the variant for nf_tables.
+    let (module, programs) = match family {
+        IpFamily::V4 => ("ip_tables", ["iptables-legacy", "iptables"]),
+        IpFamily::V6 => ("ip6_tables", ["ip6tables-legacy", "ip6tables"]),
+    };
+    // The file is missing without the module.
+    let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{module}_names")).unwrap_or_default();
     if !tables.lines().any(|table| table == "filter") {
         return Ok(());
     }
-    let Some(program) = PROGRAMS.into_iter().find(|program| is_legacy(program)) else {
+    let wanted = Vec::from_iter(comments(owner, rules).filter(|(_, rule)| rule.family() == family));
+    let Some(program) = programs.into_iter().find(|program| is_legacy(program)) else {
+        if wanted.is_empty() {
+            return Ok(());
+        }
         return Err(NetError::new(
-            "change the rules of ip_tables",
-            "the program iptables-legacy is missing; install the package iptables",
+            format!("change the rules of {module}"),
+            format!("the program {} is missing; install the package iptables", programs[0]),
         ));
     };
     let present = run(program, &["-S"])?;
     let own: Vec<&str> = present.lines().filter(|line| line.contains(&owner_comment(owner))).collect();
-    let wanted: Vec<(String, &AcceptRule)> = comments(owner, rules).collect();
     if own.len() == wanted.len() && wanted.iter().all(|(comment, _)| present.contains(comment.as_str())) {
         return Ok(());
     }
@@ -81,6 +86,9 @@ fn arguments(rule: &AcceptRule) -> Vec<String> {
             Match::Mark(bits) => {
                 arguments.extend(["-m", "mark", "--mark"].map(str::to_owned));
                 arguments.push(format!("{bits:#x}/{bits:#x}"));
+            }
+            Match::Icmp if rule.family() == IpFamily::V6 => {
+                arguments.extend(["-p", "ipv6-icmp"].map(str::to_owned))
             }
             Match::Icmp => arguments.extend(["-p", "icmp"].map(str::to_owned)),
             Match::Port(transport, port) => {

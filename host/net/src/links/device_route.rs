@@ -1,22 +1,21 @@
 //! Routes to a point-to-point device, with a source address and an MTU of their own.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope};
 
-use super::Netlink;
-use crate::{Ipv4Net, NetError};
+use super::{Netlink, routes};
+use crate::{IpNet, NetError};
 
 /// Route without a gateway.
 #[derive(Clone, Copy, Debug)]
 pub struct DeviceRoute {
     /// Destination.
-    pub to: Ipv4Net,
+    pub to: IpNet,
     /// Index of the device.
     pub device: u32,
     /// Source address of the host's own connections.
-    pub source: Ipv4Addr,
+    pub source: IpAddr,
     /// Priority among the routes to the same destination. The lowest wins.
     pub metric: u32,
     /// Routing protocol number.
@@ -25,14 +24,14 @@ pub struct DeviceRoute {
 
 impl DeviceRoute {
     fn message(self) -> RouteMessage {
-        RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(self.to.network(), self.to.prefix_len())
+        let mut message = routes::builder(self.to)
             .output_interface(self.device)
-            .pref_source(self.source)
             .priority(self.metric)
             .scope(RouteScope::Link)
             .protocol(RouteProtocol::from(self.protocol))
-            .build()
+            .build();
+        message.attributes.push(RouteAttribute::PrefSource(self.source.into()));
+        message
     }
 }
 

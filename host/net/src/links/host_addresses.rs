@@ -75,7 +75,8 @@ fn lasting_address(message: &AddressMessage) -> Option<IpAddr> {
             AddressAttribute::Address(ip) => address = Some(*ip),
             AddressAttribute::Local(ip) => local = Some(*ip),
             AddressAttribute::CacheInfo(lifetime) => {
-                is_floating = message.header.prefix_len == 32 && lifetime.ifa_valid <= MAX_FLOATING_SECONDS;
+                is_floating = matches!(message.header.prefix_len, 32 | 128)
+                    && lifetime.ifa_valid <= MAX_FLOATING_SECONDS;
             }
             _ => {}
         }

@@ -2,14 +2,15 @@
 
 use rtnetlink::packet_route::route::RouteType;
 
-use super::{Netlink, route};
-use crate::{Ipv4Net, NetError};
+use super::Netlink;
+use super::routes::route;
+use crate::{IpNet, NetError};
 
 /// Destination of a route, or address of the host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsedNetwork {
     /// Destination.
-    pub network: Ipv4Net,
+    pub network: IpNet,
     /// Name of the outgoing link. `None` if the route has several.
     pub link: Option<String>,
     /// Routing protocol number.

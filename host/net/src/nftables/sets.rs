@@ -1,12 +1,15 @@
 //! Sets and maps, with data types that `nft` can print and parse. The kernel only stores these types.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use nix::errno::Errno;
 
-use super::{DATA_VALUE, ElementValue, FAMILY_IPV4, NEW_SET, NftTransaction, SUBSYSTEM};
+use super::{
+    DATA_VALUE, ElementValue, FAMILY_IPV6, NEW_SET, NftTransaction, SUBSYSTEM, address_bytes, table_family,
+};
+use crate::IpFamily;
 use crate::nfnetlink::{
     NLM_F_CREATE, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute, attributes,
 };
@@ -29,8 +32,10 @@ const VALUE_BYTE_ORDER: u8 = 1;
 /// Field of a key or value. If there are several, each is padded to a multiple of 4 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
-    /// IPv4 address.
+    /// Address of the table's IP family. In a table of the family inet, an IPv4 address.
     Address,
+    /// IPv6 address, for tables of the family inet.
+    Ipv6Address,
     /// Number of a transport protocol.
     Protocol,
     /// Port, in network byte order.
@@ -61,9 +66,10 @@ pub enum MapType {
 
 impl Field {
     /// Returns the number of the type in `nft`, and the padded length in bytes.
-    fn type_and_length(self) -> (u32, u32) {
+    fn type_and_length(self, family: u8) -> (u32, u32) {
         match self {
-            Field::Address => (7, 4),
+            Field::Address if family != FAMILY_IPV6 => (7, 4),
+            Field::Address | Field::Ipv6Address => (8, 16),
             Field::Protocol => (12, 4),
             Field::Port => (13, 4),
             Field::Mark => (19, 4),
@@ -72,8 +78,8 @@ impl Field {
     }
 }
 
-fn type_and_length(fields: &[Field]) -> (u32, u32) {
-    let fields = fields.iter().map(|field| field.type_and_length());
+fn type_and_length(fields: &[Field], family: u8) -> (u32, u32) {
+    let fields = fields.iter().map(|field| field.type_and_length(family));
     fields.fold((0, 0), |(all, sum), (kind, length)| (all << TYPE_BITS | kind, sum + length))
 }
 
@@ -87,16 +93,17 @@ fn byte_order(entry: u8, fields: &[Field]) -> Vec<u8> {
     [&[entry, 4][..], &order.to_ne_bytes()].concat()
 }
 
-/// Returns the keys of a [`MapType::Recorded`] set in an IPv4 table, each with the time until it expires. A set that does
+/// Returns the keys of a [`MapType::Recorded`] set, each with the time until it expires. A set that does
 /// not exist has none.
 pub fn recorded_keys(
     socket: &Socket,
+    family: IpFamily,
     table: &str,
     set: &str,
 ) -> Result<Vec<(Vec<u8>, Duration)>, NetlinkError> {
     let (mut request, names) = (NlBatch::default(), NlAttributes::default().text(1, table).text(2, set));
     let description = format!("listing of set {set}");
-    request.message(SUBSYSTEM << 8 | GET_ELEMENTS, NLM_F_DUMP, FAMILY_IPV4, 0, &names, description);
+    request.message(SUBSYSTEM << 8 | GET_ELEMENTS, NLM_F_DUMP, table_family(family), 0, &names, description);
     let parse = |element: &[u8]| {
         let key = attribute(attribute(element, 1)?, DATA_VALUE)?.to_vec();
         Some((key, Duration::from_millis(u64::from_be_bytes(attribute(element, 5)?.try_into().ok()?))))
@@ -120,15 +127,17 @@ impl NftTransaction {
         self.add_set_with_flags(name, key, value, 0);
     }
 
-    /// Adds a set of IPv4 address ranges. They must be sorted, and must not overlap.
-    pub fn add_range_set(&mut self, name: &str, ranges: &[RangeInclusive<Ipv4Addr>]) {
+    /// Adds a set of address ranges. They must be sorted, and must not overlap.
+    pub fn add_range_set(&mut self, name: &str, ranges: &[RangeInclusive<IpAddr>]) {
         self.add_set_with_flags(name, &[Field::Address], MapType::Set, SET_INTERVAL);
         let bounds = ranges.iter().flat_map(|range| {
-            let start = (range.start().octets().to_vec(), ElementValue::Nothing);
+            let start = (address_bytes(*range.start()), ElementValue::Nothing);
             // A range that includes the highest address has no end.
-            let end = range.end().to_bits().checked_add(1);
-            std::iter::once(start)
-                .chain(end.map(|end| (end.to_be_bytes().to_vec(), ElementValue::IntervalEnd)))
+            let end = match range.end() {
+                IpAddr::V4(ip) => ip.to_bits().checked_add(1).map(|end| end.to_be_bytes().to_vec()),
+                IpAddr::V6(ip) => ip.to_bits().checked_add(1).map(|end| end.to_be_bytes().to_vec()),
+            };
+            std::iter::once(start).chain(end.map(|end| (end, ElementValue::IntervalEnd)))
         });
         self.add_elements(name, bounds);
     }
@@ -140,7 +149,7 @@ impl NftTransaction {
     }
 
     fn add_set_with_flags(&mut self, name: &str, key: &[Field], value: MapType, flags: u32) {
-        let (key_type, key_length) = type_and_length(key);
+        let (key_type, key_length) = type_and_length(key, self.family);
         let mut attributes = NlAttributes::default().text(1, &self.table).text(2, name);
         let mut user_data = byte_order(KEY_BYTE_ORDER, key);
         attributes = match value {
@@ -152,7 +161,7 @@ impl NftTransaction {
             MapType::Verdict => attributes.number(3, flags | SET_MAP).number(6, TYPE_VERDICT),
             MapType::Data(fields) | MapType::Dynamic(fields) => {
                 let dynamic = if matches!(value, MapType::Dynamic(_)) { SET_DYNAMIC } else { 0 };
-                let (kind, length) = type_and_length(fields);
+                let (kind, length) = type_and_length(fields, self.family);
                 user_data.extend(byte_order(VALUE_BYTE_ORDER, fields));
                 attributes.number(3, flags | SET_MAP | dynamic).number(6, kind).number(7, length)
             }
