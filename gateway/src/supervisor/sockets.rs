@@ -102,10 +102,8 @@ impl Sockets {
             return error.to_string();
         }
         let netns = self.netns.clone();
-        let owner = tokio::task::spawn_blocking(move || match address {
-            SocketAddr::V4(address) => port_owner::find(netns.as_deref(), Transport::Tcp, address),
-            SocketAddr::V6(_) => None,
-        });
+        let owner =
+            tokio::task::spawn_blocking(move || port_owner::find(netns.as_deref(), Transport::Tcp, address));
         let owner =
             owner.await.ok().flatten().map_or("another program".to_owned(), |owner| owner.to_string());
         format!("the port is in use by {owner}; stop that program, or choose another port")

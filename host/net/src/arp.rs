@@ -2,22 +2,14 @@
 
 use std::io;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
-use nix::sys::socket::{
-    AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrLike, bind, recv, sendto, socket,
-};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
-
 use crate::links::Mac;
-use crate::netns;
+use crate::packet_socket::PacketSocket;
 
 /// Hardware type (Ethernet), protocol type (IPv4), and the lengths of their addresses.
 const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: [u8; 2] = [0, 1];
-const PACKET_BYTES: usize = 28;
 
 /// Addresses of an ARP request or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,10 +23,7 @@ pub struct ArpPacket {
 }
 
 /// Packet socket for ARP on one network device.
-pub struct ArpSocket {
-    socket: AsyncFd<OwnedFd>,
-    broadcast: LinkAddr,
-}
+pub struct ArpSocket(PacketSocket);
 
 // === impl ArpPacket ===
 
@@ -57,43 +46,17 @@ impl ArpPacket {
 impl ArpSocket {
     /// Opens a socket on the link `index` of the network namespace at `netns` (`None`: the current one).
     pub fn open(netns: Option<&Path>, index: u32) -> io::Result<ArpSocket> {
-        let address = libc::sockaddr_ll {
-            sll_family: libc::AF_PACKET as u16,
-            sll_protocol: (libc::ETH_P_ARP as u16).to_be(),
-            sll_ifindex: index.cast_signed(),
-            sll_hatype: 0,
-            sll_pkttype: 0,
-            sll_halen: 6,
-            sll_addr: [0xff; 8],
-        };
-        // SAFETY: the pointer refers to an initialized `sockaddr_ll`.
-        let broadcast = unsafe { LinkAddr::from_raw((&raw const address).cast(), None) };
-        let broadcast = broadcast.ok_or(io::ErrorKind::InvalidInput)?;
-        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let socket =
-            netns::run_in(netns, || socket(AddressFamily::Packet, SockType::Datagram, flags, None))??;
-        bind(socket.as_raw_fd(), &broadcast)?;
-        // SAFETY: `OwnedFd` owns a valid file descriptor, which nothing replaces or closes while `AsyncFd` has it.
-        let socket = unsafe { AsyncFd::register(socket) }?;
-        Ok(ArpSocket { socket, broadcast })
+        PacketSocket::open(netns, index, libc::ETH_P_ARP as u16, &[]).map(ArpSocket)
     }
 
     /// Sends a request to all hosts of the network.
     pub fn broadcast(&self, request: &ArpPacket) -> io::Result<()> {
-        sendto(self.socket.as_raw_fd(), &request.encode_request(), &self.broadcast, MsgFlags::empty())?;
-        Ok(())
+        self.0.send(&request.encode_request(), [0xff; 6])
     }
 
     /// Waits for the next request or reply of another host.
     pub async fn receive(&self) -> io::Result<ArpPacket> {
-        let mut buffer = [0; PACKET_BYTES];
-        loop {
-            let read = |socket: &OwnedFd| Ok(recv(socket.as_raw_fd(), &mut buffer, MsgFlags::empty())?);
-            let length = self.socket.async_io(Interest::READABLE, read).await?;
-            if let Some(packet) = buffer.get(..length).and_then(ArpPacket::parse) {
-                return Ok(packet);
-            }
-        }
+        self.0.receive(ArpPacket::parse).await
     }
 }
 
@@ -107,7 +70,7 @@ mod tests {
         let packet = ArpPacket { sender_mac: [2, 3, 4, 5, 6, 7], sender_ip, target_ip };
         let mut bytes = packet.encode_request();
         assert_eq!(ArpPacket::parse(&bytes), Some(packet));
-        assert_eq!(ArpPacket::parse(&bytes[..PACKET_BYTES - 1]), None);
+        assert_eq!(ArpPacket::parse(&bytes[..bytes.len() - 1]), None);
         bytes[2] = 0x86;
         assert_eq!(ArpPacket::parse(&bytes), None);
     }

@@ -8,9 +8,11 @@ pub mod firewall;
 pub mod icmp;
 pub mod ipv4;
 pub mod links;
+pub mod ndp;
 pub mod netns;
 pub mod nfnetlink;
 pub mod nftables;
+mod packet_socket;
 pub mod port_owner;
 pub mod ruleset_monitor;
 

@@ -125,6 +125,8 @@ pub enum NftExpr {
     Bitwise { register: u32, mask: [u8; 4], xor: [u8; 4] },
     /// Clear the bits of an address that are not in `mask`, which has its length.
     Mask { register: u32, mask: Vec<u8> },
+    /// Set the bits of an address that are not in `mask`, which has its length.
+    Fill { register: u32, mask: Vec<u8> },
     /// Put a constant into a register.
     Constant { register: u32, value: Vec<u8> },
     /// Load the type of the destination address (`RTN_*`).
@@ -485,6 +487,9 @@ fn encode(expression: &NftExpr, family: u8) -> (&'static str, Option<NlAttribute
         }
         NftExpr::Bitwise { register, mask, xor } => bitwise(*register, mask, xor),
         NftExpr::Mask { register, mask } => bitwise(*register, mask, &vec![0; mask.len()]),
+        NftExpr::Fill { register, mask } => {
+            bitwise(*register, mask, &Vec::from_iter(mask.iter().map(|it| !it)))
+        }
         NftExpr::Constant { register, value: bytes } => immediate(*register, value(bytes)),
         NftExpr::DestinationType { register } => {
             ("fib", attributes.number(1, *register).number(2, 3).number(3, 2))

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use crate::firewall::Transport;
@@ -30,7 +30,7 @@ impl fmt::Display for PortOwner {
 /// one). `None` if there is no such socket, or if it belongs to the kernel or to a process that this one cannot see.
 ///
 /// Blocks while it reads the file descriptors of all processes.
-pub fn find(netns: Option<&Path>, transport: Transport, address: SocketAddrV4) -> Option<PortOwner> {
+pub fn find(netns: Option<&Path>, transport: Transport, address: SocketAddr) -> Option<PortOwner> {
     let tables = match transport {
         Transport::Tcp => ["tcp", "tcp6"],
         Transport::Udp => ["udp", "udp6"],
@@ -52,30 +52,30 @@ pub fn find(netns: Option<&Path>, transport: Transport, address: SocketAddrV4) -
 }
 
 /// Returns the inode of the socket in a line of `/proc/net/tcp` or a similar table, if it has bound `address`.
-fn conflicting_inode(line: &str, transport: Transport, address: SocketAddrV4) -> Option<&str> {
+fn conflicting_inode(line: &str, transport: Transport, address: SocketAddr) -> Option<&str> {
     let fields: Vec<&str> = line.split_whitespace().collect();
     let (ip, port) = fields.get(1)?.split_once(':')?;
     if u16::from_str_radix(port, 16).ok()? != address.port() {
         return None;
     }
     let ip = parse_ip(ip)?;
-    let overlaps = ip.is_unspecified() || address.ip().is_unspecified() || ip == *address.ip();
+    let is_same_family = ip.is_ipv4() == address.is_ipv4();
+    // A socket on `::` usually has the IPv4 addresses too.
+    let overlaps = ip == address.ip()
+        || (ip.is_unspecified() && (is_same_family || ip.is_ipv6()))
+        || (address.ip().is_unspecified() && is_same_family);
     let is_bound = transport == Transport::Udp || *fields.get(3)? == LISTEN;
     fields.get(9).copied().filter(|_| overlaps && is_bound)
 }
 
-/// Parses an address that is printed as 32-bit words in host byte order. `None` for an address that only IPv6 uses.
-fn parse_ip(text: &str) -> Option<Ipv4Addr> {
+/// Parses an address that is printed as 32-bit words in host byte order.
+fn parse_ip(text: &str) -> Option<IpAddr> {
     let word = |start| u32::from_str_radix(text.get(start..start + 8)?, 16).ok().map(u32::to_ne_bytes);
     let bytes = (0..text.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
-    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
+    Some(match <[u8; 4]>::try_from(bytes.as_slice()) {
         Ok(bytes) => IpAddr::from(bytes),
         Err(_) => Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
-    };
-    match ip {
-        IpAddr::V4(ip) => Some(ip),
-        IpAddr::V6(ip) => ip.is_unspecified().then_some(Ipv4Addr::UNSPECIFIED),
-    }
+    })
 }
 
 fn has_open(pid: u32, files: &[PathBuf]) -> bool {
@@ -86,7 +86,7 @@ fn has_open(pid: u32, files: &[PathBuf]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, UdpSocket};
+    use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
     use super::*;
 
@@ -96,7 +96,7 @@ mod tests {
         let (tcp, udp) = (TcpListener::bind((bound, 0)).unwrap(), UdpSocket::bind((bound, 0)).unwrap());
         for (transport, address) in [(Transport::Tcp, tcp.local_addr()), (Transport::Udp, udp.local_addr())] {
             let port = address.unwrap().port();
-            let pid = |ip| find(None, transport, SocketAddrV4::new(ip, port)).map(|owner| owner.pid);
+            let pid = |ip: Ipv4Addr| find(None, transport, (ip, port).into()).map(|owner| owner.pid);
             let own = Some(std::process::id());
             assert_eq!([pid(bound), pid(Ipv4Addr::UNSPECIFIED), pid(other)], [own, own, None]);
         }
@@ -111,8 +111,10 @@ mod tests {
                 .map(|word| format!("{:08X}", u32::from_ne_bytes(word.try_into().unwrap())))
                 .collect()
         };
-        assert_eq!(parse_ip(&text("::")), Some(Ipv4Addr::UNSPECIFIED));
-        assert_eq!(parse_ip(&text("::ffff:192.0.2.7")), Some(Ipv4Addr::new(192, 0, 2, 7)));
-        assert_eq!(parse_ip(&text("2001:db8::1")), None);
+        for (ip, expected) in
+            [("::", "::"), ("::ffff:192.0.2.7", "192.0.2.7"), ("2001:db8::1", "2001:db8::1")]
+        {
+            assert_eq!(parse_ip(&text(ip)), expected.parse().ok());
+        }
     }
 }

@@ -1,10 +1,11 @@
 //! Addresses that move between the hosts of an Ethernet network.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use cidr_core::IpNet;
 use futures::TryStreamExt;
 use rtnetlink::AddressMessageBuilder;
-use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 
 use super::{Mac, Netlink, has_code};
@@ -21,8 +22,8 @@ pub struct EthernetLink {
 
 impl Netlink {
     /// Returns the index of the link that has an address.
-    pub async fn link_with_address(&self, ip: Ipv4Addr) -> Result<Option<u32>, NetError> {
-        let request = self.handle.address().get().set_address_filter(IpAddr::V4(ip));
+    pub async fn link_with_address(&self, ip: IpAddr) -> Result<Option<u32>, NetError> {
+        let request = self.handle.address().get().set_address_filter(ip);
         let found = self.dump(|| request.execute()).await.map_err(NetError::of("list addresses"))?;
         Ok(found.first().map(|message| message.header.index))
     }
@@ -40,21 +41,30 @@ impl Netlink {
         }))
     }
 
-    /// Adds or renews a single address (/32). The kernel removes it unless it is renewed within `seconds`.
-    pub async fn set_floating_address(&self, index: u32, ip: Ipv4Addr, seconds: u32) -> Result<(), NetError> {
+    /// Adds or renews a single address. The kernel removes it unless it is renewed within `seconds`.
+    ///
+    /// An IPv6 address works at once, without duplicate address detection. It is deprecated, so that the host does not
+    /// choose it as the source of its own connections.
+    pub async fn set_floating_address(&self, index: u32, ip: IpAddr, seconds: u32) -> Result<(), NetError> {
         let mut lifetime = CacheInfo::default();
-        (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, seconds);
-        let mut request = self.handle.address().add(index, IpAddr::V4(ip), 32).replace();
+        (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, if ip.is_ipv4() { seconds } else { 0 });
+        let mut request = self.handle.address().add(index, ip, IpNet::from(ip).prefix_len()).replace();
         let attributes = &mut request.message_mut().attributes;
         // A broadcast route for the address itself would take precedence over its local route.
         attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
         attributes.push(AddressAttribute::CacheInfo(lifetime));
+        if ip.is_ipv6() {
+            attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Noprefixroute));
+        }
         request.execute().await.map_err(NetError::of(format!("set address {ip}")))
     }
 
     /// Removes an address of [`Netlink::set_floating_address`]. Succeeds if it has expired.
-    pub async fn delete_floating_address(&self, index: u32, ip: Ipv4Addr) -> Result<(), NetError> {
-        let message = AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(ip, 32).build();
+    pub async fn delete_floating_address(&self, index: u32, ip: IpAddr) -> Result<(), NetError> {
+        let message = match ip {
+            IpAddr::V4(ip) => AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(ip, 32).build(),
+            IpAddr::V6(ip) => AddressMessageBuilder::<Ipv6Addr>::new().index(index).address(ip, 128).build(),
+        };
         match self.handle.address().del(message).execute().await {
             Err(error) if !has_code(&error, libc::EADDRNOTAVAIL) => {
                 Err(NetError::of(format!("remove address {ip}"))(error))
