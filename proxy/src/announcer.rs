@@ -1,24 +1,26 @@
-//! Announces addresses of the pool by ARP, as [`Announcer`] decides.
+//! Announces addresses of the pool by ARP or NDP, as [`Announcer`] decides.
 //!
-//! An announced address is an address of the node's network device. So the kernel answers ARP requests, and delivers
+//! An announced address is an address of the node's network device. So the kernel answers requests for it, and delivers
 //! packets that no rule translates to the sockets of the gateway.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cidr_core::IpFamily;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
 use hostnet::NetError;
-use hostnet::arp::{ArpPacket, ArpSocket};
 use hostnet::links::{EthernetLink, Netlink};
 use k8s_openapi::api::core::v1::Service;
 use proxy_core::announcer::{ADDRESS_LIFETIME, Action, Announcer, Claim};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{debug, warn};
+
+use crate::NeighbourSocket;
 
 /// Delay before the network device is opened again after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,14 +30,16 @@ const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// What a node may announce.
 #[derive(Clone, Debug, Default)]
 pub struct Candidates {
-    /// Address of the node. Its network device is used.
-    pub node_address: Option<Ipv4Addr>,
+    /// Addresses of the node. The first Ethernet device that has one is used.
+    pub node_addresses: Vec<IpAddr>,
     /// Addresses with their Services. Several can share one.
-    pub services: BTreeMap<Ipv4Addr, Vec<Arc<Service>>>,
+    pub services: BTreeMap<IpAddr, Vec<Arc<Service>>>,
 }
 
-/// Task that announces addresses. It opens no socket while there are none.
+/// Task that announces the addresses of one family. It opens no socket while there are none.
 pub struct AnnouncerTask {
+    /// Family of all candidates.
+    pub family: IpFamily,
     /// Name of the node.
     pub node_name: String,
     /// Network namespace of the node. `None`: that of this process.
@@ -48,10 +52,10 @@ pub struct AnnouncerTask {
 
 /// Network device with the address of the node.
 struct Uplink {
-    node_address: Ipv4Addr,
+    node_address: IpAddr,
     index: u32,
     links: Netlink,
-    socket: ArpSocket,
+    socket: NeighbourSocket,
 }
 
 // === impl AnnouncerTask ===
@@ -62,11 +66,11 @@ impl AnnouncerTask {
         let mut reported = String::new();
         loop {
             let has_work = |candidates: &Candidates| {
-                candidates.node_address.is_some() && !candidates.services.is_empty()
+                !candidates.node_addresses.is_empty() && !candidates.services.is_empty()
             };
-            let waited = self.candidates.wait_for(has_work).await.map(|candidates| candidates.node_address);
-            let Ok(Some(node_address)) = waited else { return };
-            let Err(error) = self.announce(node_address).await else { continue };
+            let waited = self.candidates.wait_for(has_work).await.map(|it| it.node_addresses.clone());
+            let Ok(node_addresses) = waited else { return };
+            let Err(error) = self.announce(&node_addresses).await else { continue };
             if error.to_string() != reported {
                 warn!(%error, "cannot announce the addresses of load balancers, will retry");
                 reported = error.to_string();
@@ -75,9 +79,9 @@ impl AnnouncerTask {
         }
     }
 
-    /// Announces addresses until none is left, or the address of the node changes.
-    async fn announce(&self, node_address: Ipv4Addr) -> Result<(), NetError> {
-        let uplink = Uplink::open(self.netns.clone(), node_address).await?;
+    /// Announces addresses until none is left, or the addresses of the node change.
+    async fn announce(&self, node_addresses: &[IpAddr]) -> Result<(), NetError> {
+        let uplink = Uplink::open(self.netns.clone(), self.family, node_addresses).await?;
         let mut link = uplink.state().await?;
         let mut link_check = tokio::time::interval(LINK_CHECK_INTERVAL);
         link_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -87,7 +91,7 @@ impl AnnouncerTask {
             let is_needed = {
                 let candidates = changes.borrow_and_update();
                 let is_needed =
-                    candidates.node_address == Some(node_address) && !candidates.services.is_empty();
+                    candidates.node_addresses == node_addresses && !candidates.services.is_empty();
                 // A disconnected node would take all addresses, and compete for them when it returns.
                 let addresses = candidates.services.keys().copied().filter(|_| is_needed && link.has_carrier);
                 announcer.set_addresses(addresses, start.elapsed());
@@ -115,14 +119,13 @@ impl AnnouncerTask {
         &self,
         uplink: &Uplink,
         link: EthernetLink,
-        address: Ipv4Addr,
+        address: IpAddr,
         action: Action,
     ) -> Result<(), NetError> {
-        let request = |sender_ip| {
-            let packet = ArpPacket { sender_mac: link.mac, sender_ip, target_ip: address };
-            // Like a lost packet: it is repeated, and a lost carrier is noticed by the next check.
-            if let Err(error) = uplink.socket.broadcast(&packet) {
-                debug!(%error, "cannot send an ARP packet");
+        // Like a lost packet: it is repeated, and a lost carrier is noticed by the next check.
+        let log_failure = |sent: std::io::Result<()>| {
+            if let Err(error) = sent {
+                debug!(%error, %address, "cannot send a probe or an announcement");
             }
         };
         let event = |kind, reason, message: String| {
@@ -131,13 +134,13 @@ impl AnnouncerTask {
             }
         };
         match action {
-            Action::Probe => request(Ipv4Addr::UNSPECIFIED),
+            Action::Probe => log_failure(uplink.socket.probe(link.mac, address)),
             Action::Announce => {
                 uplink
                     .links
                     .set_floating_address(uplink.index, address, ADDRESS_LIFETIME.as_secs() as u32)
                     .await?;
-                request(address);
+                log_failure(uplink.socket.announce(link.mac, address));
             }
             Action::Withdraw => uplink.links.delete_floating_address(uplink.index, address).await?,
             Action::ReportTakeover => {
@@ -162,28 +165,38 @@ impl AnnouncerTask {
 // === impl Uplink ===
 
 impl Uplink {
-    async fn open(netns: Option<PathBuf>, node_address: Ipv4Addr) -> Result<Uplink, NetError> {
+    async fn open(
+        netns: Option<PathBuf>,
+        family: IpFamily,
+        addresses: &[IpAddr],
+    ) -> Result<Uplink, NetError> {
         let links = Netlink::open(netns.as_deref())?;
-        let missing =
-            || NetError::new("find the network device", format!("none has the address {node_address}"));
-        let index = links.link_with_address(node_address).await?.ok_or_else(missing)?;
-        let socket =
-            ArpSocket::open(netns.as_deref(), index).map_err(NetError::of("open a socket for ARP"))?;
-        Ok(Uplink { node_address, index, links, socket })
+        for &node_address in addresses {
+            if let Some(index) = links.link_with_address(node_address).await?
+                && links.ethernet_link(index).await?.is_some()
+            {
+                let socket = NeighbourSocket::open(netns.as_deref(), index, family)
+                    .map_err(NetError::of("open a packet socket"))?;
+                return Ok(Uplink { node_address, index, links, socket });
+            }
+        }
+        Err(NetError::new("find the network device", format!("no Ethernet device has one of {addresses:?}")))
     }
 
     async fn state(&self) -> Result<EthernetLink, NetError> {
         let detail = || format!("the network device of {} is not an Ethernet device", self.node_address);
-        self.links.ethernet_link(self.index).await?.ok_or_else(|| NetError::new("use ARP", detail()))
+        self.links
+            .ethernet_link(self.index)
+            .await?
+            .ok_or_else(|| NetError::new("announce addresses", detail()))
     }
 
     /// Waits for a packet of another host that has the address of a candidate.
     async fn next_claim(&self, candidates: &watch::Receiver<Candidates>) -> Result<Claim, NetError> {
         loop {
-            let packet = self.socket.receive().await.map_err(NetError::of("receive an ARP packet"))?;
-            let ArpPacket { sender_mac: sender, sender_ip: address, target_ip } = packet;
-            if candidates.borrow().services.contains_key(&address) {
-                return Ok(Claim { address, sender, is_announcement: target_ip == address });
+            let claim = self.socket.receive().await.map_err(NetError::of("receive an ARP or NDP packet"))?;
+            if candidates.borrow().services.contains_key(&claim.address) {
+                return Ok(claim);
             }
         }
     }

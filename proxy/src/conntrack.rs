@@ -5,10 +5,11 @@
 //! Constants are from the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::{fs, io};
 
+use cidr_core::IpFamily;
 use hostnet::netns;
 use hostnet::nfnetlink::{
     NLM_F_ACK, NLM_F_DUMP, NetlinkError, NlAttributes, NlBatch, Socket, attribute, number,
@@ -22,9 +23,11 @@ const TIMEOUTS: [(&str, &str); 2] =
 const SUBSYSTEM: u16 = 1;
 const GET: u16 = 1;
 const DELETE: u16 = 2;
-const FAMILY_IPV4: u8 = 2;
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
+/// Attributes of the IPv4 and the IPv6 address in a tuple.
+const SOURCE: (u16, u16) = (1, 3);
+const DESTINATION: (u16, u16) = (2, 4);
 const STATUS: u16 = 3;
 /// Bits of [`STATUS`] (`IPS_SEEN_REPLY`, `IPS_DST_NAT`).
 const SEEN_REPLY: u32 = 1 << 1;
@@ -33,8 +36,8 @@ const DESTINATION_NAT: u32 = 1 << 5;
 /// One direction of a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Tuple {
-    source: (Ipv4Addr, u16),
-    destination: (Ipv4Addr, u16),
+    source: (IpAddr, u16),
+    destination: (IpAddr, u16),
     protocol: u8,
 }
 
@@ -42,10 +45,11 @@ struct Tuple {
 /// that have expired in the meantime are ignored. `backends` contains all UDP frontends.
 pub fn delete_stale_udp_entries(
     socket: &Socket,
+    family: IpFamily,
     stale: &BTreeSet<Frontend>,
     backends: &BTreeMap<Frontend, Vec<Backend>>,
 ) -> Result<(), NetlinkError> {
-    delete_entries(socket, |original, reply, _| {
+    delete_entries(socket, family, |original, reply, _| {
         tuple(original)
             .zip(tuple(reply))
             .is_some_and(|(original, reply)| is_stale(stale, backends, &original, &reply))
@@ -53,29 +57,38 @@ pub fn delete_stale_udp_entries(
 }
 
 /// Deletes the entries of flows that were translated to one of `backends`, and have had no reply.
-pub fn delete_unanswered_entries(socket: &Socket, backends: &BTreeSet<Ipv4Addr>) -> Result<(), NetlinkError> {
-    delete_entries(socket, |_, reply, status| {
+pub fn delete_unanswered_entries(
+    socket: &Socket,
+    family: IpFamily,
+    backends: &BTreeSet<IpAddr>,
+) -> Result<(), NetlinkError> {
+    delete_entries(socket, family, |_, reply, status| {
         status & (SEEN_REPLY | DESTINATION_NAT) == DESTINATION_NAT
             && tuple(reply).is_some_and(|reply| backends.contains(&reply.source.0))
     })
 }
 
 /// Deletes the entries of all flows from or to these addresses.
-pub fn delete_entries_of(socket: &Socket, addresses: &BTreeSet<Ipv4Addr>) -> Result<(), NetlinkError> {
+pub fn delete_entries_of(
+    socket: &Socket,
+    family: IpFamily,
+    addresses: &BTreeSet<IpAddr>,
+) -> Result<(), NetlinkError> {
     // With NAT, only the source of each direction is the real address of a host.
-    let is_listed = |tuple: &[u8]| {
-        let source =
-            attribute(tuple, 1).and_then(|addresses| <[u8; 4]>::try_from(attribute(addresses, 1)?).ok());
-        source.is_some_and(|source| addresses.contains(&source.into()))
-    };
-    delete_entries(socket, |original, reply, _| is_listed(original) || is_listed(reply))
+    let is_listed = |tuple: &[u8]| address(tuple, SOURCE).is_some_and(|source| addresses.contains(&source));
+    delete_entries(socket, family, |original, reply, _| is_listed(original) || is_listed(reply))
 }
 
 /// Deletes the entries for which `select` returns true. It gets the encoded tuples of both directions, and the status.
-fn delete_entries(socket: &Socket, select: impl Fn(&[u8], &[u8], u32) -> bool) -> Result<(), NetlinkError> {
+fn delete_entries(
+    socket: &Socket,
+    family: IpFamily,
+    select: impl Fn(&[u8], &[u8], u32) -> bool,
+) -> Result<(), NetlinkError> {
+    let family = hostnet::nftables::table_family(family);
     let mut request = NlBatch::default();
     let description = "listing of conntrack entries".to_owned();
-    request.message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, FAMILY_IPV4, 0, &NlAttributes::default(), description);
+    request.message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, family, 0, &NlAttributes::default(), description);
     let mut entries = Vec::new();
     socket.dump(&request, |payload| {
         if let Some((original, reply)) =
@@ -89,7 +102,7 @@ fn delete_entries(socket: &Socket, select: impl Fn(&[u8], &[u8], u32) -> bool) -
         let mut request = NlBatch::default();
         let attributes = NlAttributes::default().bytes(TUPLE_ORIGINAL | 0x8000, &original);
         let description = "deletion of a conntrack entry".to_owned();
-        request.message(SUBSYSTEM << 8 | DELETE, NLM_F_ACK, FAMILY_IPV4, 0, &attributes, description);
+        request.message(SUBSYSTEM << 8 | DELETE, NLM_F_ACK, family, 0, &attributes, description);
         match socket.send(&request, 0) {
             Err(NetlinkError::Refused { errno: nix::errno::Errno::ENOENT, .. }) => {}
             other => other?,
@@ -115,21 +128,27 @@ fn is_stale(
         if reply.source == original.destination && reply.destination != original.source {
             return false;
         }
-        frontend.address = Ipv4Addr::UNSPECIFIED;
+        frontend.address = IpFamily::of(address).unspecified();
     }
     let current = backends.get(&frontend).map(Vec::as_slice).unwrap_or_default();
     stale.contains(&frontend)
         && !current.iter().any(|backend| reply.source == (backend.address, backend.port))
 }
 
+fn address(tuple: &[u8], (ipv4, ipv6): (u16, u16)) -> Option<IpAddr> {
+    let addresses = attribute(tuple, 1)?;
+    match attribute(addresses, ipv4) {
+        Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
+        None => <[u8; 16]>::try_from(attribute(addresses, ipv6)?).ok().map(IpAddr::from),
+    }
+}
+
 fn tuple(bytes: &[u8]) -> Option<Tuple> {
-    let addresses = attribute(bytes, 1)?;
     let transport = attribute(bytes, 2)?;
-    let address = |kind| Some(Ipv4Addr::from(<[u8; 4]>::try_from(attribute(addresses, kind)?).ok()?));
     let port = |kind| Some(u16::from_be_bytes(attribute(transport, kind)?.try_into().ok()?));
     Some(Tuple {
-        source: (address(1)?, port(2)?),
-        destination: (address(2)?, port(3)?),
+        source: (address(bytes, SOURCE)?, port(2)?),
+        destination: (address(bytes, DESTINATION)?, port(3)?),
         protocol: *attribute(transport, 1)?.first()?,
     })
 }
@@ -157,7 +176,7 @@ mod tests {
     /// The UDP frontends 10.96.0.7:53 and 0.0.0.0:53 have the backends 10.244.0.2:53 and 10.244.0.3:53; both may have
     /// stale flows.
     fn check(destination: &str, reply_source: &str, reply_destination: &str, expected: bool) {
-        let parse = |text: &str| -> (Ipv4Addr, u16) {
+        let parse = |text: &str| -> (IpAddr, u16) {
             let (address, port) = text.split_once(':').unwrap();
             (address.parse().unwrap(), port.parse().unwrap())
         };

@@ -45,7 +45,7 @@ const MAX_CNAME_LOOKUPS: usize = 8;
 /// # Errors
 /// If the thread of the server cannot be started.
 pub fn serve(
-    sockets: &DnsSockets,
+    sockets: &[Arc<DnsSockets>],
     zone: Arc<ArcSwap<ClusterZone>>,
     upstream: watch::Receiver<Vec<SocketAddr>>,
     lookups: Arc<LookupLog>,

@@ -14,6 +14,7 @@ mod conntrack;
 mod health_check;
 mod load_balancers;
 mod localhost_proxy;
+mod neighbour_socket;
 mod nft_rules;
 mod port_conflicts;
 mod proxier;
@@ -22,7 +23,7 @@ mod sync_metrics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -31,14 +32,15 @@ use api_typed::load_balancer::is_gateway;
 use api_typed::object::{Object, ObjectKey};
 use api_typed::service_cidr::additional_ranges;
 use arc_swap::ArcSwap;
+use cidr_core::{IpFamily, IpNet};
 use client::event_recorder::EventRecorder;
 use client::{Client, InformerFactory, ListScope, SharedInformer};
 use client_core::event_correlator::EventType;
 use client_core::reflector::CacheChange;
+use hostnet::NetError;
 use hostnet::links::Netlink;
 use hostnet::nfnetlink::NetlinkError;
 use hostnet::ruleset_monitor::RulesetMonitor;
-use hostnet::{Ipv4Net, NetError};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
@@ -53,6 +55,7 @@ use tracing::warn;
 pub use crate::conntrack::set_conntrack_timeouts;
 use crate::load_balancers::LoadBalancers;
 pub use crate::localhost_proxy::LocalhostProxy;
+pub use crate::neighbour_socket::NeighbourSocket;
 pub use crate::nft_rules::ClusterCidrs;
 use crate::port_conflicts::ConflictReporter;
 pub use crate::port_conflicts::warning_event;
@@ -76,16 +79,12 @@ pub struct ProxyConfig {
     pub node_name: String,
     /// Network namespace of the node. `None`: that of this process.
     pub netns: Option<PathBuf>,
-    /// Address of the node, used as source address of its connections to services.
-    pub node_address: Option<Ipv4Addr>,
-    /// Pod CIDR of the cluster.
-    pub cluster_cidr: Ipv4Net,
-    /// Service CIDR of the cluster.
-    pub service_cidr: Ipv4Net,
-    /// Service IP of the cluster DNS.
-    pub cluster_dns: Ipv4Addr,
-    /// Sockets on the DNS port of `cluster_dns`. `None`: the proxy binds them.
-    pub dns_sockets: Option<Arc<dns::DnsSockets>>,
+    /// Addresses of the node. The first of each family is the source address of its connections to services.
+    pub node_addresses: Vec<IpAddr>,
+    /// Addresses of each IP family of the cluster.
+    pub cidrs: Vec<ClusterCidrs>,
+    /// Sockets on the DNS port of each family. If there are none, the proxy binds them.
+    pub dns_sockets: Vec<Arc<dns::DnsSockets>>,
     /// Receives the lookups of pods.
     pub lookups: Arc<dns::LookupLog>,
     /// Cluster domain, for instance `cluster.local`.
@@ -142,29 +141,25 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let links = open_links(config.netns.as_deref())?;
-    service_device::ensure_device(&links, config.service_cidr, config.cluster_dns, config.node_address)
-        .await
-        .map_err(Error::ServiceDevice)?;
-    let cidrs =
-        ClusterCidrs { pods: config.cluster_cidr, services: config.service_cidr, dns: config.cluster_dns };
-    let data_plane = Proxier::open(config.netns.as_deref(), cidrs)?;
+    let mut proxiers = Vec::new();
+    for cidrs in &config.cidrs {
+        let source = cidrs.family().first(&config.node_addresses);
+        service_device::ensure_device(&links, cidrs.services, cidrs.dns, source)
+            .await
+            .map_err(Error::ServiceDevice)?;
+        proxiers.push(Proxier::open(config.netns.as_deref(), *cidrs)?);
+    }
     let ruleset_monitor = RulesetMonitor::open(config.netns.as_deref())
         .map_err(|source| Error::Open { socket: "a netfilter netlink socket", source })?;
     let zone = Arc::new(ArcSwap::from_pointee(ClusterZone::new_unsynced(&config.domain)));
-    let bind = || dns::DnsSockets::bind(config.cluster_dns, config.netns.as_deref()).map(Arc::new);
-    let dns_server = config
-        .dns_sockets
-        .clone()
-        .map_or_else(bind, Ok)
-        .and_then(|sockets| {
-            dns::serve(&sockets, zone.clone(), config.upstream.clone(), config.lookups.clone())
-        })
-        .map_err(|source| Error::Open { socket: "the DNS port", source })?;
+    let dns_server =
+        serve_dns(&config, &zone).map_err(|source| Error::Open { socket: "the DNS port", source })?;
     let events = EventRecorder::new(&client, "kube-proxy", Some(&config.node_name));
     let synced_revision =
         sync_status::publish(client, config.node_name.clone(), config.gateway_revision.clone());
     let host_addresses =
         hostnet::links::watch_addresses(config.netns.as_deref()).await.map_err(Error::Addresses)?;
+    let families = config.cidrs.iter().map(ClusterCidrs::family);
     let mut proxy = ProxyServer {
         host_addresses,
         gateway_ports: config.gateway_ports,
@@ -180,14 +175,14 @@ pub async fn run(
         pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
         nodes: informers.get(ListScope::all()),
         service_cidrs: informers.get(ListScope::all()),
-        configured_range: config.service_cidr,
-        routes: AdditionalRoutes::new(links, config.service_cidr, config.cluster_dns, config.node_address),
+        configured_ranges: config.cidrs.iter().map(|it| it.services).collect(),
+        routes: AdditionalRoutes::new(links, &config.cidrs, config.node_addresses),
         node: LocalNode::new(&config.node_name, None),
         gateway_sockets: config.gateway_sockets,
         unreachable_nodes: config.unreachable_nodes,
-        load_balancers: LoadBalancers::new(config.node_name, config.netns.clone(), events.clone()),
+        load_balancers: LoadBalancers::new(config.node_name, config.netns.clone(), events.clone(), families),
         events,
-        data_plane,
+        proxiers,
         ruleset_monitor,
         zone,
         synced_revision,
@@ -199,6 +194,16 @@ pub async fn run(
     };
     drop(dns_server);
     result
+}
+
+fn serve_dns(config: &ProxyConfig, zone: &Arc<ArcSwap<ClusterZone>>) -> io::Result<dns::DnsServer> {
+    let mut sockets = config.dns_sockets.clone();
+    if sockets.is_empty() {
+        for cidrs in &config.cidrs {
+            sockets.push(Arc::new(dns::DnsSockets::bind(cidrs.dns, config.netns.as_deref())?));
+        }
+    }
+    dns::serve(&sockets, zone.clone(), config.upstream.clone(), config.lookups.clone())
 }
 
 /// Removes the service rules, the rules of NetworkPolicies and the service device in the network namespace at `netns`.
@@ -218,9 +223,9 @@ pub async fn remove(netns: Option<&Path>) -> Result<(), Error> {
 /// If the namespace cannot be entered or the kernel rejects the change.
 pub async fn create_service_device(
     netns: &Path,
-    services: Ipv4Net,
-    dns: Ipv4Addr,
-    node: Option<Ipv4Addr>,
+    services: IpNet,
+    dns: IpAddr,
+    node: Option<IpAddr>,
 ) -> Result<(), Error> {
     service_device::ensure_device(&open_links(Some(netns))?, services, dns, node)
         .await
@@ -238,7 +243,7 @@ struct ProxyServer {
     pods: SharedInformer<Pod>,
     nodes: SharedInformer<Node>,
     service_cidrs: SharedInformer<ServiceCIDR>,
-    configured_range: Ipv4Net,
+    configured_ranges: Vec<IpNet>,
     routes: AdditionalRoutes,
     node: LocalNode,
     gateway_sockets: tokio::sync::watch::Receiver<GatewaySockets>,
@@ -249,7 +254,8 @@ struct ProxyServer {
     conflicts: ConflictReporter,
     load_balancers: LoadBalancers,
     events: EventRecorder,
-    data_plane: Proxier,
+    /// One for each IP family of the cluster.
+    proxiers: Vec<Proxier>,
     ruleset_monitor: RulesetMonitor,
     zone: Arc<ArcSwap<ClusterZone>>,
     synced_revision: tokio::sync::watch::Sender<u64>,
@@ -270,7 +276,9 @@ impl ProxyServer {
         let mut service_cidrs = self.service_cidrs.subscribe();
         tokio::join!(self.services.synced(), self.slices.synced(), self.pods.synced(), self.nodes.synced());
         // Fail immediately if the kernel lacks a feature that the rules need.
-        self.data_plane.check_kernel_support().await.map_err(Error::Install)?;
+        for proxier in &self.proxiers {
+            proxier.check_kernel_support().await.map_err(Error::Install)?;
+        }
         set_conntrack_timeouts(netns);
         let mut check_timer = tokio::time::interval(CHECK_INTERVAL);
         // Otherwise a younger pod would have the ports of the gateway for a moment. Without a gateway, this fails at once.
@@ -340,14 +348,14 @@ impl ProxyServer {
             return;
         }
         let cidrs = self.service_cidrs.store();
-        let ranges = additional_ranges(cidrs.iter().map(AsRef::as_ref), self.configured_range);
+        let ranges = additional_ranges(cidrs.iter().map(AsRef::as_ref), &self.configured_ranges);
         if let Err(error) = self.routes.set(&ranges).await {
             warn!(
                 error = &error as &dyn std::error::Error,
                 "cannot set the routes to ServiceCIDRs, will retry"
             );
         }
-        self.data_plane.set_additional_ranges(ranges);
+        self.proxiers.iter_mut().for_each(|proxier| proxier.set_additional_ranges(ranges.clone()));
     }
 
     /// Records who wants which port of the node. After a change, adds all users of ports to `changes`.
@@ -404,7 +412,9 @@ impl ProxyServer {
             return Vec::new();
         }
         let (lost, changed, slices) = (&current - &previous, &current ^ &previous, self.slices.store());
-        self.data_plane.redirect_connection_attempts(slices.iter().flat_map(|it| addresses_on(it, &lost)));
+        for proxier in &mut self.proxiers {
+            proxier.redirect_connection_attempts(slices.iter().flat_map(|it| addresses_on(it, &lost)));
+        }
         let affected = slices.iter().filter(|slice| !addresses_on(slice, &changed).is_empty());
         affected.filter_map(|slice| slice_key(slice)).collect()
     }
@@ -412,11 +422,13 @@ impl ProxyServer {
     /// Checks that the kernel still has the service rules. If not, the next [`ProxyServer::sync_proxy_rules`] restores
     /// them.
     async fn check_rules(&mut self) {
-        match self.data_plane.check().await {
-            Ok(()) if self.data_plane.is_synced() => {}
-            Ok(()) => warn!("service rules were removed or replaced by another program, restoring them"),
-            Err(error) => {
-                warn!(error = &error as &dyn std::error::Error, "cannot check the service rules");
+        for proxier in &mut self.proxiers {
+            match proxier.check().await {
+                Ok(()) if proxier.is_synced() => {}
+                Ok(()) => warn!("service rules were removed or replaced by another program, restoring them"),
+                Err(error) => {
+                    warn!(error = &error as &dyn std::error::Error, "cannot check the service rules");
+                }
             }
         }
     }
@@ -424,7 +436,7 @@ impl ProxyServer {
     /// Applies changed services and pods. Returns `false` on failure; then it must be called again, even without new
     /// changes.
     async fn sync_proxy_rules(&mut self, dirty: BTreeSet<Key>, pods: BTreeSet<Key>) -> bool {
-        if dirty.is_empty() && pods.is_empty() && self.data_plane.is_synced() {
+        if dirty.is_empty() && pods.is_empty() && self.proxiers.iter().all(Proxier::is_synced) {
             return true;
         }
         let start = Instant::now();
@@ -469,7 +481,7 @@ impl ProxyServer {
             // Cannot collide with the key of a service, which has only one slash.
             (format!("pod/{namespace}/{name}"), rules.unwrap_or_default())
         }));
-        let result = self.data_plane.apply(updates).await;
+        let result = proxier::apply_all(&mut self.proxiers, updates).await;
         sync_metrics::record_sync(start.elapsed(), result.is_ok());
         match result {
             Ok(()) => true,
@@ -520,4 +532,9 @@ impl ChangeTracker {
     fn record_revision(&mut self, object: &impl Object) {
         self.latest_revision = self.latest_revision.max(object.revision().unwrap_or(0));
     }
+}
+
+/// Returns the protocol number of ICMP in a family.
+fn icmp_protocol(family: IpFamily) -> u8 {
+    if family == IpFamily::V4 { 1 } else { hostnet::ndp::ICMPV6 }
 }

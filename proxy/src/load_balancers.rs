@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::Object;
+use cidr_core::IpFamily;
 use client::event_recorder::EventRecorder;
 use client_core::event_correlator::EventType;
 use gateway_core::fragment::Source;
@@ -18,10 +19,11 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use proxy_core::port_owners::PortOwners;
 use proxy_core::services::load_balancer::{
-    announceable_address, bound_frontends, health_check_frontend, local_endpoints,
+    announceable_addresses, bound_frontends, health_check_frontends, local_endpoints,
 };
 use proxy_core::services::localhost::localhost_frontends;
 use proxy_core::services::{Frontend, LocalNode, Protocol};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -30,6 +32,7 @@ use crate::announcer::{AnnouncerTask, Candidates};
 use crate::health_check::HealthCheckServer;
 use crate::localhost_proxy::LocalhostProxy;
 
+const TCP_BACKLOG: i32 = 128;
 /// Time between two attempts to bind a port.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two events about the same port. Events expire after an hour.
@@ -58,30 +61,26 @@ pub struct LoadBalancers {
     ports: BTreeMap<Key, BTreeMap<Frontend, Port>>,
     /// Time of the next attempt to bind the unavailable ports.
     retry_at: Option<Instant>,
-    candidates: watch::Sender<Candidates>,
-    _announcer: AbortOnDropHandle<()>,
+    /// Announcer of each IP family of the cluster, with its input.
+    announcers: Vec<(IpFamily, watch::Sender<Candidates>, AbortOnDropHandle<()>)>,
 }
 
 impl LoadBalancers {
     /// Starts without load balancers, in the network namespace at `netns`.
-    pub fn new(node_name: String, netns: Option<PathBuf>, events: EventRecorder) -> LoadBalancers {
-        let (candidates, receiver) = watch::channel(Candidates::default());
-        let task = AnnouncerTask {
-            node_name: node_name.clone(),
-            netns: netns.clone(),
-            events: events.clone(),
-            candidates: receiver,
+    pub fn new(
+        node_name: String,
+        netns: Option<PathBuf>,
+        events: EventRecorder,
+        families: impl Iterator<Item = IpFamily>,
+    ) -> LoadBalancers {
+        let start = |family| {
+            let (sender, candidates) = watch::channel(Candidates::default());
+            let (node_name, netns, events) = (node_name.clone(), netns.clone(), events.clone());
+            let task = AnnouncerTask { family, node_name, netns, events, candidates };
+            (family, sender, AbortOnDropHandle::new(tokio::spawn(task.run())))
         };
-        let _announcer = AbortOnDropHandle::new(tokio::spawn(task.run()));
-        LoadBalancers {
-            node_name,
-            netns,
-            events,
-            ports: BTreeMap::new(),
-            retry_at: None,
-            candidates,
-            _announcer,
-        }
+        let announcers = families.map(start).collect();
+        LoadBalancers { node_name, netns, events, ports: BTreeMap::new(), retry_at: None, announcers }
     }
 
     /// Returns the Services that need ports.
@@ -101,7 +100,7 @@ impl LoadBalancers {
         waiting.map(|(key, _)| key.clone()).collect()
     }
 
-    /// Closes the ports and withdraws the address that a changed or deleted Service does not need any more.
+    /// Closes the ports and withdraws the addresses that a changed or deleted Service does not need any more.
     pub fn release(&mut self, key: &Key, service: Option<&Arc<Service>>, node: &LocalNode) {
         if let Some(ports) = self.ports.get_mut(key) {
             let needed = service.map(|service| needed_ports(service, node)).unwrap_or_default();
@@ -115,7 +114,7 @@ impl LoadBalancers {
         }
     }
 
-    /// Binds the ports of a Service, and offers to announce its address. Returns the
+    /// Binds the ports of a Service, and offers to announce its addresses. Returns the
     /// frontends that the Service cannot have, because something else has their port.
     pub fn serve(
         &mut self,
@@ -125,8 +124,8 @@ impl LoadBalancers {
         owners: &PortOwners,
     ) -> Vec<Frontend> {
         let key = (service.namespace().to_owned(), service.name().to_owned());
-        let address = announceable_address(service, slices, node);
-        self.set_candidate(&key, address.map(|address| (address, service)), node);
+        let addresses = announceable_addresses(service, slices, node);
+        self.set_candidate(&key, Some((&addresses, service)), node);
         let mut unavailable = Vec::new();
         for frontend in needed_ports(service, node) {
             let previous = self.ports.get_mut(&key).and_then(|ports| ports.remove(&frontend));
@@ -134,7 +133,9 @@ impl LoadBalancers {
             let port = self.acquire(service, frontend, node, previous, pod);
             match &port {
                 Port::Bound { .. } => {}
-                Port::HealthCheck(server) => server.set_local_endpoints(local_endpoints(slices, node)),
+                Port::HealthCheck(server) => {
+                    server.set_local_endpoints(local_endpoints(slices, IpFamily::of(frontend.address), node))
+                }
                 Port::Localhost(proxy) => {
                     if let Some(address) = node.address {
                         proxy.set_node_address(address);
@@ -150,19 +151,26 @@ impl LoadBalancers {
         unavailable
     }
 
-    fn set_candidate(&self, key: &Key, candidate: Option<(Ipv4Addr, &Arc<Service>)>, node: &LocalNode) {
-        self.candidates.send_if_modified(|candidates| {
-            let before = (candidates.node_address, candidates.services.len());
-            candidates.node_address = node.load_balancer_address;
-            candidates.services.retain(|_, services| {
-                services.retain(|service| service.namespace() != key.0 || service.name() != key.1);
-                !services.is_empty()
+    fn set_candidate(&self, key: &Key, offer: Option<(&[IpAddr], &Arc<Service>)>, node: &LocalNode) {
+        for (family, sender, _) in &self.announcers {
+            let candidate = offer.and_then(|(addresses, service)| Some((family.first(addresses)?, service)));
+            // A host can be in an IPv6 network without having an address in it.
+            let mut node_addresses = node.load_balancer_addresses.clone();
+            node_addresses.sort_by_key(|address| !family.has(*address));
+            sender.send_if_modified(|candidates| {
+                let (has_moved, count) =
+                    (candidates.node_addresses != node_addresses, candidates.services.len());
+                candidates.node_addresses = node_addresses;
+                candidates.services.retain(|_, services| {
+                    services.retain(|service| service.namespace() != key.0 || service.name() != key.1);
+                    !services.is_empty()
+                });
+                if let Some((address, service)) = candidate {
+                    candidates.services.entry(address).or_default().push(service.clone());
+                }
+                candidate.is_some() || has_moved || count != candidates.services.len()
             });
-            if let Some((address, service)) = candidate {
-                candidates.services.entry(address).or_default().push(service.clone());
-            }
-            candidate.is_some() || before != (candidates.node_address, candidates.services.len())
-        });
+        }
     }
 
     /// Returns the new state of a port. `pod` has it as a host port, which needs no socket.
@@ -194,16 +202,12 @@ impl LoadBalancers {
     }
 
     fn bind(&self, service: &Service, frontend: Frontend, node: &LocalNode) -> io::Result<Port> {
-        let address = SocketAddrV4::new(frontend.address, frontend.port);
-        let socket = netns::run_in(self.netns.as_deref(), || match transport(frontend) {
-            Transport::Tcp => TcpListener::bind(address).map(OwnedFd::from),
-            Transport::Udp => UdpSocket::bind(address).map(OwnedFd::from),
-        })??;
+        let socket = netns::run_in(self.netns.as_deref(), || open_socket(frontend))??;
         if let Some(target) = node.address.filter(|_| localhost_frontends(service, node).contains(&frontend))
         {
             return LocalhostProxy::start(socket.into(), target, self.netns.clone()).map(Port::Localhost);
         }
-        if health_check_frontend(service) != Some(frontend) {
+        if !health_check_frontends(service).contains(&frontend) {
             return Ok(Port::Bound { _socket: socket });
         }
         HealthCheckServer::start(socket.into(), service.namespace(), service.name()).map(Port::HealthCheck)
@@ -214,7 +218,7 @@ impl LoadBalancers {
         let (node, netns, events) = (self.node_name.clone(), self.netns.clone(), self.events.clone());
         tokio::task::spawn_blocking(move || {
             let (transport, address) =
-                (transport(frontend), SocketAddrV4::new(frontend.address, frontend.port));
+                (transport(frontend), SocketAddr::new(frontend.address, frontend.port));
             let is_in_use = error.kind() == io::ErrorKind::AddrInUse;
             let owner = is_in_use.then(|| port_owner::find(netns.as_deref(), transport, address)).flatten();
             let why = owner.map_or_else(|| error.to_string(), |owner| format!("it is used by {owner}"));
@@ -228,8 +232,25 @@ impl LoadBalancers {
     }
 }
 
+/// Binds the address of a frontend. A socket on `::` leaves the port to that on 0.0.0.0.
+fn open_socket(frontend: Frontend) -> io::Result<OwnedFd> {
+    let (is_tcp, is_ipv6) = (transport(frontend) == Transport::Tcp, frontend.address.is_ipv6());
+    let family = if is_ipv6 { AddressFamily::INET6 } else { AddressFamily::INET };
+    let kind = if is_tcp { SocketType::STREAM } else { SocketType::DGRAM };
+    let socket = rustix::net::socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
+    if is_ipv6 {
+        sockopt::set_ipv6_v6only(&socket, true)?;
+    }
+    sockopt::set_socket_reuseaddr(&socket, is_tcp)?;
+    rustix::net::bind(&socket, &SocketAddr::new(frontend.address, frontend.port))?;
+    if is_tcp {
+        rustix::net::listen(&socket, TCP_BACKLOG)?;
+    }
+    Ok(socket)
+}
+
 fn needed_ports(service: &Service, node: &LocalNode) -> Vec<Frontend> {
-    let ports = bound_frontends(service, node).into_iter().chain(health_check_frontend(service));
+    let ports = bound_frontends(service, node).into_iter().chain(health_check_frontends(service));
     ports.chain(localhost_frontends(service, node)).collect()
 }
 

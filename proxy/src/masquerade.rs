@@ -1,18 +1,18 @@
 //! Masquerade rules for a local network whose host runs no service proxy: its packets leave with the host's address.
 
-use hostnet::Ipv4Net;
+use cidr_core::{IpFamily, IpNet};
 use hostnet::nfnetlink::{NetlinkError, Socket};
-use hostnet::nftables::{self, FAMILY_IPV4};
+use hostnet::nftables::{self, table_family};
 
 use crate::nft_rules;
 
 /// Masquerades traffic from `cidr` that leaves through another device than `bridge`, in the network namespace of the calling thread, until [`remove`].
-/// The table is named after `bridge`, so that several clusters on one host do not conflict.
+/// The table is named after `bridge`, so that several clusters on one host do not conflict. Each family has its own.
 ///
 /// # Errors
 /// If the kernel rejects the change.
-pub fn install(bridge: &str, cidr: Ipv4Net) -> Result<(), NetlinkError> {
-    nft_rules::install_egress(&Socket::open()?, &table_name(bridge), bridge, cidr)
+pub fn install(bridge: &str, cidr: impl Into<IpNet>) -> Result<(), NetlinkError> {
+    nft_rules::install_egress(&Socket::open()?, &table_name(bridge), bridge, cidr.into())
 }
 
 /// Removes the rules of [`install`]. Succeeds if there are none.
@@ -20,7 +20,10 @@ pub fn install(bridge: &str, cidr: Ipv4Net) -> Result<(), NetlinkError> {
 /// # Errors
 /// If the kernel rejects the change.
 pub fn remove(bridge: &str) -> Result<(), NetlinkError> {
-    nftables::remove_table(&Socket::open()?, FAMILY_IPV4, &table_name(bridge))
+    let socket = Socket::open()?;
+    families(&socket, bridge)?
+        .into_iter()
+        .try_for_each(|it| nftables::remove_table(&socket, it, &table_name(bridge)))
 }
 
 /// Returns whether the rules of [`install`] exist.
@@ -28,7 +31,16 @@ pub fn remove(bridge: &str) -> Result<(), NetlinkError> {
 /// # Errors
 /// If the kernel rejects the request.
 pub fn is_installed(bridge: &str) -> Result<bool, NetlinkError> {
-    nftables::has_table(&Socket::open()?, FAMILY_IPV4, &table_name(bridge))
+    Ok(!families(&Socket::open()?, bridge)?.is_empty())
+}
+
+/// Returns the families in which the table exists.
+fn families(socket: &Socket, bridge: &str) -> Result<Vec<u8>, NetlinkError> {
+    let mut found = Vec::new();
+    for family in IpFamily::ALL.map(table_family) {
+        found.extend(nftables::has_table(socket, family, &table_name(bridge))?.then_some(family));
+    }
+    Ok(found)
 }
 
 fn table_name(bridge: &str) -> String {

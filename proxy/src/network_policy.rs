@@ -9,13 +9,14 @@ mod nft_rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::ObjectKey;
 use api_typed::pod_identity::PodIdentity;
+use cidr_core::IpFamily;
 use client::disk_cache::DiskCache;
 use client::event_recorder::EventRecorder;
 use client::params::ListParams;
@@ -24,8 +25,7 @@ use client_core::event_correlator::EventType;
 use client_core::reflector::{CacheChange, Indexer};
 use futures::stream::{BoxStream, select_all};
 use futures::{FutureExt, StreamExt};
-use hostnet::Ipv4Net;
-use hostnet::nfnetlink::NetlinkError;
+use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::ruleset_monitor::RulesetMonitor;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -40,7 +40,7 @@ use tracing::warn;
 
 pub use self::filter::PolicyFilter;
 pub use self::nft_rules::dropped_packets;
-pub(crate) use self::nft_rules::remove;
+use crate::ClusterCidrs;
 
 /// Maximum time for one step of a pod's start. The node agent then reports the error and tries again.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -56,10 +56,8 @@ pub struct PolicyConfig {
     pub node_name: String,
     /// Network namespace of the node. `None`: that of this process.
     pub netns: Option<PathBuf>,
-    /// Pod CIDR of the cluster.
-    pub cluster_cidr: Ipv4Net,
-    /// Service IP of the cluster DNS.
-    pub cluster_dns: Ipv4Addr,
+    /// Addresses of each IP family of the cluster.
+    pub cidrs: Vec<ClusterCidrs>,
     /// Endpoints to which the node's gateway sends requests.
     pub gateway_endpoints: watch::Receiver<BTreeSet<SocketAddr>>,
 }
@@ -76,6 +74,9 @@ pub enum PolicyError {
     /// The caches have not caught up.
     #[error("timed out waiting for the NetworkPolicies; check the node's connection to the API server")]
     Timeout,
+    /// The filters do not cover the addresses of a pod.
+    #[error("cannot enforce NetworkPolicies: the pod's addresses {0:?} are not in the cluster's IP families")]
+    Addresses(Vec<IpAddr>),
     /// The kernel rejected the rules.
     #[error("cannot change the rules of the NetworkPolicies")]
     Install(#[source] NetlinkError),
@@ -95,9 +96,10 @@ pub struct PolicyEnforcer {
     /// Policies that were reported for keeping the gateway from a port.
     blocking_gateway: Mutex<BTreeSet<(ObjectKey, u16)>>,
     /// Pods of this node by the id of their sandbox.
-    sandboxes: Mutex<BTreeMap<String, (Ipv4Addr, LocalPod)>>,
-    /// Locked from reading the caches to writing the rules, so that older rules never replace newer ones.
-    filter: Arc<tokio::sync::Mutex<PolicyFilter>>,
+    sandboxes: Mutex<BTreeMap<String, (Vec<IpAddr>, LocalPod)>>,
+    /// Filters in the order of [`PolicyConfig::cidrs`]. Locked from reading the caches to writing the rules, so that older
+    /// rules never replace newer ones.
+    filters: Arc<tokio::sync::Mutex<Vec<PolicyFilter>>>,
     /// Tells [`PolicyEnforcer::run`] to update the rules.
     outdated: Notify,
 }
@@ -120,9 +122,10 @@ impl PolicyEnforcer {
     pub fn new(
         config: PolicyConfig,
         informers: &InformerFactory,
-        sandboxes: BTreeMap<String, (Ipv4Addr, LocalPod)>,
+        sandboxes: BTreeMap<String, (Vec<IpAddr>, LocalPod)>,
     ) -> Result<PolicyEnforcer, PolicyError> {
-        let filter = PolicyFilter::open(config.netns.as_deref()).map_err(PolicyError::Open)?;
+        let open = |cidrs: &ClusterCidrs| PolicyFilter::open(config.netns.as_deref(), cidrs.family());
+        let filters = config.cidrs.iter().map(open).collect::<Result<_, _>>().map_err(PolicyError::Open)?;
         Ok(PolicyEnforcer {
             events: EventRecorder::new(informers.client(), "network-policy", Some(&config.node_name)),
             local_pods: informers.get(ListScope::fields(format!("spec.nodeName={}", config.node_name))),
@@ -134,7 +137,7 @@ impl PolicyEnforcer {
             peers: Mutex::default(),
             blocking_gateway: Mutex::default(),
             sandboxes: Mutex::new(sandboxes),
-            filter: Arc::new(tokio::sync::Mutex::new(filter)),
+            filters: Arc::new(tokio::sync::Mutex::new(filters)),
             outdated: Notify::new(),
         })
     }
@@ -144,7 +147,7 @@ impl PolicyEnforcer {
     ///
     /// # Errors
     /// If the API server cannot be reached.
-    pub async fn prepare(&self, pod: &LocalPod) -> Result<BTreeSet<Ipv4Addr>, PolicyError> {
+    pub async fn prepare(&self, pod: &LocalPod) -> Result<BTreeSet<IpAddr>, PolicyError> {
         let namespace = &*pod.key.namespace;
         with_timeout(async {
             if self.local_pods.find(&pod.key).is_some_and(|pod| pod.metadata.resource_version.is_none()) {
@@ -174,18 +177,22 @@ impl PolicyEnforcer {
         .await
     }
 
-    /// Puts the rules for a new sandbox in force. Call it after [`PolicyEnforcer::prepare`].
+    /// Puts the rules for a new sandbox in force, in all families. Call it after [`PolicyEnforcer::prepare`].
     ///
     /// # Errors
     /// If the rules are not in force. The sandbox must then be removed.
-    pub async fn add(&self, sandbox: &str, address: Ipv4Addr, pod: LocalPod) -> Result<(), PolicyError> {
+    pub async fn add(&self, sandbox: &str, addresses: &[IpAddr], pod: LocalPod) -> Result<(), PolicyError> {
+        let is_filtered = |address: &IpAddr| self.config.cidrs.iter().any(|it| it.family().has(*address));
+        if addresses.is_empty() || !addresses.iter().all(is_filtered) {
+            return Err(PolicyError::Addresses(addresses.to_vec()));
+        }
         {
             let mut sandboxes = self.sandboxes.lock();
             // The address is released a moment before its former sandbox is removed here.
-            sandboxes.retain(|_, (used, _)| *used != address);
-            sandboxes.insert(sandbox.to_owned(), (address, pod));
+            sandboxes.retain(|_, (used, _)| !used.iter().any(|it| addresses.contains(it)));
+            sandboxes.insert(sandbox.to_owned(), (addresses.to_vec(), pod));
         }
-        with_timeout(self.sync(Some(address))).await.inspect_err(|_| self.outdated.notify_one())
+        with_timeout(self.sync(addresses)).await.inspect_err(|_| self.outdated.notify_one())
     }
 
     /// Removes the rules for a sandbox that has no network device any more.
@@ -214,7 +221,7 @@ impl PolicyEnforcer {
                 changes = self.changes(peers.as_deref());
                 continue;
             }
-            if let Err(error) = self.sync(None).await {
+            if let Err(error) = self.sync(&[]).await {
                 warn!(
                     error = &error as &dyn std::error::Error,
                     "cannot enforce the NetworkPolicies, will retry"
@@ -244,7 +251,9 @@ impl PolicyEnforcer {
             });
             streams.extend([pods.map(drop).boxed(), peers.namespaces.subscribe().map(drop).boxed()]);
             let nodes = self.nodes.subscribe().filter(|change| {
-                let is_same = |new: &Node, old: &Node| GatewayNode::of(new) == GatewayNode::of(old);
+                let is_same = |new: &Node, old: &Node| {
+                    IpFamily::ALL.iter().all(|it| GatewayNode::of(new, *it) == GatewayNode::of(old, *it))
+                };
                 ready(!matches!(change, CacheChange::Applied { new, old: Some(old) } if is_same(new, old)))
             });
             streams.push(nodes.map(drop).boxed());
@@ -257,8 +266,9 @@ impl PolicyEnforcer {
             if monitor.changed().await.is_err() {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            let mut filter = self.filter.clone().lock_owned().await;
-            if blocking(move || filter.check()).await.is_ok_and(|is_intact| !is_intact) {
+            let mut filters = self.filters.clone().lock_owned().await;
+            let check = move || filters.iter_mut().try_fold(true, |all, filter| Ok(filter.check()? && all));
+            if blocking(check).await.is_ok_and(|is_intact| !is_intact) {
                 return;
             }
         }
@@ -287,30 +297,55 @@ impl PolicyEnforcer {
         (policies, peers.clone())
     }
 
-    /// Writes the rules for the current caches. `added` is the address of a new sandbox.
-    async fn sync(&self, added: Option<Ipv4Addr>) -> Result<(), PolicyError> {
-        let mut filter = self.filter.clone().lock_owned().await;
-        self.policies.synced().await;
-        let (policies, peers) = self.policies_and_peers();
+    /// Returns the input of the filter of one family. The caches must be synced.
+    fn input(
+        &self,
+        cidrs: &ClusterCidrs,
+        policies: &Indexer<NetworkPolicy>,
+        peers: Option<&PeerCaches>,
+    ) -> PolicyInput {
+        let local = |(addresses, pod): &(Vec<IpAddr>, LocalPod)| {
+            Some((cidrs.family().first(addresses)?, pod.clone()))
+        };
         let mut input = PolicyInput {
-            policies,
+            policies: policies.clone(),
             namespaces: Indexer::default(),
             pods: Indexer::default(),
-            local: self.sandboxes.lock().values().cloned().collect(),
-            pod_cidr: self.config.cluster_cidr,
-            dns: self.config.cluster_dns,
+            local: self.sandboxes.lock().values().filter_map(local).collect(),
+            pod_cidr: cidrs.pods,
+            dns: cidrs.dns,
             gateways: Gateways::default(),
         };
         if let Some(peers) = peers {
-            tokio::join!(peers.pods.synced(), peers.namespaces.synced(), self.nodes.synced());
             (input.pods, input.namespaces) = (peers.pods.store(), peers.namespaces.store());
             let (nodes, endpoints) = (self.nodes.store(), self.config.gateway_endpoints.borrow().clone());
-            let (name, cidr) = (&self.config.node_name, self.config.cluster_cidr);
-            input.gateways = Gateways::new(nodes.iter().map(AsRef::as_ref), name, cidr, endpoints);
+            let name = &self.config.node_name;
+            input.gateways = Gateways::new(nodes.iter().map(AsRef::as_ref), name, cidrs.pods, endpoints);
         }
-        let (policies, reported) = (input.policies.clone(), filter.oversized());
+        input
+    }
+
+    /// Writes the rules for the current caches. `added` are the addresses of a new sandbox.
+    async fn sync(&self, added: &[IpAddr]) -> Result<(), PolicyError> {
+        let mut filters = self.filters.clone().lock_owned().await;
+        self.policies.synced().await;
+        let (policies, peers) = self.policies_and_peers();
+        if let Some(peers) = &peers {
+            tokio::join!(peers.pods.synced(), peers.namespaces.synced(), self.nodes.synced());
+        }
+        let inputs: Vec<_> =
+            self.config.cidrs.iter().map(|it| self.input(it, &policies, peers.as_deref())).collect();
+        let (reported, added) = (filters.iter().flat_map(PolicyFilter::oversized).collect(), added.to_vec());
         let apply = move || {
-            filter.apply(&input, added).map(|()| (filter.oversized(), filter.blocking_gateway(&input)))
+            let (mut result, mut oversized, mut blocking_gateway) =
+                (Ok(()), BTreeSet::new(), BTreeSet::new());
+            // A failure in one family must not leave the other one open.
+            for (filter, input) in filters.iter_mut().zip(&inputs) {
+                result = result.and(filter.apply(input, input.family().first(&added)));
+                oversized.extend(filter.oversized());
+                blocking_gateway.extend(filter.blocking_gateway(input));
+            }
+            result.map(|()| (oversized, blocking_gateway))
         };
         let (oversized, blocking_gateway) = blocking(apply).await?;
         self.report_blocked_gateway(&policies, &blocking_gateway);
@@ -342,6 +377,11 @@ impl PolicyEnforcer {
             self.events.event(&**policy, EventType::Warning, "GatewayBlocked", message);
         }
     }
+}
+
+/// Removes the rules of both families. Succeeds if there are none.
+pub(crate) fn remove(socket: &Socket) -> Result<(), NetlinkError> {
+    IpFamily::ALL.into_iter().try_for_each(|family| nft_rules::remove(socket, family))
 }
 
 async fn blocking<T: Send + 'static>(

@@ -1,4 +1,4 @@
-//! Service rules in nftables: a table with fixed chains, created once, and one transaction per change.
+//! Service rules in nftables: for each IP family a table with fixed chains, created once, and one transaction per change.
 //!
 //! The map `frontends` maps address, protocol and port to the ID of a chain, and the map `chain-ids` this ID to the chain.
 //! That chain picks a backend number, and the map `backends` maps address, protocol, port and number to the backend's
@@ -10,18 +10,22 @@
 mod chains;
 mod elements;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
-use hostnet::Ipv4Net;
+use cidr_core::{IpFamily, IpNet};
 use hostnet::ipv4::{LOOPBACK, MASQUERADE_MARK};
 use hostnet::nfnetlink::{NetlinkError, Socket};
+use hostnet::nftables::HeaderAddress::{self, Destination, Source};
 use hostnet::nftables::{
-    self, FAMILY_IPV4, Fingerprint, Hook, NftExpr, NftTransaction, REGISTER, match_network,
+    self, Fingerprint, Hook, NftExpr, NftTransaction, REGISTER, address_bytes, address_registers,
+    load_address, match_network, table_family,
 };
 use proxy_core::ruleset::{Clients, Entry, RulesetChange};
 use proxy_core::services::Protocol;
 
-use self::chains::{KEY, VALUE, destination, dispatch, frontend_key, reject_rules, source};
+use crate::icmp_protocol;
+
+use self::chains::{dispatch, frontend_key, reject_rules};
 use self::elements::{
     FRONTENDS, HAIRPINS, HOST_PORTS, LOCAL_BACKENDS, POOL_ADDRESSES, RESTRICTED, SOURCE_RANGES, Scope,
 };
@@ -35,26 +39,43 @@ const INTERNAL_SERVICES: &str = "internal-services";
 /// Chain that drops packets from outside the source ranges of their frontend.
 const CHECK_SOURCE: &str = "check-source";
 const DNS_PORT: u16 = 53;
-const ICMP: u8 = 1;
 const RTN_LOCAL: u32 = 2;
 /// Conntrack state of a packet that fits no connection (`NF_CT_STATE_INVALID_BIT`).
 const STATE_INVALID: u32 = 1;
-const SOURCE: u32 = 12;
-const DESTINATION: u32 = 16;
 /// Hook priorities (`NF_IP_PRI_*` in the kernel).
 const PRIORITY_DNAT: i32 = -100;
 const PRIORITY_FILTER: i32 = 0;
 const PRIORITY_SNAT: i32 = 100;
 
-/// Cluster addresses that the fixed chains use.
+/// Addresses of the cluster in one IP family.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterCidrs {
     /// Pod CIDR.
-    pub pods: Ipv4Net,
+    pub pods: IpNet,
     /// Service CIDR.
-    pub services: Ipv4Net,
+    pub services: IpNet,
     /// Service IP of the cluster DNS, which runs on the node itself.
-    pub dns: Ipv4Addr,
+    pub dns: IpAddr,
+}
+
+impl ClusterCidrs {
+    /// Returns the family.
+    pub fn family(&self) -> IpFamily {
+        IpFamily::of(self.pods)
+    }
+}
+
+fn match_cidr(side: HeaderAddress, network: IpNet, inside: bool) -> Vec<NftExpr> {
+    match_network(network, REGISTER, side, inside).into()
+}
+
+fn match_address(side: HeaderAddress, address: IpAddr) -> Vec<NftExpr> {
+    let compare = NftExpr::Equal { register: REGISTER, value: address_bytes(address) };
+    vec![load_address(IpFamily::of(address), REGISTER, side), compare]
+}
+
+fn loopback(family: IpFamily) -> IpNet {
+    if family == IpFamily::V4 { LOOPBACK.into() } else { IpAddr::V6(Ipv6Addr::LOCALHOST).into() }
 }
 
 /// Applies changes in order, in one transaction. With `new_table`, the transaction also replaces the whole table, so
@@ -62,52 +83,58 @@ pub struct ClusterCidrs {
 /// cluster, and the additional ServiceCIDRs.
 pub fn apply(
     socket: &Socket,
-    new_table: Option<&(ClusterCidrs, Vec<Ipv4Net>)>,
+    family: IpFamily,
+    new_table: Option<&(ClusterCidrs, Vec<IpNet>)>,
     changes: &[RulesetChange],
 ) -> Result<(), NetlinkError> {
-    let mut transaction = NftTransaction::new(TABLE);
+    let mut transaction = NftTransaction::new(family, TABLE);
     if let Some((cidrs, additional)) = new_table {
         recreate_table(&mut transaction, cidrs, additional);
     }
     // Put consecutive changes of the same kind into one message.
     let kind = |change: &RulesetChange| (std::mem::discriminant(change), elements::set_of(entry(change)));
     for run in changes.chunk_by(|one, next| kind(one) == kind(next)) {
-        apply_run(&mut transaction, run);
+        apply_run(&mut transaction, family, run);
     }
     transaction.commit(socket)
 }
 
 /// Checks that the kernel supports everything that the service rules use, with a temporary table.
 pub fn check_kernel_support(socket: &Socket, cidrs: &ClusterCidrs) -> Result<(), NetlinkError> {
-    let mut transaction = NftTransaction::new(PROBE_TABLE);
+    let family = cidrs.family();
+    let mut transaction = NftTransaction::new(family, PROBE_TABLE);
     recreate_table(&mut transaction, cidrs, &[]);
     transaction.commit_removal(socket)
 }
 
 /// Returns the fingerprint of the table of the service rules, if it exists.
-pub fn fingerprint(socket: &Socket) -> Result<Option<Fingerprint>, NetlinkError> {
-    Fingerprint::read(socket, FAMILY_IPV4, TABLE, "output")
+pub fn fingerprint(socket: &Socket, family: IpFamily) -> Result<Option<Fingerprint>, NetlinkError> {
+    Fingerprint::read(socket, table_family(family), TABLE, "output")
 }
 
 /// Creates or replaces the table, with the fixed chains and empty maps.
-fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additional: &[Ipv4Net]) {
+fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additional: &[IpNet]) {
+    let family = cidrs.family();
     transaction.add_table();
     transaction.delete_table();
     transaction.add_table();
     elements::add_sets(transaction);
-    add_source_check(transaction);
+    add_source_check(transaction, family);
     add_dispatch_chain(transaction, SERVICES, &[Clients::All], cidrs);
     add_dispatch_chain(transaction, INTERNAL_SERVICES, &[Clients::Internal, Clients::All], cidrs);
     transaction.add_chain("prerouting", Some(Hook { kind: "nat", number: 0, priority: PRIORITY_DNAT }));
     for (from_pods, chain) in [(true, INTERNAL_SERVICES), (false, SERVICES)] {
         // Only the node itself may use ports on its loopback addresses.
-        let mut dispatch = match_network(LOOPBACK, REGISTER, DESTINATION, false).to_vec();
-        dispatch.extend(match_network(cidrs.pods, REGISTER, SOURCE, from_pods));
+        let mut dispatch = match_cidr(Destination, loopback(family), false);
+        dispatch.extend(match_cidr(Source, cidrs.pods, from_pods));
         dispatch.push(NftExpr::Jump(chain.to_owned()));
         transaction.add_rule("prerouting", &dispatch);
     }
     transaction.add_chain("output", Some(Hook { kind: "nat", number: 3, priority: PRIORITY_DNAT }));
-    transaction.add_rule("output", &[NftExpr::Jump(INTERNAL_SERVICES.to_owned())]);
+    // IPv6 has no `route_localnet`, so a connection from ::1 would hang. If it is refused, the client tries 127.0.0.1.
+    let routable =
+        if family == IpFamily::V6 { match_cidr(Source, loopback(family), false) } else { Vec::new() };
+    transaction.add_rule("output", &[routable, vec![NftExpr::Jump(INTERNAL_SERVICES.to_owned())]].concat());
     transaction.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: PRIORITY_SNAT }));
     add_masquerade(transaction, cidrs);
     add_invalid_filter(transaction, cidrs);
@@ -118,14 +145,19 @@ fn recreate_table(transaction: &mut NftTransaction, cidrs: &ClusterCidrs, additi
 }
 
 /// Removes the table of the service rules.
-pub fn remove(socket: &Socket) -> Result<(), NetlinkError> {
-    nftables::remove_table(socket, FAMILY_IPV4, TABLE)
+pub fn remove(socket: &Socket, family: IpFamily) -> Result<(), NetlinkError> {
+    // The kernel may not support the family.
+    if !nftables::has_table(socket, table_family(family), TABLE)? {
+        return Ok(());
+    }
+    nftables::remove_table(socket, table_family(family), TABLE)
 }
 
 /// Creates or replaces the table `table`, which only masquerades traffic from `cidr` that leaves `bridge`. With the
 /// module `br_netfilter`, frames between the ports of the bridge pass these rules too.
-pub fn install_egress(socket: &Socket, table: &str, bridge: &str, cidr: Ipv4Net) -> Result<(), NetlinkError> {
-    let mut transaction = NftTransaction::new(table);
+pub fn install_egress(socket: &Socket, table: &str, bridge: &str, cidr: IpNet) -> Result<(), NetlinkError> {
+    let family = IpFamily::of(cidr);
+    let mut transaction = NftTransaction::new(family, table);
     transaction.add_table();
     transaction.delete_table();
     transaction.add_table();
@@ -146,12 +178,10 @@ fn add_dispatch_chain(
     clients: &[Clients],
     cidrs: &ClusterCidrs,
 ) {
+    let family = cidrs.family();
     transaction.add_chain(chain, None);
     // Accept DNS traffic to the cluster DNS address first, so that no externalIP or hostPort can hijack it.
-    let mut dns = vec![
-        destination(REGISTER),
-        NftExpr::Equal { register: REGISTER, value: cidrs.dns.octets().to_vec() },
-    ];
+    let mut dns = match_address(Destination, cidrs.dns);
     dns.extend([
         NftExpr::TransportHeader { register: REGISTER, offset: 2, length: 2 },
         NftExpr::Equal { register: REGISTER, value: DNS_PORT.to_be_bytes().to_vec() },
@@ -159,52 +189,57 @@ fn add_dispatch_chain(
     ]);
     transaction.add_rule(chain, &dns);
     let restricted = [
-        NftExpr::Lookup { set: RESTRICTED.to_owned(), key: KEY, into: None },
+        NftExpr::Lookup { set: RESTRICTED.to_owned(), key: REGISTER, into: None },
         NftExpr::Jump(CHECK_SOURCE.to_owned()),
     ];
-    transaction.add_rule(chain, &[&frontend_key(Scope::default())[..], &restricted].concat());
+    transaction
+        .add_rule(chain, &[&frontend_key(family, REGISTER, Scope::default())[..], &restricted].concat());
     for clients in clients {
-        transaction.add_rule(chain, &dispatch(FRONTENDS, Scope::new(false, *clients)));
+        transaction.add_rule(chain, &dispatch(family, FRONTENDS, Scope::new(false, *clients)));
     }
     // An address of the pool is a local address of the node that announces it, but only has the ports of its Service.
     let in_pool = [
-        destination(REGISTER),
+        load_address(family, REGISTER, Destination),
         NftExpr::Lookup { set: POOL_ADDRESSES.to_owned(), key: REGISTER, into: None },
     ];
     let ping = vec![
         NftExpr::Protocol { register: REGISTER },
-        NftExpr::Equal { register: REGISTER, value: vec![ICMP] },
+        NftExpr::Equal { register: REGISTER, value: vec![icmp_protocol(family)] },
         NftExpr::Accept,
     ];
     for rule in [ping].into_iter().chain(reject_rules()) {
         transaction.add_rule(chain, &[&in_pool[..], &rule].concat());
     }
     // Exclude the service CIDR: the cluster DNS address is a local address too, but has no node ports.
-    let mut is_node = match_network(cidrs.services, REGISTER, DESTINATION, false).to_vec();
+    let mut is_node = match_cidr(Destination, cidrs.services, false);
     is_node.extend([
         NftExpr::DestinationType { register: REGISTER },
         NftExpr::Equal { register: REGISTER, value: RTN_LOCAL.to_ne_bytes().to_vec() },
     ]);
     for clients in clients {
-        transaction
-            .add_rule(chain, &[&is_node[..], &dispatch(FRONTENDS, Scope::new(true, *clients))].concat());
+        transaction.add_rule(
+            chain,
+            &[&is_node[..], &dispatch(family, FRONTENDS, Scope::new(true, *clients))].concat(),
+        );
     }
-    transaction.add_rule(chain, &[is_node, dispatch(HOST_PORTS, Scope::default())].concat());
+    transaction.add_rule(chain, &[is_node, dispatch(family, HOST_PORTS, Scope::default())].concat());
 }
 
 /// Adds the chain [`CHECK_SOURCE`], with one lookup per prefix length. A set of intervals would need only one, but the
 /// kernel copies such a set for each change.
-fn add_source_check(transaction: &mut NftTransaction) {
+fn add_source_check(transaction: &mut NftTransaction, family: IpFamily) {
     transaction.add_chain(CHECK_SOURCE, None);
-    for length in (0..=32u32).rev() {
-        let mask = u32::MAX.checked_shl(32 - length).unwrap_or(0).to_be_bytes();
-        let mut rule = frontend_key(Scope::default());
+    let width = address_registers(family);
+    let (first, last) = (REGISTER + width + 2, REGISTER + 2 * width + 2);
+    for network in (0..=128).rev().filter_map(|length| IpNet::new(family.unspecified(), length).ok()) {
+        let mask = address_bytes(network.netmask());
+        let mut rule = frontend_key(family, REGISTER, Scope::default());
         rule.extend([
-            source(VALUE),
-            NftExpr::Bitwise { register: VALUE, mask, xor: [0; 4] },
-            source(VALUE + 1),
-            NftExpr::Bitwise { register: VALUE + 1, mask, xor: mask.map(|byte| !byte) },
-            NftExpr::Lookup { set: SOURCE_RANGES.to_owned(), key: KEY, into: None },
+            load_address(family, first, Source),
+            NftExpr::Mask { register: first, mask: mask.clone() },
+            load_address(family, last, Source),
+            NftExpr::Fill { register: last, mask },
+            NftExpr::Lookup { set: SOURCE_RANGES.to_owned(), key: REGISTER, into: None },
             NftExpr::Return,
         ]);
         transaction.add_rule(CHECK_SOURCE, &rule);
@@ -213,15 +248,16 @@ fn add_source_check(transaction: &mut NftTransaction) {
 }
 
 fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
+    let family = cidrs.family();
     let hairpin = [
-        source(REGISTER),
-        destination(REGISTER + 1),
+        load_address(family, REGISTER, Source),
+        load_address(family, REGISTER + address_registers(family), Destination),
         NftExpr::Lookup { set: HAIRPINS.to_owned(), key: REGISTER, into: None },
         NftExpr::Masquerade,
     ];
     transaction.add_rule("postrouting", &hairpin);
     let remote = [
-        destination(REGISTER),
+        load_address(family, REGISTER, Destination),
         NftExpr::NotInSet { set: LOCAL_BACKENDS, key: REGISTER },
         NftExpr::Masquerade,
     ];
@@ -229,8 +265,8 @@ fn add_masquerade(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
     let marked = [nftables::match_mark(MASQUERADE_MARK), nftables::set_mark(MASQUERADE_MARK, false), remote];
     transaction.add_rule("postrouting", &marked.concat());
     // A connection to a host port on 127.0.0.1 also comes from there, and the pod could not respond to that address.
-    let mut from_loopback = match_network(LOOPBACK, REGISTER, SOURCE, true).to_vec();
-    from_loopback.extend(match_network(cidrs.pods, REGISTER, DESTINATION, true));
+    let mut from_loopback = match_cidr(Source, loopback(family), true);
+    from_loopback.extend(match_cidr(Destination, cidrs.pods, true));
     from_loopback.push(NftExpr::Masquerade);
     transaction.add_rule("postrouting", &from_loopback);
     transaction.add_rule("postrouting", &egress_from(cidrs.pods));
@@ -251,15 +287,15 @@ fn add_invalid_filter(transaction: &mut NftTransaction, cidrs: &ClusterCidrs) {
         NftExpr::Protocol { register: REGISTER },
         NftExpr::Equal { register: REGISTER, value: vec![Protocol::Tcp.number()] },
     ];
-    rule.extend(match_network(cidrs.pods, REGISTER, SOURCE, true));
+    rule.extend(match_cidr(Source, cidrs.pods, true));
     rule.push(NftExpr::Drop);
     transaction.add_rule("invalid-packets", &rule);
 }
 
 /// Returns expressions that masquerade traffic which leaves a network.
-fn egress_from(network: Ipv4Net) -> Vec<NftExpr> {
-    let mut egress = match_network(network, REGISTER, SOURCE, true).to_vec();
-    egress.extend(match_network(network, REGISTER, DESTINATION, false));
+fn egress_from(network: IpNet) -> Vec<NftExpr> {
+    let mut egress = match_cidr(Source, network, true);
+    egress.extend(match_cidr(Destination, network, false));
     egress.push(NftExpr::Masquerade);
     egress
 }
@@ -270,13 +306,11 @@ fn add_reject_chain(
     transaction: &mut NftTransaction,
     chain: &'static str,
     cidrs: &ClusterCidrs,
-    additional: &[Ipv4Net],
+    additional: &[IpNet],
 ) {
-    let dns = cidrs.dns.octets().to_vec();
-    let local = [destination(REGISTER), NftExpr::Equal { register: REGISTER, value: dns }, NftExpr::Accept];
-    transaction.add_rule(chain, &local);
+    transaction.add_rule(chain, &[match_address(Destination, cidrs.dns), vec![NftExpr::Accept]].concat());
     for range in std::iter::once(&cidrs.services).chain(additional) {
-        let service = match_network(*range, REGISTER, DESTINATION, true);
+        let service = match_cidr(Destination, *range, true);
         for rule in reject_rules() {
             transaction.add_rule(chain, &[&service[..], &rule].concat());
         }
@@ -289,7 +323,7 @@ fn entry(change: &RulesetChange) -> &Entry {
 }
 
 /// Adds consecutive changes of one kind to the transaction.
-fn apply_run(transaction: &mut NftTransaction, run: &[RulesetChange]) {
+fn apply_run(transaction: &mut NftTransaction, family: IpFamily, run: &[RulesetChange]) {
     let Some(first) = run.first() else { return };
     let (set, scope) = elements::set_of(entry(first));
     let set = scope.name(set);
@@ -301,7 +335,7 @@ fn apply_run(transaction: &mut NftTransaction, run: &[RulesetChange]) {
     // A chain must exist as long as an element refers to it.
     match first {
         RulesetChange::Add(_) => {
-            chains.for_each(|chain| chains::add(transaction, chain));
+            chains.for_each(|chain| chains::add(transaction, family, chain));
             transaction.add_elements(&set, elements);
         }
         RulesetChange::Remove(_) => {

@@ -1,24 +1,25 @@
 //! Keeps the service rules of the kernel in sync with the desired rules.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use cidr_core::{IpFamily, IpNet};
+use hostnet::netns;
 use hostnet::nfnetlink::{self, Socket};
 use hostnet::nftables::Fingerprint;
-use hostnet::{Ipv4Net, netns};
 use proxy_core::ruleset::Ruleset;
 use proxy_core::services::{Frontend, ServiceRules};
 
 use crate::nft_rules::ClusterCidrs;
 use crate::{Error, conntrack, nft_rules};
 
-/// Applies service rules to the kernel.
+/// Applies the service rules of one IP family to the kernel. It ignores all addresses of the other one.
 pub struct Proxier {
     socket: Arc<Socket>,
     cidrs: ClusterCidrs,
-    additional_ranges: Vec<Ipv4Net>,
+    additional_ranges: Vec<IpNet>,
     ruleset: Ruleset,
     /// Whether the kernel has the rules of `ruleset`. At first it may still have the rules of a previous process.
     in_sync: bool,
@@ -27,17 +28,33 @@ pub struct Proxier {
     /// UDP frontends whose stale conntrack entries still have to be deleted.
     stale_udp_frontends: BTreeSet<Frontend>,
     /// Backends whose unanswered conntrack entries still have to be deleted.
-    unreachable_backends: BTreeSet<Ipv4Addr>,
+    unreachable_backends: BTreeSet<IpAddr>,
 }
 
-/// Removes the service rules in the network namespace at `netns`.
+/// Removes the service rules of both families in the network namespace at `netns`.
 pub(crate) fn remove(netns: Option<&Path>) -> Result<(), Error> {
-    nft_rules::remove(&open_socket(netns)?).map_err(Error::Install)
+    let socket = open_socket(netns)?;
+    IpFamily::ALL
+        .into_iter()
+        .try_for_each(|family| nft_rules::remove(&socket, family))
+        .map_err(Error::Install)
 }
 
 pub(crate) fn open_socket(netns: Option<&Path>) -> Result<Socket, Error> {
     let opened = netns::run_in(netns, || Socket::open().map_err(std::io::Error::other)).flatten();
     opened.map_err(|source| Error::Open { socket: "a netfilter netlink socket", source })
+}
+
+/// Applies the rules of all families. A failure in one does not keep the other from getting its changes.
+pub(crate) async fn apply_all(
+    proxiers: &mut [Proxier],
+    services: Vec<(String, ServiceRules)>,
+) -> Result<(), nfnetlink::NetlinkError> {
+    let mut result = Ok(());
+    for (services, proxier) in std::iter::repeat_n(services, proxiers.len()).zip(proxiers) {
+        result = result.and(proxier.apply(services).await);
+    }
+    result
 }
 
 // === impl Proxier ===
@@ -65,12 +82,13 @@ impl Proxier {
 
     /// Makes the next [`Proxier::apply`] forget the connection attempts that `backends` have not answered, so that a
     /// retransmitted SYN goes to a current backend. Established connections stay: they survive a short outage.
-    pub fn redirect_connection_attempts(&mut self, backends: impl Iterator<Item = Ipv4Addr>) {
-        self.unreachable_backends.extend(backends);
+    pub fn redirect_connection_attempts(&mut self, backends: impl Iterator<Item = IpAddr>) {
+        self.unreachable_backends.extend(backends.filter(|it| self.cidrs.family().has(*it)));
     }
 
     /// Sets the ranges of the additional ServiceCIDRs. After a change, the next [`Proxier::apply`] replaces the table.
-    pub fn set_additional_ranges(&mut self, ranges: Vec<Ipv4Net>) {
+    pub fn set_additional_ranges(&mut self, mut ranges: Vec<IpNet>) {
+        ranges.retain(|range| self.cidrs.family().has(*range));
         self.in_sync &= self.additional_ranges == ranges;
         self.additional_ranges = ranges;
     }
@@ -78,7 +96,7 @@ impl Proxier {
     /// Checks that the kernel supports everything that the service rules use.
     pub async fn check_kernel_support(&self) -> Result<(), nfnetlink::NetlinkError> {
         let cidrs = self.cidrs;
-        self.blocking(move |socket| nft_rules::check_kernel_support(socket, &cidrs)).await
+        self.blocking(move |socket, _| nft_rules::check_kernel_support(socket, &cidrs)).await
     }
 
     /// Checks that the nftables table was neither removed by `nft flush ruleset`, nor replaced with a saved copy.
@@ -96,7 +114,8 @@ impl Proxier {
         services: Vec<(String, ServiceRules)>,
     ) -> Result<(), nfnetlink::NetlinkError> {
         let mut changes = Vec::new();
-        for (key, rules) in services {
+        for (key, mut rules) in services {
+            rules.retain(|frontend, _| self.cidrs.family().has(frontend.address));
             let transaction = self.ruleset.set(&key, rules);
             changes.extend(transaction.changes);
             self.stale_udp_frontends.extend(transaction.stale_udp_frontends);
@@ -110,7 +129,10 @@ impl Proxier {
         }
         if is_new || !changes.is_empty() {
             self.in_sync = false;
-            self.blocking(move |socket| nft_rules::apply(socket, new_table.as_ref(), &changes)).await?;
+            self.blocking(move |socket, family| {
+                nft_rules::apply(socket, family, new_table.as_ref(), &changes)
+            })
+            .await?;
             if is_new {
                 self.fingerprint = self.blocking(nft_rules::fingerprint).await?;
             }
@@ -127,15 +149,18 @@ impl Proxier {
     async fn delete_stale_entries(&mut self) -> Result<(), nfnetlink::NetlinkError> {
         if !self.unreachable_backends.is_empty() {
             let backends = self.unreachable_backends.clone();
-            self.blocking(move |socket| conntrack::delete_unanswered_entries(socket, &backends)).await?;
+            self.blocking(move |socket, family| {
+                conntrack::delete_unanswered_entries(socket, family, &backends)
+            })
+            .await?;
             self.unreachable_backends.clear();
         }
         if self.stale_udp_frontends.is_empty() {
             return Ok(());
         }
         let (stale_udp_frontends, backends) = (self.stale_udp_frontends.clone(), self.ruleset.udp_backends());
-        self.blocking(move |socket| {
-            conntrack::delete_stale_udp_entries(socket, &stale_udp_frontends, &backends)
+        self.blocking(move |socket, family| {
+            conntrack::delete_stale_udp_entries(socket, family, &stale_udp_frontends, &backends)
         })
         .await?;
         self.stale_udp_frontends.clear();
@@ -144,10 +169,10 @@ impl Proxier {
 
     async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Socket) -> Result<T, nfnetlink::NetlinkError> + Send + 'static,
+        work: impl FnOnce(&Socket, IpFamily) -> Result<T, nfnetlink::NetlinkError> + Send + 'static,
     ) -> Result<T, nfnetlink::NetlinkError> {
-        let socket = self.socket.clone();
-        let done = tokio::task::spawn_blocking(move || work(&socket)).await;
+        let (socket, family) = (self.socket.clone(), self.cidrs.family());
+        let done = tokio::task::spawn_blocking(move || work(&socket, family)).await;
         // `work` does not panic, but a runtime that is shutting down drops it.
         done.unwrap_or(Err(nfnetlink::NetlinkError::Socket(nix::errno::Errno::ECANCELED)))
     }

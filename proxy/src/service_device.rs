@@ -1,11 +1,14 @@
-//! Network device with the route to the service CIDR and the address of the cluster DNS.
+//! Network device with the routes to the service CIDRs and the addresses of the cluster DNS.
 //!
 //! Connections of the node itself are routed before DNAT. Without this route, they would take the default route.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use cidr_core::{IpFamily, IpNet};
+use hostnet::NetError;
 use hostnet::links::Netlink;
-use hostnet::{Ipv4Net, NetError};
+
+use crate::ClusterCidrs;
 
 /// Name of the device. It is a bridge without ports, because every host that runs pods supports bridges.
 const DEVICE: &str = "orlop-services";
@@ -16,16 +19,16 @@ const MAC: [u8; 6] = [0x0a, 0x58, 0, 0, 0, 1];
 /// address `node`. Leaves the route alone if it is that of another program.
 pub async fn ensure_device(
     links: &Netlink,
-    services: Ipv4Net,
-    dns: Ipv4Addr,
-    node: Option<Ipv4Addr>,
+    services: IpNet,
+    dns: IpAddr,
+    node: Option<IpAddr>,
 ) -> Result<(), NetError> {
     let device = match links.index_of(DEVICE).await? {
         Some(device) => device,
         None => links.add_bridge(DEVICE, MAC).await?,
     };
     links.up(device).await?;
-    links.add_address(device, dns, 32).await?;
+    links.add_address(device, dns, IpNet::from(dns).prefix_len()).await?;
     // The agent reports the overlap. DNAT works with any route.
     let used = links.used_networks().await?;
     if used.iter().any(|it| it.network == services && it.link.as_deref() != Some(DEVICE)) {
@@ -38,30 +41,34 @@ pub async fn ensure_device(
 pub struct AdditionalRoutes {
     links: Netlink,
     /// Destinations on the device that [`ensure_device`] has added.
-    fixed: [Ipv4Net; 2],
-    node: Option<Ipv4Addr>,
+    fixed: Vec<IpNet>,
+    /// Source address of each family.
+    node: Vec<IpAddr>,
     /// Ranges whose routes are set. `None`: unknown, a previous process may have left some.
-    applied: Option<Vec<Ipv4Net>>,
+    applied: Option<Vec<IpNet>>,
 }
 
 impl AdditionalRoutes {
-    /// Takes the arguments of [`ensure_device`].
-    pub fn new(links: Netlink, services: Ipv4Net, dns: Ipv4Addr, node: Option<Ipv4Addr>) -> Self {
-        Self { links, fixed: [services, dns.into()], node, applied: None }
+    /// Takes the arguments of [`ensure_device`] for all families.
+    pub fn new(links: Netlink, cidrs: &[ClusterCidrs], node: Vec<IpAddr>) -> Self {
+        let fixed = cidrs.iter().flat_map(|it| [it.services, it.dns.into()]).collect();
+        Self { links, fixed, node, applied: None }
     }
 
     /// Adds the routes to `ranges`, and deletes those to former ranges. Leaves the routes of other programs alone.
-    pub async fn set(&mut self, ranges: &[Ipv4Net]) -> Result<(), NetError> {
+    pub async fn set(&mut self, ranges: &[IpNet]) -> Result<(), NetError> {
         if self.applied.as_deref() == Some(ranges) {
             return Ok(());
         }
         self.applied = None;
         let Some(device) = self.links.index_of(DEVICE).await? else { return Ok(()) };
-        let used = self.links.used_networks().await?;
+        let mut used = self.links.used_networks().await?;
+        // The kernel has added these.
+        used.retain(|it| !matches!(it.network.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local()));
         let (own, foreign): (Vec<_>, Vec<_>) =
             used.into_iter().partition(|it| it.link.as_deref() == Some(DEVICE));
         for range in ranges.iter().filter(|range| !foreign.iter().any(|it| it.network == **range)) {
-            self.links.set_link_route(device, *range, self.node).await?;
+            self.links.set_link_route(device, *range, IpFamily::of(*range).first(&self.node)).await?;
         }
         for route in
             own.iter().filter(|it| !ranges.contains(&it.network) && !self.fixed.contains(&it.network))

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test without the usual harness")]
 
+#[path = "kernel/ipv6.rs"]
+mod ipv6;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -18,19 +21,19 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use nix::sched::{CloneFlags, unshare};
 use preconditions::harness::{self, Failed, Test, Threads};
-use preconditions::{NF_TABLES, NFT, ROOT};
+use preconditions::{IP, NF_TABLES, NFT, ROOT};
 use proxy::{ClusterCidrs, LocalhostProxy, Proxier};
 use proxy_core::services::{
     AddressUse, Backend, BackendPool, Frontend, Protocol, ServiceRules, SessionAffinity,
 };
 use proxy_core::zone::ClusterZone;
 
-const NODE: Ipv4Addr = Ipv4Addr::new(10, 89, 0, 11);
-const SERVICE_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 7);
-const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
-const POD_A: Ipv4Addr = Ipv4Addr::new(10, 244, 0, 2);
-const POD_B: Ipv4Addr = Ipv4Addr::new(10, 244, 0, 3);
-const ANY: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
+const NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 89, 0, 11));
+const SERVICE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 7));
+const DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10));
+const POD_A: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 244, 0, 2));
+const POD_B: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 244, 0, 3));
+const ANY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 fn main() -> ExitCode {
     let trial = |name: &str, test: fn(Node) -> Result<(), Failed>| {
@@ -59,6 +62,15 @@ fn main() -> ExitCode {
             let path = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
             assert_eq!(std::fs::read_to_string(path)?.trim(), "3600");
             Ok(())
+        }),
+        Test::new("ipv6_services_are_served", &[ROOT, NF_TABLES, NFT, IP], || {
+            run_in_namespace(ipv6::services)
+        }),
+        Test::new("ipv6_policies_filter_packets", &[ROOT, NF_TABLES, NFT, IP], || {
+            run_in_namespace(ipv6::policies)
+        }),
+        Test::new("ipv6_address_is_announced", &[ROOT, NF_TABLES, IP], || {
+            run_in_namespace(ipv6::announcements)
         }),
         trial("check_detects_lost_table", check_detects_lost_table),
         trial("remove_deletes_the_rules", remove_deletes_rules),
@@ -97,7 +109,7 @@ fn run_in_namespace(test: fn(Node) -> Result<(), Failed>) -> Result<(), Failed> 
             tokio::spawn(connection);
             handle.link().set(rtnetlink::LinkUnspec::new_with_index(1).up().build()).execute().await?;
             for address in [NODE, POD_A, POD_B] {
-                handle.address().add(1, IpAddr::V4(address), 32).execute().await?;
+                handle.address().add(1, address, 32).execute().await?;
             }
             let current_netns = Path::new("/proc/thread-self/ns/net");
             proxy::create_service_device(current_netns, cidrs().services, DNS, Some(NODE))
@@ -117,8 +129,8 @@ fn run_in_namespace(test: fn(Node) -> Result<(), Failed>) -> Result<(), Failed> 
 
 fn rules(
     protocol: Protocol,
-    address: Ipv4Addr,
-    backends: &[Ipv4Addr],
+    address: IpAddr,
+    backends: &[IpAddr],
     selection: SessionAffinity,
 ) -> ServiceRules {
     let backends =
@@ -126,16 +138,16 @@ fn rules(
     let pool = BackendPool {
         backends,
         selection,
-        masquerade: address == ANY,
+        masquerade: address.is_unspecified(),
         exclusive: true,
         ..BackendPool::default()
     };
-    let port = if address == ANY { 30080 } else { 80 };
+    let port = if address.is_unspecified() { 30080 } else { 80 };
     BTreeMap::from([(Frontend { address, protocol, port }, pool)])
 }
 
 /// Starts a TCP server that responds to each connection with its own address.
-fn serve(address: Ipv4Addr) {
+fn serve(address: IpAddr) {
     let listener = TcpListener::bind((address, 8080)).unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
@@ -146,14 +158,14 @@ fn serve(address: Ipv4Addr) {
     });
 }
 
-fn fetch(address: Ipv4Addr, port: u16) -> io::Result<String> {
+fn fetch(address: IpAddr, port: u16) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((address, port)), Duration::from_secs(2))?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     Ok(response)
 }
 
-fn responses(address: Ipv4Addr, port: u16) -> BTreeSet<String> {
+fn responses(address: IpAddr, port: u16) -> BTreeSet<String> {
     (0..60).map(|_| fetch(address, port).unwrap()).collect()
 }
 
@@ -185,7 +197,7 @@ fn affinity_expires(mut node: Node) -> Result<(), Failed> {
     serve(POD_B);
     // The client gets a backend for each port. After the timeout, it gets the new one for about half of them.
     let ports = 100..160;
-    let mut use_all_ports = |backends: &[Ipv4Addr]| -> BTreeSet<String> {
+    let mut use_all_ports = |backends: &[IpAddr]| -> BTreeSet<String> {
         let one =
             rules(Protocol::Tcp, SERVICE_IP, backends, SessionAffinity::ClientIp(1)).pop_first().unwrap();
         node.apply(ports.clone().map(|port| (Frontend { port, ..one.0 }, one.1.clone())).collect());
@@ -208,7 +220,7 @@ fn no_backends_refuses(mut node: Node) -> Result<(), Failed> {
 
 fn additional_range(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
-    let (range, address) = ("203.0.113.0/24".parse()?, Ipv4Addr::new(203, 0, 113, 10));
+    let (range, address) = ("203.0.113.0/24".parse()?, IpAddr::V4(Ipv4Addr::new(203, 0, 113, 10)));
     let netns = Path::new("/proc/thread-self/ns/net");
     let routed = node.runtime.block_on(proxy::create_service_device(netns, range, DNS, Some(NODE)));
     routed.map_err(|error| format!("{error:?}"))?;
@@ -233,13 +245,17 @@ fn node_port(mut node: Node) -> Result<(), Failed> {
 
 fn localhost_node_port(mut node: Node) -> Result<(), Failed> {
     let backend = TcpListener::bind((POD_A, 8080))?;
-    let frontend = Frontend { address: Ipv4Addr::LOCALHOST, protocol: Protocol::Tcp, port: 30080 };
+    let frontend =
+        Frontend { address: IpAddr::V4(Ipv4Addr::LOCALHOST), protocol: Protocol::Tcp, port: 30080 };
     let mut all = rules(Protocol::Tcp, ANY, &[POD_A], SessionAffinity::None);
     all.insert(frontend, BackendPool { address_use: AddressUse::Localhost, ..BackendPool::default() });
     node.apply(all);
     node.runtime.block_on(async {
-        let _proxy =
-            LocalhostProxy::start(TcpListener::bind((frontend.address, frontend.port))?, NODE, None)?;
+        let _proxy = LocalhostProxy::start(
+            TcpListener::bind((frontend.address, frontend.port))?,
+            Ipv4Addr::new(10, 89, 0, 11),
+            None,
+        )?;
         let exchange = tokio::task::spawn_blocking(move || {
             let mut client = TcpStream::connect((frontend.address, frontend.port))?;
             client.write_all(b"request")?;
@@ -257,7 +273,7 @@ fn localhost_node_port(mut node: Node) -> Result<(), Failed> {
 
 fn host_ip(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
-    let foreign = Ipv4Addr::new(203, 0, 113, 1);
+    let foreign = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
     let mut host_ports = rules(Protocol::Tcp, NODE, &[POD_A], SessionAffinity::None);
     host_ports.extend(rules(Protocol::Tcp, foreign, &[POD_A], SessionAffinity::None));
     host_ports.values_mut().for_each(|pool| pool.address_use = AddressUse::HostIp);
@@ -266,7 +282,7 @@ fn host_ip(mut node: Node) -> Result<(), Failed> {
     node.runtime.block_on(async {
         let links = Netlink::open(None)?;
         let device = links.index_of("orlop-services").await?.unwrap();
-        links.set_link_route(device, foreign.into(), Some(NODE)).await
+        links.set_link_route(device, foreign, Some(NODE)).await
     })?;
     assert_eq!(fetch(NODE, 80)?, POD_A.to_string());
     assert!(fetch(foreign, 80).is_err());
@@ -297,13 +313,13 @@ fn udp_backend_change(mut node: Node, restart: bool) -> Result<(), Failed> {
 fn redirects_connection_attempt(mut node: Node) -> Result<(), Failed> {
     serve(POD_A);
     // The service device drops all packets.
-    let lost = Ipv4Addr::new(10, 244, 1, 2);
+    let lost = IpAddr::V4(Ipv4Addr::new(10, 244, 1, 2));
     node.apply(rules(Protocol::Tcp, SERVICE_IP, &[lost], SessionAffinity::None));
     let Node { runtime, data_plane } = &mut node;
     runtime.block_on(async {
         let links = Netlink::open(None)?;
         let device = links.index_of("orlop-services").await?.unwrap();
-        links.set_link_route(device, lost.into(), Some(NODE)).await?;
+        links.set_link_route(device, lost, Some(NODE)).await?;
         links.set_neighbour(device, lost, [2, 0, 0, 0, 0, 1]).await?;
         let mut connect = std::pin::pin!(tokio::net::TcpStream::connect((SERVICE_IP, 80)));
         assert!(tokio::time::timeout(Duration::from_millis(10), &mut connect).await.is_err());
@@ -327,7 +343,7 @@ fn nft_lists_rules(mut node: Node) -> Result<(), Failed> {
         pool.source_ranges = Some(vec![NODE.into()]);
     }
     node.apply(all);
-    proxy::masquerade::install("orlop0", "10.89.0.0/24".parse()?)?;
+    proxy::masquerade::install("orlop0", "10.89.0.0/24".parse::<hostnet::Ipv4Net>()?)?;
     fetch(SERVICE_IP, 80)?;
     let output = Command::new("nft").args(["list", "ruleset"]).output()?;
     assert!(
@@ -443,7 +459,12 @@ fn dns_queries(mut node: Node) -> Result<(), Failed> {
     let upstream = tokio::sync::watch::Sender::new(vec![start_upstream_dns()]).subscribe();
     let sockets = proxy::dns::DnsSockets::bind(DNS, None)?;
     let log = Arc::<proxy::dns::LookupLog>::default();
-    let server = proxy::dns::serve(&sockets, Arc::new(ArcSwap::from_pointee(zone)), upstream, log.clone())?;
+    let server = proxy::dns::serve(
+        &[Arc::new(sockets)],
+        Arc::new(ArcSwap::from_pointee(zone)),
+        upstream,
+        log.clone(),
+    )?;
     let lookups = std::thread::spawn(move || {
         let responses = ["web.default", "no.default", "out.default"]
             .map(|name| look_up(&format!("{name}.svc.cluster.local.")));
@@ -462,7 +483,7 @@ fn dns_queries(mut node: Node) -> Result<(), Failed> {
     assert_eq!(responses[1], expected(ResponseCode::NXDomain, &[]));
     assert_eq!(responses[2], expected(ResponseCode::NoError, &["example.org.", "192.0.2.7"]));
     assert_eq!(external, expected(ResponseCode::NoError, &["192.0.2.7"]));
-    let failed: Vec<_> = log.failed(NODE.into(), &[]).into_iter().map(|it| (it.name, it.code)).collect();
+    let failed: Vec<_> = log.failed(NODE, &[]).into_iter().map(|it| (it.name, it.code)).collect();
     assert_eq!(failed, [("no.default.svc.cluster.local".to_owned(), "NXDOMAIN".to_owned())]);
     // 40 addresses need about 700 bytes; without EDNS a response has at most 512.
     assert!(small.metadata.truncation);

@@ -1,7 +1,7 @@
 //! Sockets and thread of the DNS server. With a thread of its own, it answers whatever the rest of the process waits for.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures::future::join_all;
 use hickory_server::Server;
 use hickory_server::net::xfer::Protocol;
 use hickory_server::server::Request;
@@ -62,14 +63,18 @@ impl DnsSockets {
     ///
     /// # Errors
     /// If the namespace cannot be entered, or the port is in use.
-    pub fn bind(address: Ipv4Addr, netns: Option<&Path>) -> io::Result<Self> {
+    pub fn bind(address: IpAddr, netns: Option<&Path>) -> io::Result<Self> {
+        let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
         let bind = |kind: SocketType| {
             let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-            let socket =
-                netns::run_in(netns, || rustix::net::socket_with(AddressFamily::INET, kind, flags, None))??;
-            sockopt::set_ip_freebind(&socket, true)?;
+            let socket = netns::run_in(netns, || rustix::net::socket_with(family, kind, flags, None))??;
+            if address.is_ipv6() {
+                sockopt::set_ipv6_freebind(&socket, true)?;
+            } else {
+                sockopt::set_ip_freebind(&socket, true)?;
+            }
             sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
-            rustix::net::bind(&socket, &SocketAddrV4::new(address, PORT))?;
+            rustix::net::bind(&socket, &SocketAddr::new(address, PORT))?;
             Ok::<_, io::Error>(socket)
         };
         let (udp, tcp) = (bind(SocketType::DGRAM)?, bind(SocketType::STREAM)?);
@@ -86,17 +91,20 @@ impl DnsSockets {
 // === impl DnsServer ===
 
 impl DnsServer {
-    pub(super) fn start(sockets: &DnsSockets, handler: DnsHandler) -> io::Result<Self> {
-        let (udp, tcp, stop) = (sockets.udp.try_clone()?, sockets.tcp.try_clone()?, CancellationToken::new());
+    pub(super) fn start(sockets: &[Arc<DnsSockets>], handler: DnsHandler) -> io::Result<Self> {
+        let (sockets, stop) = (sockets.to_vec(), CancellationToken::new());
         let (stopped, (report, started)) = (stop.clone(), std::sync::mpsc::channel());
         let serve = move || {
             let open = || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 let entered = runtime.enter();
-                let sockets =
-                    (tokio::net::UdpSocket::from_std(udp)?, tokio::net::TcpListener::from_std(tcp)?);
+                let (mut udp, mut tcp) = (Vec::new(), Vec::new());
+                for pair in sockets {
+                    udp.push(tokio::net::UdpSocket::from_std(pair.udp.try_clone()?)?);
+                    tcp.push(tokio::net::TcpListener::from_std(pair.tcp.try_clone()?)?);
+                }
                 drop(entered);
-                Ok::<_, io::Error>((runtime, sockets))
+                Ok::<_, io::Error>((runtime, (udp, tcp)))
             };
             // Sending cannot fail, because the caller waits for it.
             match open() {
@@ -123,8 +131,8 @@ impl Drop for DnsServer {
 
 /// Answers queries from the time at which the zone is complete until `stop`.
 async fn answer(
-    udp: tokio::net::UdpSocket,
-    tcp: tokio::net::TcpListener,
+    udp: Vec<tokio::net::UdpSocket>,
+    tcp: Vec<tokio::net::TcpListener>,
     handler: DnsHandler,
     stop: CancellationToken,
 ) {
@@ -133,15 +141,15 @@ async fn answer(
     }
     let activity = handler.activity.clone();
     let mut server = Server::new(handler.clone());
-    server.register_socket(udp);
-    stop.run_until_cancelled(accept(tcp, handler)).await;
+    udp.into_iter().for_each(|socket| server.register_socket(socket));
+    let limit = Limit::new(MAX_TCP_CONNECTIONS);
+    stop.run_until_cancelled(join_all(tcp.iter().map(|listener| accept(listener, &handler, &limit)))).await;
     // After the timeout, the clients of the remaining queries ask again.
     let _ = timeout(DRAIN_TIMEOUT, idle(&activity)).await;
 }
 
 /// Serves TCP. The server of hickory has no limit for the number of connections.
-async fn accept(listener: tokio::net::TcpListener, handler: DnsHandler) {
-    let limit = Limit::new(MAX_TCP_CONNECTIONS);
+async fn accept(listener: &tokio::net::TcpListener, handler: &DnsHandler, limit: &Limit) {
     loop {
         let Ok((mut stream, client)) = listener.accept().await else {
             sleep(ACCEPT_ERROR_DELAY).await;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 
 use api_typed::object::ObjectKey;
+use cidr_core::IpFamily;
 use hostnet::netns;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::Fingerprint;
@@ -16,15 +17,16 @@ use proxy_core::network_policy::{
 use super::nft_rules;
 use crate::conntrack;
 
-/// Packet filter of a node. Its methods block.
+/// Packet filter of a node for one IP family. Its methods block.
 pub struct PolicyFilter {
     socket: Socket,
+    family: IpFamily,
     /// Rules in the kernel. `None` if they are unknown: at first, and after a failure.
     installed: Option<PolicyRuleset>,
     /// Fingerprint of the table with these rules. `None` if they need no table.
     fingerprint: Option<Fingerprint>,
     /// Addresses whose conntrack entries still have to be deleted.
-    stale_addresses: BTreeSet<Ipv4Addr>,
+    stale_addresses: BTreeSet<IpAddr>,
 }
 
 impl PolicyFilter {
@@ -33,9 +35,15 @@ impl PolicyFilter {
     ///
     /// # Errors
     /// If the namespace cannot be entered.
-    pub fn open(netns: Option<&Path>) -> io::Result<PolicyFilter> {
+    pub fn open(netns: Option<&Path>, family: IpFamily) -> io::Result<PolicyFilter> {
         let socket = netns::run_in(netns, Socket::open)?.map_err(io::Error::other)?;
-        Ok(PolicyFilter { socket, installed: None, fingerprint: None, stale_addresses: BTreeSet::new() })
+        Ok(PolicyFilter {
+            socket,
+            family,
+            installed: None,
+            fingerprint: None,
+            stale_addresses: BTreeSet::new(),
+        })
     }
 
     /// Puts the policies in force. `added` is the address of a new pod, which must not inherit the connections of a
@@ -43,7 +51,7 @@ impl PolicyFilter {
     ///
     /// # Errors
     /// If the kernel rejects a change. The next call then writes all rules again.
-    pub fn apply(&mut self, input: &PolicyInput, added: Option<Ipv4Addr>) -> Result<(), NetlinkError> {
+    pub fn apply(&mut self, input: &PolicyInput, added: Option<IpAddr>) -> Result<(), NetlinkError> {
         let wanted = compile(input);
         if !input.policies.is_empty() {
             self.stale_addresses
@@ -57,18 +65,20 @@ impl PolicyFilter {
         match self.installed.take() {
             Some(installed) if installed == wanted => {}
             _ if !wanted.has_rules() => {
-                nft_rules::remove(&self.socket)?;
+                nft_rules::remove(&self.socket, self.family)?;
                 self.fingerprint = None;
             }
-            Some(installed) if installed.has_rules() => nft_rules::update(&self.socket, &installed, &wanted)?,
+            Some(installed) if installed.has_rules() => {
+                nft_rules::update(&self.socket, self.family, &installed, &wanted)?
+            }
             _ => {
-                nft_rules::replace(&self.socket, &wanted)?;
-                self.fingerprint = nft_rules::fingerprint(&self.socket)?;
+                nft_rules::replace(&self.socket, self.family, &wanted)?;
+                self.fingerprint = nft_rules::fingerprint(&self.socket, self.family)?;
             }
         }
         self.installed = Some(wanted);
         if !self.stale_addresses.is_empty() {
-            conntrack::delete_entries_of(&self.socket, &self.stale_addresses)?;
+            conntrack::delete_entries_of(&self.socket, self.family, &self.stale_addresses)?;
             self.stale_addresses.clear();
         }
         Ok(())
@@ -91,7 +101,7 @@ impl PolicyFilter {
     /// If the kernel rejects the request.
     pub fn check(&mut self) -> Result<bool, NetlinkError> {
         let has_rules = self.installed.as_ref().is_some_and(PolicyRuleset::has_rules);
-        let found = nft_rules::fingerprint(&self.socket)?;
+        let found = nft_rules::fingerprint(&self.socket, self.family)?;
         let is_intact =
             self.installed.is_none() || (found.is_some() == has_rules && found == self.fingerprint);
         self.installed.take_if(|_| !is_intact);

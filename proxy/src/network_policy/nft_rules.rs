@@ -1,4 +1,4 @@
-//! NetworkPolicies in nftables: the table `orlop-policy`, which exists only while the node needs a rule.
+//! NetworkPolicies in nftables: the table `orlop-policy` of each family, which exists only while the node needs a rule.
 //!
 //! The maps `ingress` and `egress` map the address of an isolated pod to its chain. That chain jumps to the chains of
 //! the pod's policies, and drops what none of them accepts. Each direction has base chains of its own, because an accept
@@ -7,32 +7,37 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use api_typed::observation::PolicyDrop;
-use hostnet::netns;
+use cidr_core::IpFamily;
 use hostnet::nfnetlink::{NetlinkError, Socket};
+use hostnet::nftables::HeaderAddress::{Destination, Source};
 use hostnet::nftables::{
-    self, Element, ElementValue, FAMILY_IPV4, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction,
-    REGISTER, VERDICT,
+    self, Element, ElementValue, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction, REGISTER,
+    VERDICT, address_bytes, address_registers, load_address, table_family,
 };
+use hostnet::{ndp, netns};
 use proxy_core::network_policy::{
     AllowRule, Direction, GATEWAY_USER_ID, GatewaySource, PeerMatch, PolicyRuleset, PortMatch, Set,
 };
 use proxy_core::services::Protocol;
+
+use crate::icmp_protocol;
 
 const TABLE: &str = "orlop-policy";
 /// Copy of the table that filters while the table is replaced.
 const STANDBY_TABLE: &str = "orlop-policy-standby";
 /// Base chains with their hook numbers. The input hook gets the packets of pods to their own node.
 const BASE_CHAINS: [(&str, u32, Direction); 4] = [
-    ("input-egress", 1, Direction::Egress),
+    ("input-egress", INPUT, Direction::Egress),
     ("forward-egress", 2, Direction::Egress),
     ("forward-ingress", 2, Direction::Ingress),
     ("output-ingress", OUTPUT, Direction::Ingress),
 ];
+const INPUT: u32 = 1;
 const OUTPUT: u32 = 3;
 /// Chain for the packets of the gateway in the output hook.
 const FROM_GATEWAY: &str = "from-gateway";
@@ -41,52 +46,49 @@ const GATEWAY_SOURCE: &str = "gateway-source";
 const GATEWAY_SOURCE_HOOK: Hook = Hook { kind: "nat", number: 4, priority: 50 };
 /// Set with the destinations for which it does so.
 const GATEWAY_DESTINATIONS: &str = "gateway-destinations";
-/// Offsets in the IPv4 header.
-const SOURCE: u32 = 12;
-const DESTINATION: u32 = 16;
-const ICMP: u8 = 1;
 /// Maximum number of combinations of peer, protocol and port whose drops are recorded, for one pod and direction.
 const MAX_DROPS: u32 = 64;
 /// Time for which a drop is recorded. A scan that fills a set hides other drops for so long.
 const DROP_SECONDS: u32 = 300;
 
 /// Creates the table, or replaces one with unknown contents.
-pub fn replace(socket: &Socket, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
+pub fn replace(socket: &Socket, family: IpFamily, ruleset: &PolicyRuleset) -> Result<(), NetlinkError> {
     let write = |table| {
-        nftables::replace_owned_table(socket, FAMILY_IPV4, table, |transaction| {
-            add_base_chains(transaction);
-            add_changes(transaction, &PolicyRuleset::default(), ruleset);
+        nftables::replace_owned_table(socket, table_family(family), table, |transaction| {
+            add_base_chains(transaction, family);
+            add_changes(transaction, family, &PolicyRuleset::default(), ruleset);
         })
     };
     // The kernel has the hooks of both the old and the new table for a moment. A packet could pass the new ones before
     // they have rules, and the old ones after they have lost theirs.
-    if nftables::has_table(socket, FAMILY_IPV4, TABLE)? {
+    if nftables::has_table(socket, table_family(family), TABLE)? {
         write(STANDBY_TABLE)?;
     }
     write(TABLE)?;
-    remove_table(socket, STANDBY_TABLE)
+    remove_table(socket, family, STANDBY_TABLE)
 }
 
 /// Changes the table from the rules `installed` to the rules `wanted`, in one transaction.
 pub fn update(
     socket: &Socket,
+    family: IpFamily,
     installed: &PolicyRuleset,
     wanted: &PolicyRuleset,
 ) -> Result<(), NetlinkError> {
-    let mut transaction = NftTransaction::new(TABLE);
-    add_changes(&mut transaction, installed, wanted);
+    let mut transaction = NftTransaction::new(family, TABLE);
+    add_changes(&mut transaction, family, installed, wanted);
     transaction.commit_rules(socket)
 }
 
 /// Removes all rules. Succeeds if there are none.
-pub fn remove(socket: &Socket) -> Result<(), NetlinkError> {
-    remove_table(socket, STANDBY_TABLE)?;
-    remove_table(socket, TABLE)
+pub fn remove(socket: &Socket, family: IpFamily) -> Result<(), NetlinkError> {
+    remove_table(socket, family, STANDBY_TABLE)?;
+    remove_table(socket, family, TABLE)
 }
 
 /// Returns the fingerprint of the table, if it exists.
-pub fn fingerprint(socket: &Socket) -> Result<Option<Fingerprint>, NetlinkError> {
-    Fingerprint::read(socket, FAMILY_IPV4, TABLE, BASE_CHAINS[0].0)
+pub fn fingerprint(socket: &Socket, family: IpFamily) -> Result<Option<Fingerprint>, NetlinkError> {
+    Fingerprint::read(socket, table_family(family), TABLE, BASE_CHAINS[0].0)
 }
 
 /// Returns the packets from and to a pod that were dropped recently, the most recent first. `netns` is the network
@@ -94,11 +96,11 @@ pub fn fingerprint(socket: &Socket) -> Result<Option<Fingerprint>, NetlinkError>
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel rejects the request.
-pub fn dropped_packets(netns: Option<&Path>, pod: Ipv4Addr) -> io::Result<Vec<PolicyDrop>> {
+pub fn dropped_packets(netns: Option<&Path>, pod: IpAddr) -> io::Result<Vec<PolicyDrop>> {
     let socket = netns::run_in(netns, Socket::open)?.map_err(io::Error::other)?;
     let mut drops = Vec::new();
     for direction in [Direction::Ingress, Direction::Egress] {
-        let keys = nftables::recorded_keys(&socket, TABLE, &drop_set(&(direction, pod)))
+        let keys = nftables::recorded_keys(&socket, IpFamily::of(pod), TABLE, &drop_set(&(direction, pod)))
             .map_err(io::Error::other)?;
         drops.extend(keys.iter().filter_map(|(key, left)| parse_drop(direction, key, *left)));
     }
@@ -107,12 +109,14 @@ pub fn dropped_packets(netns: Option<&Path>, pod: Ipv4Addr) -> io::Result<Vec<Po
 }
 
 fn parse_drop(direction: Direction, key: &[u8], time_left: Duration) -> Option<PolicyDrop> {
-    let [a, b, c, d, number, _, _, _, high, low, _, _] = <[u8; 12]>::try_from(key).ok()?;
+    let (peer, &[number, _, _, _, high, low, _, _]) = key.split_last_chunk::<8>()?;
+    let ipv6 = || <[u8; 16]>::try_from(peer).map(IpAddr::from);
+    let peer = <[u8; 4]>::try_from(peer).map(IpAddr::from).or_else(|_| ipv6()).ok()?;
     let protocol =
         [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find(|it| it.number() == number)?;
     Some(PolicyDrop {
         egress: direction == Direction::Egress,
-        peer: Ipv4Addr::new(a, b, c, d).into(),
+        peer,
         protocol: protocol.name().to_owned(),
         port: u16::from_be_bytes([high, low]),
         age_seconds: Duration::from_secs(DROP_SECONDS.into()).saturating_sub(time_left).as_secs(),
@@ -120,14 +124,14 @@ fn parse_drop(direction: Direction, key: &[u8], time_left: Duration) -> Option<P
 }
 
 /// Asks first, because a transaction takes milliseconds and wakes everything that follows the ruleset.
-fn remove_table(socket: &Socket, table: &str) -> Result<(), NetlinkError> {
-    match nftables::has_table(socket, FAMILY_IPV4, table)? {
-        true => nftables::remove_table(socket, FAMILY_IPV4, table),
+fn remove_table(socket: &Socket, family: IpFamily, table: &str) -> Result<(), NetlinkError> {
+    match nftables::has_table(socket, table_family(family), table)? {
+        true => nftables::remove_table(socket, table_family(family), table),
         false => Ok(()),
     }
 }
 
-fn add_base_chains(transaction: &mut NftTransaction) {
+fn add_base_chains(transaction: &mut NftTransaction, family: IpFamily) {
     for direction in [Direction::Ingress, Direction::Egress] {
         transaction.add_set(direction.name(), &[Field::Address], MapType::Verdict);
     }
@@ -137,12 +141,19 @@ fn add_base_chains(transaction: &mut NftTransaction) {
     for (name, number, direction) in BASE_CHAINS {
         transaction.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
         transaction.add_rule(name, &nftables::accept_established());
+        if (family, number) == (IpFamily::V6, INPUT) {
+            transaction.add_rule(name, &accept_neighbour_discovery());
+        }
         if number == OUTPUT {
             transaction
                 .add_rule(name, &[&from_gateway()[..], &[NftExpr::Jump(FROM_GATEWAY.to_owned())]].concat());
         }
         let name = if number == OUTPUT { FROM_GATEWAY } else { name };
-        let pod = address(if direction == Direction::Ingress { DESTINATION } else { SOURCE });
+        let pod = load_address(
+            family,
+            REGISTER,
+            if direction == Direction::Ingress { Destination } else { Source },
+        );
         transaction.add_rule(
             name,
             &[pod, NftExpr::Lookup { set: direction.name().to_owned(), key: REGISTER, into: Some(VERDICT) }],
@@ -151,16 +162,16 @@ fn add_base_chains(transaction: &mut NftTransaction) {
 }
 
 /// Adds objects before their first use, and deletes them after their last use.
-fn add_changes(transaction: &mut NftTransaction, old: &PolicyRuleset, new: &PolicyRuleset) {
+fn add_changes(transaction: &mut NftTransaction, family: IpFamily, old: &PolicyRuleset, new: &PolicyRuleset) {
     if old.gateway_source != new.gateway_source {
-        change_gateway_source(transaction, old.gateway_source.as_ref(), new.gateway_source.as_ref());
+        change_gateway_source(transaction, family, old.gateway_source.as_ref(), new.gateway_source.as_ref());
     }
     for (name, set) in new.sets.iter().filter(|(name, set)| old.sets.get(*name) != Some(set)) {
         write_set(transaction, name, old.sets.get(name), set);
     }
     for (name, rules) in new.chains.iter().filter(|(name, rules)| old.chains.get(*name) != Some(rules)) {
         reset_chain(transaction, name, old.chains.contains_key(name));
-        rules.iter().for_each(|rule| transaction.add_rule(name, &expressions(rule)));
+        rules.iter().for_each(|rule| transaction.add_rule(name, &expressions(family, rule)));
     }
     for (pod, policies) in
         new.isolated.iter().filter(|(pod, policies)| old.isolated.get(pod) != Some(policies))
@@ -175,7 +186,10 @@ fn add_changes(transaction: &mut NftTransaction, old: &PolicyRuleset, new: &Poli
         reset_chain(transaction, &name, is_isolated);
         transaction.add_rule(
             &name,
-            &expressions(&AllowRule { direction, peer: PeerMatch::Address(ip), port: PortMatch::Any }),
+            &expressions(
+                family,
+                &AllowRule { direction, peer: PeerMatch::Address(ip), port: PortMatch::Any },
+            ),
         );
         policies.iter().for_each(|policy| transaction.add_rule(&name, &[NftExpr::Jump(policy.clone())]));
         // Two rules, because the first one ends early if the set is full.
@@ -202,6 +216,7 @@ fn add_changes(transaction: &mut NftTransaction, old: &PolicyRuleset, new: &Poli
 
 fn change_gateway_source(
     transaction: &mut NftTransaction,
+    family: IpFamily,
     old: Option<&GatewaySource>,
     new: Option<&GatewaySource>,
 ) {
@@ -212,12 +227,27 @@ fn change_gateway_source(
     transaction.flush_chain(GATEWAY_SOURCE);
     let Some(source) = new else { return };
     let translate = [
-        address(DESTINATION),
+        load_address(family, REGISTER, Destination),
         NftExpr::Lookup { set: GATEWAY_DESTINATIONS.to_owned(), key: REGISTER, into: None },
-        NftExpr::Constant { register: REGISTER, value: source.address.octets().to_vec() },
+        NftExpr::Constant { register: REGISTER, value: address_bytes(source.address) },
         NftExpr::SourceNat { address: REGISTER },
     ];
     transaction.add_rule(GATEWAY_SOURCE, &[&from_gateway()[..], &translate].concat());
+}
+
+/// Unlike ARP, neighbour discovery passes the chains. It ends at the node, so it reaches no peer.
+fn accept_neighbour_discovery() -> [NftExpr; 5] {
+    [
+        NftExpr::Protocol { register: REGISTER },
+        NftExpr::Equal { register: REGISTER, value: vec![ndp::ICMPV6] },
+        NftExpr::TransportHeader { register: REGISTER, offset: 0, length: 1 },
+        NftExpr::InRange {
+            register: REGISTER,
+            first: vec![ndp::SOLICITATION],
+            last: vec![ndp::ADVERTISEMENT],
+        },
+        NftExpr::Accept,
+    ]
 }
 
 fn from_gateway() -> [NftExpr; 2] {
@@ -247,49 +277,55 @@ fn write_set(transaction: &mut NftTransaction, name: &str, old: Option<&Set>, ne
 /// Returns the keys of the elements that can change.
 fn keys(set: &Set) -> BTreeSet<Vec<u8>> {
     match set {
-        Set::Pods(addresses) => addresses.iter().map(|address| address.octets().to_vec()).collect(),
+        Set::Pods(addresses) => addresses.iter().map(|address| address_bytes(*address)).collect(),
         Set::Ranges(_) => BTreeSet::new(),
         Set::Ports(ports) => ports
             .iter()
             .map(|(address, protocol, port)| {
                 let [high, low] = port.to_be_bytes();
-                [address.octets(), [protocol.number(), 0, 0, 0], [high, low, 0, 0]].concat()
+                [address_bytes(*address), vec![protocol.number(), 0, 0, 0, high, low, 0, 0]].concat()
             })
             .collect(),
     }
 }
 
-fn pod_chain((direction, address): &(Direction, Ipv4Addr)) -> String {
-    format!("{}-pod-{address}", direction.name())
+fn pod_chain((direction, address): &(Direction, IpAddr)) -> String {
+    // `nft` does not parse names with colons.
+    format!("{}-pod-{address}", direction.name()).replace(':', "-")
 }
 
-fn drop_set(pod: &(Direction, Ipv4Addr)) -> String {
+fn drop_set(pod: &(Direction, IpAddr)) -> String {
     format!("dropped-{}", pod_chain(pod))
 }
 
-fn record_drop(pod: &(Direction, Ipv4Addr)) -> [NftExpr; 6] {
+fn record_drop(pod: &(Direction, IpAddr)) -> [NftExpr; 6] {
+    let family = IpFamily::of(pod.1);
     [
         // ICMP has its checksum in place of a port, so each packet would take an element.
         NftExpr::Protocol { register: REGISTER },
-        NftExpr::NotEqual { register: REGISTER, value: vec![ICMP] },
-        address(if pod.0 == Direction::Ingress { SOURCE } else { DESTINATION }),
-        NftExpr::Protocol { register: REGISTER + 1 },
-        NftExpr::TransportHeader { register: REGISTER + 2, offset: 2, length: 2 },
+        NftExpr::NotEqual { register: REGISTER, value: vec![icmp_protocol(family)] },
+        load_address(family, REGISTER, if pod.0 == Direction::Ingress { Source } else { Destination }),
+        NftExpr::Protocol { register: REGISTER + address_registers(family) },
+        NftExpr::TransportHeader { register: REGISTER + address_registers(family) + 1, offset: 2, length: 2 },
         NftExpr::RecordKey { set: drop_set(pod), key: REGISTER, timeout_seconds: DROP_SECONDS },
     ]
 }
 
-fn pod_element(pod: &(Direction, Ipv4Addr)) -> Element {
-    (pod.1.octets().to_vec(), ElementValue::Goto(pod_chain(pod)))
+fn pod_element(pod: &(Direction, IpAddr)) -> Element {
+    (address_bytes(pod.1), ElementValue::Goto(pod_chain(pod)))
 }
 
-fn expressions(rule: &AllowRule) -> Vec<NftExpr> {
-    let peer = address(if rule.direction == Direction::Ingress { SOURCE } else { DESTINATION });
+fn expressions(family: IpFamily, rule: &AllowRule) -> Vec<NftExpr> {
+    let peer = load_address(
+        family,
+        REGISTER,
+        if rule.direction == Direction::Ingress { Source } else { Destination },
+    );
     let mut list = match &rule.peer {
         PeerMatch::Any => Vec::new(),
         PeerMatch::LocalGateway => from_gateway().into(),
         PeerMatch::Address(ip) => {
-            vec![peer, NftExpr::Equal { register: REGISTER, value: ip.octets().to_vec() }]
+            vec![peer, NftExpr::Equal { register: REGISTER, value: address_bytes(*ip) }]
         }
         PeerMatch::Set(set) => vec![peer, NftExpr::Lookup { set: set.clone(), key: REGISTER, into: None }],
     };
@@ -299,16 +335,16 @@ fn expressions(rule: &AllowRule) -> Vec<NftExpr> {
             list.extend(nftables::match_ports(protocol.number(), ports.clone()))
         }
         PortMatch::Set(set) => list.extend([
-            address(DESTINATION),
-            NftExpr::Protocol { register: REGISTER + 1 },
-            NftExpr::TransportHeader { register: REGISTER + 2, offset: 2, length: 2 },
+            load_address(family, REGISTER, Destination),
+            NftExpr::Protocol { register: REGISTER + address_registers(family) },
+            NftExpr::TransportHeader {
+                register: REGISTER + address_registers(family) + 1,
+                offset: 2,
+                length: 2,
+            },
             NftExpr::Lookup { set: set.clone(), key: REGISTER, into: None },
         ]),
     }
     list.push(NftExpr::Accept);
     list
-}
-
-fn address(offset: u32) -> NftExpr {
-    NftExpr::NetworkHeader { register: REGISTER, offset, length: 4 }
 }

@@ -1,8 +1,8 @@
-//! Sets and maps of the service rules, and the encoding of their elements. Each field is padded to a register of 4
+//! Sets and maps of the service rules, and the encoding of their elements. Each field is padded to a multiple of 4
 //! bytes.
 
 use hostnet::nftables::Field::{Address, Mark, Port, Protocol};
-use hostnet::nftables::{Element, ElementValue, Field, MapType, NftTransaction};
+use hostnet::nftables::{Element, ElementValue, Field, MapType, NftTransaction, address_bytes};
 use proxy_core::ruleset::{Chain, Clients, Entry};
 use proxy_core::services::{Frontend, SessionAffinity};
 
@@ -35,7 +35,7 @@ pub const POOL_ADDRESSES: &str = "pool-addresses";
 /// the key could tell them apart too, but `nft` cannot parse such a rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scope {
-    /// Whether they have the address 0.0.0.0, which their keys leave out.
+    /// Whether they have the unspecified address, which their keys leave out.
     pub is_node_port: bool,
     /// Whether they are for [`Clients::Internal`].
     is_internal: bool,
@@ -59,10 +59,9 @@ impl Scope {
     }
 
     /// Returns the key of a frontend, followed by other fields.
-    fn key(self, frontend: Frontend, rest: &[[u8; 4]]) -> Vec<u8> {
-        let fields =
-            [frontend.address.octets(), [frontend.protocol.number(), 0, 0, 0], port_field(frontend.port)];
-        [&fields[usize::from(self.is_node_port)..], rest].concat().concat()
+    fn key(self, frontend: Frontend, rest: &[u8]) -> Vec<u8> {
+        let address = if self.is_node_port { Vec::new() } else { address_bytes(frontend.address) };
+        [&address[..], &[frontend.protocol.number(), 0, 0, 0], &port_field(frontend.port), rest].concat()
     }
 }
 
@@ -115,17 +114,17 @@ pub fn element(entry: &Entry) -> Element {
         Entry::Frontend(frontend, _, id) => (scope.key(frontend, &[]), Data(id.to_ne_bytes().into())),
         Entry::Backend(frontend, _, number, backend)
         | Entry::AffinityBackend(frontend, _, number, backend) => {
-            let value = [backend.address.octets(), port_field(backend.port)].concat();
-            (scope.key(frontend, &[number.to_ne_bytes()]), Data(value))
+            let value = [address_bytes(backend.address), port_field(backend.port).into()].concat();
+            (scope.key(frontend, &number.to_ne_bytes()), Data(value))
         }
         Entry::AffinityId(frontend, _, number, id) => {
-            (scope.key(frontend, &[number.to_ne_bytes()]), Data(id.to_ne_bytes().into()))
+            (scope.key(frontend, &number.to_ne_bytes()), Data(id.to_ne_bytes().into()))
         }
-        Entry::Hairpin(address) => (address.octets().repeat(2), Nothing),
-        Entry::LocalBackend(address) | Entry::PoolAddress(address) => (address.octets().to_vec(), Nothing),
+        Entry::Hairpin(address) => (address_bytes(address).repeat(2), Nothing),
+        Entry::LocalBackend(address) | Entry::PoolAddress(address) => (address_bytes(address), Nothing),
         Entry::Restricted(frontend) => (scope.key(frontend, &[]), Nothing),
         Entry::SourceRange(frontend, range) => {
-            (scope.key(frontend, &[range.network().octets(), range.broadcast().octets()]), Nothing)
+            (scope.key(frontend, &[range.network(), range.broadcast()].map(address_bytes).concat()), Nothing)
         }
     }
 }
