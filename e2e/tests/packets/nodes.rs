@@ -24,6 +24,7 @@ use tempfile::TempDir;
 pub const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 /// Cluster IP of the first pod in an additional ServiceCIDR, which begins right after the primary one.
 pub const ADDITIONAL_IP: Ipv4Addr = Ipv4Addr::new(10, 97, 0, 7);
+const SERVICE_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16);
 /// Network namespace of this program's threads.
 const HOST: &str = "/proc/thread-self/ns/net";
 
@@ -76,9 +77,9 @@ fn link_name(number: usize) -> String {
 
 fn cidrs() -> ClusterCidrs {
     ClusterCidrs {
-        pods: Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16),
-        services: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16),
-        dns: DNS,
+        pods: Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16).into(),
+        services: SERVICE_CIDR.into(),
+        dns: DNS.into(),
     }
 }
 
@@ -92,7 +93,7 @@ impl TestNodes {
         let config = LocalNetworkConfig {
             cluster: format!("packets-{}", std::process::id()),
             nodes: vec!["node-1".to_owned(), "node-2".to_owned()],
-            service_cidr: cidrs().services,
+            service_cidr: SERVICE_CIDR,
             state_dir: dir.path().to_owned(),
         };
         let network = runtime.block_on(local_network::up(&config))?;
@@ -150,7 +151,7 @@ impl TestNodes {
         for pod in &self.pods {
             let pool = |masquerade| BackendPool {
                 backends: vec![Backend {
-                    address: pod.ip,
+                    address: pod.ip.into(),
                     port: 8080,
                     is_local: pod_cidr(node).contains(&pod.ip),
                 }],
@@ -158,14 +159,15 @@ impl TestNodes {
                 exclusive: true,
                 ..BackendPool::default()
             };
-            let frontend = |address, port| Frontend { address, protocol: Protocol::Tcp, port };
+            let frontend =
+                |address: Ipv4Addr, port| Frontend { address: address.into(), protocol: Protocol::Tcp, port };
             rules.insert(frontend(pod.service, 80), pool(false));
             rules.entry(frontend(ADDITIONAL_IP, 80)).or_insert_with(|| pool(false));
             rules.insert(frontend(Ipv4Addr::UNSPECIFIED, pod.node_port), pool(true));
         }
         let (space, address) = (self.netns(node), self.address(node));
         self.runtime.block_on(async {
-            proxy::create_service_device(space, cidrs().services, DNS, Some(address))
+            proxy::create_service_device(space, cidrs().services, DNS.into(), Some(address.into()))
                 .await
                 .map_err(|error| format!("{error:?}"))?;
             let mut proxier = Proxier::open(Some(space), cidrs())?;
@@ -211,9 +213,9 @@ impl TestNodes {
             for (node, pod_network) in self.pod_networks.iter().enumerate() {
                 let config = NetworkConfig {
                     node_ips: vec![self.address(node).into()],
-                    cluster_cidrs: vec![cidrs().pods.into()],
+                    cluster_cidrs: vec![cidrs().pods],
                     service_cidrs: vec![
-                        cidrs().services.into(),
+                        cidrs().services,
                         Ipv4Net::new_assert(ADDITIONAL_IP, 24).trunc().into(),
                     ],
                     cluster_dns: vec![DNS.into()],

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use api_typed::object::ObjectKey;
-use hostnet::netns;
+use hostnet::{IpFamily, netns};
 use preconditions::harness::Failed;
 use proxy::network_policy::{LocalPod, PolicyFilter, dropped_packets};
 use proxy_core::network_policy::{GATEWAY_USER_ID, GatewayNode, Gateways, PolicyInput};
@@ -40,7 +40,7 @@ impl TestPolicy<'_> {
                 .unwrap()
         };
         let local = |pod: &&TestPod| {
-            (pod.ip, LocalPod { key: ObjectKey::new("x", &*pod.name), uid: pod.name.clone() })
+            (pod.ip.into(), LocalPod { key: ObjectKey::new("x", &*pod.name), uid: pod.name.clone() })
         };
         let namespace = |name| from_value(json!({"metadata": {"name": name}})).unwrap();
         let input = PolicyInput {
@@ -49,10 +49,15 @@ impl TestPolicy<'_> {
             pods: nodes.pods().map(identity).into_iter().collect(),
             local: nodes.pods()[..2].iter().map(local).collect(),
             pod_cidr: "10.244.0.0/16".parse()?,
-            dns: DNS,
+            dns: DNS.into(),
             gateways: Gateways::default(),
         };
-        Ok(TestPolicy { nodes, filter: PolicyFilter::open(Some(nodes.netns(0)))?, input, version: 0 })
+        Ok(TestPolicy {
+            nodes,
+            filter: PolicyFilter::open(Some(nodes.netns(0)), IpFamily::V4)?,
+            input,
+            version: 0,
+        })
     }
 
     /// Sets the rules for one direction: `Ingress` or `Egress`.
@@ -67,7 +72,7 @@ impl TestPolicy<'_> {
     }
 
     fn apply(&mut self, added: Option<Ipv4Addr>) -> Result<(), Failed> {
-        self.filter.apply(&self.input, added).map_err(|error| format!("{error:?}").into())
+        self.filter.apply(&self.input, added.map(Into::into)).map_err(|error| format!("{error:?}").into())
     }
 }
 
@@ -167,17 +172,20 @@ fn check_gateway(node: &Path, pod: &TestPod, is_allowed: bool) {
 fn gateways() -> Result<(), Failed> {
     let nodes = TestNodes::create()?;
     let [one, _, remote] = nodes.pods();
-    let node = |index| GatewayNode { pod_cidr: pod_cidr(index), address: Some(nodes.address(index)) };
+    let node =
+        |index| GatewayNode { pod_cidr: pod_cidr(index).into(), address: Some(nodes.address(index).into()) };
     let view =
         |own: usize| Gateways { local: Some(node(own)), remote: vec![node(1 - own)], ..Gateways::default() };
     let (mut policy, mut other_filter) =
-        (TestPolicy::open(&nodes)?, PolicyFilter::open(Some(nodes.netns(1)))?);
+        (TestPolicy::open(&nodes)?, PolicyFilter::open(Some(nodes.netns(1)), IpFamily::V4)?);
     policy.input.gateways = view(0);
     for (peer, is_allowed) in [(json!({"namespaceSelector": {}}), true), (json!({"podSelector": {}}), false)]
     {
         policy.set("Ingress", json!([{"from": [peer]}]))?;
-        let local =
-            [(remote.ip, LocalPod { key: ObjectKey::new("x", &*remote.name), uid: remote.name.clone() })];
+        let local = [(
+            remote.ip.into(),
+            LocalPod { key: ObjectKey::new("x", &*remote.name), uid: remote.name.clone() },
+        )];
         other_filter
             .apply(&PolicyInput { local: local.into(), gateways: view(1), ..policy.input.clone() }, None)?;
         check_gateway(nodes.netns(0), one, is_allowed);
@@ -222,7 +230,7 @@ fn drops() -> Result<(), Failed> {
     let nodes = TestNodes::create()?;
     let [one, neighbour, _] = nodes.pods();
     let recorded = |pod: &TestPod| -> Vec<String> {
-        let drops = dropped_packets(Some(nodes.netns(0)), pod.ip).unwrap();
+        let drops = dropped_packets(Some(nodes.netns(0)), pod.ip.into()).unwrap();
         drops.iter().map(|it| format!("{} {} {}:{}", it.egress, it.protocol, it.peer, it.port)).collect()
     };
     let wait_for = |count: usize| {

@@ -1,13 +1,13 @@
 //! Keeps the sockets of the cluster DNS open while no agent runs, so that queries wait for the next one.
 //!
-//! A process of its own holds them, and never reads from them. Its stdin is the UDP socket, its stdout the TCP socket, and
+//! For each address, a process of its own holds them, and never reads from them. Its stdin is the UDP socket, its stdout the TCP socket, and
 //! its stderr a listening Unix socket. To each connection it sends one byte with these three descriptors, and it exits if
 //! it gets a byte back. This must stay compatible between versions: each agent replaces the process of the previous one.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -63,15 +63,12 @@ fn with_address<T>(dir: &Path, with: impl FnOnce(&str) -> io::Result<T>) -> io::
 impl SocketHolder {
     /// Binds the DNS port of `address`, or takes the sockets over from the previous agent. Blocks.
     ///
+    /// It can end the processes of all addresses. So open all holders before any of them runs.
+    ///
     /// # Errors
     /// When another program has the port.
-    pub fn open(
-        state_dir: &Path,
-        cgroup_root: &str,
-        address: Ipv4Addr,
-        netns: Option<&Path>,
-    ) -> Result<Self> {
-        let dir = state_dir.join("dns");
+    pub fn open(state_dir: &Path, cgroup_root: &str, address: IpAddr, netns: Option<&Path>) -> Result<Self> {
+        let dir = state_dir.join(if address.is_ipv4() { "dns" } else { "dns-ipv6" });
         let mut bound = DnsSockets::bind(address, netns);
         if bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
             && let Ok((sockets, previous)) = take_over(&dir, address)
@@ -150,7 +147,7 @@ impl SocketHolder {
 }
 
 /// Gets the sockets from the process of the previous agent.
-fn take_over(dir: &Path, address: Ipv4Addr) -> io::Result<(DnsSockets, (UnixListener, UnixStream))> {
+fn take_over(dir: &Path, address: IpAddr) -> io::Result<(DnsSockets, (UnixListener, UnixStream))> {
     let connection = with_address(dir, |address| UnixStream::connect(address))?;
     connection.set_read_timeout(Some(TAKEOVER_TIMEOUT))?;
     let [udp, tcp, listener] = receive(&connection)?;
@@ -210,13 +207,13 @@ mod tests {
 
     #[test]
     fn queries_wait_for_the_next_agent() {
-        let (folder, address) = (tempfile::tempdir().unwrap(), Ipv4Addr::LOCALHOST);
+        let (folder, address) = (tempfile::tempdir().unwrap(), IpAddr::from([127, 0, 0, 1]));
         let (udp, tcp) = (UdpSocket::bind((address, 0)).unwrap(), TcpListener::bind((address, 0)).unwrap());
         UdpSocket::bind((address, 0)).unwrap().send_to(b"query", udp.local_addr().unwrap()).unwrap();
         let listener = with_address(folder.path(), |address| UnixListener::bind(address)).unwrap();
         let holder = std::thread::spawn(move || hand_over(&udp, &tcp, &listener));
         // The first agent has another address, and the second is killed before it has started a successor.
-        take_over(folder.path(), Ipv4Addr::new(10, 96, 0, 10)).unwrap_err();
+        take_over(folder.path(), [10, 96, 0, 10].into()).unwrap_err();
         take_over(folder.path(), address).unwrap();
         let (sockets, (_, mut connection)) = take_over(folder.path(), address).unwrap();
         connection.write_all(&[0]).unwrap();

@@ -1,7 +1,7 @@
 //! The host's DNS settings, for pods that use them and as upstream of the cluster DNS. Follows changes of the host.
 
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,17 +24,16 @@ pub struct HostDns {
 }
 
 /// Reads the DNS settings now, and again when they change, until all receivers are dropped. `file` is the value of
-/// `--resolv-conf`; an empty one means no DNS servers, as for the kubelet. `node_dns` is the address of the node's own DNS
-/// server.
-pub fn follow(file: Option<OsString>, node_dns: Ipv4Addr) -> HostDns {
+/// `--resolv-conf`; an empty one means no DNS servers, as for the kubelet. `node_dns` are the addresses of the node's own
+/// DNS server, the primary one first.
+pub fn follow(file: Option<OsString>, node_dns: Vec<IpAddr>) -> HostDns {
     follow_every(POLL_INTERVAL, file, node_dns)
 }
 
-fn follow_every(interval: Duration, file: Option<OsString>, node_dns: Ipv4Addr) -> HostDns {
+fn follow_every(interval: Duration, file: Option<OsString>, node_dns: Vec<IpAddr>) -> HostDns {
     let text = read(file.as_deref().map(Path::new));
-    let (resolv_conf, resolv_conf_updates) =
-        watch::channel(pod_reachable_resolv_conf(&text, node_dns.into()));
-    let (upstream, upstream_updates) = watch::channel(upstream_servers(&text, node_dns));
+    let (resolv_conf, resolv_conf_updates) = watch::channel(for_pods(&text, &node_dns));
+    let (upstream, upstream_updates) = watch::channel(upstream_servers(&text, &node_dns));
     tokio::spawn(async move {
         let mut known = text;
         while !(resolv_conf.is_closed() && upstream.is_closed()) {
@@ -44,12 +43,18 @@ fn follow_every(interval: Duration, file: Option<OsString>, node_dns: Ipv4Addr) 
             if text == known || text.trim().is_empty() {
                 continue;
             }
-            resolv_conf.send_replace(pod_reachable_resolv_conf(&text, node_dns.into()));
-            upstream.send_replace(upstream_servers(&text, node_dns));
+            resolv_conf.send_replace(for_pods(&text, &node_dns));
+            upstream.send_replace(upstream_servers(&text, &node_dns));
             known = text;
         }
     });
     HostDns { resolv_conf: resolv_conf_updates, upstream: upstream_updates }
+}
+
+fn for_pods(resolv_conf: &str, node_dns: &[IpAddr]) -> String {
+    node_dns
+        .first()
+        .map_or_else(|| resolv_conf.to_owned(), |dns| pod_reachable_resolv_conf(resolv_conf, *dns))
 }
 
 /// Reads the resolver configuration. A missing file is like an empty one.
@@ -65,9 +70,9 @@ fn read(file: Option<&Path>) -> String {
 }
 
 /// Returns the name servers, without the node's own DNS server: it would send the queries to itself.
-fn upstream_servers(resolv_conf: &str, node_dns: Ipv4Addr) -> Vec<SocketAddr> {
+fn upstream_servers(resolv_conf: &str, node_dns: &[IpAddr]) -> Vec<SocketAddr> {
     let servers = proxy::dns::upstream(resolv_conf).into_iter();
-    servers.filter(|server| server.ip() != node_dns).collect()
+    servers.filter(|server| !node_dns.contains(&server.ip())).collect()
 }
 
 #[cfg(test)]
@@ -77,7 +82,7 @@ mod tests {
     #[test]
     fn node_does_not_forward_queries_to_itself() {
         let servers =
-            upstream_servers("nameserver 10.96.0.10\nnameserver 127.0.0.1\n", Ipv4Addr::new(10, 96, 0, 10));
+            upstream_servers("nameserver 10.96.0.10\nnameserver 127.0.0.1\n", &[[10, 96, 0, 10].into()]);
         assert_eq!(servers, ["127.0.0.1:53".parse().unwrap()]);
     }
 
@@ -87,7 +92,7 @@ mod tests {
         let file = folder.path().join("resolv.conf");
         std::fs::write(&file, "nameserver 127.0.0.1\n").unwrap();
         let mut dns =
-            follow_every(Duration::from_millis(1), Some(file.clone().into()), Ipv4Addr::new(10, 96, 0, 10));
+            follow_every(Duration::from_millis(1), Some(file.clone().into()), vec![[10, 96, 0, 10].into()]);
         assert_eq!(*dns.upstream.borrow_and_update(), ["127.0.0.1:53".parse().unwrap()]);
         assert_eq!(*dns.resolv_conf.borrow_and_update(), "nameserver 10.96.0.10\n");
         std::fs::write(&file, "nameserver 192.0.2.1\n").unwrap();

@@ -1,7 +1,7 @@
 //! `orlop kube-proxy`: service proxy and cluster DNS, for a node whose agent runs with `--disable-proxy`.
 
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -24,13 +24,13 @@ pub struct ProxyArgs {
     /// Name of this node. Default: host name
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
-    /// IP address of this node
-    #[arg(long, value_name = "IP")]
-    node_ip: Option<Ipv4Addr>,
-    /// Pod CIDR of the cluster
+    /// IP address of this node, or one of each family, separated by a comma
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    node_ip: Vec<IpAddr>,
+    /// Pod CIDR of the cluster, or one of each family, separated by a comma
     #[arg(long, value_name = "CIDR")]
     cluster_cidr: Option<String>,
-    /// Service CIDR of the cluster
+    /// Service CIDR of the cluster, or one of each family, separated by a comma
     #[arg(long, value_name = "CIDR")]
     service_cidr: Option<String>,
     /// File with the DNS servers for names outside the cluster. Default: the host's resolver configuration
@@ -59,13 +59,22 @@ pub async fn run(arguments: ProxyArgs) -> Result<()> {
     tokio::spawn(client.clone().monitor_servers());
     let stopping = CancellationToken::new();
     stop_on_signal(stopping.clone())?;
-    let dns = host_dns::follow(arguments.resolv_conf.clone(), networks.cluster_dns);
+    let dns = host_dns::follow(arguments.resolv_conf.clone(), networks.dns_ips());
     let (version, metrics) = (env!("CARGO_PKG_VERSION"), arguments.metrics_bind_address);
     tokio::spawn(serving::component::serve_insecure(metrics));
     let server = client.server_url();
     tracing::info!(target: "orlop::process", version, node = name, server, %metrics, "kube-proxy started");
     let config = config(name, &networks, arguments.node_ip, None, dns.upstream)?;
     Ok(proxy::run(config, client.clone(), InformerFactory::new(client), stopping).await?)
+}
+
+/// Returns the addresses of each IP family of the cluster, the primary one first.
+///
+/// # Errors
+/// When a CIDR is invalid.
+pub fn cluster_cidrs(networks: &ClusterNetwork) -> Result<Vec<proxy::ClusterCidrs>> {
+    let all = networks.pod_cidrs()?.into_iter().zip(networks.service_cidrs()?).zip(networks.dns_ips());
+    Ok(all.map(|((pods, services), dns)| proxy::ClusterCidrs { pods, services, dns }).collect())
 }
 
 /// Returns the configuration of a node's proxy. `upstream` are the DNS servers for names outside the cluster.
@@ -75,18 +84,16 @@ pub async fn run(arguments: ProxyArgs) -> Result<()> {
 pub fn config(
     node_name: String,
     networks: &ClusterNetwork,
-    node_address: Option<Ipv4Addr>,
+    node_addresses: Vec<IpAddr>,
     netns: Option<PathBuf>,
     upstream: watch::Receiver<Vec<SocketAddr>>,
 ) -> Result<proxy::ProxyConfig> {
     Ok(proxy::ProxyConfig {
         node_name,
         netns,
-        node_address,
-        cluster_cidr: networks.pods()?,
-        service_cidr: networks.services()?,
-        cluster_dns: networks.cluster_dns,
-        dns_sockets: None,
+        node_addresses,
+        cidrs: cluster_cidrs(networks)?,
+        dns_sockets: Vec::new(),
         lookups: Default::default(),
         domain: networks.cluster_domain.clone(),
         upstream,

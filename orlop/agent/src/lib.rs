@@ -258,10 +258,9 @@ impl NodeProcess {
             network_policy::enforce(name, netns.clone(), networks, &informers, runtime, endpoints, &lookups);
         let policies = policies.await?;
         self.spawn("network policies", policies);
-        let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.cluster_dns);
-        let source =
-            overlay_address.or(if let IpAddr::V4(address) = address { Some(*address) } else { None });
-        let config = kube_proxy::config(name.clone(), &file.networks, source, netns.clone(), dns.upstream)?;
+        let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.dns_ips());
+        let sources = overlay_address.iter().copied().map(IpAddr::from).chain([*address]).collect();
+        let config = kube_proxy::config(name.clone(), &file.networks, sources, netns.clone(), dns.upstream)?;
         let config = proxy::ProxyConfig { unreachable_nodes: unreachable_nodes.clone(), lookups, ..config };
         let config = self.spawn_gateway(gateway, informers.clone(), config);
         let observer = NodeObserver::new(&config, !flags.disable_proxy, state_dir);
@@ -354,9 +353,15 @@ impl NodeProcess {
         cgroup_root: &str,
         informers: &InformerFactory,
     ) -> Result<()> {
-        let holder = SocketHolder::open(state_dir, cgroup_root, config.cluster_dns, config.netns.as_deref())?;
-        let config = proxy::ProxyConfig { dns_sockets: Some(holder.sockets()), ..config };
-        self.tasks.spawn(holder.run());
+        let open = |it: &proxy::ClusterCidrs| {
+            SocketHolder::open(state_dir, cgroup_root, it.dns, config.netns.as_deref())
+        };
+        let holders = config.cidrs.iter().map(open).collect::<Result<Vec<_>>>()?;
+        let config =
+            proxy::ProxyConfig { dns_sockets: holders.iter().map(SocketHolder::sockets).collect(), ..config };
+        for holder in holders {
+            self.tasks.spawn(holder.run());
+        }
         let client = informers.client().with_user_agent("kube-proxy");
         let proxy = proxy::run(config, client, informers.clone(), self.shutdown.clone());
         self.spawn("service proxy", async move { Ok(proxy.await?) });

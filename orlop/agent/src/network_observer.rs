@@ -1,7 +1,7 @@
 //! Connects the node agent to what the DNS server, the packet filter and the gateway observe. They do not know each other.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -29,12 +29,18 @@ impl NodeObserver {
 }
 
 impl nodeagent::NetworkObserver for NodeObserver {
-    fn failed_lookups(&self, pod: Ipv4Addr, search: &[String]) -> Option<Vec<FailedLookup>> {
-        Some(self.lookups.as_ref()?.failed(pod.into(), search))
+    fn failed_lookups(&self, pod: &[IpAddr], search: &[String]) -> Option<Vec<FailedLookup>> {
+        let lookups = self.lookups.as_ref()?;
+        Some(pod.iter().flat_map(|address| lookups.failed(*address, search)).collect())
     }
 
-    fn policy_drops(&self, pod: Ipv4Addr) -> io::Result<Vec<PolicyDrop>> {
-        proxy::network_policy::dropped_packets(self.netns.as_deref(), pod)
+    fn policy_drops(&self, pod: &[IpAddr]) -> io::Result<Vec<PolicyDrop>> {
+        let mut drops = Vec::new();
+        for address in pod {
+            drops.extend(proxy::network_policy::dropped_packets(self.netns.as_deref(), *address)?);
+        }
+        drops.sort_by_key(|it| it.age_seconds);
+        Ok(drops)
     }
 
     fn gateway_error(&self, service: String) -> BoxFuture<'static, io::Result<Option<GatewayError>>> {

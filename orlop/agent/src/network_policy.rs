@@ -1,7 +1,7 @@
 //! Connects the container runtime to the enforcement of NetworkPolicies. The two crates do not know each other.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
@@ -28,8 +28,6 @@ struct PolicyHook {
 enum HookError {
     #[error("cannot enforce NetworkPolicies: the agent is stopping")]
     Stopping,
-    #[error("cannot enforce NetworkPolicies: the pod has no IPv4 address")]
-    NoIpv4Address,
 }
 
 /// Makes all later sandboxes of `runtime` wait for their policies. Returns the task that follows changes.
@@ -46,12 +44,11 @@ pub async fn enforce(
     gateway_endpoints: watch::Receiver<BTreeSet<SocketAddr>>,
     lookups: &Arc<LookupLog>,
 ) -> Result<impl Future<Output = Result<()>> + use<>> {
-    let (cluster_cidr, cluster_dns) = (cluster.pods()?, cluster.cluster_dns);
+    let cidrs = crate::kube_proxy::cluster_cidrs(cluster)?;
     let (node_name, lookups) = (node_name.to_owned(), lookups.clone());
-    let config = PolicyConfig { node_name, netns, cluster_cidr, cluster_dns, gateway_endpoints };
+    let config = PolicyConfig { node_name, netns, cidrs, gateway_endpoints };
     let running = runtime.list_sandboxes().await?.into_iter().filter(|sandbox| sandbox.ready);
-    let running =
-        running.filter_map(|sandbox| Some((sandbox.id.0.clone(), (address(&sandbox)?, pod(&sandbox)))));
+    let running = running.map(|sandbox| (sandbox.id.0.clone(), (sandbox.ips.clone(), pod(&sandbox))));
     let enforcer = Arc::new(PolicyEnforcer::new(config, informers, running.collect())?);
     runtime.set_network_hook(Box::new(PolicyHook { enforcer: Arc::downgrade(&enforcer), lookups }));
     Ok(async move { Ok(enforcer.run().await?) })
@@ -68,17 +65,16 @@ impl NetworkHook for PolicyHook {
         &'a self,
         sandbox: &'a SandboxStatus,
     ) -> BoxFuture<'a, Result<BTreeSet<IpAddr>, NetworkHookError>> {
-        Box::pin(async {
-            let reserved = self.enforcer()?.prepare(&pod(sandbox)).await.map_err(NetworkHookError::new)?;
-            Ok(reserved.into_iter().map(IpAddr::V4).collect())
-        })
+        Box::pin(async { self.enforcer()?.prepare(&pod(sandbox)).await.map_err(NetworkHookError::new) })
     }
 
     fn add<'a>(&'a self, sandbox: &'a SandboxStatus) -> BoxFuture<'a, Result<(), NetworkHookError>> {
         Box::pin(async {
-            let address = address(sandbox).ok_or_else(|| NetworkHookError::new(HookError::NoIpv4Address))?;
-            self.lookups.forget(address.into());
-            self.enforcer()?.add(&sandbox.id.0, address, pod(sandbox)).await.map_err(NetworkHookError::new)
+            sandbox.ips.iter().for_each(|address| self.lookups.forget(*address));
+            self.enforcer()?
+                .add(&sandbox.id.0, &sandbox.ips, pod(sandbox))
+                .await
+                .map_err(NetworkHookError::new)
         })
     }
 
@@ -94,11 +90,4 @@ fn pod(sandbox: &SandboxStatus) -> LocalPod {
         key: ObjectKey::new(&*sandbox.pod_namespace, &*sandbox.pod_name),
         uid: sandbox.pod_uid.clone(),
     }
-}
-
-fn address(sandbox: &SandboxStatus) -> Option<Ipv4Addr> {
-    sandbox.ips.iter().find_map(|ip| match ip {
-        IpAddr::V4(ip) => Some(*ip),
-        IpAddr::V6(_) => None,
-    })
 }

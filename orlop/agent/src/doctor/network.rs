@@ -84,8 +84,8 @@ pub fn check_service_rules(host: HostKind) -> Result<String, Problem> {
         Problem::new(format!("cannot install service rules ({cause})"), fix)
     };
     in_new_namespaces(CloneFlags::CLONE_NEWNET, host, || {
-        let range = |third| Ipv4Net::new_assert(Ipv4Addr::new(10, third, 0, 0), 16);
-        let cidrs = ClusterCidrs { pods: range(1), services: range(2), dns: Ipv4Addr::new(10, 2, 0, 10) };
+        let range = |third| Ipv4Net::new_assert(Ipv4Addr::new(10, third, 0, 0), 16).into();
+        let cidrs = ClusterCidrs { pods: range(1), services: range(2), dns: [10, 2, 0, 10].into() };
         let proxier = Proxier::open(None, cidrs).map_err(|error| failed(&error))?;
         let runtime =
             tokio::runtime::Builder::new_current_thread().build().map_err(|error| failed(&error))?;
