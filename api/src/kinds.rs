@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use crate::kind::Kind;
 
 pub use core::persistent_volume_claim::storage_class_name;
+pub use core::service::ip_family_errors;
 pub use core::volumes::modes as short_access_modes;
 
 mod prelude;

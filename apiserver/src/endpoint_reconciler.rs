@@ -29,6 +29,7 @@ pub(crate) async fn reconcile(state: &ServerState) -> Result<(), PlannedWriteErr
 pub(crate) async fn run(state: Arc<ServerState>) {
     let leadership = state.store.leadership();
     let mut missed: BTreeMap<u64, u32> = BTreeMap::new();
+    let mut has_warned = false;
     loop {
         tokio::select! {
             () = state.stop.cancelled() => return,
@@ -41,6 +42,14 @@ pub(crate) async fn run(state: Arc<ServerState>) {
         }
         let members = state.store.members().await;
         let addresses = endpoints(&state, members, &mut missed);
+        let family = state.config.load().primary_family();
+        let is_unreachable = !addresses.is_empty() && !addresses.iter().any(|(ip, _)| family.has(*ip));
+        if is_unreachable && !has_warned {
+            tracing::warn!(
+                "pods cannot reach the API: no server has an {family} address yet, which the Service default/kubernetes needs; if this lasts, set one with --advertise-address"
+            );
+        }
+        has_warned = is_unreachable;
         if let Err(error) = write_endpoints(&state, &addresses).await {
             tracing::debug!(%error, "cannot update the endpoints of default/kubernetes, will retry");
         }
@@ -88,7 +97,11 @@ fn reachable_servers(
 }
 
 async fn write_endpoints(state: &ServerState, addresses: &[(IpAddr, u16)]) -> Result<(), PlannedWriteError> {
-    commit_until_done(state, |snapshot, now, ids| bootstrap::endpoints(snapshot, addresses, now, ids)).await
+    let config = state.config.load_full();
+    commit_until_done(state, |snapshot, now, ids| {
+        bootstrap::endpoints(snapshot, &config, addresses, now, ids)
+    })
+    .await
 }
 
 #[cfg(test)]

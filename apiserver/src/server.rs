@@ -350,8 +350,7 @@ fn advertised_addresses(addresses: &[SocketAddr]) -> Vec<(IpAddr, u16)> {
 
 /// Returns all addresses and names that clients may connect to.
 fn certificate_names(config: &ApiServerConfig, listening: &[SocketAddr], extra: Vec<String>) -> Vec<String> {
-    let mut addresses =
-        Vec::from([IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V4(config.kubernetes_service_ip())]);
+    let mut addresses = Vec::from([IpAddr::V4(Ipv4Addr::LOCALHOST), config.kubernetes_service_ip()]);
     addresses.extend(config.advertise.iter().map(|(address, _)| *address));
     addresses.extend(listening.iter().map(SocketAddr::ip).filter(|address| !address.is_unspecified()));
     let names: BTreeSet<String> = addresses.iter().map(IpAddr::to_string).chain(extra).collect();

@@ -1,5 +1,7 @@
 //! States of a ServiceCIDR, which the API server, its controller and the nodes must agree on (KEP-1880).
 
+use std::net::IpAddr;
+
 use cidr_core::IpNet;
 
 use crate::cidr;
@@ -18,4 +20,9 @@ pub const TERMINATING: &str = "Terminating";
 /// Returns the ranges in `spec.cidrs`, which has at most one for each IP family.
 pub fn ranges<'a>(cidrs: impl IntoIterator<Item = &'a str>) -> Vec<IpNet> {
     cidrs.into_iter().filter_map(cidr::parse).map(|range| range.trunc()).collect()
+}
+
+/// Returns the address of the cluster DNS in a range of the default ServiceCIDR: the tenth, as with kubeadm.
+pub fn dns_address(range: IpNet) -> Option<IpAddr> {
+    cidr_core::nth(range, 10)
 }

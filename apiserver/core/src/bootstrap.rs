@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use api::component::{condition, service_cidr};
 use api::registry::{Resource, ResourceRegistry};
 use bytes::Bytes;
+use cidr_core::IpFamily;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use store_core::{Compare, Condition, KeyValue, Op, Snapshot, Txn, Value as Stored};
@@ -111,16 +112,17 @@ pub fn bootstrap_txns(
     planner.txns
 }
 
-/// Returns transactions that set the endpoints of `default/kubernetes` to these servers. Empty if they are up to
-/// date.
+/// Returns transactions that set the endpoints of `default/kubernetes` to those of the servers whose address has the
+/// primary family, which is that of the Service. Empty if they are up to date.
 pub fn endpoints(
     snapshot: &Snapshot,
+    config: &ApiServerConfig,
     servers: &[(IpAddr, u16)],
     now: Timestamp,
     ids: &mut IdGenerator<'_>,
 ) -> Vec<Txn> {
     let mut planner = BootstrapPlanner { snapshot, now, ids, txns: Vec::new() };
-    planner.endpoints(servers);
+    planner.endpoints(servers, config.primary_family());
     planner.txns
 }
 
@@ -278,7 +280,8 @@ impl BootstrapPlanner<'_, '_, '_> {
             "Service",
             json!({"metadata": {"name": "kubernetes", "namespace": "default",
                     "labels": {"component": "apiserver", "provider": "kubernetes"}},
-                "spec": {"type": "ClusterIP", "clusterIP": first, "clusterIPs": [first], "ipFamilies": ["IPv4"],
+                "spec": {"type": "ClusterIP", "clusterIP": first, "clusterIPs": [first],
+                    "ipFamilies": [config.primary_family().name()],
                     "ipFamilyPolicy": "SingleStack", "sessionAffinity": "None",
                     "ports": [{"name": "https", "port": 443, "protocol": "TCP",
                         "targetPort": config.advertise.first().map_or(6443, |(_, port)| *port)}]}}),
@@ -292,16 +295,17 @@ impl BootstrapPlanner<'_, '_, '_> {
         }
     }
 
-    /// Creates the ServiceCIDR of the cluster's service range.
+    /// Creates the ServiceCIDR of the cluster's service ranges.
     fn service_range(&mut self, config: &ApiServerConfig) {
         let ready = json!({"type": service_cidr::READY, "status": "True", "reason": "",
             "message": service_cidr::READY_MESSAGE});
         let ready = condition::changed_at(ready, &api::time::format(self.now));
+        let cidrs: Vec<String> = config.service_cidrs.iter().map(ToString::to_string).collect();
         self.create(
             "networking.k8s.io/v1",
             "ServiceCIDR",
             json!({"metadata": {"name": service_cidr::DEFAULT_NAME, "finalizers": [service_cidr::FINALIZER]},
-                "spec": {"cidrs": [config.service_cidr.to_string()]},
+                "spec": {"cidrs": cidrs},
                 "status": {"conditions": [ready]}}),
         );
     }
@@ -388,11 +392,13 @@ impl BootstrapPlanner<'_, '_, '_> {
 
     /// Updates the endpoints of `default/kubernetes`. All addresses of an EndpointSlice have the same port, so
     /// servers with another port than the first one are left out.
-    fn endpoints(&mut self, servers: &[(IpAddr, u16)]) {
-        let Some((_, port)) = servers.first() else { return };
+    fn endpoints(&mut self, servers: &[(IpAddr, u16)], family: IpFamily) {
+        let Some((_, port)) = servers.iter().find(|(ip, _)| family.has(*ip)).or(servers.first()) else {
+            return;
+        };
         let mut addresses: Vec<String> = servers
             .iter()
-            .filter(|(ip, its)| matches!(ip, IpAddr::V4(_)) && its == port)
+            .filter(|(ip, its)| family.has(*ip) && its == port)
             .map(|(ip, _)| ip.to_string())
             .collect();
         addresses.sort_unstable();
@@ -413,7 +419,7 @@ impl BootstrapPlanner<'_, '_, '_> {
             "EndpointSlice",
             json!({"metadata": {"name": "kubernetes", "namespace": "default",
                     "labels": {"kubernetes.io/service-name": "kubernetes"}},
-                "addressType": "IPv4", "ports": ports, "endpoints": endpoints}),
+                "addressType": family.name(), "ports": ports, "endpoints": endpoints}),
             move |stored, desired| {
                 stored["endpoints"] = desired["endpoints"].clone();
                 stored["ports"] = desired["ports"].clone();

@@ -4,19 +4,21 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use api::component::taints::DEFAULT_TOLERATION_SECONDS;
 use api::rbac::ComponentRole;
-use ipnet::Ipv4Net;
+use cidr_core::{IpFamily, IpNet};
 
 use crate::jwt::SigningKey;
+
+const DEFAULT_SERVICE_CIDR: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 16);
 
 /// Settings of the API server. They are the same on every member.
 #[derive(Clone, Debug)]
 pub struct ApiServerConfig {
-    /// The range of service IPs.
-    pub service_cidr: Ipv4Net,
+    /// Ranges of service IPs: one for each IP family of the cluster, the primary one first. Must not be empty.
+    pub service_cidrs: Vec<IpNet>,
     /// First and last node port.
     pub node_ports: (u16, u16),
     /// Networks that Services may use in `spec.externalIPs`.
-    pub allowed_external_ips: Vec<Ipv4Net>,
+    pub allowed_external_ips: Vec<IpNet>,
     /// `tolerationSeconds` for pods without a toleration of the taint `node.kubernetes.io/not-ready`.
     pub default_not_ready_toleration_seconds: i64,
     /// `tolerationSeconds` for pods without a toleration of the taint `node.kubernetes.io/unreachable`.
@@ -51,7 +53,7 @@ impl ApiServerConfig {
     pub fn new(signing_keys: Vec<SigningKey>) -> ApiServerConfig {
         let issuer = "https://kubernetes.default.svc.cluster.local".to_owned();
         ApiServerConfig {
-            service_cidr: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16),
+            service_cidrs: vec![DEFAULT_SERVICE_CIDR],
             node_ports: (30000, 32767),
             allowed_external_ips: Vec::new(),
             default_not_ready_toleration_seconds: DEFAULT_TOLERATION_SECONDS,
@@ -69,8 +71,19 @@ impl ApiServerConfig {
         }
     }
 
-    /// Returns the address of the service `default/kubernetes`: the first of the service range.
-    pub fn kubernetes_service_ip(&self) -> Ipv4Addr {
-        self.service_cidr.hosts().next().unwrap_or(self.service_cidr.network())
+    /// Returns the address of the service `default/kubernetes`: the first of the primary service range.
+    pub fn kubernetes_service_ip(&self) -> IpAddr {
+        let primary = self.service_cidrs.first().copied().unwrap_or(DEFAULT_SERVICE_CIDR);
+        cidr_core::nth(primary, 1).unwrap_or(primary.network())
+    }
+
+    /// Returns the IP families of the cluster, the primary one first.
+    pub fn families(&self) -> Vec<IpFamily> {
+        self.service_cidrs.iter().copied().map(IpFamily::of).collect()
+    }
+
+    /// Returns the family of Services that ask for none.
+    pub fn primary_family(&self) -> IpFamily {
+        IpFamily::of(self.kubernetes_service_ip())
     }
 }

@@ -66,7 +66,12 @@ fn version(state: &ClusterState<'_>) -> Value {
 }
 
 fn api_versions(state: &ClusterState<'_>) -> Value {
-    let address = state.config.advertise.first().map(|(ip, port)| format!("{ip}:{port}")).unwrap_or_default();
+    let address = state
+        .config
+        .advertise
+        .first()
+        .map(|(ip, port)| std::net::SocketAddr::new(*ip, *port).to_string())
+        .unwrap_or_default();
     json!({"kind": "APIVersions", "versions": ["v1"],
         "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}]})
 }

@@ -43,7 +43,7 @@ pub fn of(stored: &[u8]) -> Vec<u8> {
         .into_iter()
         .map(|name| (name, field(&["metadata", name])))
         .collect();
-    let identity = json!({
+    let mut identity = json!({
         "kind": KIND,
         "apiVersion": API_VERSION,
         "metadata": metadata,
@@ -51,6 +51,9 @@ pub fn of(stored: &[u8]) -> Vec<u8> {
         "ip": has_address.then(|| field(&["status", "podIP"])),
         "ports": ports,
     });
+    if has_address && let Some(second) = field(&["status", "podIPs"]).get(1) {
+        identity["secondaryIP"] = second["ip"].clone();
+    }
     identity.to_string().into_bytes()
 }
 
@@ -88,6 +91,14 @@ mod tests {
             "ports": [{"name": "http", "protocol": "TCP", "port": 80}, {"name": "mesh", "protocol": "TCP", "port": 83}],
         });
         assert_eq!(identity(spec, "Running"), expected);
+    }
+
+    #[test]
+    fn dual_stack_pod_has_both_addresses() {
+        let pod =
+            json!({"status": {"podIP": "10.244.0.2", "podIPs": [{"ip": "10.244.0.2"}, {"ip": "fd00::2"}]}});
+        let identity: Value = serde_json::from_slice(&of(pod.to_string().as_bytes())).unwrap();
+        assert_eq!([&identity["ip"], &identity["secondaryIP"]], ["10.244.0.2", "fd00::2"]);
     }
 
     #[test]

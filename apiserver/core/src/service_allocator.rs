@@ -2,20 +2,23 @@
 //!
 //! Each allocated address or port has a claim key, which is written in the same transaction as the service. Each
 //! address also has an IPAddress object, which is created and deleted with the claim. Addresses come from the
-//! configured range, and from the ServiceCIDRs that are ready.
+//! configured range of their family, and from the ServiceCIDRs that are ready.
+
+mod ip_families;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use api::component::{condition, service_cidr};
 use api::field_error::FieldError;
 use api::registry::ResourceRegistry;
 use api::status::Status;
-use ipnet::Ipv4Net;
+use cidr_core::{IpFamily, IpNet};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use store_core::{Compare, Condition, Op, Txn, Value as Stored};
 
+use self::ip_families::FamilyFields;
 use crate::errors::ApiError;
 use crate::id_generator::IdGenerator;
 use crate::object::{self, items, meta};
@@ -24,6 +27,8 @@ use crate::{storage_keys, system_objects};
 
 /// Number of random attempts before all candidates are searched.
 const RANDOM_TRIES: usize = 16;
+/// Maximum number of addresses of a range among which a free one is searched. An IPv6 range can have far more.
+const MAX_CANDIDATES: usize = u32::MAX as usize;
 /// Prefix of the keys of ServiceCIDRs.
 const SERVICE_CIDRS: &[u8] = b"/networking.k8s.io/servicecidrs/";
 
@@ -37,35 +42,43 @@ pub(crate) struct ServiceRef<'a> {
 /// Why a Service cannot have the address that it requests.
 #[derive(Debug, thiserror::Error)]
 enum AddressError {
-    #[error("failed to allocate IP: not an IPv4 address")]
-    NotIpv4,
+    #[error("failed to allocate IP: not an {0} address")]
+    WrongFamily(IpFamily),
+    #[error("failed to allocate a serviceIP: range is full")]
+    Full,
     #[error(
         "failed to allocate IP {address}: the provided IP is not in the valid range. The range of valid IPs is {ranges}"
     )]
-    OutOfRange { address: Ipv4Addr, ranges: String },
+    OutOfRange { address: IpAddr, ranges: String },
     #[error("failed to allocate IP {address}: provided IP is already allocated")]
-    Allocated { address: Ipv4Addr },
+    Allocated { address: IpAddr },
 }
 
 /// Range from which new addresses can be allocated.
 struct ServiceRange {
-    cidr: Ipv4Net,
+    cidr: IpNet,
     /// Precondition that its ServiceCIDR is not deleted in the meantime. The configured range needs none.
     unchanged: Option<Compare>,
 }
 
-/// Returns the configured range, then those of the ServiceCIDRs. These are only read if the caller needs them.
-fn ranges(call: &RequestContext<'_>) -> impl Iterator<Item = ServiceRange> {
-    let (cidr, snapshot) = (call.state.config.service_cidr, call.state.snapshot);
+/// Returns the configured range of a family, then those of the ServiceCIDRs. These are only read if the caller needs
+/// them.
+fn ranges(call: &RequestContext<'_>, family: IpFamily) -> impl Iterator<Item = ServiceRange> {
+    let (configured, snapshot) = (family.first(&call.state.config.service_cidrs), call.state.snapshot);
     let additional = snapshot.prefix(SERVICE_CIDRS).filter_map(move |(key, entry)| {
         let stored = object::parse(&entry.value).filter(|stored| !object::is_terminating(stored))?;
         let ready = condition::find(items(&stored["status"]["conditions"]), service_cidr::READY)?;
-        let range =
-            service_cidr::ipv4_range(items(&stored["spec"]["cidrs"]).iter().filter_map(Value::as_str))?;
+        let cidrs = items(&stored["spec"]["cidrs"]).iter().filter_map(Value::as_str);
+        let cidr = family.first(&service_cidr::ranges(cidrs))?;
         let unchanged = Some(Compare { key: key.clone(), expect: Condition::Revision(entry.mod_revision) });
-        (ready["status"] == "True" && range != cidr).then_some(ServiceRange { cidr: range, unchanged })
+        (ready["status"] == "True" && Some(cidr) != configured).then_some(ServiceRange { cidr, unchanged })
     });
-    std::iter::once(ServiceRange { cidr, unchanged: None }).chain(additional)
+    configured.map(|cidr| ServiceRange { cidr, unchanged: None }).into_iter().chain(additional)
+}
+
+/// Returns the number of addresses that Services can have: all but the first, and in IPv4 the broadcast address.
+fn host_count(range: IpNet) -> u128 {
+    cidr_core::last_offset(range).saturating_sub(IpFamily::V4.has(range).into())
 }
 
 // === impl ServiceRef ===
@@ -129,12 +142,9 @@ fn release_claims(claims: BTreeSet<String>, txn: &mut Txn) {
 fn claims_of(service: &Value) -> BTreeSet<String> {
     let spec = &service["spec"];
     let key = |bytes: bytes::Bytes| String::from_utf8_lossy(&bytes).into_owned();
-    let addresses = items(&spec["clusterIPs"]).iter().filter_map(Value::as_str);
-    let mut claims: BTreeSet<String> =
-        addresses.filter(|a| is_address(a)).map(|a| key(storage_keys::service_ip(a))).collect();
-    if let Some(address) = spec["clusterIP"].as_str().filter(|a| is_address(a)) {
-        claims.insert(key(storage_keys::service_ip(address)));
-    }
+    let addresses = items(&spec["clusterIPs"]).iter().chain([&spec["clusterIP"]]);
+    let addresses = addresses.filter_map(|address| address.as_str()?.parse().ok());
+    let mut claims: BTreeSet<String> = addresses.map(|address| key(address_claim(address))).collect();
     claims.extend(
         node_ports(spec).chain(health_check_port(spec)).map(|port| key(storage_keys::node_port(port))),
     );
@@ -150,8 +160,9 @@ fn health_check_port(spec: &Value) -> Option<u16> {
     spec["healthCheckNodePort"].as_u64().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
 }
 
-fn is_address(text: &str) -> bool {
-    text.parse::<IpAddr>().is_ok()
+/// Returns the claim key of an address. It has the canonical form, because an IPv6 address has many spellings.
+fn address_claim(address: IpAddr) -> bytes::Bytes {
+    storage_keys::service_ip(&address.to_string())
 }
 
 fn kind(service: &Value) -> &str {
@@ -176,11 +187,18 @@ fn allocate(
     let held = old.map(claims_of).unwrap_or_default();
     let owner = ServiceRef::of(service).to_string();
     let mut claims = ServiceAllocation { call, held, owner, txn, taken: BTreeSet::new(), errors: Vec::new() };
+    let malformed = api::kinds::ip_family_errors(&service["spec"]);
     if kind(service) == "ExternalName" {
         remove_addresses(object::object_field_mut(service, "spec"));
+    } else if !malformed.is_empty() {
+        claims.errors = malformed;
     } else {
-        check_ip_families(&service["spec"], &mut claims.errors);
-        claims.addresses(ids, object::object_field_mut(service, "spec"));
+        let (before, families) = (old.map_or(&Value::Null, |old| &old["spec"]), call.state.config.families());
+        let fields = ip_families::resolve(&service["spec"], before, &families);
+        match fields.and_then(|fields| claims.addresses(ids, fields)) {
+            Ok(fields) => fields.write(object::object_field_mut(service, "spec")),
+            Err(error) => claims.errors.push(error),
+        }
     }
     if needs_node_ports(service) {
         claims.ports(ids, service);
@@ -245,79 +263,72 @@ impl ServiceAllocation<'_, '_> {
         self.taken.insert(text);
     }
 
-    fn addresses(&mut self, ids: &mut IdGenerator<'_>, spec: &mut Map<String, Value>) {
-        let first = || spec.get("clusterIPs").and_then(|ips| ips[0].as_str()).unwrap_or_default();
-        let requested = match spec.get("clusterIP").and_then(Value::as_str).unwrap_or_default() {
-            "" => first().to_owned(),
-            text => text.to_owned(),
-        };
-        let address = match requested.as_str() {
-            "None" => "None".to_owned(),
-            "" => match self.free_address(ids) {
-                Some(address) => address.to_string(),
-                None => {
-                    let why = "failed to allocate a serviceIP: range is full";
-                    return self.errors.push(FieldError::invalid("spec.clusterIPs", json!([]), why));
-                }
-            },
-            text => match self.check_requested_address(text) {
-                Ok(address) => address,
-                Err(why) => {
-                    return self.errors.push(FieldError::invalid(
-                        "spec.clusterIPs",
-                        json!([text]),
-                        why.to_string(),
-                    ));
-                }
-            },
-        };
-        if address != "None" {
+    /// Claims the requested cluster IPs, and allocates one for each other family.
+    fn addresses(
+        &mut self,
+        ids: &mut IdGenerator<'_>,
+        mut fields: FamilyFields,
+    ) -> Result<FamilyFields, FieldError> {
+        if fields.is_headless() {
+            return Ok(fields);
+        }
+        let requested = fields.cluster_ips.clone();
+        for (index, family) in fields.families.iter().copied().enumerate() {
+            let address = match requested.get(index) {
+                Some(text) => self.check_requested_address(text, family),
+                None => self.free_address(ids, family),
+            };
+            let address = address
+                .map_err(|why| FieldError::invalid("spec.clusterIPs", json!(requested), why.to_string()))?;
+            if index >= requested.len() {
+                fields.cluster_ips.push(address.to_string());
+            }
             let before = self.txn.ops.len();
-            self.claim(storage_keys::service_ip(&address));
+            self.claim(address_claim(address));
             if self.txn.ops.len() > before
                 && let Some(owner) = ServiceRef::parse(&self.owner)
             {
-                self.txn.ops.extend(ip_address(&address, &owner, &ids.uid(), self.call.now));
+                self.txn.ops.extend(ip_address(&address.to_string(), &owner, &ids.uid(), self.call.now));
             }
         }
-        spec.insert("clusterIP".into(), address.clone().into());
-        spec.insert("clusterIPs".into(), json!([address]));
-        set_ip_families(spec);
+        Ok(fields)
     }
 
-    fn check_requested_address(&mut self, text: &str) -> Result<String, AddressError> {
-        let address: Ipv4Addr = text.parse().map_err(|_| AddressError::NotIpv4)?;
-        let key = storage_keys::service_ip(text);
+    fn check_requested_address(&mut self, text: &str, family: IpFamily) -> Result<IpAddr, AddressError> {
+        let address = text.parse::<IpAddr>().ok().filter(|address| family.has(*address));
+        let address = address.ok_or(AddressError::WrongFamily(family))?;
+        let key = address_claim(address);
         // A Service keeps its address while the range is being deleted.
         if !self.held.contains(&*String::from_utf8_lossy(&key)) {
-            let is_host = |cidr: Ipv4Net| cidr.network() < address && address < cidr.broadcast();
-            let Some(range) = ranges(self.call).find(|range| is_host(range.cidr)) else {
-                let valid: Vec<String> = ranges(self.call).map(|range| range.cidr.to_string()).collect();
+            let is_host = |cidr| {
+                cidr_core::offset(cidr, address).is_some_and(|at| (1..=host_count(cidr)).contains(&at))
+            };
+            let Some(range) = ranges(self.call, family).find(|range| is_host(range.cidr)) else {
+                let valid: Vec<String> =
+                    ranges(self.call, family).map(|range| range.cidr.to_string()).collect();
                 return Err(AddressError::OutOfRange { address, ranges: valid.join(", ") });
             };
             self.txn.compares.extend(range.unchanged);
         }
-        if self.is_free(&key) { Ok(address.to_string()) } else { Err(AddressError::Allocated { address }) }
+        if self.is_free(&key) { Ok(address) } else { Err(AddressError::Allocated { address }) }
     }
 
     /// Returns a free address of the first range that has one.
-    fn free_address(&mut self, ids: &mut IdGenerator<'_>) -> Option<Ipv4Addr> {
-        let (address, range) =
-            ranges(self.call).find_map(|range| Some((self.free_address_in(range.cidr, ids)?, range)))?;
+    fn free_address(&mut self, ids: &mut IdGenerator<'_>, family: IpFamily) -> Result<IpAddr, AddressError> {
+        let found =
+            ranges(self.call, family).find_map(|range| Some((self.free_address_in(range.cidr, ids)?, range)));
+        let (address, range) = found.ok_or(AddressError::Full)?;
         self.txn.compares.extend(range.unchanged);
-        Some(address)
+        Ok(address)
     }
 
     /// Returns a free address. The lower part of the range is used last, because users choose their addresses
     /// there.
-    fn free_address_in(&self, range: Ipv4Net, ids: &mut IdGenerator<'_>) -> Option<Ipv4Addr> {
-        let hosts = range.hosts();
-        let usable = hosts.count();
+    fn free_address_in(&self, range: IpNet, ids: &mut IdGenerator<'_>) -> Option<IpAddr> {
+        let usable = host_count(range).min(MAX_CANDIDATES as u128) as usize;
         let lower = (usable / 16).clamp(16, 256).min(usable);
         let free = |index: usize| {
-            let mut hosts = hosts;
-            let address = hosts.nth(index)?;
-            self.is_free(&storage_keys::service_ip(&address.to_string())).then_some(address)
+            cidr_core::nth(range, index as u128 + 1).filter(|address| self.is_free(&address_claim(*address)))
         };
         (0..RANDOM_TRIES)
             .filter(|_| lower < usable)
@@ -413,44 +424,14 @@ impl ServiceAllocation<'_, '_> {
 /// Returns the operation that creates the IPAddress of a service.
 pub(crate) fn ip_address(address: &str, owner: &ServiceRef<'_>, uid: &str, now: Timestamp) -> Option<Op> {
     let resource = ResourceRegistry::builtin().by_type("networking.k8s.io/v1", "IPAddress")?;
+    let family = IpFamily::of(address.parse::<IpAddr>().ok()?);
     let object = serde_json::json!({
         "metadata": {"name": address, "labels": {
-            "ipaddress.kubernetes.io/ip-family": "IPv4",
+            "ipaddress.kubernetes.io/ip-family": family.name(),
             "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
         }},
         "spec": {"parentRef":
             {"resource": "services", "namespace": owner.namespace, "name": owner.name}},
     });
     Some(system_objects::put_object(resource, object, uid, now))
-}
-
-/// Checks that a service needs only IPv4. A headless service without a selector may have any family.
-fn check_ip_families(spec: &Value, errors: &mut Vec<FieldError>) {
-    if spec["clusterIP"] == "None" && spec["selector"].is_null() {
-        return;
-    }
-    if spec["ipFamilyPolicy"] == "RequireDualStack" {
-        let detail = "this cluster is not configured for dual-stack services";
-        errors.push(FieldError::invalid("spec.ipFamilyPolicy", "RequireDualStack", detail));
-    }
-    if let Some((at, family)) =
-        items(&spec["ipFamilies"]).iter().enumerate().find(|(_, family)| *family != "IPv4")
-    {
-        errors.push(FieldError::invalid(
-            format!("spec.ipFamilies[{at}]"),
-            family.clone(),
-            "not configured on this cluster",
-        ));
-    }
-}
-
-/// Sets the dual-stack fields. The cluster has only one IP family.
-fn set_ip_families(spec: &mut Map<String, Value>) {
-    let policy = spec.get("ipFamilyPolicy").and_then(Value::as_str).unwrap_or_default();
-    if policy.is_empty() {
-        spec.insert("ipFamilyPolicy".into(), "SingleStack".into());
-    }
-    if spec.get("ipFamilies").is_none_or(|families| items(families).is_empty()) {
-        spec.insert("ipFamilies".into(), json!(["IPv4"]));
-    }
 }

@@ -173,6 +173,16 @@ fn services_allocate_addresses_and_ports() {
 }
 
 #[test]
+fn services_get_addresses_of_both_families() {
+    harness::check_with_cidrs(&["10.96.0.0/16", "fd00::/48"], include_str!("fixtures/dual_stack.txt"));
+}
+
+#[test]
+fn cluster_can_have_only_ipv6() {
+    harness::check_with_cidrs(&["fd00::/126"], include_str!("fixtures/ipv6.txt"));
+}
+
+#[test]
 fn writes_of_former_leaders_are_rejected() {
     check(include_str!("fixtures/fencing.txt"));
 }

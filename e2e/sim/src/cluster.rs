@@ -224,7 +224,7 @@ impl Environment for SimCluster {
 fn api_server_config() -> Option<ApiServerConfig> {
     let mut config = ApiServerConfig::new(vec![SigningKey::from_seed(&[7; 32]).ok()?]);
     // Small ranges, so that addresses and ports are reused often.
-    config.service_cidr = "10.96.0.0/26".parse().ok()?;
+    config.service_cidrs = vec!["10.96.0.0/26".parse().ok()?];
     config.node_ports = (30000, 30007);
     config.event_ttl = jiff::SignedDuration::from_secs(60);
     config.component_roles = controller_core::registry::roles();

@@ -97,6 +97,12 @@ fn validate(object: &Value, errors: &mut ErrorList) {
             errors.invalid(&networks.index(index), network.clone(), NOT_A_CIDR);
         }
     }
+    let cidrs = list(&object["spec"]["podCIDRs"]);
+    let ipv6 = cidrs.iter().filter(|network| text(network).contains(':')).count();
+    if ipv6 > 1 || cidrs.len() - ipv6 > 1 {
+        let detail = "may specify no more than one CIDR for each IP family";
+        errors.invalid(&networks, object["spec"]["podCIDRs"].clone(), detail);
+    }
     let status = FieldPath::root("status");
     for field in ["capacity", "allocatable"] {
         scheduling::check_quantities(&object["status"][field], &status.field(field), errors);

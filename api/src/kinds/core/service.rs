@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use crate::kinds::prelude::*;
 
 mod allocated_fields;
+mod ip_families;
 mod load_balancer;
+
+pub use ip_families::ip_family_errors;
 
 pub const KIND: Kind = Kind {
     names: Names {
@@ -162,9 +165,8 @@ fn validate(object: &Value, errors: &mut ErrorList) {
         let detail = format!("may not be set to 'None' for {} services", text(&spec["type"]));
         errors.invalid(&root.field("clusterIPs").index(0), "None", detail);
     }
-    let ips = root.field("clusterIPs");
-    for (index, ip) in list(&spec["clusterIPs"]).iter().enumerate().filter(|(_, ip)| text(ip) != "None") {
-        pod_spec::check_ip(ip, &ips.index(index), errors);
+    if !external {
+        ip_families::validate(spec, &root, errors);
     }
     let ips = root.field("externalIPs");
     for (index, ip) in list(&spec["externalIPs"]).iter().enumerate() {

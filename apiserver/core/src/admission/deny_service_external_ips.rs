@@ -4,7 +4,7 @@
 //! cluster's traffic to any address (CVE-2020-8554).
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::plugin::prelude::*;
 
@@ -13,15 +13,15 @@ pub const PLUGIN: Plugin =
 
 fn validate(admission: &mut Admission<'_>, service: &Value) -> PlanResult<()> {
     let networks = &admission.call.state.config.allowed_external_ips;
-    let is_allowed = |ip: &str| {
-        ip.parse::<Ipv4Addr>().is_ok_and(|ip| networks.iter().any(|network| network.contains(&ip)))
-    };
+    let is_allowed =
+        |ip: &str| ip.parse::<IpAddr>().is_ok_and(|ip| networks.iter().any(|network| network.contains(&ip)));
     match external_ips(service).difference(&external_ips(admission.attributes.old)).find(|ip| !is_allowed(ip))
     {
         None => Ok(()),
         Some(ip) => {
+            let prefix = if ip.contains(':') { 128 } else { 32 };
             let why = format!(
-                "Use of external IPs is denied by admission control; use the type LoadBalancer, or start the servers with --allow-external-ips {ip}/32"
+                "Use of external IPs is denied by admission control; use the type LoadBalancer, or start the servers with --allow-external-ips {ip}/{prefix}"
             );
             Err(admission.forbidden(service, why))
         }

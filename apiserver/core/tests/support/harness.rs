@@ -42,7 +42,12 @@ struct Cluster {
 
 /// Runs a fixture on a new cluster.
 pub fn check(fixture: &str) {
-    let mut cluster = Cluster::new();
+    check_with_cidrs(&["10.96.0.0/16"], fixture);
+}
+
+/// Runs a fixture in a cluster with these service CIDRs.
+pub fn check_with_cidrs(cidrs: &[&str], fixture: &str) {
+    let mut cluster = Cluster::new(cidrs);
     for (number, line) in fixture.lines().enumerate() {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
@@ -63,10 +68,12 @@ pub fn check(fixture: &str) {
 // === impl Cluster ===
 
 impl Cluster {
-    fn new() -> Cluster {
+    fn new(cidrs: &[&str]) -> Cluster {
         let key = SigningKey::from_seed(&[7; 32]).expect("key");
         let mut config = ApiServerConfig::new(vec![key]);
         config.advertise = vec![("10.89.0.1".parse().expect("address"), 6443)];
+        config.service_cidrs = cidrs.iter().map(|cidr| cidr.parse().expect("CIDR")).collect();
+        config.advertise.extend(cidrs[0].contains(':').then(|| ("fd89::1".parse().expect("address"), 6443)));
         config.default_unreachable_toleration_seconds = 240;
         let rules = &[Rule { group: "apps", resources: &["deployments"], verbs: READ }];
         config.component_roles = vec![ComponentRole { service_account: "deployment-controller", rules }];
@@ -100,7 +107,13 @@ impl Cluster {
             let mut txns =
                 bootstrap::bootstrap_txns(self.machine.snapshot(), &self.config, self.now, &mut ids);
             let servers = &self.config.advertise;
-            txns.extend(bootstrap::endpoints(self.machine.snapshot(), servers, self.now, &mut ids));
+            txns.extend(bootstrap::endpoints(
+                self.machine.snapshot(),
+                &self.config,
+                servers,
+                self.now,
+                &mut ids,
+            ));
             assert!(round == 0 || txns.is_empty(), "bootstrap_txns is not idempotent: {txns:?}");
             for txn in txns {
                 self.commit(&txn);

@@ -25,13 +25,16 @@ pub fn restore_allocated(map: &mut JsonObject, before: &JsonObject) {
     let Some(Value::Object(new)) = map.get_mut("spec") else { return };
     if needs_cluster_ip(new) && needs_cluster_ip(old) {
         if text_in(new, "clusterIP").is_empty() {
-            let no_cluster_ips = !new.contains_key("clusterIPs");
             copy(new, old, "clusterIP");
-            if no_cluster_ips || text_in(new, "clusterIP").is_empty() {
+        }
+        let has_ips = new.get("clusterIPs").is_some_and(|ips| !list(ips).is_empty());
+        if text_in(new, "clusterIP") == text_in(old, "clusterIP") {
+            if !has_ips {
                 copy(new, old, "clusterIPs");
             }
-        } else if !new.contains_key("clusterIPs") && text_in(new, "clusterIP") == text_in(old, "clusterIP") {
-            copy(new, old, "clusterIPs");
+        } else if new.get("clusterIPs") == old.get("clusterIPs") {
+            // The client knows only the singular field.
+            new.remove("clusterIPs");
         }
         for name in ["ipFamilies", "ipFamilyPolicy"] {
             if !new.contains_key(name) {
