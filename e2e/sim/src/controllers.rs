@@ -58,7 +58,7 @@ struct ControllerContext {
 pub fn start(caches: &ApiClient, clock: &Rc<Clock>, process_id: ProcessId) -> Rc<SimControllerManager> {
     let sim = caches.cluster.sim.clone();
     let settings = ControllerSettings {
-        cluster_cidr: CidrSet::new("10.200.0.0/16", 24).ok(),
+        cluster_cidrs: CidrSet::new("10.200.0.0/16", 24).into_iter().collect(),
         root_ca: "a certificate".into(),
         ..ControllerSettings::default()
     };

@@ -21,8 +21,9 @@ pub struct ControllerSettings {
     pub node_lifecycle: NodeLifecycleOptions,
     /// Settings of the load balancer controller.
     pub load_balancer: LoadBalancerOptions,
-    /// CIDR to allocate the nodes' pod CIDRs from. `None` if another component does that.
-    pub cluster_cidr: Option<CidrSet>,
+    /// CIDRs to allocate the nodes' pod CIDRs from: one for each IP family, the primary one first. Empty if another
+    /// component does that.
+    pub cluster_cidrs: Vec<CidrSet>,
     /// CA certificate (PEM) to publish in every namespace. Empty: do not publish.
     pub root_ca: String,
     /// CA for the built-in signers of CertificateSigningRequests. `None` if this process has none.
@@ -36,7 +37,7 @@ impl Default for ControllerSettings {
         ControllerSettings {
             node_lifecycle: NodeLifecycleOptions::default(),
             load_balancer: LoadBalancerOptions::default(),
-            cluster_cidr: None,
+            cluster_cidrs: Vec::new(),
             root_ca: String::new(),
             certificate_issuer: None,
             terminated_pod_gc_threshold: 12_500,

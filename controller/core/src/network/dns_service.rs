@@ -1,11 +1,15 @@
 //! Creates the Service `kube-system/kube-dns`, by whose name programs such as nginx find the cluster DNS.
 //!
-//! It has no selector and no endpoints: each node answers on its address itself.
+//! It has no selector and no endpoints: each node answers on its addresses itself.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use api::rbac::Rule;
+use api::component::service_cidr::{DEFAULT_NAME, dns_address};
+use api::rbac::{READ, Rule};
+use api_typed::service::cluster_ips;
+use api_typed::service_cidr::ranges;
 use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use serde_json::json;
 
 use crate::framework::cache::{Cache, Key};
@@ -15,34 +19,36 @@ use crate::framework::watches::Watches;
 
 const NAMESPACE: &str = "kube-system";
 const SERVICE: &str = "kube-dns";
-/// Distance from the first address of the service CIDR to the tenth, on which nodes serve DNS, as with kubeadm.
-const ADDRESS_OFFSET: u32 = 9;
 
 /// Controller of the Service. It has one key.
 pub struct DnsServiceController;
 
 impl Controller for DnsServiceController {
     const NAME: &'static str = "dns-service-controller";
-    const RULES: &'static [Rule] =
-        &[Rule { group: "", resources: &["services"], verbs: &["create", "get", "list", "watch"] }];
+    const RULES: &'static [Rule] = &[
+        Rule { group: "", resources: &["services"], verbs: &["create", "get", "list", "watch"] },
+        Rule { group: "networking.k8s.io", resources: &["servicecidrs"], verbs: READ },
+    ];
 
     fn watches(w: &mut impl Watches<Self>) {
         w.maps::<Service>(|_, _| vec![Key::cluster(SERVICE)])
-            .when(|change| change.is_created() || change.is_deleted());
+            .when(|change| {
+                change.is_created() || change.is_deleted() || change.differs(|it| cluster_ips(it).count())
+            })
+            .maps::<ServiceCIDR>(|_, _| vec![Key::cluster(SERVICE)]);
     }
 
     fn reconcile(&self, cache: &Cache, _: &Key, _: &mut Context) -> Plan {
         let mut plan = Plan::default();
-        // The Service of the API server has the first address of the service CIDR.
-        let first = cache.named::<Service>("default", "kubernetes").and_then(|service| cluster_ip(service));
-        let address =
-            first.and_then(|first| first.to_bits().checked_add(ADDRESS_OFFSET)).map(Ipv4Addr::from_bits);
-        let Some(address) = address else { return plan };
+        let default = cache.get::<ServiceCIDR>(&Key::cluster(DEFAULT_NAME));
+        let addresses: Vec<IpAddr> =
+            default.into_iter().flat_map(|it| ranges(it)).filter_map(dns_address).collect();
+        let Some(primary) = addresses.first() else { return plan };
         let mut warn = |service: &Service, message: String| {
             plan.events.push(EventInfo::warning(&InvolvedObject::of(service), "DNSAddressConflict", message));
         };
         if let Some(service) = cache.named::<Service>(NAMESPACE, SERVICE) {
-            if cluster_ip(service) != Some(address) {
+            if let Some(address) = addresses.iter().find(|ip| !cluster_ips(service).any(|own| own == **ip)) {
                 warn(
                     service,
                     format!(
@@ -50,16 +56,21 @@ impl Controller for DnsServiceController {
                     ),
                 );
             }
-        } else if let Some(holder) = cache.all::<Service>().find(|it| cluster_ip(it) == Some(address)) {
+        } else if let Some((holder, address)) = cache
+            .all::<Service>()
+            .find_map(|it| Some((it, cluster_ips(it).find(|ip| addresses.contains(ip))?)))
+        {
             let message = format!(
                 "{address} is the address of the cluster DNS; delete this Service, so that {NAMESPACE}/{SERVICE} can be created"
             );
             warn(holder, message);
         } else {
             let port = |name: &str, protocol: &str| json!({"name": name, "protocol": protocol, "port": 53});
+            let policy = if addresses.len() > 1 { "RequireDualStack" } else { "SingleStack" };
             let service = json!({
                 "metadata": {"name": SERVICE, "namespace": NAMESPACE, "labels": {"k8s-app": SERVICE}},
-                "spec": {"clusterIP": address, "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]},
+                "spec": {"clusterIP": primary, "clusterIPs": addresses, "ipFamilyPolicy": policy,
+                    "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]},
             });
             plan.push_sequential(create::<Service>(Some(NAMESPACE), service).ignore_missing_or_existing());
         }
@@ -67,41 +78,36 @@ impl Controller for DnsServiceController {
     }
 }
 
-fn cluster_ip(service: &Service) -> Option<Ipv4Addr> {
-    service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fake_cluster::FakeCluster;
 
-    #[test]
-    fn service_is_created_when_its_address_is_free() {
+    /// Returns a dual-stack cluster with one Service.
+    fn cluster(namespace: &str, name: &str, address: &str) -> FakeCluster {
         let mut cluster = FakeCluster::new(1, &[DnsServiceController::NAME]);
-        for (name, address) in [("other", "10.96.0.10"), ("kubernetes", "10.96.0.1")] {
-            let metadata = json!({"namespace": "default", "name": name});
-            cluster.put("services", json!({"metadata": metadata, "spec": {"clusterIP": address}}));
-        }
+        let metadata = json!({"namespace": namespace, "name": name});
+        cluster.put("services", json!({"metadata": metadata, "spec": {"clusterIP": address}}));
+        let spec = json!({"cidrs": ["10.96.0.0/16", "fd00::/112"]});
+        cluster.put("servicecidrs", json!({"metadata": {"name": DEFAULT_NAME}, "spec": spec}));
         cluster.settle();
+        cluster
+    }
+
+    #[test]
+    fn service_is_created_when_its_addresses_are_free() {
+        let mut cluster = cluster("default", "other", "fd00::a");
         assert!(!cluster.names("services").contains(SERVICE));
-        assert!(cluster.events.iter().any(|event| event.starts_with("DNSAddressConflict: 10.96.0.10 is")));
+        assert!(cluster.events.iter().any(|event| event.starts_with("DNSAddressConflict: fd00::a is")));
         cluster.delete("services", "other");
         cluster.settle();
-        assert_eq!(cluster.names("services"), "kubernetes kube-dns");
-        assert_eq!(cluster.list("services")[1]["spec"]["clusterIP"], "10.96.0.10");
+        assert_eq!(cluster.names("services"), SERVICE);
+        assert_eq!(cluster.list("services")[0]["spec"]["clusterIPs"], json!(["10.96.0.10", "fd00::a"]));
     }
 
     #[test]
     fn service_with_another_address_is_reported() {
-        let mut cluster = FakeCluster::new(1, &[DnsServiceController::NAME]);
-        for (namespace, name, address) in
-            [(NAMESPACE, SERVICE, "10.96.7.7"), ("default", "kubernetes", "10.96.0.1")]
-        {
-            let metadata = json!({"namespace": namespace, "name": name});
-            cluster.put("services", json!({"metadata": metadata, "spec": {"clusterIP": address}}));
-        }
-        cluster.settle();
+        let cluster = cluster(NAMESPACE, SERVICE, "10.96.7.7");
         assert!(cluster.events.iter().any(|event| event.contains("has the address 10.96.0.10")));
     }
 }

@@ -1,4 +1,4 @@
-//! Load balancer controller: gives each Service of type LoadBalancer the addresses of the nodes, or one of a pool.
+//! Load balancer controller: gives each Service of type LoadBalancer the addresses of the nodes, or of a pool.
 //!
 //! It only writes the status. The service proxies bind the ports and announce the addresses.
 
@@ -17,6 +17,7 @@ use api_typed::load_balancer::{
     ready_condition,
 };
 use api_typed::object::Object as _;
+use cidr_core::IpFamily;
 use gateway_core::ownership::{PORT_CONDITION_PREFIX, port_condition};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, PortStatus, Service};
@@ -68,7 +69,11 @@ impl Controller for LoadBalancerController {
             .maps::<Service>(Self::service_changed)
             .when(is_relevant)
             .maps::<Node>(|_, change| services(&change.cache, is_load_balancer))
-            .when(|change| change.differs(|node| (public_addresses::offered(node), host_address(node))))
+            .when(|change| {
+                change.differs(|node| {
+                    (public_addresses::offered(node), IpFamily::ALL.map(|family| host_address(node, family)))
+                })
+            })
             .reads::<Ingress>()
             .reads::<IngressClass>()
             .maps::<EndpointSlice>(|_, change| {
@@ -202,7 +207,10 @@ fn condition(service: &Service, assignment: &Assignment, now: Timestamp) -> Cond
     let (status, reason, message) = match (problems.is_empty(), assignment.addresses.is_empty()) {
         (true, _) => ("True", "Assigned", "The Service has its addresses and ports".to_owned()),
         (false, true) => ("False", "Pending", format!("No address: {}", problems.join(". Also, "))),
-        (false, false) => ("False", "PortsUnavailable", format!("Incomplete: {}", problems.join(". Also, "))),
+        (false, false) => {
+            let reason = if assignment.lacks_address { "AddressUnavailable" } else { "PortsUnavailable" };
+            ("False", reason, format!("Incomplete: {}", problems.join(". Also, ")))
+        }
     };
     condition::standard(READY_CONDITION, status, reason, message).replacing(ready_condition(service), now)
 }

@@ -1,4 +1,4 @@
-//! Node IPAM controller: allocates a pod CIDR to each node.
+//! Node IPAM controller: allocates a pod CIDR of each IP family to each node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,9 +17,9 @@ use crate::framework::watches::{Change, Watches};
 
 /// Node IPAM controller.
 pub struct NodeIpamController {
-    /// Allocates under its own lock, because two nodes must not get the same subnet from an old snapshot. `None` if
-    /// another component allocates the subnets.
-    allocator: ControllerState<Option<CidrAllocator>>,
+    /// Allocates under its own lock, because two nodes must not get the same subnet from an old snapshot. One for
+    /// each IP family; empty if another component allocates the subnets.
+    allocators: ControllerState<Vec<CidrAllocator>>,
 }
 
 /// Subnets of the nodes. Each range contains the indexes of the subnets that a node's CIDR covers.
@@ -42,30 +42,27 @@ impl Controller for NodeIpamController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<Node>()
             .when(|change| {
-                change.new.is_some_and(|new| pod_cidr(new).is_none())
-                    || change.new.is_some() && change.differs(|node| pod_cidr(node))
+                change.new.is_some_and(|new| pod_cidrs(new).is_empty())
+                    || change.new.is_some() && change.differs(pod_cidrs)
             })
             .maps::<Node>(Self::node_changed);
     }
 
     fn reconcile(&self, cache: &Cache, key: &Key, _: &mut Context) -> Plan {
-        match (cache.get::<Node>(key), &mut *self.allocator.lock()) {
-            (Some(node), Some(allocator)) => reconcile(node, allocator),
-            _ => Plan::default(),
-        }
+        cache.get::<Node>(key).map_or_else(Plan::default, |node| reconcile(node, &mut self.allocators.lock()))
     }
 }
 
 impl NodeIpamController {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        let allocator = settings.cluster_cidr.clone().map(CidrAllocator::new);
-        Self { allocator: ControllerState::new(allocator) }
+        let allocators = settings.cluster_cidrs.iter().cloned().map(CidrAllocator::new).collect();
+        Self { allocators: ControllerState::new(allocators) }
     }
 
     /// Updates the allocations.
     fn node_changed(&self, change: &Change<Node>) -> Vec<Key> {
-        if let Some(allocator) = &mut *self.allocator.lock() {
+        for allocator in self.allocators.lock().iter_mut() {
             match change.new {
                 Some(node) => allocator.observe(node),
                 None => allocator.forget(change.object.name()),
@@ -85,8 +82,11 @@ impl CidrAllocator {
 
     /// Records the subnet of an existing node. A CIDR outside the cluster CIDR is ignored.
     fn observe(&mut self, node: &Node) {
-        let Some(cidr) = pod_cidr(node) else { return };
-        let indexes = self.cidr_set.indexes_of(cidr);
+        let cidrs = pod_cidrs(node);
+        if cidrs.is_empty() {
+            return;
+        }
+        let indexes = cidrs.iter().find_map(|cidr| self.cidr_set.indexes_of(cidr));
         if self.by_node.get(node.name()) != indexes.as_ref() {
             self.forget(node.name());
             if let Some(indexes) = indexes {
@@ -139,25 +139,40 @@ impl CidrAllocator {
     }
 }
 
-/// Returns the pod CIDR of a node.
-fn pod_cidr(node: &Node) -> Option<&str> {
-    let spec = node.spec.as_ref()?;
-    let first = spec.pod_cidrs.as_ref().and_then(|cidrs| cidrs.first());
-    spec.pod_cidr.as_ref().or(first).map(String::as_str).filter(|cidr| !cidr.is_empty())
+/// Returns the pod CIDRs of a node.
+fn pod_cidrs(node: &Node) -> &[String] {
+    let Some(spec) = &node.spec else { return &[] };
+    let single = spec.pod_cidr.as_ref().filter(|cidr| !cidr.is_empty());
+    spec.pod_cidrs
+        .as_deref()
+        .filter(|cidrs| !cidrs.is_empty())
+        .or(single.map(std::slice::from_ref))
+        .unwrap_or_default()
 }
 
-/// Reconciles a node: allocates a pod CIDR if it has none.
+/// Returns why a node cannot use its pod CIDRs, which must have the order of the cluster CIDRs.
+fn conflict(node: &Node, allocators: &[CidrAllocator]) -> Option<String> {
+    let cidrs = pod_cidrs(node);
+    let conflict = allocators.iter().zip(cidrs).find_map(|(allocator, cidr)| allocator.conflict(node, cidr));
+    let is_incomplete = cidrs.len() != allocators.len();
+    conflict.or_else(|| {
+        is_incomplete.then(|| "a node needs exactly one for each IP family of the cluster".to_owned())
+    })
+}
+
+/// Reconciles a node: allocates pod CIDRs if it has none.
 ///
 /// A CIDR that somebody else has set is never changed, because the API does not allow it. If it is not the node's own,
 /// an event says so.
-fn reconcile(node: &Node, allocator: &mut CidrAllocator) -> Plan {
+fn reconcile(node: &Node, allocators: &mut [CidrAllocator]) -> Plan {
     let mut plan = Plan::default();
-    if node.is_terminating() {
+    if node.is_terminating() || allocators.is_empty() {
         return plan;
     }
     let subject = InvolvedObject::of(node);
-    if let Some(cidr) = pod_cidr(node) {
-        if let Some(conflict) = allocator.conflict(node, cidr) {
+    if !pod_cidrs(node).is_empty() {
+        if let Some(conflict) = conflict(node, allocators) {
+            let cidr = pod_cidrs(node).join(",");
             let message = format!(
                 "Pod CIDR {cidr} cannot be used: {conflict}. Delete the Node object and restart its agent to get another one"
             );
@@ -166,9 +181,10 @@ fn reconcile(node: &Node, allocator: &mut CidrAllocator) -> Plan {
         }
         return plan;
     }
-    match allocator.reserve(node.name()) {
-        Some(subnet) => {
-            let body = json!({"spec": {"podCIDR": subnet, "podCIDRs": [subnet]}});
+    let subnets: Option<Vec<String>> = allocators.iter_mut().map(|it| it.reserve(node.name())).collect();
+    match subnets {
+        Some(subnets) => {
+            let body = json!({"spec": {"podCIDR": subnets.first(), "podCIDRs": subnets}});
             let message = format!("Node {} status is now: CIDRAssignmentFailed", node.name());
             let failed = EventInfo::normal(&subject, "CIDRAssignmentFailed", message);
             plan.push_sequential(
@@ -186,7 +202,10 @@ fn reconcile(node: &Node, allocator: &mut CidrAllocator) -> Plan {
 
 #[cfg(test)]
 mod tests {
+    use std::slice::from_mut;
+
     use super::*;
+    use crate::fake_cluster::FakeCluster;
 
     fn node(node_name: &str, subnet: Option<&str>) -> Node {
         let mut node = Node::default();
@@ -204,8 +223,8 @@ mod tests {
         assert_eq!(allocator.reserve("c").as_deref(), Some("10.244.2.0/24"));
         allocator.forget("a");
         assert_eq!(allocator.reserve("d").as_deref(), Some("10.244.0.0/24"));
-        assert!(reconcile(&node("e", Some("10.244.9.0/24")), &mut allocator).is_empty());
-        assert!(!reconcile(&node("e", None), &mut allocator).is_empty());
+        assert!(reconcile(&node("e", Some("10.244.9.0/24")), from_mut(&mut allocator)).is_empty());
+        assert!(!reconcile(&node("e", None), from_mut(&mut allocator)).is_empty());
     }
 
     #[test]
@@ -214,7 +233,7 @@ mod tests {
         let check = |allocator: &mut CidrAllocator, name: &str, cidr: &str, expected: Option<&str>| {
             let node = node(name, Some(cidr));
             allocator.observe(&node);
-            let plan = reconcile(&node, allocator);
+            let plan = reconcile(&node, from_mut(allocator));
             assert!(plan.is_empty());
             let message = plan.events.first().map(|event| event.message.as_str());
             match expected {
@@ -241,10 +260,28 @@ mod tests {
     }
 
     #[test]
+    fn node_gets_a_subnet_of_each_family() {
+        let sets =
+            [("fd00::/56", 64), ("10.244.0.0/16", 24)].map(|(cidr, size)| CidrSet::new(cidr, size).unwrap());
+        let settings = ControllerSettings { cluster_cidrs: sets.into(), ..ControllerSettings::default() };
+        let mut cluster = FakeCluster::with(&settings, 1, &[NodeIpamController::NAME]);
+        cluster.put("nodes", json!({"metadata": {"name": "a"}}));
+        cluster.settle();
+        cluster.restart();
+        cluster.put("nodes", json!({"metadata": {"name": "b"}}));
+        cluster.put("nodes", json!({"metadata": {"name": "c"}, "spec": {"podCIDR": "fd00:0:0:9::/64"}}));
+        cluster.settle();
+        let expected =
+            json!({"podCIDR": "fd00:0:0:1::/64", "podCIDRs": ["fd00:0:0:1::/64", "10.244.1.0/24"]});
+        assert_eq!(cluster.get("nodes", "b")["spec"], expected);
+        assert!(cluster.events.iter().any(|event| event.contains("one for each IP family")));
+    }
+
+    #[test]
     fn exhausted_cidr_records_an_event() {
         let mut allocator = CidrAllocator::new(CidrSet::new("10.0.0.0/24", 25).unwrap());
         assert!(allocator.reserve("a").is_some() && allocator.reserve("b").is_some());
-        let plan = reconcile(&node("c", None), &mut allocator);
+        let plan = reconcile(&node("c", None), from_mut(&mut allocator));
         assert!(plan.is_empty());
         assert_eq!(plan.events[0].reason, "CIDRNotAvailable");
     }

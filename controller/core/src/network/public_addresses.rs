@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use api_typed::load_balancer::{is_excluded, overlay_address};
 use api_typed::node::is_node_ready;
+use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::Node;
 
 /// Returns the type and value of each IP address of a node outside the overlay network. Empty unless the node is ready and
@@ -13,9 +14,9 @@ pub fn offered(node: &Node) -> Vec<(&str, IpAddr)> {
     let addresses = status.into_iter().flat_map(|status| status.addresses.iter().flatten());
     let (all, overlay) = (
         addresses.filter_map(|it| Some((it.type_.as_str(), it.address.parse().ok()?))),
-        overlay_address(node),
+        IpFamily::ALL.map(|family| overlay_address(node, family)),
     );
-    all.filter(|(_, ip)| Some(*ip) != overlay.map(IpAddr::V4)).collect()
+    all.filter(|(_, ip)| !overlay.contains(&Some(*ip))).collect()
 }
 
 /// Returns the addresses that clients should use, IPv4 first. If a node has an `ExternalIP` of a family, no `InternalIP`

@@ -1,14 +1,15 @@
 //! ServiceCIDR controller: accepts additional ranges for cluster IPs, and keeps a deleted range as long as Services
 //! need it (KEP-1880).
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use api::component::service_cidr::{DEFAULT_NAME, FINALIZER, READY, READY_MESSAGE, TERMINATING};
 use api::rbac::{READ, Rule};
 use api_typed::condition::{self, Condition as _};
 use api_typed::object::Object as _;
-use api_typed::service_cidr::{ipv4_range, needs_range, ready_condition, served_range};
-use ipnet::Ipv4Net;
+use api_typed::service::cluster_ips;
+use api_typed::service_cidr::{needs_range, ranges, ready_condition, served_ranges};
+use cidr_core::{IpNet, overlap};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Service};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
@@ -27,17 +28,20 @@ const DELETION_GRACE: i64 = 10;
 /// Name of the Endpoints in the namespace `default` that list the API servers.
 const API_SERVERS: &str = "kubernetes";
 /// Addresses with a special meaning on every host: unspecified, loopback, link-local, multicast and broadcast.
-const RESERVED: [Ipv4Net; 5] = [
-    Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8),
-    Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
-    Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16),
-    Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4),
-    Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32),
+const RESERVED: [IpNet; 8] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8),
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0)), 16),
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4),
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::BROADCAST), 32),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 16),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8),
 ];
 
 /// Controller of the condition `Ready` and of the finalizer of ServiceCIDRs.
 pub struct ServiceCidrController {
-    pods: Option<CidrSet>,
+    pods: Vec<CidrSet>,
 }
 
 impl Controller for ServiceCidrController {
@@ -55,7 +59,7 @@ impl Controller for ServiceCidrController {
     fn watches(w: &mut impl Watches<Self>) {
         w.reconciles::<ServiceCIDR>()
             .maps::<Service>(|_, change| waiting(&change.cache))
-            .when(|change| change.differs(cluster_ip))
+            .when(|change| change.differs(|service| cluster_ips(service).collect::<Vec<_>>()))
             .maps::<Endpoints>(|_, change| waiting(&change.cache))
             .when(|change| change.object.name() == API_SERVERS)
             .maps::<Node>(|_, change| waiting(&change.cache))
@@ -79,7 +83,7 @@ impl Controller for ServiceCidrController {
 impl ServiceCidrController {
     /// Creates the controller.
     pub fn new(settings: &ControllerSettings) -> Self {
-        Self { pods: settings.cluster_cidr.clone() }
+        Self { pods: settings.cluster_cidrs.clone() }
     }
 
     /// Returns the condition of a range that is not ready yet. Nodes refuse connections to unused addresses of a ready
@@ -87,46 +91,45 @@ impl ServiceCidrController {
     /// that the range was deleted.
     fn readiness(&self, cache: &Cache, cidr: &ServiceCIDR) -> Condition {
         let refused = |reason: &str, message: String| condition::standard(READY, "False", reason, message);
-        let Some(range) = ipv4_range(cidr) else {
+        let mut used = ranges(cidr);
+        used.retain(|range| self.pods.is_empty() || self.pods.iter().any(|pods| pods.family().has(*range)));
+        if let ([], [pods]) = (used.as_slice(), self.pods.as_slice()) {
+            let family = pods.family();
             return refused(
                 "UnsupportedIPFamily",
-                "Services only have IPv4 addresses; use an IPv4 range".to_owned(),
-            );
-        };
-        if self.pods.as_ref().is_some_and(|pods| pods.overlaps(range.into())) {
-            return refused(
-                "Overlap",
-                format!("{range} overlaps the pod CIDR of the cluster; use another range"),
+                format!("Services only have {family} addresses; use an {family} range"),
             );
         }
-        if let Some(reserved) = RESERVED.iter().find(|it| it.contains(&range) || range.contains(*it)) {
-            return refused(
-                "Overlap",
-                format!("{range} overlaps the reserved range {reserved}; use another range"),
-            );
-        }
-        if let Some(server) = api_servers(cache).into_iter().find(|address| range.contains(address)) {
-            return refused(
-                "Overlap",
-                format!("{range} contains the API server {server}; use another range"),
-            );
-        }
-        match cache.all::<Node>().find(|node| addresses(node).any(|address| range.contains(&address))) {
-            Some(node) => refused(
-                "Overlap",
-                format!("{range} contains an address of node {}; use another range", node.name()),
-            ),
+        match used.into_iter().find_map(|range| self.conflict(cache, range)) {
+            Some(conflict) => refused("Overlap", format!("{conflict}; use another range")),
             None => condition::standard(READY, "True", READY, READY_MESSAGE.to_owned()),
         }
+    }
+
+    /// Returns what else uses addresses of a range.
+    fn conflict(&self, cache: &Cache, range: IpNet) -> Option<String> {
+        if self.pods.iter().any(|pods| pods.overlaps(range)) {
+            return Some(format!("{range} overlaps the pod CIDR of the cluster"));
+        }
+        if let Some(reserved) = RESERVED.iter().find(|reserved| overlap(**reserved, range)) {
+            return Some(format!("{range} overlaps the reserved range {reserved}"));
+        }
+        if let Some(server) = api_servers(cache).into_iter().find(|address| range.contains(address)) {
+            return Some(format!("{range} contains the API server {server}"));
+        }
+        let node =
+            cache.all::<Node>().find(|node| addresses(node).any(|address| range.contains(&address)))?;
+        Some(format!("{range} contains an address of node {}", node.name()))
     }
 }
 
 /// Removes the finalizer of a deleted range that no Service needs.
 fn release(cache: &Cache, cidr: &ServiceCIDR, deleted: Timestamp, now: Timestamp, plan: &mut Plan) {
     // The API server keeps using the default range, and creates its object again.
-    let Some(range) = served_range(cidr).filter(|_| cidr.name() != DEFAULT_NAME) else {
+    let served = served_ranges(cidr);
+    if served.is_empty() || cidr.name() == DEFAULT_NAME {
         return write_finalizer(cidr, false, plan);
-    };
+    }
     if ready_condition(cidr).is_some_and(|ready| ready.is_true()) {
         plan.has_next_stage = true;
         let message = "no new Service gets an address in this range; it is removed when no Service needs it";
@@ -141,11 +144,11 @@ fn release(cache: &Cache, cidr: &ServiceCIDR, deleted: Timestamp, now: Timestamp
         return;
     }
     let remaining = cache.all::<ServiceCIDR>().filter(|other| !other.is_terminating());
-    let remaining: Vec<Ipv4Net> = remaining.filter_map(|other| served_range(other)).collect();
+    let remaining: Vec<IpNet> = remaining.flat_map(|other| served_ranges(other)).collect();
     if cache
         .all::<Service>()
-        .filter_map(|service| cluster_ip(service))
-        .any(|ip| needs_range(ip, range, &remaining))
+        .flat_map(|service| cluster_ips(service))
+        .any(|ip| needs_range(ip, &served, &remaining))
     {
         // Another range can take over its Services, which no watch reports for this key.
         plan.requeue_at(after(now, DELETION_GRACE));
@@ -178,17 +181,13 @@ fn waiting(cache: &Cache) -> Vec<Key> {
 }
 
 /// Returns the addresses of the API servers, which need not be nodes.
-fn api_servers(cache: &Cache) -> Vec<Ipv4Addr> {
+fn api_servers(cache: &Cache) -> Vec<IpAddr> {
     let Some(endpoints) = cache.named::<Endpoints>("default", API_SERVERS) else { return Vec::new() };
     let all = endpoints.subsets.iter().flatten().flat_map(|subset| subset.addresses.iter().flatten());
     all.filter_map(|address| address.ip.parse().ok()).collect()
 }
 
-fn cluster_ip(service: &Service) -> Option<Ipv4Addr> {
-    service.spec.as_ref()?.cluster_ip.as_deref()?.parse().ok()
-}
-
-fn addresses(node: &Node) -> impl Iterator<Item = Ipv4Addr> {
+fn addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
     let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     all.filter_map(|entry| entry.address.parse().ok())
 }
@@ -211,8 +210,8 @@ mod tests {
 
     #[test]
     fn ranges_with_addresses_in_use_are_refused() {
-        let pods = CidrSet::new("10.244.0.0/16", 24).ok();
-        let settings = ControllerSettings { cluster_cidr: pods, ..ControllerSettings::default() };
+        let pods = CidrSet::new("10.244.0.0/16", 24).unwrap();
+        let settings = ControllerSettings { cluster_cidrs: vec![pods], ..ControllerSettings::default() };
         let mut cluster = FakeCluster::with(&settings, 1, &[ServiceCidrController::NAME]);
         let status = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
         cluster.put("nodes", json!({"metadata": {"name": "n"}, "status": status}));
@@ -235,6 +234,29 @@ mod tests {
         cluster.delete("nodes", "n");
         cluster.settle();
         assert_eq!(reason(&cluster, "nodes"), READY);
+    }
+
+    #[test]
+    fn ranges_of_both_families_are_checked_and_kept() {
+        let sets =
+            [("10.244.0.0/16", 24), ("fd01::/56", 64)].map(|(cidr, size)| CidrSet::new(cidr, size).unwrap());
+        let settings = ControllerSettings { cluster_cidrs: sets.into(), ..ControllerSettings::default() };
+        let mut cluster = FakeCluster::with(&settings, 1, &[ServiceCidrController::NAME]);
+        for (name, second, expected) in
+            [("a", "fd02::/108", READY), ("b", "fd01::/108", "Overlap"), ("c", "fe80::/108", "Overlap")]
+        {
+            cluster
+                .put(CIDRS, json!({"metadata": {"name": name}, "spec": {"cidrs": ["10.1.0.0/24", second]}}));
+            cluster.settle();
+            assert_eq!(reason(&cluster, name), expected, "{name}");
+        }
+        let spec = json!({"clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7", "fd02::7"]});
+        cluster.put("services", json!({"metadata": {"name": "s"}, "spec": spec}));
+        cluster.delete(CIDRS, "a");
+        cluster.settle();
+        cluster.advance(DELETION_GRACE);
+        cluster.settle();
+        assert_eq!(reason(&cluster, "a"), TERMINATING);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::ops::Range;
 
-use ipnet::IpNet;
+use cidr_core::{IpFamily, IpNet};
 
 /// Network that is divided into subnets of equal size.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +42,11 @@ impl CidrSet {
             return Err(CidrSetError::SubnetTooLarge { network: network.to_owned(), subnet: subnet_prefix });
         }
         Ok(Self { network: parsed.trunc(), subnet_prefix })
+    }
+
+    /// Returns the IP family.
+    pub fn family(&self) -> IpFamily {
+        IpFamily::of(self.network)
     }
 
     /// Returns the number of subnets.

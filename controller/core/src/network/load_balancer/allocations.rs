@@ -1,7 +1,7 @@
 //! Addresses and ports that the load balancers hold.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use api_typed::load_balancer::{AddressSource, assigned_ports, ingress, ingress_address, is_gateway};
 use k8s_openapi::api::core::v1::Service;
@@ -15,9 +15,9 @@ pub type Port = (String, i32);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
     /// Address. Services with the same sharing key can hold it together.
-    Address(Ipv4Addr),
+    Address(IpAddr),
     /// Port on such an address.
-    AddressPort(Ipv4Addr, Port),
+    AddressPort(IpAddr, Port),
     /// Port on the addresses of the nodes.
     Port(Port),
     /// Port of the gateway on the addresses of the nodes. Several Gateways can share it.
@@ -57,7 +57,7 @@ impl Claim {
     }
 
     /// Returns the claims for an address of a Service's own, with these ports.
-    pub fn of_address(address: Ipv4Addr, ports: &[Port]) -> BTreeSet<Claim> {
+    pub fn of_address(address: IpAddr, ports: &[Port]) -> BTreeSet<Claim> {
         ports
             .iter()
             .map(|port| Claim::AddressPort(address, port.clone()))

@@ -1,11 +1,13 @@
 //! Decides which addresses and ports a load balancer gets.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use api_typed::load_balancer::{AddressSource, has_local_policy, host_address, ingress, is_gateway};
 use api_typed::object::Object as _;
+use api_typed::service::ip_families;
+use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -32,7 +34,7 @@ const RESERVED_PORTS: [(i32, &str); 6] = [
 const NODE_PORTS: RangeInclusive<i32> = 30000..=32767;
 /// Maximum number of ports of a Service on the addresses of the nodes. Each needs a socket on every node.
 const MAX_PORTS: usize = 100;
-/// Maximum number of node addresses in a status. The other nodes serve the ports too.
+/// Maximum number of node addresses of a family in a status. The other nodes serve the ports too.
 const MAX_NODE_ADDRESSES: usize = 32;
 /// What to do about a port that the nodes cannot serve.
 const PORT_ADVICE: &str = "choose another port, or use an address pool";
@@ -42,6 +44,8 @@ const PORT_ADVICE: &str = "choose another port, or use an address pool";
 pub struct Assignment {
     /// Addresses; empty if the Service has to wait.
     pub addresses: Vec<IpAddr>,
+    /// Whether one of the IP families of the Service has no address.
+    pub lacks_address: bool,
     /// Ports that are served on these addresses.
     pub ports: Vec<Port>,
     /// What the Service must hold for this.
@@ -68,18 +72,27 @@ enum AddressError {
     RequestWithoutPool,
     #[error("no node that serves load balancers is ready; see kubectl get nodes")]
     NoReadyNode,
-    #[error("there is no address pool; start the servers with --load-balancer-pool")]
-    NoPool,
+    #[error("there is no {0} address pool; start the servers with --load-balancer-pool")]
+    NoPool(IpFamily),
+    #[error(
+        "no ready node has an {0} address outside the overlay network; give the hosts one, or use an address pool"
+    )]
+    NoNodeAddress(IpFamily),
     #[error("loadBalancerIP is not in the address pool; choose another one")]
     OutsidePool,
+    #[error("loadBalancerIP has an IP family that is not in spec.ipFamilies; choose another one")]
+    OtherFamily,
     #[error(
         "address {address} is used by Service {holder}; choose another one. Services of a namespace can share it if they \
          have the same annotation metallb.io/allow-shared-ip and traffic policy, and with the policy Local the same selector"
     )]
-    InUse { address: Ipv4Addr, holder: String },
-    #[error("all addresses of the pool are in use; extend it with --load-balancer-pool")]
-    PoolExhausted,
+    InUse { address: IpAddr, holder: String },
+    #[error("all addresses of the pool are in use; extend its {0} range with --load-balancer-pool")]
+    PoolExhausted(IpFamily),
 }
+
+/// Addresses of a Service, and for each of its families without one the reason.
+type Addresses = Vec<Result<IpAddr, AddressError>>;
 
 /// Reason why a Service does not get a port. The message follows the name of the port.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -105,20 +118,22 @@ impl Request<'_> {
     pub fn assign(&self, source: AddressSource) -> Assignment {
         let addresses = match source {
             AddressSource::Nodes => self.node_addresses(),
-            AddressSource::Pool => self.pool_address().map(|address| vec![address.into()]),
+            AddressSource::Pool => self.pool_addresses(),
         };
-        let mut assignment = match addresses {
-            Ok(addresses) => Assignment { addresses, ..Assignment::default() },
-            Err(problem) => {
-                return Assignment { problems: vec![problem.to_string()], ..Assignment::default() };
+        let mut assignment = Assignment::default();
+        for address in addresses.unwrap_or_else(|problem| vec![Err(problem)]) {
+            match address {
+                Ok(address) => assignment.addresses.push(address),
+                Err(problem) => assignment.problems.push(problem.to_string()),
             }
-        };
-        let own_address = match assignment.addresses.first() {
-            Some(IpAddr::V4(address)) if source == AddressSource::Pool => Some(*address),
-            _ => None,
-        };
+        }
+        assignment.lacks_address = !assignment.problems.is_empty();
+        if assignment.addresses.is_empty() {
+            return assignment;
+        }
+        let own = if source == AddressSource::Pool { assignment.addresses.clone() } else { Vec::new() };
         for port in self.ports() {
-            let sharer = own_address.and_then(|address| self.port_holder(address, port.clone()));
+            let sharer = own.iter().find_map(|address| self.port_holder(*address, port.clone()));
             let shared = sharer.map_or(Ok(()), |holder| Err(PortError::Shared(holder.clone())));
             match shared.and_then(|()| self.check_port(source, &port, assignment.ports.len())) {
                 Ok(()) => assignment.ports.push(port),
@@ -133,9 +148,11 @@ impl Request<'_> {
             return assignment;
         }
         let port_claim = |port: &Port| Claim::port_of(self.service, port.clone());
-        assignment.claims = match own_address {
-            Some(address) => Claim::of_address(address, &assignment.ports),
-            None => assignment.ports.iter().map(port_claim).collect(),
+        assignment.claims = match source {
+            AddressSource::Pool => {
+                own.iter().flat_map(|ip| Claim::of_address(*ip, &assignment.ports)).collect()
+            }
+            AddressSource::Nodes => assignment.ports.iter().map(port_claim).collect(),
         };
         assignment
     }
@@ -154,13 +171,13 @@ impl Request<'_> {
         }
     }
 
-    fn port_holder(&self, address: Ipv4Addr, port: Port) -> Option<&Key> {
+    fn port_holder(&self, address: IpAddr, port: Port) -> Option<&Key> {
         self.allocations.conflict(self.key, &Claim::AddressPort(address, port))
     }
 
     /// Returns a Service that keeps this one from having an address. If both have it and may no longer share it, the older
     /// one keeps it.
-    fn address_holder(&self, address: Ipv4Addr) -> Option<&Key> {
+    fn address_holder(&self, address: IpAddr) -> Option<&Key> {
         let claim = Claim::Address(address);
         let has_it = self.allocations.holders(&claim).any(|key| key == self.key);
         self.allocations.holders(&claim).filter(|key| *key != self.key).find(|key| {
@@ -173,7 +190,7 @@ impl Request<'_> {
     }
 
     /// Returns the addresses of the Services that this one may share with, if its ports are free there.
-    fn shareable_addresses(&self) -> Vec<Ipv4Addr> {
+    fn shareable_addresses(&self) -> Vec<IpAddr> {
         let others = self.cache.in_namespace::<Service>(&self.key.namespace);
         let others = others.filter(|other| sharing::may_share(self.service, other));
         let addresses = others.flat_map(|other| self.held_addresses(&Key::of_meta(&other.metadata)));
@@ -182,7 +199,7 @@ impl Request<'_> {
             .collect()
     }
 
-    fn held_addresses(&self, key: &Key) -> Vec<Ipv4Addr> {
+    fn held_addresses(&self, key: &Key) -> Vec<IpAddr> {
         let address = |claim| if let Claim::Address(address) = claim { Some(address) } else { None };
         self.allocations.held_by(key).into_iter().filter_map(address).collect()
     }
@@ -192,13 +209,18 @@ impl Request<'_> {
         ports.map(|port| (port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), port.port))
     }
 
+    fn requires_both_families(&self) -> bool {
+        self.service.spec.as_ref().and_then(|spec| spec.ip_family_policy.as_deref())
+            == Some("RequireDualStack")
+    }
+
     fn requested_address(&self) -> Option<&str> {
         self.service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|text| !text.is_empty())
     }
 
     /// Returns the addresses of the ready nodes. With `externalTrafficPolicy: Local`, those with endpoints come first,
     /// and hide the others.
-    fn node_addresses(&self) -> Result<Vec<IpAddr>, AddressError> {
+    fn node_addresses(&self) -> Result<Addresses, AddressError> {
         if self.requested_address().is_some() {
             return Err(AddressError::RequestWithoutPool);
         }
@@ -211,17 +233,29 @@ impl Request<'_> {
             }
         }
         let mut addresses = public_addresses::select(nodes.into_iter());
-        // On IPv6, nodes relay only TCP, and cannot keep the address of the client.
-        let serves_ipv6 =
+        let (families, has_ready_node) = (ip_families(self.service), !addresses.is_empty());
+        // From IPv6 to IPv4 pods, nodes relay only TCP, and cannot keep the address of the client.
+        let is_relayed =
             !has_local_policy(self.service) && self.ports().all(|(protocol, _)| protocol == "TCP");
-        addresses.retain(|address| address.is_ipv4() || serves_ipv6);
-        addresses.truncate(MAX_NODE_ADDRESSES);
+        let is_served = |family: &IpFamily| {
+            families.contains(family)
+                || if *family == IpFamily::V6 { is_relayed } else { is_gateway(self.service) }
+        };
+        let of_family =
+            |family: IpFamily| addresses.iter().filter(move |ip| family.has(**ip)).take(MAX_NODE_ADDRESSES);
+        addresses = IpFamily::ALL.into_iter().filter(is_served).flat_map(of_family).copied().collect();
         // The ports are stored with the addresses, and must not go to another Service while all nodes restart.
         if addresses.is_empty() && AddressSource::of(self.service) == Some(AddressSource::Nodes) {
             addresses
                 .extend(ingress(self.service).iter().filter_map(|it| it.ip.as_ref()?.parse::<IpAddr>().ok()));
         }
-        if addresses.is_empty() { Err(AddressError::NoReadyNode) } else { Ok(addresses) }
+        if addresses.is_empty() && !has_ready_node {
+            return Err(AddressError::NoReadyNode);
+        }
+        let is_required = addresses.is_empty() || self.requires_both_families();
+        let missing = families.into_iter().filter(|family| is_required && family.first(&addresses).is_none());
+        let missing: Vec<_> = missing.map(|family| Err(AddressError::NoNodeAddress(family))).collect();
+        Ok(addresses.into_iter().map(Ok).chain(missing).collect())
     }
 
     fn nodes_with_endpoints(&self) -> BTreeSet<&str> {
@@ -235,29 +269,54 @@ impl Request<'_> {
             .collect()
     }
 
-    /// Returns the address of `loadBalancerIP`, otherwise the one that the Service has, otherwise one to share or a free one.
-    fn pool_address(&self) -> Result<Ipv4Addr, AddressError> {
-        if self.pool.is_empty() {
-            return Err(AddressError::NoPool);
+    /// Returns an address of the pool for each family of the Service. `PreferDualStack` does without a family that the
+    /// pool lacks.
+    fn pool_addresses(&self) -> Result<Addresses, AddressError> {
+        let list = self.requested_address().or_else(|| sharing::annotated_addresses(self.service));
+        let requested = list.into_iter().flat_map(|list| list.split(',')).map(|text| text.trim().parse());
+        let requested: Vec<IpAddr> =
+            requested.collect::<Result<_, _>>().map_err(|_| AddressError::OutsidePool)?;
+        let mut families = ip_families(self.service);
+        if list.is_some() && families.iter().all(|family| family.first(&requested).is_none()) {
+            return Err(AddressError::OtherFamily);
         }
-        let nodes: BTreeSet<_> = self.cache.all::<Node>().filter_map(|node| host_address(node)).collect();
-        let in_pool = |address: &Ipv4Addr| self.pool.iter().any(|range| range.contains(*address));
-        let holder = |address: &Ipv4Addr| self.address_holder(*address);
-        if let Some(text) = self.requested_address().or_else(|| sharing::annotated_address(self.service)) {
-            let address = text.parse().ok().filter(|address| in_pool(address) && !nodes.contains(address));
-            let address = address.ok_or(AddressError::OutsidePool)?;
+        let is_wanted = |family: &IpFamily| self.has_pool(*family) || family.first(&requested).is_some();
+        if !self.requires_both_families() && families.iter().any(is_wanted) {
+            families.retain(is_wanted);
+        }
+        Ok(families.into_iter().map(|family| self.pool_address(family, family.first(&requested))).collect())
+    }
+
+    fn has_pool(&self, family: IpFamily) -> bool {
+        self.pool.iter().any(|range| range.family() == family)
+    }
+
+    /// Returns the requested address, otherwise the one that the Service has, otherwise one to share or a free one.
+    fn pool_address(&self, family: IpFamily, requested: Option<IpAddr>) -> Result<IpAddr, AddressError> {
+        if !self.has_pool(family) {
+            return Err(AddressError::NoPool(family));
+        }
+        let pool = self.pool.iter().filter(|range| range.family() == family);
+        let nodes: BTreeSet<_> =
+            self.cache.all::<Node>().filter_map(|node| host_address(node, family)).collect();
+        let in_pool = |address: &IpAddr| pool.clone().any(|range| range.contains(*address));
+        let holder = |address: &IpAddr| self.address_holder(*address);
+        if let Some(address) = requested {
+            if !in_pool(&address) || nodes.contains(&address) {
+                return Err(AddressError::OutsidePool);
+            }
             return match holder(&address) {
                 Some(holder) => Err(AddressError::InUse { address, holder: holder.to_string() }),
                 None => Ok(address),
             };
         }
         let held = self.held_addresses(self.key).into_iter().chain(self.shareable_addresses());
-        let unused = self.pool.iter().flat_map(|range| range.addresses());
+        let unused = pool.clone().flat_map(|range| range.addresses());
         let unused = unused.filter(|address| {
             !nodes.contains(address) && self.allocations.holders(&Claim::Address(*address)).next().is_none()
         });
         let address = held.filter(in_pool).chain(unused).find(|address| holder(address).is_none());
-        address.ok_or(AddressError::PoolExhausted)
+        address.ok_or(AddressError::PoolExhausted(family))
     }
 
     /// Returns why the Service cannot have a port, after it got `assigned` others.

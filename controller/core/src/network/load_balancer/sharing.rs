@@ -18,10 +18,9 @@ pub fn key(service: &Service) -> Option<&str> {
     annotation(service, "allow-shared-ip").filter(|_| !is_gateway(service))
 }
 
-/// Returns the address in the annotation that replaces `loadBalancerIP`. Of two, it is the IPv4 one.
-pub fn annotated_address(service: &Service) -> Option<&str> {
-    let addresses = annotation(service, "loadBalancerIPs")?.split(',').map(str::trim);
-    addresses.min_by_key(|address| address.contains(':'))
+/// Returns the addresses in the annotation that replaces `loadBalancerIP`, separated by commas.
+pub fn annotated_addresses(service: &Service) -> Option<&str> {
+    annotation(service, "loadBalancerIPs")
 }
 
 /// Returns whether two Services may have the same address. Unlike in MetalLB they must be in one namespace, because a key

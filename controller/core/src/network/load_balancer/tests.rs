@@ -267,7 +267,61 @@ fn overlay_address_of_a_node_is_never_published() {
         "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]},
     }))
     .unwrap();
-    let host = std::net::Ipv4Addr::new(192, 168, 1, 2);
+    let host = std::net::IpAddr::from([192, 168, 1, 2]);
     assert_eq!(crate::network::public_addresses::select([&node].into_iter()), [host]);
-    assert_eq!(api_typed::load_balancer::host_address(&node), Some(host));
+    assert_eq!(api_typed::load_balancer::host_address(&node, IpFamily::V4), Some(host));
+}
+
+fn dual_stack(name: &str, port: i32, policy: &str) -> Value {
+    service(name, &[port], json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv6", "IPv4"]}))
+}
+
+#[test]
+fn pool_gives_an_address_of_each_family() {
+    let mut cluster = cluster(&["192.0.2.0/28", "2001:db8::1-2001:db8::2"], false);
+    add(&mut cluster, dual_stack("a", 80, "PreferDualStack"));
+    let mut requested = dual_stack("b", 80, "RequireDualStack");
+    requested["metadata"]["annotations"] = json!({"metallb.io/loadBalancerIPs": "192.0.2.9, 2001:db8::2"});
+    add(&mut cluster, requested);
+    cluster.restart();
+    add(&mut cluster, dual_stack("c", 80, "PreferDualStack"));
+    check(&mut cluster, "a", "2001:db8::1 192.0.2.1 :80", "");
+    check(&mut cluster, "b", "2001:db8::2 192.0.2.9 :80", "");
+    check(&mut cluster, "c", "192.0.2.2 :80", "extend its IPv6 range");
+    cluster.delete("services", "a");
+    check(&mut cluster, "c", "2001:db8::1 192.0.2.2 :80", "");
+    add(&mut cluster, service("d", &[80], json!({"loadBalancerIP": "2001:db8::1"})));
+    check(&mut cluster, "d", "", "not in spec.ipFamilies");
+}
+
+#[test]
+fn missing_family_is_a_problem_only_if_it_is_required() {
+    for (pool, [first, second], problem) in [
+        (&["192.0.2.0/28"][..], ["192.0.2.1", "192.0.2.2"], "no IPv6 address pool"),
+        (&[], ["10.0.0.1 10.0.0.2"; 2], "no ready node has an IPv6 address"),
+    ] {
+        let mut cluster = cluster(pool, false);
+        add(&mut cluster, dual_stack("a", 80, "PreferDualStack"));
+        check(&mut cluster, "a", &format!("{first} :80"), "");
+        add(&mut cluster, dual_stack("b", 81, "RequireDualStack"));
+        check(&mut cluster, "b", &format!("{second} :81"), problem);
+        add(&mut cluster, service("c", &[82], json!({"ipFamilies": ["IPv6"]})));
+        check(&mut cluster, "c", "", problem);
+    }
+}
+
+#[test]
+fn dual_stack_node_publishes_neither_overlay_address() {
+    let mut cluster = cluster(&[], false);
+    let addresses = ["10.243.0.1", "fd03::1", "10.0.0.1", "2001:db8::1"];
+    let node = json!({
+        "metadata": {"labels": {api_typed::load_balancer::OVERLAY_LABEL: "true"}},
+        "spec": {"podCIDRs": ["10.244.0.0/24", "fd01::/64"]},
+        "status": {"addresses": addresses.map(|it| json!({"type": "InternalIP", "address": it}))},
+    });
+    cluster.patch("nodes", "n1", node);
+    let mut web = dual_stack("web", 80, "RequireDualStack");
+    web["spec"]["externalTrafficPolicy"] = json!("Local");
+    add(&mut cluster, web);
+    check(&mut cluster, "web", "10.0.0.1 10.0.0.2 2001:db8::1 :80", "");
 }

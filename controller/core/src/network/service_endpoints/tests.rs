@@ -235,3 +235,13 @@ fn changed_selector_replaces_slices() {
     cluster.settle();
     assert!(cluster.list("endpointslices").is_empty());
 }
+
+#[test]
+fn each_family_has_its_slices_and_endpoints_have_the_primary_one() {
+    let mut cluster = cluster(json!({"ipFamilies": ["IPv6", "IPv4"]}));
+    pod(&mut cluster, 0, true, 8080);
+    cluster.patch("pods", "p000", json!({"status": {"podIPs": [{"ip": "10.1.0.1"}, {"ip": "fd01::1"}]}}));
+    check(&mut cluster, &["8080: 10.1.0.1+rs", "8080: fd01::1+rs"], &["8080: fd01::1 | "]);
+    cluster.patch("services", "web", json!({"spec": {"ipFamilies": ["IPv6"]}}));
+    check(&mut cluster, &["8080: fd01::1+rs"], &["8080: fd01::1 | "]);
+}
