@@ -96,13 +96,24 @@ impl ClusterNetwork {
                 self.service_cidr
             );
         }
+        self.validate_pod_cidrs()?;
         for (pods, services) in pods.into_iter().zip(services) {
+            if overlap(pods, services) {
+                bail!("pod CIDR {pods} and service CIDR {services} overlap");
+            }
+        }
+        Ok(())
+    }
+
+    /// Validates only the pod CIDRs.
+    ///
+    /// # Errors
+    /// When one is invalid or too small.
+    pub fn validate_pod_cidrs(&self) -> Result<()> {
+        for pods in self.pod_cidrs()? {
             let prefix = node_prefix(IpFamily::of(pods));
             if pods.prefix_len() > prefix {
                 bail!("pod CIDR {pods} is too small: each node gets a /{prefix} of it");
-            }
-            if overlap(pods, services) {
-                bail!("pod CIDR {pods} and service CIDR {services} overlap");
             }
         }
         Ok(())

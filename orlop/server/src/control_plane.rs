@@ -129,9 +129,9 @@ impl ControlPlane {
         server_options.config.advertise = advertise.iter().map(|at| (at.ip(), at.port())).collect();
         server_options.tls_names = [tls_names, vec![url.ip().to_string()]].concat();
         server_options.join_info = serde_json::to_value(&networks)?;
-        server_options.overlay.overlay_cidrs = vec![networks.overlay()?.into()];
-        server_options.overlay.pod_cidrs = vec![networks.pods()?.into()];
-        server_options.config.service_cidr = networks.services()?;
+        server_options.overlay.overlay_cidrs = networks.overlay_cidrs()?;
+        server_options.overlay.pod_cidrs = networks.pod_cidrs()?;
+        server_options.config.service_cidrs = networks.service_cidrs()?;
         server_options.config.allowed_external_ips = services.allow_external_ips;
         server_options.config.cluster_domain = networks.cluster_domain.clone();
         server_options.config.component_roles = controller_roles();

@@ -15,12 +15,12 @@ use api::component::certificate_request::CertificateRequest;
 use api::rbac::ComponentRole;
 use apiserver::pki::CertificateAuthority;
 use apiserver::{Identity, InProcessService, User};
+use cidr_core::{IpFamily, IpNet};
 use clap::Args;
 use client::core::leader_election::LeaderTerm;
 use client::{Client, InformerFactory};
 use controller::{
-    CertificateIssuer, CidrSet, CidrSetError, ControllerSettings, IssueError, LoadBalancerOptions,
-    NodeLifecycleOptions,
+    CertificateIssuer, CidrSet, ControllerSettings, IssueError, LoadBalancerOptions, NodeLifecycleOptions,
 };
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ use crate::leader_election::ElectedRunner;
 use crate::record_writer;
 use crate::scheduled_backups::ScheduledBackups;
 use crate::scheduling_args::SchedulingArgs;
-use config::cluster_network::{ClusterNetwork, NODE_PREFIX};
+use config::cluster_network::{ClusterNetwork, node_prefix};
 use manifests::ManifestApplier;
 
 /// User of the controllers' shared informers. In a server, the scheduler uses the same informers.
@@ -138,7 +138,7 @@ impl LeaderComponents {
         }
         if !self.disabled.disable_controller {
             let settings = ControllerSettings {
-                cluster_cidr: Some(node_cidr_set(&self.networks)?),
+                cluster_cidrs: node_cidr_sets(&self.networks)?,
                 root_ca: self.ca.ca_pem(),
                 certificate_issuer: Some(Arc::new(ClusterIssuer(self.ca.clone()))),
                 node_lifecycle: self.node_lifecycle.clone(),
@@ -194,12 +194,13 @@ pub fn shared_informers(client: Client) -> InformerFactory {
     InformerFactory::new(client).with_transform(&client::core::transform::POD)
 }
 
-/// Returns the allocator of the nodes' pod CIDRs.
+/// Returns the allocators of the nodes' pod CIDRs, one for each IP family.
 ///
 /// # Errors
 /// When the cluster's pod CIDR is invalid or too small.
-pub fn node_cidr_set(networks: &ClusterNetwork) -> Result<CidrSet, CidrSetError> {
-    CidrSet::new(&networks.cluster_cidr, NODE_PREFIX)
+pub fn node_cidr_sets(networks: &ClusterNetwork) -> anyhow::Result<Vec<CidrSet>> {
+    let set = |cidr: IpNet| Ok(CidrSet::new(&cidr.to_string(), node_prefix(IpFamily::of(cidr)))?);
+    networks.pod_cidrs()?.into_iter().map(set).collect()
 }
 
 /// Runs the scheduler in `running` until `shutdown`. Logs an error if it exits earlier.

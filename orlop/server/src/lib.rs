@@ -90,13 +90,16 @@ pub struct ServerArgs {
     #[arg(long, env = "ORLOP_TOKEN", hide_env_values = true)]
     #[serde(with = "As::<Option<DisplayFromStr>>")]
     pub token: Option<JoinToken>,
-    /// Pod CIDR. Can only be set when the cluster is created
+    /// Pod CIDR: IPv4, IPv6, or for dual stack both, separated by a comma and the primary one first, as in
+    /// 10.244.0.0/16,fd00:10:244::/56. Can only be set when the cluster is created
     #[arg(long, value_name = "CIDR")]
     pub cluster_cidr: Option<String>,
-    /// Service CIDR. Can only be set when the cluster is created
+    /// Service CIDR, with the IP families of --cluster-cidr in the same order, as in 10.96.0.0/16,fd00:10:96::/112.
+    /// Can only be set when the cluster is created
     #[arg(long, value_name = "CIDR")]
     pub service_cidr: Option<String>,
-    /// CIDR of the nodes' addresses in the encrypted overlay network. Can only be set when the cluster is created
+    /// CIDR of the nodes' addresses in the encrypted overlay network, at most one for each IP family. Can only be set
+    /// when the cluster is created
     #[arg(long, value_name = "CIDR")]
     pub overlay_cidr: Option<String>,
     /// Flags for whether this server runs pods.
@@ -425,7 +428,7 @@ async fn load_or_join(arguments: &mut ServerArgs, layout: &DataDir) -> Result<Se
 
 /// Returns a warning for each flag that differs from what was fixed when the server or its cluster was created.
 fn ignored_flags(arguments: &ServerArgs, file: &ServerConfig) -> Vec<String> {
-    let cidr = |text: &str| text.parse::<hostnet::Ipv4Net>().ok().map(|network| network.trunc());
+    let cidr = |text: &str| config::cluster_network::parse_cidrs(text).ok();
     let mut warnings = Vec::new();
     if let Some(name) = arguments.name.as_ref().filter(|name| **name != file.name) {
         warnings.push(format!(
@@ -568,7 +571,7 @@ mod tests {
             |cidr| init_cluster(&Line::parse_from(["server", "--overlay-cidr", cidr]).server, "a".to_owned());
         assert_eq!(create("172.30.0.0/24").unwrap().networks.overlay_cidr, "172.30.0.0/24");
         for (cidr, expected) in
-            [("172.30.0.0/25", "too small"), ("10.96.1.0/24", "overlaps"), ("fd00::/64", "invalid")]
+            [("172.30.0.0/25", "too small"), ("10.96.1.0/24", "overlaps"), ("fd00::/64", "no IPv6 pod CIDR")]
         {
             assert!(create(cidr).unwrap_err().to_string().contains(expected), "{cidr}");
         }
@@ -581,5 +584,6 @@ mod tests {
         let ignored = |flags: &str| ignored_flags(&Line::parse_from(flags.split(' ')).server, &file).len();
         assert_eq!(ignored("server --name=a --cluster-cidr=10.244.0.1/16 --service-cidr=10.96.0.0/16"), 0);
         assert_eq!(ignored("server --name=b --cluster-cidr=10.42.0.0/16 --service-cidr=none"), 3);
+        assert_eq!(ignored("server --cluster-cidr=10.244.0.0/16,fd01::/56"), 1);
     }
 }

@@ -32,7 +32,12 @@ pub fn update(layout: &DataDir, file: &mut ServerConfig, flags: AddressFlags) ->
         preferred: flags.implied,
         peers: Vec::new(),
         previous: Some(previous.ip()),
-        excluded: vec![file.networks.pods()?, file.networks.services()?, file.networks.overlay()?],
+        excluded: [
+            file.networks.pod_cidrs()?,
+            file.networks.service_cidrs()?,
+            file.networks.overlay_cidrs()?,
+        ]
+        .concat(),
     };
     let history = stored.clone().unwrap_or_else(|| AddressHistory::announced(previous.ip()));
     let mut selector = AddressSelector { policy, history };

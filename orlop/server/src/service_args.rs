@@ -1,10 +1,9 @@
 //! Flags for the addresses of Services outside the cluster.
 
 use anyhow::{Result, ensure};
-use cidr_core::overlap;
+use cidr_core::{IpNet, overlap};
 use clap::Args;
 use controller::{AddressRange, LoadBalancerOptions};
-use hostnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use serde_with::{As, DisplayFromStr};
 
@@ -20,14 +19,14 @@ pub struct ServiceArgs {
     /// Networks that Services may use in spec.externalIPs. Default: none
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     #[serde(with = "As::<Vec<DisplayFromStr>>")]
-    pub allow_external_ips: Vec<Ipv4Net>,
+    pub allow_external_ips: Vec<IpNet>,
 }
 
 /// Flags of the load balancer controller.
 #[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LoadBalancerArgs {
-    /// Unused addresses of the nodes' network for LoadBalancer Services: FIRST-LAST or a CIDR. Default: the Services
-    /// get the addresses of the nodes
+    /// Unused addresses of the nodes' network for LoadBalancer Services: FIRST-LAST or a CIDR, IPv4 or IPv6.
+    /// Default: the Services get the addresses of the nodes
     #[arg(long, value_name = "RANGE", value_delimiter = ',')]
     #[serde(with = "As::<Vec<DisplayFromStr>>")]
     load_balancer_pool: Vec<AddressRange>,
@@ -40,16 +39,25 @@ pub struct LoadBalancerArgs {
 
 impl LoadBalancerArgs {
     /// Returns networks that cover exactly the pool.
-    pub fn pool_networks(&self) -> impl Iterator<Item = Ipv4Net> {
+    pub fn pool_networks(&self) -> impl Iterator<Item = IpNet> {
         self.load_balancer_pool.iter().flat_map(|range| range.networks())
     }
 
     /// Returns the settings of the controller.
     ///
     /// # Errors
-    /// When the pool overlaps the pod or service CIDR.
+    /// When the pool overlaps the pod or service CIDR, or has a family that the cluster lacks.
     pub fn options(&self, networks: &ClusterNetwork) -> Result<LoadBalancerOptions> {
-        for (name, cidr) in [("pod", networks.pods()?), ("service", networks.services()?)] {
+        let families = networks.families()?;
+        for range in &self.load_balancer_pool {
+            let family = range.family();
+            ensure!(
+                families.contains(&family),
+                "--load-balancer-pool has the {family} range {range}, but the cluster has no {family} CIDRs; remove the range"
+            );
+        }
+        let pods = networks.pod_cidrs()?.into_iter().map(|cidr| ("pod", cidr));
+        for (name, cidr) in pods.chain(networks.service_cidrs()?.into_iter().map(|cidr| ("service", cidr))) {
             ensure!(
                 !self.pool_networks().any(|pool| overlap(pool, cidr)),
                 "--load-balancer-pool overlaps the {name} CIDR {cidr}; use addresses of the nodes' network"
@@ -70,6 +78,15 @@ mod tests {
     struct Line {
         #[command(flatten)]
         services: ServiceArgs,
+    }
+
+    #[test]
+    fn pool_must_have_a_family_of_the_cluster() {
+        let flags = Line::parse_from(["up", "--load-balancer-pool", "2001:db8::/120"]).services.load_balancer;
+        let error = flags.options(&ClusterNetwork::default()).unwrap_err();
+        assert!(error.to_string().contains("has no IPv6 CIDRs"), "{error}");
+        let networks = ClusterNetwork { cluster_cidr: "fd01::/56".to_owned(), ..ClusterNetwork::default() };
+        assert!(flags.options(&networks).is_ok());
     }
 
     #[test]

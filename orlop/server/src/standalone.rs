@@ -50,7 +50,7 @@ pub struct ControllerManagerArgs {
     /// Kubeconfig of the controllers (`orlop kubeconfig --client-name system:kube-controller-manager`)
     #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
     kubeconfig: PathBuf,
-    /// Pod CIDR of the cluster
+    /// Pod CIDRs of the cluster, one for each IP family, separated by a comma
     #[arg(long, value_name = "CIDR")]
     cluster_cidr: Option<String>,
     #[command(flatten)]
@@ -90,9 +90,9 @@ pub async fn controller(arguments: ControllerManagerArgs) -> Result<()> {
     if let Some(pods) = &arguments.cluster_cidr {
         networks.cluster_cidr.clone_from(pods);
     }
-    networks.validate().context("--cluster-cidr")?;
+    networks.validate_pod_cidrs().context("--cluster-cidr")?;
     let settings = ControllerSettings {
-        cluster_cidr: Some(leader_components::node_cidr_set(&networks)?),
+        cluster_cidrs: leader_components::node_cidr_sets(&networks)?,
         load_balancer: arguments.load_balancer.options(&networks)?,
         node_lifecycle: arguments.node_lifecycle.options(),
         root_ca: ca_bundle(&arguments.kubeconfig)?,
