@@ -180,7 +180,14 @@ impl Cluster {
             let plural = plural(object["apiVersion"].as_str().expect("version"), &id.kind);
             (storage_keys::object(&id.group, &plural, &id.namespace, &id.name), object.to_string())
         }));
-        let (derived, config) = (StateIndexes::build(&snapshot), ApiServerConfig::new(Vec::new()));
+        let (derived, mut config) = (StateIndexes::build(&snapshot), ApiServerConfig::new(Vec::new()));
+        // As in a cluster, the default ServiceCIDR has the configured ranges.
+        if let Some(default) =
+            self.objects.get(&ObjectId::new("networking.k8s.io", "ServiceCIDR", "", "kubernetes"))
+        {
+            let cidrs = default["spec"]["cidrs"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            config.service_cidrs = api::component::service_cidr::ranges(cidrs);
+        }
         let groups =
             if self.is_restricted { Vec::new() } else { vec![apiserver_core::user::MASTERS.to_owned()] };
         read(

@@ -3,6 +3,7 @@
 mod exchange;
 
 use api_typed::object::ObjectKey;
+use api_typed::service::ip_families;
 use controller_core::network_rules::{BackendError, PortRef, find_backend_port, target_port};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use proxy_core::network_policy::Direction;
@@ -61,6 +62,7 @@ fn check(cx: &Context<'_>, backend: &Backend<'_>) -> Result<Option<Finding>, Unr
         let connection = Connection {
             pod,
             direction: Direction::Ingress,
+            family: ip_families(&service).first().copied().unwrap_or(cx.config().primary_family()),
             peer: Peer::Gateway,
             protocol: "TCP",
             port: *port,

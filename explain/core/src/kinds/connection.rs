@@ -3,13 +3,15 @@
 mod dns;
 mod external;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
 use api_typed::gateway_api::{Gateway, HttpRoute};
 use api_typed::object::Object;
 use api_typed::pod::{addresses, is_terminal, node_name};
+use api_typed::service::{cluster_ips, ip_families};
+use cidr_core::IpFamily;
 use controller_core::network_rules::{is_headless, managed_selector, target_port};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController, Service};
 use k8s_openapi::api::networking::v1::Ingress;
@@ -24,8 +26,13 @@ use super::{ingress, overlay_network, route};
 use crate::context::{Context, ExplainResult};
 use crate::{Destination, Finding, Fix, ObjectId, Unreadable, Verdict, Write};
 
-/// Stands for a host on the internet whose address is not known (RFC 5737).
-const SOME_ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 1);
+/// Returns what stands for a host on the internet whose address is not known (RFC 5737, RFC 3849).
+fn some_address(family: IpFamily) -> IpAddr {
+    match family {
+        IpFamily::V4 => Ipv4Addr::new(203, 0, 113, 1).into(),
+        IpFamily::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0, 0x113, 0, 0, 0, 1).into(),
+    }
+}
 
 pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainResult {
     let (namespace, name) = (from.namespace.as_str(), from.name.as_str());
@@ -61,8 +68,8 @@ pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainRe
         Err(_) if trace.dropped.is_some() => Default::default(),
         result => result?,
     };
-    let mut causes = traffic.problems;
-    causes.extend(dropped_by_policies(cx, &client, &traffic.targets, to));
+    let (mut causes, family) = (traffic.problems, traffic.family.unwrap_or(cx.config().primary_family()));
+    causes.extend(dropped_by_policies(cx, &client, &traffic.targets, family, to));
     let paths = overlay_network::paths(cx, &client, &traffic.endpoints);
     causes.extend(paths.problems);
     let mut causes = trace.aliases.into_iter().rfold(causes, through_alias);
@@ -100,9 +107,16 @@ fn to_host(
     Ok(match dns::resolve(cx, client, &to.host, trace)? {
         Resolved::Failed(finding) => (failed(*finding), String::new()),
         Resolved::Service(found) => {
-            (to_service(cx, client, &found, to)?, format!(" through {}", ObjectId::of::<Service>(&found)))
+            let family = ip_families(&found).first().copied().unwrap_or(cx.config().primary_family());
+            (
+                to_service(cx, client, &found, family, to)?,
+                format!(" through {}", ObjectId::of::<Service>(&found)),
+            )
         }
-        Resolved::Address(address) => (to_address(cx, client, address, to)?, String::new()),
+        Resolved::Address(address) => {
+            let traffic = to_address(cx, client, address, to)?;
+            (Traffic { family: Some(IpFamily::of(address)), ..traffic }, String::new())
+        }
         Resolved::External => (to_outside(cx, client, None, to)?, String::new()),
     })
 }
@@ -120,6 +134,7 @@ fn dropped_by_policies(
     cx: &Context<'_>,
     client: &Pod,
     targets: &[(Arc<Pod>, u16)],
+    family: IpFamily,
     to: &Destination,
 ) -> Vec<Finding> {
     let mut causes = Vec::new();
@@ -129,6 +144,7 @@ fn dropped_by_policies(
             pod: client,
             direction: Direction::Egress,
             peer: Peer::Pod(pod),
+            family,
             protocol,
             port,
             client_port,
@@ -179,6 +195,7 @@ fn to_service(
     cx: &Context<'_>,
     client: &Pod,
     found: &Service,
+    family: IpFamily,
     to: &Destination,
 ) -> Result<Traffic, Unreadable> {
     if is_headless(found) && managed_selector(found).is_some() {
@@ -190,7 +207,7 @@ fn to_service(
                 .push(format!("{} is headless (spec.clusterIP is None) and does not translate ports: clients connect to the pods", ObjectId::of(found)));
         }
         traffic.problems.extend(problem.map(service::for_client));
-        traffic.endpoints = ready;
+        (traffic.endpoints, traffic.family) = (ready, Some(family));
         return Ok(traffic);
     }
     let index = ports(found)
@@ -199,13 +216,20 @@ fn to_service(
     let Some(index) = index else {
         return Ok(if is_headless(found) { Traffic::default() } else { failed(no_port(cx, found, to)?) });
     };
-    let mut traffic = service::follow(cx, found, index)?;
+    let mut traffic = Traffic { family: Some(family), ..service::follow(cx, found, index)? };
     if let Some(port) = ports(found).get(index).filter(|_| managed_selector(found).is_none())
-        && let Some((address, port)) = service::without_selector::endpoint(cx, found, port)?
+        && let Some((address, port)) = service::without_selector::endpoint(cx, found, port, family)?
     {
         let (direction, peer) = (Direction::Egress, Peer::Address(address));
-        let connection =
-            Connection { pod: client, direction, peer, protocol: to.protocol(), port, client_port: to.port };
+        let connection = Connection {
+            pod: client,
+            direction,
+            peer,
+            family,
+            protocol: to.protocol(),
+            port,
+            client_port: to.port,
+        };
         traffic.problems.extend(flow::check(cx, &connection)?);
     }
     let is_local =
@@ -299,21 +323,20 @@ fn to_address(
         });
     }
     let (text, id) = (address.to_string(), ObjectId::of(client));
-    let IpAddr::V4(address) = address else {
-        return Ok(failed(Finding::unknown(
-            "Ipv6",
-            id,
-            "connects to an IPv6 address, which is not followed",
-        )));
-    };
-    if cx.config().service_cidr.contains(&address) {
+    let family = IpFamily::of(address);
+    if !cx.config().families().contains(&family) {
+        if uses_host_network(client) {
+            return to_outside(cx, client, Some(address), to);
+        }
+        let message = format!("connects to {text}, but pods of this cluster have no {family} address");
+        let fix = Fix::guess(format!("connect to an {} address", family.other()));
+        return Ok(failed(Finding::broken("UnsupportedIPFamily", id, message).fix(fix)));
+    }
+    if cx.config().service_cidrs.iter().any(|cidr| cidr.contains(&address)) {
         let services = cx.list_visible::<Service>();
-        let found = services
-            .items
-            .iter()
-            .find(|it| it.spec.as_ref().and_then(|spec| spec.cluster_ip.as_ref()) == Some(&text));
+        let found = services.items.iter().find(|it| cluster_ips(it).any(|ip| ip == address));
         return match (found, services.incomplete) {
-            (Some(found), _) => to_service(cx, client, found, to),
+            (Some(found), _) => to_service(cx, client, found, family, to),
             (None, Some(error)) => Err(error),
             (None, None) => {
                 let message = format!(
@@ -346,14 +369,16 @@ fn to_address(
 fn to_outside(
     cx: &Context<'_>,
     client: &Pod,
-    address: Option<Ipv4Addr>,
+    address: Option<IpAddr>,
     to: &Destination,
 ) -> Result<Traffic, Unreadable> {
-    let (direction, peer) = (Direction::Egress, Peer::Address(address.unwrap_or(SOME_ADDRESS)));
+    let family = cx.config().primary_family();
+    let (direction, peer) = (Direction::Egress, Peer::Address(address.unwrap_or(some_address(family))));
     let connection = Connection {
         pod: client,
         direction,
         peer,
+        family,
         protocol: to.protocol(),
         port: to.port,
         client_port: to.port,
@@ -387,4 +412,10 @@ fn fixtures() {
         include_str!("testdata/network.txt"),
         include_str!("testdata/connection.txt")
     ));
+}
+
+#[test]
+fn dual_stack_fixtures() {
+    let fixture = concat!(include_str!("testdata/network.txt"), include_str!("testdata/dual_stack.txt"));
+    crate::fixture::check(fixture);
 }

@@ -8,10 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api::component::service_cidr::dns_address;
 use api::selector::LabelSelector;
 use api_typed::load_balancer;
 use api_typed::object::Object;
 use api_typed::pod::{addresses, is_ready, is_terminal};
+use api_typed::service::cluster_ips;
+use cidr_core::IpFamily;
 use controller_core::network_rules::{managed_selector, publishes_not_ready};
 use k8s_openapi::api::core::v1::{Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -52,6 +55,8 @@ pub(super) type Labels = BTreeMap<String, String>;
 /// What happens to the traffic for one port of a Service.
 #[derive(Default)]
 pub(super) struct Traffic {
+    /// IP family of the connections to the targets. `None` stands for the primary one of the cluster.
+    pub family: Option<IpFamily>,
     /// Reasons why it fails.
     pub problems: Vec<Finding>,
     /// Pods that stand for the endpoints, each with its port.
@@ -110,11 +115,14 @@ pub fn explain(cx: &Context<'_>, service: &Service) -> ExplainResult {
 
 /// Returns how a Service disturbs the cluster DNS: by its address, or as its Service by invalid settings.
 fn dns_problems(cx: &Context<'_>, service: &Service) -> Vec<Finding> {
-    let (id, expected) = (ObjectId::of(service), flow::dns_address(cx).to_string());
+    let id = ObjectId::of(service);
     let is_dns = (service.namespace(), service.name()) == DNS_SERVICE;
-    let address = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_ref());
+    let is_allocated = service.spec.as_ref().is_some_and(|spec| spec.cluster_ip.is_some());
+    let mut addresses = cx.config().service_cidrs.iter().copied().filter_map(dns_address);
     let mut findings = Vec::new();
-    if address.is_some_and(|address| (*address == expected) != is_dns) {
+    if let Some(expected) =
+        addresses.find(|dns| is_allocated && cluster_ips(service).any(|ip| ip == *dns) != is_dns)
+    {
         let message =
             format!("{} the address of the cluster DNS, {expected}", if is_dns { "lacks" } else { "has" });
         let finding = Finding::notice("DNSAddressConflict", id.clone(), message).field("spec.clusterIP");

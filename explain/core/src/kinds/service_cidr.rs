@@ -1,10 +1,9 @@
 //! Deleted ServiceCIDRs that stay because Services have addresses in them.
 
-use std::net::Ipv4Addr;
-
-use api::component::service_cidr::{DEFAULT_NAME, Ipv4Net};
+use api::component::service_cidr::DEFAULT_NAME;
 use api_typed::object::Object as _;
-use api_typed::service_cidr::{needs_range, served_range};
+use api_typed::service::cluster_ips;
+use api_typed::service_cidr::{needs_range, served_ranges};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 
@@ -20,23 +19,23 @@ const MAX_SERVICES: usize = 8;
 pub fn in_use(cx: &Context<'_>, id: &ObjectId) -> ExplainResult {
     let cidrs = cx.list::<ServiceCIDR>("")?;
     let deleted = cidrs.iter().find(|cidr| cidr.name() == id.name && id.name != DEFAULT_NAME);
-    let Some(range) = deleted.and_then(|cidr| served_range(cidr.as_ref())) else { return Ok(Vec::new()) };
+    let Some(ranges) = deleted.map(|cidr| served_ranges(cidr)) else { return Ok(Vec::new()) };
     let remaining = cidrs.iter().filter(|cidr| !cidr.is_terminating());
-    let remaining: Vec<Ipv4Net> = remaining.filter_map(|cidr| served_range(cidr.as_ref())).collect();
+    let remaining: Vec<_> = remaining.flat_map(|cidr| served_ranges(cidr)).collect();
     let services = cx.list::<Service>("")?;
     let users: Vec<String> = services
         .iter()
         .filter_map(|service| {
-            let ip: Ipv4Addr = service.spec.as_ref()?.cluster_ip.as_deref()?.parse().ok()?;
+            let ip = cluster_ips(service).find(|ip| needs_range(*ip, &ranges, &remaining))?;
             let user = ObjectId::of::<Service>(service);
-            needs_range(ip, range, &remaining)
-                .then(|| format!("{user} in namespace {} has {ip}", user.namespace))
+            Some(format!("{user} in namespace {} has {ip}", user.namespace))
         })
         .collect();
     if users.is_empty() {
         return Ok(Vec::new());
     }
-    let message = format!("is being deleted, but stays while Services have addresses in {range}");
+    let ranges = ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or ");
+    let message = format!("is being deleted, but stays while Services have addresses in {ranges}");
     let mut finding = Finding::broken("RangeInUse", id.clone(), message).fix(Fix::guess(
         "delete these Services; if you create them again, they get addresses of another range",
     ));

@@ -11,8 +11,8 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Ready endpoints of all Services.
 #[derive(Default)]
 pub(crate) struct EndpointCounts {
-    /// Ready endpoints by Service and EndpointSlice.
-    slices: BTreeMap<ObjectKey, BTreeMap<String, usize>>,
+    /// Whether it is IPv6, and the ready endpoints, by Service and EndpointSlice.
+    slices: BTreeMap<ObjectKey, BTreeMap<String, (bool, usize)>>,
     /// Services whose slices have changed since the last sample.
     changed: BTreeSet<ObjectKey>,
     /// First and smallest number of each Service that has changed since [`EndpointCounts::reset`].
@@ -23,8 +23,7 @@ pub(crate) struct EndpointCounts {
 
 impl EndpointCounts {
     pub(super) fn observe(&mut self, slice: &EndpointSlice, is_deleted: bool) {
-        // A pod with two addresses is in a slice of each family.
-        let Some(name) = slice.label(SERVICE_LABEL).filter(|_| slice.address_type != "IPv6") else { return };
+        let Some(name) = slice.label(SERVICE_LABEL) else { return };
         let service = ObjectKey::new(slice.namespace(), name);
         let before = self.ready(&service);
         self.history.entry(service.clone()).or_insert((before, before));
@@ -34,7 +33,7 @@ impl EndpointCounts {
         } else {
             let conditions = slice.endpoints.iter().flatten().map(|endpoint| endpoint.conditions.as_ref());
             let ready = conditions.filter(|conditions| conditions.and_then(|it| it.ready) != Some(false));
-            slices.insert(slice.name().to_owned(), ready.count());
+            slices.insert(slice.name().to_owned(), (slice.address_type == "IPv6", ready.count()));
         }
         self.changed.insert(service);
     }
@@ -62,6 +61,10 @@ impl EndpointCounts {
     }
 
     fn ready(&self, service: &ObjectKey) -> usize {
-        self.slices.get(service).map_or(0, |slices| slices.values().sum())
+        // A pod with two addresses is in a slice of each family.
+        let slices = self.slices.get(service).into_iter().flat_map(BTreeMap::values);
+        let count =
+            |is_ipv6| slices.clone().filter(|slice| slice.0 == is_ipv6).map(|slice| slice.1).sum::<usize>();
+        count(false).max(count(true))
     }
 }

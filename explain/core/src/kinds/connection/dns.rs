@@ -50,7 +50,7 @@ pub(super) fn resolve(
     }
     let (domain, server) = (&cx.config().cluster_domain, dns_address(cx));
     let config = DnsConfig {
-        cluster_dns: vec![server.into()],
+        cluster_dns: vec![server],
         cluster_domain: domain.clone(),
         node_resolv_conf: String::new(),
     };

@@ -1,16 +1,18 @@
 //! Connections to the addresses that a Service has outside of the cluster: node ports, load balancers, external IPs.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_typed::load_balancer::{self, has_local_policy, node_address};
 use api_typed::object::Object;
 use api_typed::pod::node_name;
+use api_typed::service::ip_families;
+use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::{Node, Pod, Service, ServicePort};
 use proxy_core::network_policy::Direction;
 
-use super::SOME_ADDRESS;
+use super::some_address;
 use crate::kinds::network_policy::flow::{self, Connection, Peer};
 use crate::kinds::service::{self, Traffic, ports};
 use crate::kinds::warnings;
@@ -22,7 +24,7 @@ const POLICY: &str = "spec.externalTrafficPolicy";
 pub(super) struct Entry {
     service: Arc<Service>,
     index: usize,
-    address: Ipv4Addr,
+    address: IpAddr,
     /// Node that has the address.
     node: Option<Arc<Node>>,
     is_node_port: bool,
@@ -30,7 +32,7 @@ pub(super) struct Entry {
 
 /// Returns the port of one of `services` that has the address and port of the destination.
 pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination) -> Option<Entry> {
-    let address: Ipv4Addr = to.host.parse().ok()?;
+    let address: IpAddr = to.host.parse().ok()?;
     let may_list = cx.may(&Permission::new("list", "", "nodes", ""), "");
     let nodes = if may_list { cx.list::<Node>("").unwrap_or_default() } else { Vec::new() };
     let node = nodes.into_iter().find(|node| {
@@ -44,7 +46,8 @@ pub(super) fn find(cx: &Context<'_>, services: &[Arc<Service>], to: &Destination
     services.iter().filter(|found| !load_balancer::is_gateway(found)).find_map(|found| {
         let has_address = load_balancer::ingress(found).iter().any(|it| it.ip.as_ref() == Some(&to.host))
             || has_external_ip(found, &to.host);
-        let is_node_port = |port: &ServicePort| node.is_some() && port.node_port == Some(number);
+        let has_node_ports = node.is_some() && ip_families(found).contains(&IpFamily::of(address));
+        let is_node_port = |port: &ServicePort| has_node_ports && port.node_port == Some(number);
         let (index, port) = ports(found).iter().enumerate().find(|(_, port)| {
             service::protocol(port) == to.protocol()
                 && (is_node_port(port) || (has_address && port.port == number))
@@ -133,8 +136,9 @@ fn dropped(
     (pod, port): (&Pod, u16),
     to: &Destination,
 ) -> Result<Vec<Finding>, Unreadable> {
-    let (protocol, client_port) = (to.protocol(), to.port);
-    let ingress = |peer| Connection { pod, direction: Direction::Ingress, peer, protocol, port, client_port };
+    let (protocol, client_port, family) = (to.protocol(), to.port, IpFamily::of(entry.address));
+    let ingress =
+        |peer| Connection { pod, direction: Direction::Ingress, peer, family, protocol, port, client_port };
     let mut sides = vec![sources(client, entry, pod).into_iter().map(ingress).collect::<Vec<_>>()];
     if let Some(client) = client {
         let translated = Connection { pod: client, direction: Direction::Egress, ..ingress(Peer::Pod(pod)) };
@@ -149,8 +153,8 @@ fn dropped(
     for side in sides {
         let Some(first) = side.first() else { continue };
         let results = side.iter().map(|it| flow::check(cx, it)).collect::<Result<Vec<_>, _>>()?;
-        let are_known =
-            entry.is_node_port && !side.iter().any(|it| matches!(it.peer, Peer::Address(SOME_ADDRESS)));
+        let are_known = entry.is_node_port
+            && !side.iter().any(|it| matches!(it.peer, Peer::Address(ip) if ip == some_address(family)));
         let is_certain = results.iter().all(Option::is_some)
             && (are_known || !flow::has_ip_blocks(cx, first.pod.namespace(), first.direction)?);
         let Some(finding) = results.into_iter().flatten().next() else { continue };
@@ -172,12 +176,11 @@ fn dropped(
 
 /// Returns the sources that the policies of `target` can see.
 fn sources<'a>(client: Option<&'a Pod>, entry: &Entry, target: &Pod) -> Vec<Peer<'a>> {
-    let address =
-        |text: Option<&str>| Peer::Address(text.and_then(|it| it.parse().ok()).unwrap_or(SOME_ADDRESS));
+    let family = IpFamily::of(entry.address);
+    let address = |known: Option<IpAddr>| Peer::Address(known.unwrap_or(some_address(family)));
     let local = client.filter(|client| entry.is_on_node_of(client));
     // The node of a pod masquerades its connections to the addresses of other nodes.
-    let arriving = local
-        .map_or_else(|| address(client.and_then(|it| it.status.as_ref()?.host_ip.as_deref())), Peer::Pod);
+    let arriving = local.map_or_else(|| address(client.and_then(|it| host_ip(it, family))), Peer::Pod);
     let is_forwarded = !entry.is_on_node_of(target) && (local.is_some() || !has_local_policy(&entry.service));
     let mut all = Vec::new();
     if !is_forwarded || local.is_some() || !entry.is_node_port {
@@ -185,11 +188,17 @@ fn sources<'a>(client: Option<&'a Pod>, entry: &Entry, target: &Pod) -> Vec<Peer
     }
     if is_forwarded {
         // The first address of a node is the one in the overlay network.
-        all.push(Peer::Address(entry.node.as_deref().and_then(node_address).unwrap_or(SOME_ADDRESS)));
+        all.push(address(entry.node.as_deref().and_then(|node| node_address(node, family))));
     }
     // The node of a pod may translate the other addresses of a Service itself.
     all.extend(client.filter(|_| !entry.is_node_port).map(Peer::Pod));
     all
+}
+
+fn host_ip(pod: &Pod, family: IpFamily) -> Option<IpAddr> {
+    let status = pod.status.as_ref()?;
+    let all = status.host_ip.iter().chain(status.host_ips.iter().flatten().map(|it| &it.ip));
+    all.filter_map(|ip| ip.parse::<IpAddr>().ok()).find(|ip| family.has(*ip))
 }
 
 // === impl Entry ===

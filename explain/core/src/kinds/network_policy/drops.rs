@@ -1,12 +1,12 @@
 //! Packets that nodes have dropped recently, and that the policies would still drop.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_typed::object::Object;
 use api_typed::observation::PolicyDrop;
 use api_typed::pod::{addresses, is_terminal};
+use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use proxy_core::network_policy::Direction;
@@ -33,7 +33,7 @@ pub fn notices(cx: &Context<'_>, pod: &Pod, is_wanted: &dyn Fn(&PolicyDrop) -> b
 }
 
 fn notice(cx: &Context<'_>, pod: &Pod, packet: &PolicyDrop) -> Option<Finding> {
-    let IpAddr::V4(address) = packet.peer else { return None };
+    let address = packet.peer;
     let pods = cx.cached("", || {
         let mut index = BTreeMap::new();
         for pod in cx.list_visible::<Pod>().items {
@@ -45,6 +45,7 @@ fn notice(cx: &Context<'_>, pod: &Pod, packet: &PolicyDrop) -> Option<Finding> {
     });
     let connection = Connection {
         pod,
+        family: IpFamily::of(packet.peer),
         direction: if packet.egress { Direction::Egress } else { Direction::Ingress },
         peer: pods
             .0
@@ -64,7 +65,9 @@ fn notice(cx: &Context<'_>, pod: &Pod, packet: &PolicyDrop) -> Option<Finding> {
 pub(super) fn of_gateway(cx: &Context<'_>, id: &ObjectId, pods: &[Arc<Pod>], port: u16) -> Option<Finding> {
     pods.iter().find_map(|pod| {
         let (direction, peer) = (Direction::Ingress, Peer::Gateway);
-        let connection = Connection { pod, direction, peer, protocol: "TCP", port, client_port: port };
+        let family = cx.config().primary_family();
+        let connection =
+            Connection { pod, direction, peer, family, protocol: "TCP", port, client_port: port };
         let finding = flow::check(cx, &connection).ok()??;
         Some(Finding { verdict: Verdict::Notice, object: id.clone(), fixes: Vec::new(), ..finding })
     })

@@ -1,13 +1,15 @@
 //! Whether NetworkPolicies drop a connection. The compiler of the nodes decides.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use api::component::service_cidr;
 use api_typed::json::{FromJson, ToJson};
 use api_typed::object::Object;
 use api_typed::pod::{addresses, node_name};
 use api_typed::pod_identity::PodIdentity;
+use cidr_core::{IpFamily, IpNet};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use proxy_core::network_policy::{
@@ -23,8 +25,6 @@ use crate::{Context, Finding, Fix, ObjectId, Unreadable, Write};
 
 /// Label with the name of a namespace.
 pub const NAME_LABEL: &str = "kubernetes.io/metadata.name";
-/// Addresses for a pod and its peer while they have none (RFC 5737).
-const UNASSIGNED: [Ipv4Addr; 2] = [Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2)];
 
 /// Other side of a connection.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ pub enum Peer<'a> {
     /// The gateways of all nodes.
     Gateway,
     /// An address that is not that of a pod.
-    Address(Ipv4Addr),
+    Address(IpAddr),
 }
 
 /// Connection, as the policies of one of its pods see it.
@@ -42,6 +42,8 @@ pub struct Connection<'a> {
     pub pod: &'a Pod,
     pub direction: Direction,
     pub peer: Peer<'a>,
+    /// Family in which a pod or the gateway is the peer. An address has its own.
+    pub family: IpFamily,
     pub protocol: &'a str,
     /// Port of the destination.
     pub port: u16,
@@ -57,9 +59,24 @@ pub(super) struct Dropped {
     pub policies: Vec<Arc<NetworkPolicy>>,
 }
 
-/// Returns the address of the cluster DNS: the tenth of the service CIDR.
-pub fn dns_address(cx: &Context<'_>) -> Ipv4Addr {
-    cx.config().service_cidr.hosts().nth(9).unwrap_or(Ipv4Addr::UNSPECIFIED)
+/// Returns the address of the cluster DNS in the primary family.
+pub fn dns_address(cx: &Context<'_>) -> IpAddr {
+    dns_address_in(cx, cx.config().primary_family())
+}
+
+fn dns_address_in(cx: &Context<'_>, family: IpFamily) -> IpAddr {
+    family
+        .first(&cx.config().service_cidrs)
+        .and_then(service_cidr::dns_address)
+        .unwrap_or(family.unspecified())
+}
+
+/// Returns an address for documentation (RFC 5737, RFC 3849). It stands for one that is not assigned yet.
+fn unassigned(family: IpFamily, number: u8) -> IpAddr {
+    match family {
+        IpFamily::V4 => Ipv4Addr::new(192, 0, 2, number).into(),
+        IpFamily::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0, 2, 0, 0, 0, number.into()).into(),
+    }
 }
 
 pub fn uses_host_network(pod: &Pod) -> bool {
@@ -75,9 +92,16 @@ pub fn has_ip_blocks(cx: &Context<'_>, namespace: &str, direction: Direction) ->
 
 /// Returns the finding that the DNS queries of a pod are dropped.
 pub fn to_dns(cx: &Context<'_>, pod: &Pod) -> Result<Option<Finding>, Unreadable> {
-    let peer = Peer::Address(dns_address(cx));
-    let connection =
-        Connection { pod, direction: Direction::Egress, peer, protocol: "UDP", port: 53, client_port: 53 };
+    let (peer, family) = (Peer::Address(dns_address(cx)), cx.config().primary_family());
+    let connection = Connection {
+        pod,
+        direction: Direction::Egress,
+        peer,
+        family,
+        protocol: "UDP",
+        port: 53,
+        client_port: 53,
+    };
     let Some(dropped) = evaluate(cx, &connection)? else { return Ok(None) };
     let id = main_policy(&dropped);
     let ports = json!([{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]);
@@ -111,11 +135,11 @@ pub fn check(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Fin
             ("the gateway".to_owned(), "gateway".to_owned(), pods_in(GATEWAY_NAMESPACE, json!({key: value})))
         }
         _ => {
-            let address = dropped.flow.peer.unwrap_or(Ipv4Addr::UNSPECIFIED).to_string();
+            let address = dropped.flow.peer.unwrap_or(connection.family.unspecified());
             (
-                address.clone(),
-                address.replace('.', "-"),
-                json!({"ipBlock": {"cidr": format!("{address}/32")}}),
+                address.to_string(),
+                address.to_string().replace(['.', ':'], "-"),
+                json!({"ipBlock": {"cidr": IpNet::from(address).to_string()}}),
             )
         }
     };
@@ -162,7 +186,7 @@ pub fn check(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Fin
 
 /// Returns the evidence that the node has dropped such a packet.
 fn observed(cx: &Context<'_>, connection: &Connection<'_>, flow: &Flow) -> Option<String> {
-    let peer = IpAddr::V4(flow.peer?);
+    let peer = flow.peer?;
     let packet = cx.policy_drops(connection.pod).ok()?.iter().find(|it| {
         it.egress == (flow.direction == Direction::Egress)
             && (it.peer, it.port, it.protocol.as_str()) == (peer, flow.port, connection.protocol)
@@ -192,19 +216,20 @@ fn evaluate(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Drop
     let Some(protocol) = Protocol::parse(Some(connection.protocol)).filter(|_| !policies.is_empty()) else {
         return Ok(None);
     };
-    let own = address(pod, UNASSIGNED[0]);
+    let family = if let Peer::Address(address) = peer { IpFamily::of(address) } else { connection.family };
+    let own = address(pod, unassigned(family, 1));
     let mut pods = vec![(own, pod)];
     let mut peers = vec![match peer {
-        Peer::Pod(other) => Some(address(other, UNASSIGNED[1])),
+        Peer::Pod(other) => Some(address(other, unassigned(family, 2))),
         Peer::Address(address) => Some(address),
         Peer::Gateway => None,
     }];
     if let Peer::Pod(other) = peer
         && !uses_host_network(other)
     {
-        pods.push((address(other, UNASSIGNED[1]), other));
+        pods.push((address(other, unassigned(family, 2)), other));
     }
-    let mut input = policy_input(cx, &policies, &pods)?;
+    let mut input = policy_input(cx, &policies, &pods, family)?;
     if matches!(peer, Peer::Gateway) && has_ip_blocks(cx, pod.namespace(), direction)? {
         let (nodes, name) = (cx.list::<Node>("")?, node_name(pod).unwrap_or_default());
         input.gateways = Gateways::new(nodes.iter().map(Arc::as_ref), name, input.pod_cidr, BTreeSet::new());
@@ -223,15 +248,18 @@ fn evaluate(cx: &Context<'_>, connection: &Connection<'_>) -> Result<Option<Drop
     Ok(None)
 }
 
-fn address(pod: &Pod, unassigned: Ipv4Addr) -> Ipv4Addr {
-    addresses(pod).into_iter().find_map(|address| address.parse().ok()).unwrap_or(unassigned)
+/// Returns the address of a pod that has the family of `unassigned`.
+fn address(pod: &Pod, unassigned: IpAddr) -> IpAddr {
+    let mut all = addresses(pod).into_iter().filter_map(|address| address.parse::<IpAddr>().ok());
+    all.find(|address| address.is_ipv4() == unassigned.is_ipv4()).unwrap_or(unassigned)
 }
 
 /// Returns the input of a node that has only these pods.
 fn policy_input(
     cx: &Context<'_>,
     policies: &[Arc<NetworkPolicy>],
-    pods: &[(Ipv4Addr, &Pod)],
+    pods: &[(IpAddr, &Pod)],
+    family: IpFamily,
 ) -> Result<PolicyInput, Unreadable> {
     let named = |name: &str, found: Option<Arc<Namespace>>| {
         let mut namespace = found.map(Arc::unwrap_or_clone).unwrap_or_default();
@@ -257,8 +285,8 @@ fn policy_input(
         pods: identities.into_iter().collect(),
         local: local.collect(),
         // All addresses.
-        pod_cidr: Default::default(),
-        dns: dns_address(cx),
+        pod_cidr: IpNet::new_assert(family.unspecified(), 0),
+        dns: dns_address_in(cx, family),
         gateways: Gateways::default(),
     })
 }

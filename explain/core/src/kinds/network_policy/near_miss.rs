@@ -1,6 +1,6 @@
 //! Rules that almost allow a dropped connection, and were probably meant to.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use api_typed::component::label_selector;
 use api_typed::object::Object;
@@ -91,8 +91,8 @@ fn describe_peer(cx: &Context<'_>, peer: &NetworkPolicyPeer) -> String {
         if let Some(except) = block.except.as_ref().filter(|except| !except.is_empty()) {
             text = format!("{text} except {}", except.join(", "));
         }
-        let first = block.cidr.split('/').next().and_then(|address| address.parse::<Ipv4Addr>().ok());
-        if first.is_some_and(|address| cx.config().service_cidr.contains(&address)) {
+        let first = block.cidr.split('/').next().and_then(|address| address.parse::<IpAddr>().ok());
+        if first.is_some_and(|address| cx.config().service_cidrs.iter().any(|cidr| cidr.contains(&address))) {
             text.push_str(" (policies see the address of the pod, not the cluster IP: use a podSelector)");
         }
         return text;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api_typed::object::Object as _;
 use api_typed::pod::is_ready;
+use api_typed::service::cluster_ips;
 use k8s_openapi::api::core::v1::{Pod, Service};
 
 use super::subject::{PodContainer, Subject, mentions};
@@ -185,10 +186,9 @@ fn services_in(subject: &Subject<'_>, texts: &[&str]) -> Vec<Dependency> {
 
 fn service_of(subject: &Subject<'_>, host: &str) -> Option<Arc<Service>> {
     let own = subject.pod.namespace();
-    if host.parse::<IpAddr>().is_ok() {
+    if let Ok(address) = host.parse::<IpAddr>() {
         let mut services = subject.cx.list::<Service>(own).ok()?.into_iter();
-        return services
-            .find(|it| it.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some(host));
+        return services.find(|it| cluster_ips(it).any(|ip| ip == address));
     }
     let mut labels = host.split('.');
     let (name, namespace) = (labels.next()?, labels.next().unwrap_or(own));

@@ -1,11 +1,12 @@
 //! Services without a selector, whose EndpointSlices are written by users or other controllers.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::selector::LabelSelector;
 use api_typed::load_balancer;
 use api_typed::object::Object;
+use cidr_core::IpFamily;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use proxy_core::zone::DNS_SERVICE;
@@ -21,17 +22,18 @@ pub fn slices(cx: &Context<'_>, service: &Service) -> Result<Vec<Arc<EndpointSli
     )
 }
 
-/// Returns address and port of one endpoint for a port of the Service.
+/// Returns address and port of one endpoint of a family for a port of the Service.
 pub fn endpoint(
     cx: &Context<'_>,
     service: &Service,
     port: &ServicePort,
-) -> Result<Option<(Ipv4Addr, u16)>, Unreadable> {
+    family: IpFamily,
+) -> Result<Option<(IpAddr, u16)>, Unreadable> {
     let name = port.name.as_deref().unwrap_or_default();
-    Ok(slices(cx, service)?.iter().find_map(|slice| {
+    Ok(slices(cx, service)?.iter().filter(|slice| slice.address_type == family.name()).find_map(|slice| {
         let port =
             slice.ports.iter().flatten().find(|port| port.name.as_deref().unwrap_or_default() == name)?;
-        let address: Ipv4Addr = slice.endpoints.iter().flatten().next()?.addresses.first()?.parse().ok()?;
+        let address: IpAddr = slice.endpoints.iter().flatten().next()?.addresses.first()?.parse().ok()?;
         Some((address, u16::try_from(port.port?).ok()?))
     }))
 }

@@ -1,6 +1,6 @@
 //! Patches of the status of a pod whose containers do what they should.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use api::component::condition;
 use api_typed::pod::is_sidecar;
@@ -10,8 +10,10 @@ use serde_json::{Value, json};
 
 /// Start of the range for benchmarks (RFC 2544), which no real pod uses.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+/// The same for IPv6 (RFC 5180).
+const FIRST_IPV6_ADDRESS: Ipv6Addr = Ipv6Addr::new(0x2001, 2, 0, 0, 0, 0, 0, 0);
 
-/// Returns the status of a ready pod. `number` makes its address unique.
+/// Returns the status of a ready pod. `number` makes its addresses unique.
 pub(super) fn running(pod: &Pod, number: u32, now: Timestamp) -> Value {
     let time = api::time::format(now);
     let (running, completed) = (json!({"running": {"startedAt": time}}), terminated(true, &time));
@@ -22,7 +24,9 @@ pub(super) fn running(pod: &Pod, number: u32, now: Timestamp) -> Value {
     status["startTime"] = time.into();
     if api_typed::pod::addresses(pod).is_empty() {
         let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number).to_string();
-        status["podIPs"] = json!([{"ip": address}]);
+        // Each Service uses only the addresses of its own families.
+        let ipv6 = Ipv6Addr::from_bits(FIRST_IPV6_ADDRESS.to_bits() + u128::from(number));
+        status["podIPs"] = json!([{"ip": address}, {"ip": ipv6}]);
         status["podIP"] = address.into();
     }
     status
