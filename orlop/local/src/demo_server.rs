@@ -1,6 +1,6 @@
 //! Demo workload: a small web server that responds with its pod name and release, and shuts down gracefully.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,8 +45,12 @@ pub async fn run(arguments: DemoServerArgs) -> Result<()> {
     }
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, arguments.port));
-    let listener = TcpListener::bind(address).await.with_context(|| format!("listening on {address}"))?;
+    // In a pod, `::` includes IPv4. The second address is for kernels without IPv6.
+    let addresses: [SocketAddr; 2] =
+        [(Ipv6Addr::UNSPECIFIED, arguments.port).into(), (Ipv4Addr::UNSPECIFIED, arguments.port).into()];
+    let listener = TcpListener::bind(&addresses[..]).await;
+    let listener = listener.with_context(|| format!("listening on port {}", arguments.port))?;
+    let address = listener.local_addr()?;
     let pod = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
     println!("{pod} {} listens on {address}", arguments.release);
     let response = Arc::new(DemoResponse {

@@ -89,10 +89,12 @@ pub async fn run(client: &Client, cluster: &Cluster, node: &str, deadline: Insta
     for server in &servers {
         let server = wait(client, server, deadline, is_ready).await?;
         let host = text_at(&server, "/spec/nodeName").to_owned();
-        let Ok(ip) = text_at(&server, "/status/podIP").parse() else {
+        let Ok(primary) = text_at(&server, "/status/podIP").parse() else {
             return message(format!("the pod on node {host} has no IP address"));
         };
-        targets.insert(SocketAddr::new(ip, PORT).to_string(), host);
+        for ip in std::iter::once(primary).chain(text_at(&server, "/status/podIPs/1/ip").parse().ok()) {
+            targets.insert(SocketAddr::new(ip, PORT).to_string(), host.clone());
+        }
     }
     let sender =
         create(client, &pod(node, node, &targets.keys().cloned().collect::<Vec<_>>()), deadline).await?;
