@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::{Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use proxy_core::zone::{ClusterZone, DNS_SERVICE};
 
-use super::network_policy::{drops, flow};
+use super::network_policy::drops;
 use super::warnings;
 use crate::context::{Context, ExplainResult};
 use crate::{Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
