@@ -50,9 +50,8 @@ pub async fn run(arguments: DemoServerArgs) -> Result<()> {
         [(Ipv6Addr::UNSPECIFIED, arguments.port).into(), (Ipv4Addr::UNSPECIFIED, arguments.port).into()];
     let listener = TcpListener::bind(&addresses[..]).await;
     let listener = listener.with_context(|| format!("listening on port {}", arguments.port))?;
-    let address = listener.local_addr()?;
     let pod = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-    println!("{pod} {} listens on {address}", arguments.release);
+    println!("{pod} {} listens on port {}", arguments.release, arguments.port);
     let response = Arc::new(DemoResponse {
         text: format!("{pod} {}\n", arguments.release),
         ready: !arguments.never_ready,
