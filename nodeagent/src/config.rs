@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,9 +90,9 @@ pub struct KubeletConfig {
 /// What the DNS server, the packet filter and the gateway of a node have observed recently.
 pub trait NetworkObserver: std::fmt::Debug + Send + Sync {
     /// Returns the names that a pod with the domains `search` could not resolve. `None` if another process serves DNS.
-    fn failed_lookups(&self, pod: Ipv4Addr, search: &[String]) -> Option<Vec<FailedLookup>>;
+    fn failed_lookups(&self, pod: &[IpAddr], search: &[String]) -> Option<Vec<FailedLookup>>;
     /// Returns the packets from and to a pod that NetworkPolicies have dropped. Blocks.
-    fn policy_drops(&self, pod: Ipv4Addr) -> io::Result<Vec<PolicyDrop>>;
+    fn policy_drops(&self, pod: &[IpAddr]) -> io::Result<Vec<PolicyDrop>>;
     /// Returns the last failure to reach an endpoint of the Service `NAMESPACE/NAME`.
     fn gateway_error(&self, service: String) -> BoxFuture<'static, io::Result<Option<GatewayError>>>;
 }

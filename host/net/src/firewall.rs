@@ -247,6 +247,8 @@ fn expressions(rule: &AcceptRule, family: u8) -> Vec<NftExpr> {
         match condition {
             Match::InputLink(name) => list.extend([NftExpr::InputLink { register }, link_name(name)]),
             Match::OutputLink(name) => list.extend([NftExpr::OutputLink { register }, link_name(name)]),
+            // It only selects the IP family.
+            Match::Source(network) if network.prefix_len() == 0 => {}
             Match::Source(network) => {
                 list.extend(match_network(*network, register, HeaderAddress::Source, true))
             }

@@ -1,4 +1,4 @@
-//! The table `orlop-cluster` of nf_tables: tells the traffic of the cluster from that of the node's other neighbours.
+//! The table `orlop-cluster` of each IP family: tells the traffic of the cluster from that of the node's other neighbours.
 //!
 //! It marks the packets of the cluster, and Orlop's rules in other firewalls accept only marked packets. For any other
 //! packet, the firewall's own rules apply. The mark is removed again behind these firewalls.
@@ -8,23 +8,25 @@
 
 mod encryption;
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use hostnet::ipv4::{CLUSTER_MARK, MASQUERADE_MARK};
 use hostnet::links::Link;
 use hostnet::nfnetlink::{NetlinkError, Socket};
+use hostnet::nftables::HeaderAddress::{self, Destination, Source};
 use hostnet::nftables::{
-    self, ElementValue, FAMILY_IPV4, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction, REGISTER,
+    self, ElementValue, address_bytes, load_address, table_family, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction, REGISTER,
     match_established, match_mark, match_network, set_mark,
 };
-use hostnet::{Ipv4Net, NetError, netns};
+use hostnet::{IpFamily, IpNet, NetError, netns};
 use network_core::NetworkConfig;
 use network_core::peers::PodRoute;
 
-use crate::{LINK_PREFIX, NetworkError, ipv4};
+use crate::LINK_PREFIX;
+use crate::forwarding::ClosedLink;
 use encryption::Encryption;
 
 const TABLE: &str = "orlop-cluster";
@@ -42,74 +44,74 @@ const PRIORITY_UNMARK: i32 = 1000;
 const PRIORITY_SNAT: i32 = 99;
 /// Conntrack status of a connection whose destination was translated (`IPS_DST_NAT`).
 const STATUS_DNAT: u32 = 1 << 5;
-/// Offsets in the IPv4 header.
-const SOURCE: u32 = 12;
-const DESTINATION: u32 = 16;
 
 /// Everything that the rules depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FilterConfig {
-    address: Option<Ipv4Addr>,
-    pods: Ipv4Net,
+    family: IpFamily,
+    address: Option<IpAddr>,
+    pods: IpNet,
     /// Without overlaps, which the kernel rejects in a set.
-    services: Vec<Ipv4Net>,
-    dns: Option<Ipv4Addr>,
-    hosts: BTreeSet<Ipv4Addr>,
-    peer_pods: BTreeSet<Ipv4Net>,
+    services: Vec<IpNet>,
+    dns: Option<IpAddr>,
+    hosts: BTreeSet<IpAddr>,
+    peer_pods: BTreeSet<IpNet>,
     /// Devices whose packets the host did not forward, each with whether it is a bridge.
     closed_links: Vec<(String, bool)>,
     /// `None` without WireGuard.
     encryption: Option<Encryption>,
 }
 
-/// Table in one network namespace.
+/// Tables in one network namespace.
 pub struct ClusterFilter {
     socket: Arc<Socket>,
-    /// Settings for which the table was written, and its fingerprint.
-    current: Option<(FilterConfig, Option<Fingerprint>)>,
+    /// Settings for which each table was written, and its fingerprint.
+    current: BTreeMap<IpFamily, (FilterConfig, Option<Fingerprint>)>,
 }
 
 // === impl FilterConfig ===
 
 impl FilterConfig {
     /// Returns the settings for a node with the devices `links`. With WireGuard, `routes` lead through the one with the
-    /// index `trusted_link`. `None` without a pod CIDR or a service CIDR.
+    /// index `trusted_link`. `None` without a pod CIDR or a service CIDR of `family`.
     pub fn new(
+family: IpFamily,
         config: &NetworkConfig,
         routes: &[PodRoute],
-        closed_links: &BTreeSet<String>,
+        closed_links: &BTreeSet<ClosedLink>,
         links: &[Link],
         trusted_link: Option<u32>,
-    ) -> Result<Option<FilterConfig>, NetworkError> {
-        let pods = ipv4::only(&config.cluster_cidrs, ipv4::network)?;
-        let services: Vec<Ipv4Net> =
-            config.service_cidrs.iter().map(|cidr| ipv4::network(*cidr)).collect::<Result<_, _>>()?;
-        let Some(pods) = pods.filter(|_| !services.is_empty()) else {
-            return Ok(None);
-        };
+    ) -> Option<FilterConfig> {
+        let pods = family.first(&config.cluster_cidrs)?;
+        let services = Vec::from_iter(config.service_cidrs.iter().copied().filter(|it| family.has(*it)));
+        if services.is_empty() {
+            return None;
+        }
         let hosts = routes.iter().map(|route| route.via).chain(config.api_servers.iter().map(|it| it.ip()));
         let is_bridge = |name: &String| {
             let link = links.iter().find(|link| link.name == *name);
             link.is_some_and(|link| links.iter().any(|port| port.bridge == Some(link.index)))
         };
-        let overlay = ipv4::only(config.overlay.as_ref().map_or(&[], |it| &it.cidrs), ipv4::network)?;
+        let overlay = config.overlay.as_ref().and_then(|it| family.first(&it.cidrs));
         let trusted_link =
             links.iter().find(|link| Some(link.index) == trusted_link).map(|link| link.name.clone());
-        Ok(Some(FilterConfig {
+        let closed_links = closed_links.iter().filter(|(closed, _)| *closed == family);
+        Some(FilterConfig {
             encryption: overlay.map(|cidr| Encryption { cidr, trusted_link }),
-            address: ipv4::only(&config.node_ips, ipv4::address)?,
+            address: family.first(&config.node_ips),
+            family,
             pods,
-            services: Ipv4Net::aggregate(&services),
-            dns: ipv4::only(&config.cluster_dns, ipv4::address)?,
-            hosts: hosts.filter_map(|ip| ipv4::address(ip).ok()).collect(),
-            peer_pods: routes.iter().filter_map(|route| ipv4::network(route.cidr).ok()).collect(),
-            closed_links: closed_links.iter().map(|name| (name.clone(), is_bridge(name))).collect(),
-        }))
+            services: IpNet::aggregate(&services),
+            dns: family.first(&config.cluster_dns),
+            hosts: hosts.filter(|ip| family.has(*ip)).collect(),
+            peer_pods: routes.iter().map(|route| route.cidr).filter(|it| family.has(*it)).collect(),
+            closed_links: closed_links.map(|(_, name)| (name.clone(), is_bridge(name))).collect(),
+        })
     }
 
     fn fill_table(&self, table: &mut NftTransaction) {
         table.add_set(HOSTS, &[Field::Address], MapType::Set);
-        table.add_elements(HOSTS, self.hosts.iter().map(|ip| (ip.octets().to_vec(), ElementValue::Nothing)));
+        table.add_elements(HOSTS, self.hosts.iter().map(|ip| (address_bytes(*ip), ElementValue::Nothing)));
         let ranges: Vec<_> = self.peer_pods.iter().map(|cidr| cidr.network()..=cidr.broadcast()).collect();
         table.add_range_set(PEER_PODS, &ranges);
         let ranges: Vec<_> = self.services.iter().map(|cidr| cidr.network()..=cidr.broadcast()).collect();
@@ -120,7 +122,7 @@ impl FilterConfig {
         }
 
         let classify = |condition: [NftExpr; 3]| [&condition[..], &[NftExpr::Jump(CLASSIFY.into())]].concat();
-        let (from_pods, to_pods) = (within(self.pods, SOURCE), within(self.pods, DESTINATION));
+        let (from_pods, to_pods) = (within(self.pods, Source), within(self.pods, Destination));
         let is_marked = [&match_mark(CLUSTER_MARK)[..], &[NftExpr::Accept]].concat();
         table.add_chain("input", Some(Hook { kind: "filter", number: 1, priority: PRIORITY_MARK }));
         table.add_rule("input", &classify(from_pods.clone()));
@@ -128,7 +130,7 @@ impl FilterConfig {
         table.add_rule("input", &[&input_link(b"lo\0")[..], &[NftExpr::Accept]].concat());
         // Not the whole service CIDR: one of the host's own addresses may be in it.
         if let Some(dns) = self.dns {
-            table.add_rule("input", &[&within(dns.into(), DESTINATION)[..], &[NftExpr::Drop]].concat());
+            table.add_rule("input", &[&within(dns.into(), Destination)[..], &[NftExpr::Drop]].concat());
         }
 
         table.add_chain("forward", Some(Hook { kind: "filter", number: 2, priority: PRIORITY_MARK }));
@@ -140,10 +142,10 @@ impl FilterConfig {
 
         for (chain, number) in [("input-unmark", 1), ("forward-unmark", 2)] {
             table.add_chain(chain, Some(Hook { kind: "filter", number, priority: PRIORITY_UNMARK }));
-            for offset in [SOURCE, DESTINATION] {
+            for side in [Source, Destination] {
                 table.add_rule(
                     chain,
-                    &[&within(self.pods, offset)[..], &set_mark(CLUSTER_MARK, false)].concat(),
+                    &[&within(self.pods, side)[..], &set_mark(CLUSTER_MARK, false)].concat(),
                 );
             }
         }
@@ -152,21 +154,21 @@ impl FilterConfig {
 
     fn add_classification(&self, table: &mut NftTransaction) {
         table.add_chain(CLASSIFY, None);
-        let to_pods = within(self.pods, DESTINATION);
+        let to_pods = within(self.pods, Destination);
         let conditions = [
             match_established().to_vec(),
             // The source filter has checked the address.
             input_link(LINK_PREFIX.as_bytes()).to_vec(),
             input_link(b"lo\0").to_vec(),
-            [&in_set(PEER_PODS, SOURCE)[..], &to_pods].concat(),
+            [&in_set(self.family, PEER_PODS, Source)[..], &to_pods].concat(),
             Self::published(),
         ];
         let from_hosts = match &self.encryption {
             // Packets with these addresses from anywhere else were dropped before.
             Some(encryption) => {
-                vec![input_link(&encryption::device()).to_vec(), within(encryption.cidr, SOURCE).to_vec()]
+                vec![input_link(&encryption::device()).to_vec(), within(encryption.cidr, Source).to_vec()]
             }
-            None => vec![in_set(HOSTS, SOURCE).to_vec()],
+            None => vec![in_set(self.family, HOSTS, Source).to_vec()],
         };
         for condition in conditions.into_iter().chain(from_hosts) {
             table.add_rule(
@@ -201,11 +203,11 @@ impl FilterConfig {
         let Some(address) = self.address else { return };
         table.add_chain("postrouting", Some(Hook { kind: "nat", number: 4, priority: PRIORITY_SNAT }));
         let translate = [
-            NftExpr::Constant { register: REGISTER, value: address.octets().to_vec() },
+            NftExpr::Constant { register: REGISTER, value: address_bytes(address) },
             NftExpr::SourceNat { address: REGISTER },
         ];
-        for condition in [match_network(self.pods, REGISTER, SOURCE, false), match_mark(MASQUERADE_MARK)] {
-            let rule = [&in_set(PEER_PODS, DESTINATION)[..], &condition, &translate].concat();
+        for condition in [match_network(self.pods, REGISTER, Source, false), match_mark(MASQUERADE_MARK)] {
+            let rule = [&in_set(self.family, PEER_PODS, Destination)[..], &condition, &translate].concat();
             table.add_rule("postrouting", &rule);
         }
         if self.encryption.is_some() {
@@ -230,13 +232,13 @@ impl FilterConfig {
     }
 }
 
-fn within(network: Ipv4Net, offset: u32) -> [NftExpr; 3] {
-    match_network(network, REGISTER, offset, true)
+fn within(network: IpNet, side: HeaderAddress) -> [NftExpr; 3] {
+    match_network(network, REGISTER, side, true)
 }
 
-fn in_set(set: &str, offset: u32) -> [NftExpr; 2] {
+fn in_set(family: IpFamily, set: &str, side: HeaderAddress) -> [NftExpr; 2] {
     [
-        NftExpr::NetworkHeader { register: REGISTER, offset, length: 4 },
+        load_address(family, REGISTER, side),
         NftExpr::Lookup { set: set.to_owned(), key: REGISTER, into: None },
     ]
 }
@@ -255,8 +257,8 @@ fn other_output_link(name: Vec<u8>) -> [NftExpr; 2] {
     [NftExpr::OutputLink { register: REGISTER }, NftExpr::NotEqual { register: REGISTER, value: name }]
 }
 
-fn fingerprint(socket: &Socket) -> Result<Option<Fingerprint>, NetlinkError> {
-    Fingerprint::read(socket, FAMILY_IPV4, TABLE, "input")
+fn fingerprint(socket: &Socket, family: IpFamily) -> Result<Option<Fingerprint>, NetlinkError> {
+    Fingerprint::read(socket, table_family(family), TABLE, "input")
 }
 
 // === impl ClusterFilter ===
@@ -267,36 +269,52 @@ impl ClusterFilter {
         let opened =
             netns::run_in(netns, Socket::open).map_err(NetError::of("enter the network namespace"))?;
         let socket = opened.map_err(NetError::of("open a netfilter netlink socket"))?;
-        Ok(ClusterFilter { socket: Arc::new(socket), current: None })
+        Ok(ClusterFilter { socket: Arc::new(socket), current: BTreeMap::new() })
     }
 
-    /// Creates or replaces the table, unless it has these settings.
+    /// Creates or replaces the table of one IP family, unless it has these settings.
     pub async fn set(&mut self, config: FilterConfig) -> Result<(), NetError> {
-        if self.current.as_ref().is_some_and(|(current, _)| *current == config) {
+        if self.current.get(&config.family).is_some_and(|(current, _)| *current == config) {
             return Ok(());
         }
         self.write(config).await
     }
 
-    /// Writes the table again if another program has removed or replaced it.
+    /// Writes the tables again that another program has removed or replaced.
     pub async fn restore(&mut self) -> Result<(), NetError> {
-        let Some((config, written)) = &self.current else { return Ok(()) };
-        let found = self.blocking(fingerprint).await?;
-        if found.is_some() && found == *written { Ok(()) } else { self.write(config.clone()).await }
+        for family in IpFamily::ALL {
+            let Some((config, written)) = self.current.get(&family) else { continue };
+            let found = self.blocking(move |socket| fingerprint(socket, family)).await?;
+            if found.is_none() || found != *written {
+                self.write(config.clone()).await?;
+            }
+        }
+        Ok(())
     }
 
-    /// Removes the table. Succeeds if it does not exist.
+    /// Removes the tables. Succeeds if they do not exist.
     pub async fn remove(&mut self) -> Result<(), NetError> {
-        self.current = None;
-        self.blocking(|socket| nftables::remove_table(socket, FAMILY_IPV4, TABLE)).await
+        self.current.clear();
+        self.blocking(|socket| {
+            for family in IpFamily::ALL.map(table_family) {
+                // The kernel may lack IPv6.
+                if nftables::has_table(socket, family, TABLE)? {
+                    nftables::remove_table(socket, family, TABLE)?;
+                }
+            }
+            Ok(())
+        })
+        .await
     }
 
     async fn write(&mut self, config: FilterConfig) -> Result<(), NetError> {
+        let family = config.family;
         let replace = move |socket: &Socket| {
-            nftables::replace_owned_table(socket, FAMILY_IPV4, TABLE, |table| config.fill_table(table))?;
-            Ok((config, fingerprint(socket)?))
+            nftables::replace_owned_table(socket, table_family(family), TABLE, |table| config.fill_table(table))?;
+            Ok((config, fingerprint(socket, family)?))
         };
-        self.current = Some(self.blocking(replace).await?);
+        let written = self.blocking(replace).await?;
+        self.current.insert(family, written);
         Ok(())
     }
 

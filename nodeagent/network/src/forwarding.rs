@@ -3,19 +3,29 @@
 //! The record is a file in the node's state directory. It counts only until the next boot, as the settings do.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use hostfile::{Access, Durability};
-use hostnet::NetError;
+use hostnet::{IpFamily, NetError};
 use serde::{Deserialize, Serialize};
 
-const FILE: &str = "host-forwarding.json";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-const SETTINGS: &str = "/proc/sys/net/ipv4";
-const IP_FORWARD: &str = "ip_forward";
-/// The kernel overwrites this setting, and `forwarding` of each device, whenever [`IP_FORWARD`] changes.
+/// The kernel overwrites this setting of IPv4, and `forwarding` of each device, whenever IP forwarding is switched.
 const ACCEPT_REDIRECTS: &str = "conf/all/accept_redirects";
+
+/// Network device from which the host did not forward packets of an IP family by itself.
+pub type ClosedLink = (IpFamily, String);
+
+/// Files of one IP family.
+struct Files {
+    /// Directory of the kernel's settings.
+    settings: PathBuf,
+    /// Setting that switches forwarding for all devices.
+    switch: PathBuf,
+    /// Name of the [`Record`] in the state directory.
+    record: &'static str,
+}
 
 /// Settings of a host on which IP forwarding was off.
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,8 +41,29 @@ struct Record {
 ///
 /// # Errors
 /// If the settings cannot be read. If they cannot be saved, that is only logged.
-pub fn record(state_dir: &Path) -> Result<BTreeSet<String>, NetError> {
-    record_in(state_dir, Path::new(SETTINGS)).map_err(NetError::of("read the settings for IP forwarding"))
+pub fn record(state_dir: &Path, family: IpFamily) -> Result<BTreeSet<ClosedLink>, NetError> {
+    let closed = record_in(state_dir, &Files::of(family));
+    let closed = closed.map_err(NetError::of(format!("read the settings for {family} forwarding")))?;
+    Ok(closed.into_iter().map(|name| (family, name)).collect())
+}
+
+/// Enables forwarding in the network namespace of the calling thread. Only [`restore`] disables it again.
+pub(crate) fn enable(family: IpFamily) -> io::Result<()> {
+    enable_in(&Files::of(family))
+}
+
+fn enable_in(files: &Files) -> io::Result<()> {
+    if is_on(&files.switch)? {
+        return Ok(());
+    }
+    // A host that forwards IPv6 ignores router advertisements, and loses its default route, unless `accept_ra` is 2.
+    for (device, _) in devices(&files.settings)?.iter().filter(|(name, forwards)| !**forwards && *name != "default") {
+        let setting = files.settings.join("conf").join(device).join("accept_ra");
+        if fs::read_to_string(&setting).is_ok_and(|value| value.trim() == "1") {
+            fs::write(setting, "2")?;
+        }
+    }
+    set(&files.switch, true)
 }
 
 /// Restores the saved settings, unless network devices were added since: programs such as Docker or a VPN may then
@@ -41,13 +72,18 @@ pub fn record(state_dir: &Path) -> Result<BTreeSet<String>, NetError> {
 /// # Errors
 /// If a setting cannot be read or written.
 pub fn restore(state_dir: &Path) -> Result<Vec<String>, NetError> {
-    restore_in(state_dir, Path::new(SETTINGS)).map_err(NetError::of("disable IP forwarding again"))
+    let mut added = BTreeSet::new();
+    for family in IpFamily::ALL {
+        added.extend(restore_in(state_dir, &Files::of(family)).map_err(NetError::of("disable IP forwarding again"))?);
+    }
+    Ok(added.into_iter().collect())
 }
 
-fn record_in(state_dir: &Path, settings: &Path) -> io::Result<BTreeSet<String>> {
-    let record = match Record::load(state_dir)? {
+fn record_in(state_dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
+let (settings, path) = (&files.settings, state_dir.join(files.record));
+    let record = match Record::load(&path)? {
         Some(record) => record,
-        None if is_on(&settings.join(IP_FORWARD))? => return Ok(BTreeSet::new()),
+        None if is_on(&files.switch)? => return Ok(BTreeSet::new()),
         None => {
             let record = Record {
                 boot_id: fs::read_to_string(BOOT_ID)?,
@@ -56,7 +92,7 @@ fn record_in(state_dir: &Path, settings: &Path) -> io::Result<BTreeSet<String>> 
             };
             let bytes = serde_json::to_vec(&record)?;
             if let Err(error) =
-                hostfile::write(&state_dir.join(FILE), &bytes, Access::Umask, Durability::Unsynced)
+                hostfile::write(&path, &bytes, Access::Umask, Durability::Unsynced)
             {
                 tracing::warn!(%error, "cannot save that IP forwarding was off; `orlop reset` will leave it on");
             }
@@ -67,13 +103,14 @@ fn record_in(state_dir: &Path, settings: &Path) -> io::Result<BTreeSet<String>> 
     Ok(closed.map(|(name, _)| name).collect())
 }
 
-fn restore_in(state_dir: &Path, settings: &Path) -> io::Result<Vec<String>> {
-    let Some(record) = Record::load(state_dir)? else { return Ok(Vec::new()) };
+fn restore_in(state_dir: &Path, files: &Files) -> io::Result<Vec<String>> {
+let (settings, path) = (&files.settings, state_dir.join(files.record));
+    let Some(record) = Record::load(&path)? else { return Ok(Vec::new()) };
     let current = devices(settings)?;
     let added: Vec<String> =
         current.keys().filter(|name| !record.devices.contains_key(*name)).cloned().collect();
     if added.is_empty() {
-        set(&settings.join(IP_FORWARD), false)?;
+        set(&files.switch, false)?;
         set(&settings.join(ACCEPT_REDIRECTS), record.accept_redirects)?;
         // `default` comes first, because the kernel copies it to devices.
         let (default, others): (Vec<_>, Vec<_>) =
@@ -84,7 +121,7 @@ fn restore_in(state_dir: &Path, settings: &Path) -> io::Result<Vec<String>> {
             set(&settings.join("conf").join(name).join("forwarding"), *forwards)?;
         }
     }
-    fs::remove_file(state_dir.join(FILE))?;
+    fs::remove_file(path)?;
     Ok(added)
 }
 
@@ -107,12 +144,24 @@ fn set(setting: &Path, value: bool) -> io::Result<()> {
     if is_on(setting)? == value { Ok(()) } else { fs::write(setting, if value { "1" } else { "0" }) }
 }
 
+// === impl Files ===
+
+impl Files {
+    fn of(family: IpFamily) -> Files {
+        let (settings, switch, record) = match family {
+            IpFamily::V4 => (Path::new("/proc/sys/net/ipv4"), "ip_forward", "host-forwarding.json"),
+            IpFamily::V6 => (Path::new("/proc/sys/net/ipv6"), "conf/all/forwarding", "host-forwarding-ipv6.json"),
+        };
+        Files { settings: settings.to_owned(), switch: settings.join(switch), record }
+    }
+}
+
 // === impl Record ===
 
 impl Record {
     /// Reads the record of this boot. A file that cannot be parsed was cut off by a power loss, so it is of another.
-    fn load(state_dir: &Path) -> io::Result<Option<Record>> {
-        let bytes = match fs::read(state_dir.join(FILE)) {
+    fn load(path: &Path) -> io::Result<Option<Record>> {
+        let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             bytes => bytes?,
         };
@@ -125,11 +174,31 @@ impl Record {
 mod tests {
     use super::*;
 
-    const NAMES: [&str; 4] = [IP_FORWARD, ACCEPT_REDIRECTS, "conf/eth0/forwarding", "conf/eth1/forwarding"];
+    const NAMES: [&str; 4] = ["ip_forward", ACCEPT_REDIRECTS, "conf/eth0/forwarding", "conf/eth1/forwarding"];
 
     fn write(dir: &Path, name: &str, value: u8) {
         fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
         fs::write(dir.join(name), value.to_string()).unwrap();
+    }
+
+    fn files(dir: &Path) -> Files {
+        Files { settings: dir.to_owned(), switch: dir.join("ip_forward"), record: "record" }
+    }
+
+    #[test]
+    fn devices_that_accept_router_advertisements_go_on_doing_so() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        write(dir, "ip_forward", 0);
+        let devices = [("eth0", 1, "2"), ("eth1", 0, "0"), ("default", 1, "1")];
+        for (name, before, _) in devices {
+            write(dir, &format!("conf/{name}/forwarding"), 0);
+            write(dir, &format!("conf/{name}/accept_ra"), before);
+        }
+        enable_in(&files(dir)).unwrap();
+        for (name, _, after) in devices {
+            assert_eq!(fs::read_to_string(dir.join(format!("conf/{name}/accept_ra"))).unwrap(), after, "{name}");
+        }
     }
 
     /// Starts an agent twice on a host with the settings `before`, adds `device`, and resets the host.
@@ -139,11 +208,11 @@ mod tests {
         let dir = dir.path();
         NAMES.iter().zip(before).for_each(|(name, value)| write(dir, name, value));
         for _ in 0..2 {
-            assert_eq!(Vec::from_iter(record_in(dir, dir).unwrap()), closed);
+            assert_eq!(Vec::from_iter(record_in(dir, &files(dir)).unwrap()), closed);
             NAMES.iter().zip([1, 0, 1, 1]).for_each(|(name, value)| write(dir, name, value));
         }
         write(dir, &format!("conf/{device}/forwarding"), 1);
-        restore_in(dir, dir).unwrap();
+        restore_in(dir, &files(dir)).unwrap();
         assert_eq!(NAMES.map(|name| u8::from(is_on(&dir.join(name)).unwrap())), after);
     }
 

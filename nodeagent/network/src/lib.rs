@@ -1,5 +1,5 @@
 //! Pod network of one node, like Calico and the CNI plugins ptp and host-local: each pod has a veth pair and an address
-//! without neighbours (/32), and the node routes all its packets.
+//! without neighbours (/32, /128), and the node routes all its packets.
 //!
 //! The pod's default route leads to a link-local gateway. Both ends know each other's MAC address, so there is no ARP.
 //! Because packets between two pods of a node are routed and not bridged, they pass the service rules on every host; a
@@ -8,14 +8,12 @@
 //! Pods of other nodes are reached through the device of the WireGuard process, which sets its routes itself. Plain
 //! routes are for local clusters and trusted networks.
 //!
-//! [`network_core`] decides on peers, routes and addresses. Its types, and so those of this interface, take both IP
-//! families, but only IPv4 can be set up: see [`NetworkError::Ipv6`].
+//! [`network_core`] decides on peers, routes and addresses. A pod has one address of each IP family of the cluster.
 
 mod cluster_filter;
 mod firewall;
 mod former;
 pub mod forwarding;
-mod ipv4;
 pub mod local_network;
 mod probes;
 mod routes;
@@ -30,16 +28,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hostnet::firewall::FirewallExceptions;
 use hostnet::links::{Mac, Netlink, VethEnd};
-use hostnet::{Ipv4Net, NetError};
+use hostnet::{IpFamily, NetError};
 use network_core::firewall::pod_traffic;
 use network_core::host_networks::HostNetwork;
-use network_core::ipam::{Exhausted, HostLocalIpam};
+use network_core::ipam::{Exhausted, HostLocalIpam, node_address};
 use network_core::peers::PodRoute;
 use network_core::probes::{Peer, ProbeReport};
 use network_core::{IpNet, NetworkConfig};
 use tokio::sync::{Mutex, RwLock, watch};
 
 use cluster_filter::{ClusterFilter, FilterConfig};
+use forwarding::ClosedLink;
 use source_filter::{PodAddress, SourceFilter};
 
 pub use routes::RouteProbes;
@@ -47,12 +46,11 @@ pub use routes::RouteProbes;
 /// Routing protocol number that marks the routes of this module.
 const ROUTE_PROTOCOL: u8 = 79;
 
-/// Gateway of all pods.
-const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
+/// Gateways of all pods.
+const GATEWAY_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 1, 1));
+const GATEWAY_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1));
 /// MAC address of the node's end of each veth pair.
 const GATEWAY_MAC: Mac = [0x0a, 0x58, 169, 254, 1, 1];
-
-const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 
 /// Error of the pod network.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -63,9 +61,6 @@ pub enum NetworkError {
     /// All pod IPs of the node are in use.
     #[error(transparent)]
     Exhausted(#[from] Exhausted),
-    /// An address or a network is IPv6.
-    #[error("cannot use {0}, because the pod network supports only IPv4")]
-    Ipv6(Ipv6Addr),
     /// A network operation failed.
     #[error(transparent)]
     Kernel(#[from] NetError),
@@ -86,7 +81,8 @@ pub struct ExistingPod {
 pub struct PodNetwork {
     netns: Option<PathBuf>,
     netlink: Netlink,
-    pod_cidr: RwLock<Option<Ipv4Net>>,
+    /// Pod CIDRs, the primary one first. Empty until the node has them.
+    pod_cidrs: RwLock<Vec<IpNet>>,
     ipam: parking_lot::Mutex<HostLocalIpam>,
     /// Pods of an earlier agent, until [`PodNetwork::set_pod_cidrs`] has connected them again.
     existing: parking_lot::Mutex<Vec<ExistingPod>>,
@@ -108,7 +104,7 @@ impl PodNetwork {
         Ok(PodNetwork {
             netns: netns.map(Path::to_owned),
             netlink: Netlink::open(netns)?,
-            pod_cidr: RwLock::new(None),
+            pod_cidrs: RwLock::default(),
             ipam: parking_lot::Mutex::new(ipam),
             existing: parking_lot::Mutex::new(existing),
             source_filter: Mutex::new(SourceFilter::open(netns)?),
@@ -121,33 +117,38 @@ impl PodNetwork {
     /// Prepares the node for pods with addresses of `cidrs`, at most one for each IP family, and connects the pods of an
     /// earlier agent. Idempotent. Does nothing without a CIDR.
     pub async fn set_pod_cidrs(&self, cidrs: &[IpNet]) -> Result<(), NetworkError> {
-        let Some(cidr) = ipv4::only(cidrs, ipv4::network)? else { return Ok(()) };
-        let mut current = self.pod_cidr.write().await;
-        if *current == Some(cidr) {
+        let mut current = self.pod_cidrs.write().await;
+        if cidrs.is_empty() || *current == cidrs {
             return Ok(());
         }
-        enable_forwarding(self.netns.as_deref())?;
+        enable_forwarding(self.netns.as_deref(), cidrs)?;
         self.restore_source_filter().await?;
         let existing = std::mem::take(&mut *self.existing.lock());
         for pod in existing {
-            if let Err(error) = self.reconnect_pod(cidr, &pod).await {
+            if let Err(error) = self.reconnect_pod(cidrs, &pod).await {
                 tracing::warn!(sandbox = pod.sandbox, %error, "cannot connect a running pod to the network again");
             }
         }
         former::remove_bridge(&self.netlink).await?;
         former::remove_vxlan(self.netns.as_deref(), &self.netlink).await?;
-        self.ensure_probe_device(cidr).await?;
-        *current = Some(cidr);
+        self.ensure_probe_device(cidrs).await?;
+        *current = cidrs.to_vec();
         Ok(())
     }
 
     /// Returns whether the node has pod CIDRs, so that pods can be connected.
     pub async fn is_ready(&self) -> bool {
-        self.pod_cidr().await.is_some()
+        self.pod_cidrs().await.is_ok()
     }
 
-    async fn pod_cidr(&self) -> Option<Ipv4Net> {
-        *self.pod_cidr.read().await
+    async fn pod_cidrs(&self) -> Result<Vec<IpNet>, NetworkError> {
+        let cidrs = self.pod_cidrs.read().await.clone();
+        if cidrs.is_empty() { Err(NetworkError::NoPodCidr) } else { Ok(cidrs) }
+    }
+
+    /// Returns the pod CIDR of the primary IP family, which probes use.
+    async fn primary_cidr(&self) -> Result<IpNet, NetworkError> {
+        self.pod_cidrs.read().await.first().copied().ok_or(NetworkError::NoPodCidr)
     }
 
     /// Allocates the pod IPs of a sandbox, one of each pod CIDR. None of them is in `reserved`.
@@ -156,14 +157,14 @@ impl PodNetwork {
         sandbox: &str,
         reserved: &BTreeSet<IpAddr>,
     ) -> Result<Vec<IpAddr>, NetworkError> {
-        let cidr = self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?;
-        Ok(self.ipam.lock().allocate(&[cidr.into()], sandbox, reserved)?)
+        let cidrs = self.pod_cidrs().await?;
+        Ok(self.ipam.lock().allocate(&cidrs, sandbox, reserved)?)
     }
 
     /// Allocates exactly the pod IPs `ips`. Returns `false` if they are in use, in `reserved`, or not those of this node.
     pub async fn claim_ips(&self, sandbox: &str, ips: &[IpAddr], reserved: &BTreeSet<IpAddr>) -> bool {
-        let Some(cidr) = self.pod_cidr().await else { return false };
-        self.ipam.lock().claim(&[cidr.into()], sandbox, ips, reserved)
+        let Ok(cidrs) = self.pod_cidrs().await else { return false };
+        self.ipam.lock().claim(&cidrs, sandbox, ips, reserved)
     }
 
     /// Connects a pod's network namespace `netns`. `inside` is a netlink socket in that namespace. `ips` are from
@@ -175,41 +176,48 @@ impl PodNetwork {
         inside: &PodNetlink,
         ips: &[IpAddr],
     ) -> Result<(), NetworkError> {
-        let Some(ip) = ipv4::only(ips, ipv4::address)? else { return Ok(inside.0.up(1).await?) };
-        let cidr = self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?;
+        if ips.is_empty() {
+            return Ok(inside.0.up(1).await?);
+        }
+        let cidrs = self.pod_cidrs().await?;
         let link = link_name(sandbox);
         // The filter comes first: the pod must not send a single packet without it.
-        self.allow_source((link.clone(), ip)).await?;
+        for ip in ips {
+self.allow_source((link.clone(), *ip)).await?;
+}
         let file = File::open(netns).map_err(NetError::of("open the pod's network namespace"))?;
         let node_end = VethEnd { name: &link, mac: Some(GATEWAY_MAC) };
-        let pod_end = VethEnd { name: "eth0", mac: Some(mac(ip)) };
+        let pod_end = VethEnd { name: "eth0", mac: Some(mac(ips)) };
         self.netlink.add_veth(node_end, None, pod_end, file.as_raw_fd()).await?;
-        self.connect_node_end(cidr, &link, ip).await?;
-        Ok(connect_pod_end(&inside.0, ip).await?)
+        self.connect_node_end(&cidrs, &link, ips).await?;
+        Ok(connect_pod_end(&inside.0, ips).await?)
     }
 
     /// Configures the node's end of a pod's veth pair. Idempotent. Does nothing if the device does not exist.
-    async fn connect_node_end(&self, cidr: Ipv4Net, link: &str, ip: Ipv4Addr) -> Result<(), NetworkError> {
+    async fn connect_node_end(&self, cidrs: &[IpNet], link: &str, ips: &[IpAddr]) -> Result<(), NetworkError> {
         let Some(index) = self.netlink.index_of(link).await? else { return Ok(()) };
-        // All devices have the same address: it is the source of the node's own connections to its pods.
-        let node_ip = ipv4::node_address(cidr)?;
         self.netlink.set_routed(index, GATEWAY_MAC).await?;
         route_loopback(self.netns.as_deref(), link);
-        self.netlink.add_address(index, node_ip, 32).await?;
-        self.netlink.set_neighbour(index, ip, mac(ip)).await?;
-        Ok(self.netlink.set_host_route(index, ip, ROUTE_PROTOCOL).await?)
+        for cidr in cidrs {
+            // All devices have the same address: it is the source of the node's own connections to its pods.
+            self.netlink.add_address(index, node_address(*cidr)?, cidr.max_prefix_len()).await?;
+        }
+        for ip in ips {
+            self.netlink.set_neighbour(index, *ip, mac(ips)).await?;
+            self.netlink.set_host_route(index, *ip, ROUTE_PROTOCOL).await?;
+        }
+        Ok(())
     }
 
     /// Connects a pod of an earlier agent. Pods that are still ports of the former bridge become routed; their
     /// connections survive.
-    async fn reconnect_pod(&self, cidr: Ipv4Net, pod: &ExistingPod) -> Result<(), NetworkError> {
-        let Some(ip) = ipv4::only(&pod.ips, ipv4::address)? else { return Ok(()) };
+    async fn reconnect_pod(&self, cidrs: &[IpNet], pod: &ExistingPod) -> Result<(), NetworkError> {
         let name = link_name(&pod.sandbox);
         let links = self.netlink.links().await?;
         let was_bridged = links.iter().any(|link| link.name == name && link.bridge.is_some());
-        self.connect_node_end(cidr, &name, ip).await?;
+        self.connect_node_end(cidrs, &name, &pod.ips).await?;
         if was_bridged {
-            connect_pod_end(&Netlink::open(Some(&pod.netns))?, ip).await?;
+            connect_pod_end(&Netlink::open(Some(&pod.netns))?, &pod.ips).await?;
         }
         Ok(())
     }
@@ -228,12 +236,9 @@ impl PodNetwork {
         filter.replace(self.pod_addresses()).await
     }
 
-    /// Returns the IPv4 addresses of the pods. The source filter drops all other packets.
+    /// Returns the addresses of the pods. The source filter drops all other packets.
     fn pod_addresses(&self) -> Vec<PodAddress> {
-        let ipam = self.ipam.lock();
-        ipam.allocated()
-            .filter_map(|(ip, sandbox)| Some((link_name(sandbox), ipv4::address(ip).ok()?)))
-            .collect()
+        self.ipam.lock().allocated().map(|(ip, sandbox)| (link_name(sandbox), ip)).collect()
     }
 
     /// Disconnects a pod and releases its IPs.
@@ -242,7 +247,7 @@ impl PodNetwork {
         self.netlink.delete_link(&link).await?;
         let mut filter = self.source_filter.lock().await;
         let ips = self.ipam.lock().release(sandbox);
-        for ip in ips.into_iter().filter_map(|ip| ipv4::address(ip).ok()) {
+        for ip in ips {
             filter.delete(&(link.clone(), ip)).await?;
         }
         Ok(())
@@ -255,17 +260,19 @@ impl PodNetwork {
         &self,
         config: &NetworkConfig,
         routes: &[PodRoute],
-        closed_links: &BTreeSet<String>,
+        closed_links: &BTreeSet<ClosedLink>,
     ) -> Result<(), NetworkError> {
         let links = self.netlink.links().await?;
         let trusted_link = match config.overlay.as_ref().map(|overlay| overlay.host_ip) {
-            Some(IpAddr::V4(host_ip)) if !routes.is_empty() => {
+            Some(host_ip) if !routes.is_empty() => {
                 self.netlink.link_with_address(host_ip).await?
             }
             _ => None,
         };
-        if let Some(filter) = FilterConfig::new(config, routes, closed_links, &links, trusted_link)? {
-            self.cluster_filter.lock().await.set(filter).await?;
+        for family in IpFamily::ALL {
+            if let Some(filter) = FilterConfig::new(family, config, routes, closed_links, &links, trusted_link) {
+                self.cluster_filter.lock().await.set(filter).await?;
+            }
         }
         let exceptions = firewall::exceptions(self.netns.as_deref(), &pod_traffic(config));
         let mut firewall = self.firewall.write().await;
@@ -277,7 +284,7 @@ impl PodNetwork {
 
     /// Restores what other programs have removed: rules, routes to pods, IP forwarding.
     pub async fn restore(&self) -> Result<(), NetworkError> {
-        let Some(cidr) = self.pod_cidr().await else { return Ok(()) };
+        let Ok(cidrs) = self.pod_cidrs().await else { return Ok(()) };
         if !self.source_filter.lock().await.is_intact().await? {
             tracing::warn!("the rules for pods were removed or replaced by another program, restoring them");
             self.restore_source_filter().await?;
@@ -286,14 +293,16 @@ impl PodNetwork {
         if let Some(firewall) = &*self.firewall.read().await {
             firewall.restore().await;
         }
-        enable_forwarding(self.netns.as_deref())?;
+        enable_forwarding(self.netns.as_deref(), &cidrs)?;
         let routes = self.netlink.routes(ROUTE_PROTOCOL).await?;
-        for (link, ip) in self.pod_addresses() {
-            if !routes.iter().any(|route| route.to == Ipv4Net::from(ip) && route.gateway.is_none()) {
-                self.connect_node_end(cidr, &link, ip).await?;
+        let pods = self.pod_addresses();
+        for (link, ip) in &pods {
+            if !routes.iter().any(|route| route.to == IpNet::from(*ip) && route.gateway.is_none()) {
+                let ips = Vec::from_iter(pods.iter().filter(|(other, _)| other == link).map(|(_, ip)| *ip));
+                self.connect_node_end(&cidrs, link, &ips).await?;
             }
         }
-        self.ensure_probe_device(cidr).await?;
+        self.ensure_probe_device(&cidrs).await?;
         Ok(former::remove_bridge(&self.netlink).await?)
     }
 
@@ -302,22 +311,25 @@ impl PodNetwork {
         &self,
         peers: watch::Receiver<BTreeMap<String, Peer>>,
     ) -> Result<watch::Receiver<ProbeReport>, NetworkError> {
-        probes::start(self.netns.as_deref(), self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?, peers)
+        probes::start(self.netns.as_deref(), self.primary_cidr().await?, peers)
     }
 
     /// Lets the kernel answer the probes of other nodes, also without an agent, until the host reboots.
     pub async fn answer_probes(&self) -> Result<(), NetworkError> {
         self.answers_probes.store(true, Ordering::Relaxed);
-        self.ensure_probe_device(self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?).await
+        self.ensure_probe_device(&self.pod_cidrs().await?).await
     }
 
-    async fn ensure_probe_device(&self, cidr: Ipv4Net) -> Result<(), NetworkError> {
-        probes::ensure_device(&self.netlink, cidr, self.answers_probes.load(Ordering::Relaxed)).await
+    async fn ensure_probe_device(&self, cidrs: &[IpNet]) -> Result<(), NetworkError> {
+        for cidr in cidrs {
+            probes::ensure_device(&self.netlink, *cidr, self.answers_probes.load(Ordering::Relaxed)).await?;
+        }
+        Ok(())
     }
 
     /// Returns the probes for routes through trusted networks.
     pub async fn route_probes(&self) -> Result<RouteProbes, NetworkError> {
-        RouteProbes::open(self.netns.as_deref(), self.pod_cidr().await.ok_or(NetworkError::NoPodCidr)?)
+        RouteProbes::open(self.netns.as_deref(), self.primary_cidr().await?)
     }
 
     /// Replaces the plain routes to other nodes' pods. A route that cannot be set does not affect the others, and a route
@@ -339,7 +351,7 @@ impl PodNetwork {
 
     /// Removes everything but the pods' devices.
     pub async fn remove(&self) -> Result<(), NetworkError> {
-        *self.pod_cidr.write().await = None;
+        self.pod_cidrs.write().await.clear();
         *self.firewall.write().await = None;
         self.source_filter.lock().await.remove().await?;
         self.cluster_filter.lock().await.remove().await?;
@@ -388,28 +400,24 @@ async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -
 }
 
 /// Configures the pod's end of its veth pair. Idempotent.
-async fn connect_pod_end(inside: &Netlink, ip: Ipv4Addr) -> Result<(), NetError> {
+async fn connect_pod_end(inside: &Netlink, ips: &[IpAddr]) -> Result<(), NetError> {
     let eth0 = inside.index_of("eth0").await?;
     let eth0 = eth0.ok_or_else(|| NetError::new("connect the pod", "its interface eth0 was removed"))?;
     inside.up(1).await?;
     inside.up(eth0).await?;
-    inside.set_only_address(eth0, ip, 32).await?;
-    inside.set_neighbour(eth0, GATEWAY, GATEWAY_MAC).await?;
-    inside.set_onlink_default_route(eth0, GATEWAY).await
+    for ip in ips {
+        let gateway = if ip.is_ipv4() { GATEWAY_V4 } else { GATEWAY_V6 };
+        inside.set_only_address(eth0, *ip, IpNet::from(*ip).prefix_len()).await?;
+        inside.set_neighbour(eth0, gateway, GATEWAY_MAC).await?;
+        inside.set_onlink_default_route(eth0, gateway).await?;
+    }
+    Ok(())
 }
 
-/// Enables IP forwarding. Only [`forwarding::restore`] disables it again.
-fn enable_forwarding(netns: Option<&Path>) -> Result<(), NetError> {
-    hostnet::netns::run_in(netns, || {
-        // The file can be read-only, for example in a container.
-        if std::fs::read_to_string(IP_FORWARD)?.trim() == "0" {
-            std::fs::write(IP_FORWARD, "1")
-        } else {
-            Ok(())
-        }
-    })
-    .flatten()
-    .map_err(NetError::of("enable IP forwarding"))
+/// Enables IP forwarding for the families of `cidrs`.
+fn enable_forwarding(netns: Option<&Path>, cidrs: &[IpNet]) -> Result<(), NetError> {
+    let enable = || cidrs.iter().try_for_each(|cidr| forwarding::enable(IpFamily::of(*cidr)));
+    hostnet::netns::run_in(netns, enable).flatten().map_err(NetError::of("enable IP forwarding"))
 }
 
 /// Lets the node's connections to a host port on 127.0.0.1 be routed to a pod. The source filter drops what the pod
@@ -439,10 +447,14 @@ fn is_own_link(name: &str) -> bool {
     name.starts_with("orlop-") || is_pod_link(name)
 }
 
-/// Derives a locally administered MAC address from an IP address. So a reused pod IP has the same MAC address, and
+/// Derives a locally administered MAC address from the IPs of a pod. So a reused pod IP has the same MAC address, and
 /// neighbor table entries stay valid.
-fn mac(ip: Ipv4Addr) -> Mac {
-    let [a, b, c, d] = ip.octets();
+fn mac(ips: &[IpAddr]) -> Mac {
+    let [a, b, c, d] = match ips.iter().min() {
+        Some(IpAddr::V4(ip)) => ip.octets(),
+        Some(IpAddr::V6(ip)) => (ip.to_bits() as u32).to_be_bytes(),
+        None => [0; 4],
+    };
     [0x0a, 0x58, a, b, c, d]
 }
 

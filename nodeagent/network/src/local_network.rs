@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use cidr_core::overlap;
 use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
 use hostnet::links::{Netlink, VethEnd};
-use hostnet::{Ipv4Net, NetError, netns};
+use hostnet::{IpNet, Ipv4Net, NetError, netns};
 
 /// Blocks from which the subnet of a bridge is selected, in order of preference. They contain no default pod or service
 /// CIDR of Kubernetes distributions. The last two are not private networks, but no host on the Internet has an address
@@ -58,7 +58,7 @@ pub struct LocalNetworkConfig {
     /// Names of the nodes.
     pub nodes: Vec<String>,
     /// Service CIDR.
-    pub service_cidr: Ipv4Net,
+    pub service_cidr: IpNet,
     /// Directory of the state file.
     pub state_dir: PathBuf,
 }
@@ -187,7 +187,7 @@ pub fn firewall_exceptions(network: &LocalNetwork, api_port: u16) -> FirewallExc
     let bridge = || network.bridge.clone();
     let api_server = vec![
         Match::InputLink(bridge()),
-        Match::Destination(network.bridge_ip.into()),
+        Match::Destination(Ipv4Net::from(network.bridge_ip).into()),
         Match::Port(Transport::Tcp, api_port),
     ];
     let rules = vec![
@@ -227,11 +227,11 @@ fn run_dir(cluster: &str) -> PathBuf {
 }
 
 /// Selects the first unused bridge name and subnet.
-async fn select_subnet(host: &Netlink, service: Ipv4Net) -> Result<(String, Ipv4Net), LocalNetworkError> {
+async fn select_subnet(host: &Netlink, service: IpNet) -> Result<(String, Ipv4Net), LocalNetworkError> {
     let links = host.links().await?;
-    let mut used: Vec<Ipv4Net> = host.addresses().await?.into_iter().map(|(_, network)| network).collect();
-    used.extend(host.route_destinations().await?);
-    used.push(service);
+    let mut used: Vec<Ipv4Net> = Vec::new();
+    let networks = host.addresses().await?.into_iter().map(|(_, network)| network);
+ for network in networks.chain(host.route_destinations().await?).chain([service]) { if let IpNet::V4(network) = network { used.push(network); } }
     let names = (0u32..).map(|number| format!("{BRIDGE_PREFIX}{number}"));
     let free_name = names.into_iter().find(|name| !links.iter().any(|link| link.name == *name));
     free_name.zip(free_subnet(&used)).ok_or(LocalNetworkError::SubnetsInUse)
@@ -294,7 +294,7 @@ async fn create(
     host: &Netlink,
     network: &LocalNetwork,
     bridge: u32,
-    service: Ipv4Net,
+    service: IpNet,
 ) -> Result<(), LocalNetworkError> {
     host_settings::add_cluster(host, &network.cluster, service).await?;
     let dir = run_dir(&network.cluster).join("netns");

@@ -3,17 +3,18 @@
 //! A probe is an ICMP echo request from the node's own address in its pod CIDR to the probe address of the peer, so it
 //! takes the route or tunnel of pod traffic. Both addresses are on the device `orlop-probe`, which outlives the agent.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
 
 use hostnet::icmp::EchoSocket;
 use hostnet::links::{Mac, Netlink};
-use hostnet::{Ipv4Net, NetError};
+use hostnet::{IpNet, NetError};
+use network_core::ipam::node_address;
 use network_core::probes::{Peer, ProbeReport, Prober, ROUND_INTERVAL, probe_address};
 use tokio::sync::watch;
 
-use crate::{NetworkError, ipv4};
+use crate::NetworkError;
 
 /// Name of the device. It is a bridge without ports, like the service device.
 pub const DEVICE: &str = "orlop-probe";
@@ -22,20 +23,20 @@ const MAC: Mac = [0x0a, 0x58, 0, 0, 0, 2];
 
 /// Creates the device with the source address of probes, and with `answers` also the probe address. Keeps a probe
 /// address that an earlier agent has added. Idempotent.
-pub async fn ensure_device(netlink: &Netlink, cidr: Ipv4Net, answers: bool) -> Result<(), NetworkError> {
-    let (source, target) = (ipv4::node_address(cidr)?, ipv4::address(probe_address(cidr.into()))?);
+pub async fn ensure_device(netlink: &Netlink, cidr: IpNet, answers: bool) -> Result<(), NetworkError> {
+    let (source, target) = (node_address(cidr)?, probe_address(cidr));
     let device = match netlink.index_of(DEVICE).await? {
         Some(device) => device,
         None => netlink.add_bridge(DEVICE, MAC).await?,
     };
     let addresses = netlink.addresses().await?;
-    let has = |ip: Ipv4Addr| addresses.contains(&(device, Ipv4Net::from(ip)));
+    let has = |ip: IpAddr| addresses.contains(&(device, IpNet::from(ip)));
     if !has(source) {
         // Also removes the addresses of a former pod CIDR.
-        netlink.set_only_address(device, source, 32).await?;
+        netlink.set_only_address(device, source, cidr.max_prefix_len()).await?;
     }
     if answers && !has(target) {
-        netlink.add_address(device, target, 32).await?;
+        netlink.add_address(device, target, cidr.max_prefix_len()).await?;
     }
     Ok(())
 }
@@ -45,10 +46,10 @@ pub async fn ensure_device(netlink: &Netlink, cidr: Ipv4Net, answers: bool) -> R
 /// It has a thread of its own, because the workers of the async runtime can be blocked by the disk.
 pub fn start(
     netns: Option<&Path>,
-    cidr: Ipv4Net,
+    cidr: IpNet,
     peers: watch::Receiver<BTreeMap<String, Peer>>,
 ) -> Result<watch::Receiver<ProbeReport>, NetworkError> {
-    let source = ipv4::node_address(cidr)?;
+    let source = node_address(cidr)?;
     let socket = EchoSocket::open(netns, source).map_err(NetError::of("open a socket for probes"))?;
     let (report, results) = watch::channel(ProbeReport::default());
     let thread = std::thread::Builder::new().name("node-probes".to_owned());
@@ -58,7 +59,7 @@ pub fn start(
 
 fn run(
     mut socket: EchoSocket,
-    source: Ipv4Addr,
+    source: IpAddr,
     mut peers: watch::Receiver<BTreeMap<String, Peer>>,
     report: &watch::Sender<ProbeReport>,
 ) {
@@ -69,13 +70,12 @@ fn run(
             prober.set_peers(&peers.borrow_and_update());
         }
         // The node itself comes last: if the send buffer is full, that probe fails too, and the round does not count.
-        for address in prober.addresses().filter_map(|ip| ipv4::address(ip).ok()).chain([source]) {
+        for address in prober.addresses().chain([source]) {
             // A probe that cannot be sent, for example without a route, is one without an answer.
             let _ = socket.send(address);
         }
         std::thread::sleep(ROUND_INTERVAL);
-        let answered: BTreeSet<IpAddr> = socket.take_replies().into_iter().map(IpAddr::V4).collect();
-        prober.handle_round(source.into(), &answered);
+                prober.handle_round(source, &socket.take_replies());
         let current = prober.report();
         if *report.borrow() != current {
             report.send_replace(current);

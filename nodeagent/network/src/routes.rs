@@ -5,13 +5,14 @@ use std::path::Path;
 
 use hostnet::icmp::EchoSocket;
 use hostnet::links::Netlink;
-use hostnet::{Ipv4Net, NetError};
+use hostnet::{IpNet, NetError};
 use network_core::host_networks::HostNetwork;
+use network_core::ipam::node_address;
 use network_core::peers::PodRoute;
 use network_core::probes::probe_address;
 use network_core::routes::{ROUND_INTERVAL, RouteProber};
 
-use crate::{NetworkError, ROUTE_PROTOCOL, ipv4, is_own_link};
+use crate::{NetworkError, ROUTE_PROTOCOL, is_own_link};
 
 /// Probes of the routes through trusted networks.
 pub struct RouteProbes {
@@ -23,7 +24,7 @@ pub struct RouteProbes {
 pub(crate) async fn installed(netlink: &Netlink) -> Result<Vec<PodRoute>, NetError> {
     let routes = netlink.routes(ROUTE_PROTOCOL).await?.into_iter();
     Ok(routes
-        .filter_map(|route| Some(PodRoute { cidr: route.to.into(), via: route.gateway?.into() }))
+        .filter_map(|route| Some(PodRoute { cidr: route.to, via: route.gateway? }))
         .collect())
 }
 
@@ -32,26 +33,24 @@ pub(crate) async fn foreign(netlink: &Netlink) -> Result<Vec<HostNetwork>, NetEr
     let used = netlink.used_networks().await?.into_iter();
     let foreign =
         used.filter(|it| it.protocol != ROUTE_PROTOCOL && !it.link.as_deref().is_some_and(is_own_link));
-    Ok(foreign.map(|it| HostNetwork { cidr: it.network.into(), device: it.link }).collect())
+    Ok(foreign.map(|it| HostNetwork { cidr: it.network, device: it.link }).collect())
 }
 
 /// Adds a route. Succeeds if it exists.
 pub(crate) async fn add(netlink: &Netlink, route: PodRoute) -> Result<(), NetworkError> {
-    let route = ipv4::route(route)?;
     Ok(netlink.add_route(route.cidr, route.via, ROUTE_PROTOCOL).await?)
 }
 
 /// Deletes a route. Succeeds if it does not exist.
 pub(crate) async fn delete(netlink: &Netlink, route: PodRoute) -> Result<(), NetworkError> {
-    let route = ipv4::route(route)?;
     Ok(netlink.delete_route(route.cidr, route.via, ROUTE_PROTOCOL).await?)
 }
 
 // === impl RouteProbes ===
 
 impl RouteProbes {
-    pub(crate) fn open(netns: Option<&Path>, pod_cidr: Ipv4Net) -> Result<RouteProbes, NetworkError> {
-        let socket = EchoSocket::open(netns, ipv4::node_address(pod_cidr)?);
+    pub(crate) fn open(netns: Option<&Path>, pod_cidr: IpNet) -> Result<RouteProbes, NetworkError> {
+        let socket = EchoSocket::open(netns, node_address(pod_cidr)?);
         Ok(RouteProbes {
             socket: socket.map_err(NetError::of("open a socket for probes"))?,
             prober: RouteProber::default(),
@@ -67,7 +66,7 @@ impl RouteProbes {
             }
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
-        self.prober.handle_round(routes, &self.socket.take_replies().into_iter().map(IpAddr::V4).collect());
+        self.prober.handle_round(routes, &self.socket.take_replies());
         self.prober.working()
     }
 }

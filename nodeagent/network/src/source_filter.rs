@@ -1,39 +1,34 @@
 //! The table `orlop-pods` of nf_tables: drops packets from pods that have any other source address than the pod's own.
 //!
-//! The set `addresses` has a pair of network device and address for each pod. The chain `source-addresses` runs before
-//! conntrack, so forged packets cannot even create entries there. It also drops IPv6, because pods have no IPv6
-//! address; ARP is off on the devices themselves. Without the pair, everything from a pod is dropped.
+//! Two sets have a pair of network device and address for each pod IP. The chain `source-addresses` runs before
+//! conntrack, so forged packets cannot even create entries there. It also drops neighbour discovery and router
+//! advertisements; ARP is off on the devices themselves.
+//! Without the pair, everything from a pod is dropped.
 //!
 //! Further rules for pods belong into chains of their own in [`SourceFilter::fill`], which creates the whole table
 //! in one transaction.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
     self, Element, ElementValue, FAMILY_INET, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction,
-    REGISTER,
+HeaderAddress, REGISTER, address_bytes, load_address, match_family,
 };
-use hostnet::{NetError, ipv4, netns};
+use hostnet::{IpFamily, NetError, ipv4, netns};
 use nix::errno::Errno;
 use parking_lot::Mutex;
 
 const TABLE: &str = "orlop-pods";
-const ADDRESSES: &str = "addresses";
 const CHAIN: &str = "source-addresses";
 /// Priority of the hook (`NF_IP_PRI_RAW`): before conntrack.
 const PRIORITY_RAW: i32 = -300;
 const LINK_NAME_BYTES: usize = 16;
-const ADDRESS_BYTES: usize = 4;
-const NFPROTO_IPV4: u8 = 2;
-/// Offset of the source address in the IPv4 header.
-const SOURCE: u32 = 12;
-const DESTINATION: u32 = 16;
 
 /// Network device of a pod, and the pod's address.
-pub type PodAddress = (String, Ipv4Addr);
+pub type PodAddress = (String, IpAddr);
 
 /// Source address filter in one network namespace.
 pub struct SourceFilter {
@@ -63,41 +58,42 @@ impl SourceFilter {
     }
 
     fn fill(transaction: &mut NftTransaction, pods: &[PodAddress]) {
-        transaction.add_set(ADDRESSES, &[Field::LinkName, Field::Address], MapType::Set);
-        transaction.add_elements(ADDRESSES, pods.iter().map(element));
         transaction.add_chain(CHAIN, Some(Hook { kind: "filter", number: 0, priority: PRIORITY_RAW }));
         let from_pod = [
             NftExpr::InputLink { register: REGISTER },
             // Compares only the prefix of the name.
             NftExpr::Equal { register: REGISTER, value: crate::LINK_PREFIX.as_bytes().to_vec() },
         ];
-        // The key consists of consecutive registers: 4 for the name, 1 for the address.
-        let address = REGISTER + 4;
-        let own_address = [
-            NftExpr::Family { register: address },
-            NftExpr::Equal { register: address, value: vec![NFPROTO_IPV4] },
-            NftExpr::NetworkHeader { register: address, offset: SOURCE, length: ADDRESS_BYTES as u32 },
-            NftExpr::Lookup { set: ADDRESSES.to_owned(), key: REGISTER, into: None },
-            NftExpr::Accept,
-        ];
         // With `route_localnet`, a pod could otherwise reach servers on the node's loopback (CVE-2020-8558).
-        let to_loopback = nftables::match_network(ipv4::LOOPBACK, REGISTER, DESTINATION, true);
-        transaction.add_rule(CHAIN, &[from_pod.as_slice(), &to_loopback, &[NftExpr::Drop]].concat());
-        transaction.add_rule(CHAIN, &[from_pod.as_slice(), own_address.as_slice()].concat());
+        let to_loopback = nftables::match_network(ipv4::LOOPBACK, REGISTER, HeaderAddress::Destination, true);
+        let is_ipv4 = match_family(IpFamily::V4, REGISTER);
+        transaction.add_rule(CHAIN, &[from_pod.as_slice(), &is_ipv4, &to_loopback, &[NftExpr::Drop]].concat());
+        for (family, field) in [(IpFamily::V4, Field::Address), (IpFamily::V6, Field::Ipv6Address)] {
+            transaction.add_set(set(family), &[Field::LinkName, field], MapType::Set);
+            transaction.add_elements(set(family), pods.iter().filter(|pod| family.has(pod.1)).map(element));
+            // The key consists of consecutive registers: 4 for the name, and those of the address.
+            let address = REGISTER + 4;
+            let own_address = [
+                load_address(family, address, HeaderAddress::Source),
+                NftExpr::Lookup { set: set(family).to_owned(), key: REGISTER, into: None },
+                NftExpr::Accept,
+            ];
+            transaction.add_rule(CHAIN, &[from_pod.as_slice(), &match_family(family, address), &own_address].concat());
+        }
         transaction.add_rule(CHAIN, &[from_pod.as_slice(), &[NftExpr::Drop]].concat());
     }
 
     /// Lets a pod send from its address. Fails if the table does not exist.
     pub async fn add(&mut self, pod: &PodAddress) -> Result<(), NetError> {
         let mut transaction = NftTransaction::with_family(FAMILY_INET, TABLE);
-        transaction.add_elements(ADDRESSES, std::iter::once(element(pod)));
+        transaction.add_elements(set(IpFamily::of(pod.1)), std::iter::once(element(pod)));
         self.blocking(|socket| transaction.commit_rules(socket)).await
     }
 
     /// Deletes a pod. Succeeds if it is unknown.
     pub async fn delete(&mut self, pod: &PodAddress) -> Result<(), NetError> {
         let mut transaction = NftTransaction::with_family(FAMILY_INET, TABLE);
-        transaction.delete_elements(ADDRESSES, std::iter::once(element(pod)));
+        transaction.delete_elements(set(IpFamily::of(pod.1)), std::iter::once(element(pod)));
         self.blocking(|socket| match transaction.commit_rules(socket) {
             Err(NetlinkError::Refused { errno: Errno::ENOENT, .. }) => Ok(()),
             outcome => outcome,
@@ -129,9 +125,16 @@ impl SourceFilter {
     }
 }
 
+fn set(family: IpFamily) -> &'static str {
+    match family {
+        IpFamily::V4 => "addresses",
+        IpFamily::V6 => "ipv6-addresses",
+    }
+}
+
 fn element((link, ip): &PodAddress) -> Element {
     let mut key = link.as_bytes().to_vec();
     key.resize(LINK_NAME_BYTES, 0);
-    key.extend_from_slice(&ip.octets());
+    key.extend(address_bytes(*ip));
     (key, ElementValue::Nothing)
 }

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,20 +101,18 @@ fn observer(node: &KubeletContext) -> Result<Arc<dyn NetworkObserver>, ObserveEr
     node.config.network_observer.clone().ok_or(ObserveError::NoObserver)
 }
 
-/// Returns the sandbox and the address of a pod with its own network. What happens in that of the node is not the pod's.
-async fn sandbox(node: &KubeletContext, pod: &Pod) -> Result<(SandboxStatus, Ipv4Addr), ObserveError> {
+/// Returns the sandbox of a pod with its own network. What happens in that of the node is not the pod's.
+async fn sandbox(node: &KubeletContext, pod: &Pod) -> Result<SandboxStatus, ObserveError> {
     if pod::host_network(pod) {
         return Err(ObserveError::HostNetwork);
     }
     let sandboxes = node.runtime.list_sandboxes().await?;
     let sandbox = sandboxes.into_iter().find(|it| it.ready && it.pod_uid == pod.uid());
-    let sandbox = sandbox.ok_or(ObserveError::NotRunning)?;
-    let address = sandbox.ips.iter().find_map(|ip| if let IpAddr::V4(ip) = ip { Some(*ip) } else { None });
-    Ok((sandbox, address.ok_or(ObserveError::NotRunning)?))
+    sandbox.filter(|it| !it.ips.is_empty()).ok_or(ObserveError::NotRunning)
 }
 
 async fn sockets_of(node: &KubeletContext, pod: &Pod) -> Result<Vec<ListeningSocket>, ObserveError> {
-    let (sandbox, _) = sandbox(node, pod).await?;
+    let sandbox = sandbox(node, pod).await?;
     let netns = node.runtime.network_namespace(&sandbox.id).await?.ok_or(ObserveError::HostNetwork)?;
     Ok(netns_tcp::run_in(&netns, read_sockets).await?)
 }
@@ -138,14 +135,14 @@ fn read_sockets() -> io::Result<Vec<ListeningSocket>> {
 }
 
 async fn failed_lookups(node: &KubeletContext, pod: &Pod) -> Result<Vec<FailedLookup>, ObserveError> {
-    let (_, address) = sandbox(node, pod).await?;
+    let ips = sandbox(node, pod).await?.ips;
     let settings = DnsConfig {
         cluster_dns: node.config.cluster_dns.clone(),
         cluster_domain: node.config.cluster_domain.clone(),
         node_resolv_conf: node.config.resolv_conf.borrow().clone(),
     };
     let search = network_files::cluster_search(pod, &settings).ok_or(ObserveError::OtherDns)?;
-    observer(node)?.failed_lookups(address, &search).ok_or(ObserveError::OtherDns)
+    observer(node)?.failed_lookups(&ips, &search).ok_or(ObserveError::OtherDns)
 }
 
 async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop>, ObserveError> {
@@ -155,7 +152,7 @@ async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop
     }
     let (sandbox, address) = sandbox(node, pod).await?;
     let observer = observer(node)?;
-    let mut drops = tokio::task::spawn_blocking(move || observer.policy_drops(address)).await??;
+    let mut drops = tokio::task::spawn_blocking(move || observer.policy_drops(&ips)).await??;
     // Older ones belong to a former pod with this address.
     if let Ok(age) = u64::try_from(jiff::Timestamp::now().duration_since(sandbox.created_at).as_secs()) {
         drops.retain(|it| it.age_seconds <= age);

@@ -70,8 +70,8 @@ pub(crate) async fn report(
 async fn overlaps(cluster: &ClusterNetwork, netns: Option<PathBuf>) -> Result<Vec<Overlap>> {
     let host = network::host_networks(netns.as_deref()).await?;
     // A node with its own network namespace has no WireGuard.
-    let overlay = Vec::from_iter(netns.is_none().then_some(cluster.overlay()?.into()));
-    Ok(find_overlaps(&[cluster.pods()?.into()], &[cluster.services()?.into()], &overlay, &host))
+    let overlay = if netns.is_none() { cluster.overlay_cidrs()? } else { Vec::new() };
+    Ok(find_overlaps(&cluster.pod_cidrs()?, &cluster.service_cidrs()?, &overlay, &host))
 }
 
 fn describe(overlaps: &[Overlap]) -> String {

@@ -32,7 +32,7 @@ pub mod wireguard_process;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -180,8 +180,8 @@ async fn run_hollow(
 struct NodeProcess {
     runtime: Arc<EmbeddedRuntime>,
     netns: Option<PathBuf>,
-    /// WireGuard process, and the overlay address. `None` in a local cluster.
-    wireguard: Option<(WireGuard, Ipv4Addr)>,
+    /// WireGuard process, and the overlay addresses. `None` in a local cluster.
+    wireguard: Option<(WireGuard, Vec<IpAddr>)>,
     disk_cache: DiskCache,
     tasks: tokio::task::JoinSet<()>,
     /// Tells the node agent to stop all pods.
@@ -224,8 +224,8 @@ impl NodeProcess {
     async fn start_wireguard(&mut self, file: &AgentConfig, flags: &NodeArgs) -> Result<()> {
         let Some((supervisor, mut wireguard)) = Supervisor::new(file, flags)? else { return Ok(()) };
         self.spawn("WireGuard", supervisor.run());
-        let address = wireguard.address().await?;
-        self.wireguard = Some((wireguard, address));
+        let addresses = wireguard.addresses().await?;
+        self.wireguard = Some((wireguard, addresses));
         Ok(())
     }
 
@@ -241,9 +241,9 @@ impl NodeProcess {
         let NodeKind::Embedded { name, address, netns, cgroup_root, state_dir, .. } = &file.role else {
             bail!("not a node with containers");
         };
-        let (host, overlay_address) = (&flags.host, self.wireguard.as_ref().map(|(_, address)| *address));
+        let (host, overlay_addresses) = (&flags.host, self.wireguard.as_ref().map(|(_, it)| it.clone()));
         let informers = InformerFactory::new(client.clone()).with_disk_cache(Some(self.disk_cache.clone()));
-        let network = pod_routes::NodeNetwork::new(file, overlay_address, &flags.trusted_network)?;
+        let network = pod_routes::NodeNetwork::new(file, overlay_addresses.clone(), &flags.trusted_network)?;
         let network = network.record_forwarding(state_dir).await?;
         let events = client::event_recorder::EventRecorder::new(&client, "kubelet", Some(name));
         let overlaps = host_networks::report(file.networks.clone(), netns.clone(), name.clone(), events);
@@ -259,7 +259,7 @@ impl NodeProcess {
         let policies = policies.await?;
         self.spawn("network policies", policies);
         let dns = host_dns::follow(host.resolv_conf.clone(), file.networks.dns_ips());
-        let sources = overlay_address.iter().copied().map(IpAddr::from).chain([*address]).collect();
+        let sources = overlay_addresses.iter().flatten().chain([address]).copied().collect();
         let config = kube_proxy::config(name.clone(), &file.networks, sources, netns.clone(), dns.upstream)?;
         let config = proxy::ProxyConfig { unreachable_nodes: unreachable_nodes.clone(), lookups, ..config };
         let config = self.spawn_gateway(gateway, informers.clone(), config);
@@ -270,7 +270,7 @@ impl NodeProcess {
             self.spawn_proxy(config, state_dir, cgroup_root, &informers)?;
         }
         let mut config =
-            kubelet_config(file, flags, overlay_address, self.spawn_server_list(path, file, &informers))?;
+            kubelet_config(file, flags, overlay_addresses, self.spawn_server_list(path, file, &informers))?;
         config.resolv_conf = dns.resolv_conf;
         config.unreachable_nodes = unreachable_nodes;
         config.server_clock_steps = clock_steps;
@@ -479,21 +479,21 @@ async fn open_images(
 fn kubelet_config(
     file: &AgentConfig,
     flags: &NodeArgs,
-    overlay_address: Option<Ipv4Addr>,
+    overlay_addresses: Option<Vec<IpAddr>>,
     tunnels: watch::Receiver<Vec<nodeagent::TunnelConfig>>,
 ) -> Result<nodeagent::KubeletConfig> {
     let NodeKind::Embedded { name, address, netns, state_dir, .. } = &file.role else {
         bail!("not a node with containers")
     };
-    let mut config =
-        nodeagent::KubeletConfig::new(name, state_dir, vec![overlay_address.map_or(*address, IpAddr::V4)]);
+    let has_overlay = overlay_addresses.is_some();
+let mut config = nodeagent::KubeletConfig::new(name, state_dir, overlay_addresses.unwrap_or(vec![*address]));
     config.disk_check_file = Some(state_dir.join(data_dir::AGENT_LOCK));
     config.netns = netns.clone();
-    config.cluster_dns = vec![file.networks.cluster_dns.into()];
+    config.cluster_dns = file.networks.dns_ips();
     config.cluster_domain = file.networks.cluster_domain.clone();
     config.labels = flags.node_label.iter().cloned().collect();
     config.external_addresses = flags.node_external_ip.clone();
-    if overlay_address.is_some() {
+    if has_overlay {
         config.labels.insert(api_typed::load_balancer::OVERLAY_LABEL.to_owned(), "true".to_owned());
         config.further_addresses.extend(Some(*address).filter(|address| !address.is_loopback()));
         if config.external_addresses.is_empty() && overlay::is_public(*address) {

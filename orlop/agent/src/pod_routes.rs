@@ -2,7 +2,7 @@
 //! nodes. Also keeps the node's rules in place.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use api_typed::service_cidr::{additional_cluster_ips, additional_ranges};
 use client::{InformerFactory, ListScope, SharedInformer};
+use hostnet::IpFamily;
 use hostnet::ruleset_monitor::RulesetMonitor;
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::networking::v1::ServiceCIDR;
+use network::forwarding::ClosedLink;
 use network_core::peers::{PeerPlan, PodRoute, plan_peers};
 use network_core::routes::allowed_routes;
 use network_core::{NetworkConfig, OverlayConfig};
@@ -35,32 +37,30 @@ const RULES_CHECK_DELAY: Duration = Duration::from_millis(500);
 /// What the pod network of a node needs to know of the cluster.
 pub struct NodeNetwork {
     config: NetworkConfig,
-    /// Service CIDR that the servers are configured with.
-    services: Ipv4Net,
     /// Network namespace of the node. `None`: that of this process.
     netns: Option<PathBuf>,
     /// Network devices whose packets the host did not forward before the agent enabled it.
-    closed_links: BTreeSet<String>,
+    closed_links: BTreeSet<ClosedLink>,
 }
 
 impl NodeNetwork {
-    /// Derives the settings of the node of `file`. `overlay_address` is `None` if it has no WireGuard.
+    /// Derives the settings of the node of `file`. `overlay_addresses` is `None` if it has no WireGuard.
     ///
     /// # Errors
     /// When a CIDR of the cluster is invalid.
     pub fn new(
         file: &AgentConfig,
-        overlay_address: Option<Ipv4Addr>,
+        overlay_addresses: Option<Vec<IpAddr>>,
         trusted_networks: &[IpNet],
     ) -> Result<NodeNetwork> {
         let NodeKind::Embedded { name, address, netns, .. } = &file.role else {
             bail!("not a node with containers")
         };
-        let (cluster, node_ip) = (&file.networks, overlay_address.map_or(*address, IpAddr::V4));
-        let own_server =
-            file.addresses.own_server.map(|server| SocketAddr::new(node_ip, server.local.port()));
+        let (cluster, node_ips) = (&file.networks, overlay_addresses.clone().unwrap_or(vec![*address]));
+        let own_port = file.addresses.own_server.map(|server| server.local.port());
+        let own_server = node_ips.iter().filter_map(|ip| Some(SocketAddr::new(*ip, own_port?)));
         let overlay = OverlayConfig {
-            cidrs: vec![cluster.overlay()?.into()],
+            cidrs: cluster.overlay_cidrs()?,
             host_ip: *address,
             trusted_networks: trusted_networks.to_vec(),
         };
@@ -69,20 +69,22 @@ impl NodeNetwork {
                 "--trusted-network has no effect: none contains this host's address {address}; set it with --node-ip"
             );
         }
+        if !trusted_networks.is_empty() && (address.is_ipv6() || cluster.cluster_dns.is_ipv6()) {
+            warn!("--trusted-network has no effect: plain routes need IPv4 as the primary family of host and cluster");
+        }
         // A server without an agent of its own has only the address of the host.
         let servers = file.servers.iter().filter_map(|server| server.parse().ok()).chain(own_server);
         let config = NetworkConfig {
             node_name: name.clone(),
-            node_ips: vec![node_ip],
-            cluster_cidrs: vec![cluster.pods()?.into()],
-            service_cidrs: vec![cluster.services()?.into()],
-            cluster_dns: vec![cluster.cluster_dns.into()],
+            cluster_cidrs: cluster.pod_cidrs()?,
+            service_cidrs: cluster.service_cidrs()?,
+            cluster_dns: cluster.dns_ips(),
             api_servers: servers.collect(),
-            overlay: overlay_address.map(|_| overlay),
+            overlay: overlay_addresses.map(|_| overlay),
+node_ips,
         };
         Ok(NodeNetwork {
             config,
-            services: cluster.services()?,
             netns: netns.clone(),
             closed_links: BTreeSet::new(),
         })
@@ -94,9 +96,11 @@ impl NodeNetwork {
     /// When the settings cannot be read.
     pub async fn record_forwarding(mut self, state_dir: &Path) -> Result<NodeNetwork> {
         if self.netns.is_none() {
-            let dir = state_dir.to_owned();
-            self.closed_links =
-                tokio::task::spawn_blocking(move || network::forwarding::record(&dir)).await??;
+            for cidr in &self.config.cluster_cidrs {
+                let (dir, family) = (state_dir.to_owned(), IpFamily::of(*cidr));
+                let closed = tokio::task::spawn_blocking(move || network::forwarding::record(&dir, family));
+                self.closed_links.extend(closed.await??);
+            }
         }
         Ok(self)
     }
@@ -195,7 +199,7 @@ async fn follow_nodes(
     }
     let mut changes = nodes.subscribe();
     let mut check = tokio::time::interval(CHECK_INTERVAL);
-    let (mut applied, mut ranges) = (None::<PeerPlan>, Vec::<Ipv4Net>::new());
+    let (mut applied, mut ranges) = (None::<PeerPlan>, Vec::<IpNet>::new());
     loop {
         let due = tokio::select! {
             change = changes.next() => match change {
@@ -210,15 +214,15 @@ async fn follow_nodes(
         services = services.filter(|_| !service_cidrs.is_synced());
         let additional = if let Some((informer, service_changes)) = &mut services {
             while service_changes.try_next().is_some() {}
-            additional_cluster_ips(informer.store().iter().map(AsRef::as_ref), network.services)
+            additional_cluster_ips(informer.store().iter().map(AsRef::as_ref), &network.config.service_cidrs)
         } else {
-            additional_ranges(service_cidrs.store().iter().map(AsRef::as_ref), network.services)
+            additional_ranges(service_cidrs.store().iter().map(AsRef::as_ref), &network.config.service_cidrs)
         };
         if additional != ranges {
             (applied, ranges) = (None, additional);
         }
         let mut config = network.config.clone();
-        config.service_cidrs.extend(ranges.iter().copied().map(IpNet::V4));
+        config.service_cidrs.extend(&ranges);
         let claims = Vec::from_iter(nodes.store().iter().map(|node| node_claim(node)));
         let desired = plan_peers(&config, claims.clone());
         let routes = allowed_routes(&config, &desired, &claims);

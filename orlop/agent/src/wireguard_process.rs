@@ -1,7 +1,7 @@
 //! Starts the node's WireGuard process, and follows it. Like a container, it keeps running when the agent stops.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -80,8 +80,8 @@ impl Supervisor {
             node: name.clone(),
             dir: dir.clone(),
             port: flags.wireguard_port.unwrap_or(overlay::DEFAULT_PORT),
-            routed_cidrs: vec![networks.pods()?.into(), networks.overlay()?.into()],
-            service_cidrs: vec![networks.services()?.into()],
+            routed_cidrs: [networks.pod_cidrs()?, networks.overlay_cidrs()?].concat(),
+            service_cidrs: networks.service_cidrs()?,
             api_port: own_server.map(|server| server.local.port()),
             server_name: SERVER_NAME.to_owned(),
             ca_file: file.ca_file.clone(),
@@ -185,14 +185,15 @@ impl Supervisor {
 // === impl WireGuard ===
 
 impl WireGuard {
-    /// Waits for the node's overlay address. Only the first start needs a server for it.
+    /// Waits for the node's overlay addresses, one of each IP family. Only the first start needs a server for them.
     ///
     /// # Errors
     /// When the supervisor has ended.
-    pub async fn address(&mut self) -> Result<Ipv4Addr> {
+    pub async fn addresses(&mut self) -> Result<Vec<IpAddr>> {
         loop {
-            if let Some(IpAddr::V4(address)) = self.status.borrow_and_update().addresses.first() {
-                return Ok(*address);
+            let addresses = self.status.borrow_and_update().addresses.clone();
+            if !addresses.is_empty() {
+                return Ok(addresses);
             }
             if let Ok(changed) = tokio::time::timeout(WARNING_INTERVAL, self.status.changed()).await {
                 changed.context("the node has no WireGuard process")?;
@@ -204,12 +205,12 @@ impl WireGuard {
         }
     }
 
-    /// Waits until the node has another overlay address than `current`, as after a restore of an older backup.
-    pub async fn address_changed(mut self, current: Ipv4Addr) {
-        let has_changed = |status: &LocalStatus| status.addresses.first().is_some_and(|it| *it != current);
+    /// Waits until the node has other overlay addresses than `current`, as after a restore of an older backup.
+    pub async fn address_changed(mut self, current: Vec<IpAddr>) {
+        let has_changed = |status: &LocalStatus| !status.addresses.is_empty() && status.addresses != current;
         if self.status.wait_for(has_changed).await.is_err() {
             std::future::pending::<()>().await;
         }
-        warn!("the overlay address of this node is no longer {current}, restarting");
+        warn!(previous = ?current, "the overlay addresses of this node have changed, restarting");
     }
 }

@@ -405,7 +405,7 @@ async fn create_network(
     let config = LocalNetworkConfig {
         cluster: layout.cluster(),
         nodes: names.to_vec(),
-        service_cidr: networks.services()?,
+        service_cidr: *networks.service_cidrs()?.first().context("the cluster has no service CIDR")?,
         state_dir: layout.root().to_owned(),
     };
     let local_network = local_network::up(&config).await?;

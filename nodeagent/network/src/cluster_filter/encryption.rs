@@ -2,12 +2,13 @@
 //!
 //! The exception are the pods of trusted peers, on the device with the host's address.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use hostnet::Ipv4Net;
+use hostnet::nftables::HeaderAddress::{Destination, Source};
+use hostnet::{IpFamily, IpNet};
 use hostnet::nftables::{Hook, NftExpr, NftTransaction, REGISTER, match_network};
 
-use super::{DESTINATION, PEER_PODS, SERVICES, SOURCE, in_set, input_link, output_link, within};
+use super::{PEER_PODS, SERVICES, in_set, input_link, output_link, within};
 use crate::LINK_PREFIX;
 
 /// Priorities of hooks: before conntrack, so that a forged packet is not taken for part of a connection; after all NAT.
@@ -20,7 +21,7 @@ const LOCAL: u32 = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encryption {
     /// CIDR of the overlay addresses.
-    pub cidr: Ipv4Net,
+    pub cidr: IpNet,
     /// Network device on which trusted peers are neighbours, if there are any.
     pub trusted_link: Option<String>,
 }
@@ -32,7 +33,8 @@ pub fn device() -> Vec<u8> {
 
 impl Encryption {
     /// Adds the chains that drop packets. `pods` is the pod CIDR of the cluster.
-    pub fn add_chains(&self, table: &mut NftTransaction, pods: Ipv4Net) {
+    pub fn add_chains(&self, table: &mut NftTransaction, pods: IpNet) {
+        let family = IpFamily::of(pods);
         let (incoming, outgoing) = ("unencrypted-in", "unencrypted-out");
         table.add_chain(incoming, Some(Hook { kind: "filter", number: 0, priority: PRIORITY_RAW }));
         table.add_chain(outgoing, Some(Hook { kind: "filter", number: 4, priority: PRIORITY_LAST }));
@@ -44,31 +46,31 @@ impl Encryption {
             add(outgoing, &[&output_link(&link)], NftExpr::Accept);
         }
         if let Some(link) = self.trusted_link.as_ref().map(|name| [name.as_bytes(), &[0]].concat()) {
-            add(incoming, &[&input_link(&link), &in_set(PEER_PODS, SOURCE)], NftExpr::Accept);
+            add(incoming, &[&input_link(&link), &in_set(family, PEER_PODS, Source)], NftExpr::Accept);
             add(
                 incoming,
-                &[&input_link(&link), &within(self.cidr, SOURCE), &within(pods, DESTINATION)],
+                &[&input_link(&link), &within(self.cidr, Source), &within(pods, Destination)],
                 NftExpr::Accept,
             );
-            add(outgoing, &[&output_link(&link), &in_set(PEER_PODS, DESTINATION)], NftExpr::Accept);
+            add(outgoing, &[&output_link(&link), &in_set(family, PEER_PODS, Destination)], NftExpr::Accept);
         }
         for cidr in [pods, self.cidr] {
-            add(incoming, &[&within(cidr, SOURCE)], NftExpr::Drop);
-            add(incoming, &[&within(cidr, DESTINATION)], NftExpr::Drop);
-            add(outgoing, &[&within(cidr, DESTINATION)], NftExpr::Drop);
+            add(incoming, &[&within(cidr, Source)], NftExpr::Drop);
+            add(incoming, &[&within(cidr, Destination)], NftExpr::Drop);
+            add(outgoing, &[&within(cidr, Destination)], NftExpr::Drop);
         }
         // One of the host's own addresses may be in a service CIDR. The input chain protects the DNS address.
         let is_not_local = [
             NftExpr::DestinationType { register: REGISTER },
             NftExpr::NotEqual { register: REGISTER, value: LOCAL.to_ne_bytes().to_vec() },
         ];
-        add(incoming, &[&in_set(SERVICES, DESTINATION), &is_not_local], NftExpr::Drop);
+        add(incoming, &[&in_set(family, SERVICES, Destination), &is_not_local], NftExpr::Drop);
     }
 
     /// Returns the condition for packets that a peer would drop: they enter the device with a source that is neither in
     /// `pods` nor the overlay address `own`.
-    pub fn has_foreign_source(pods: Ipv4Net, own: Ipv4Addr) -> Vec<NftExpr> {
-        let outside = |cidr| match_network(cidr, REGISTER, SOURCE, false);
+    pub fn has_foreign_source(pods: IpNet, own: IpAddr) -> Vec<NftExpr> {
+        let outside = |cidr: IpNet| match_network(cidr, REGISTER, Source, false);
         [&output_link(&device())[..], &outside(pods), &outside(own.into())].concat()
     }
 }

@@ -11,7 +11,7 @@ use hostfile::{Access, Durability};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use hostnet::Ipv4Net;
+use hostnet::IpNet;
 use hostnet::links::Netlink;
 
 use super::{IP_FORWARD, LocalNetworkError, RUN_DIR, UNREACHABLE_METRIC, io_error};
@@ -37,7 +37,7 @@ struct HostSettingsLock {
 pub(super) async fn add_cluster(
     host: &Netlink,
     cluster: &str,
-    service: Ipv4Net,
+    service: IpNet,
 ) -> Result<(), LocalNetworkError> {
     let mut locked = HostSettingsLock::open().await?;
     let settings = &mut locked.settings;
@@ -69,7 +69,7 @@ pub(super) async fn remove_cluster(host: &Netlink, cluster: &str) -> Result<(), 
     let unused: Vec<String> =
         settings.claimed.iter().filter(|cidr| !needed.contains(cidr)).cloned().collect();
     for cidr in unused {
-        if let Ok(network) = cidr.parse() {
+        if let Ok(network) = cidr.parse::<IpNet>() {
             host.delete_unreachable_route(network, UNREACHABLE_METRIC).await?;
         }
         settings.claimed.remove(&cidr);

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use hostnet::NetError;
 use hostnet::firewall::{AcceptRule, FilterHook, FirewallExceptions, Match, Transport};
 use hostnet::links::{DeviceRoute, Netlink};
+use hostnet::{IpFamily, NetError};
 use ipnet::IpNet;
 use overlay::DEVICE;
 use tokio::sync::watch;
@@ -56,8 +56,11 @@ pub(crate) async fn keep(
     mut desired: watch::Receiver<Desired>,
     applied: watch::Sender<Applied>,
 ) {
-    let rule = AcceptRule { hook: FilterHook::Input, matches: vec![Match::Port(Transport::Udp, port)] };
-    let firewall = FirewallExceptions::new(None, FIREWALL_OWNER, vec![rule]);
+    let rules = IpFamily::ALL.map(|family| {
+        let anywhere = Match::Source(IpNet::new_assert(family.unspecified(), 0));
+        AcceptRule { hook: FilterHook::Input, matches: vec![anywhere, Match::Port(Transport::Udp, port)] }
+    });
+    let firewall = FirewallExceptions::new(None, FIREWALL_OWNER, rules.into());
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -76,27 +79,28 @@ pub(crate) async fn keep(
 
 async fn apply(netlink: &Netlink, desired: &Desired, state: &mut Applied) -> Result<(), NetError> {
     // Until the addresses are known, those of an earlier process stay.
-    let Some(&IpAddr::V4(source)) = desired.addresses.first() else { return Ok(()) };
+    if desired.addresses.is_empty() { return Ok(()); }
     let device = netlink.index_of(DEVICE).await?;
     let device = device.ok_or_else(|| NetError::new(format!("configure {DEVICE}"), "it was deleted"))?;
     netlink.up(device).await?;
-    netlink.set_only_address(device, source, 32).await?;
     let installed = netlink.routes(PROTOCOL).await?;
-    let route = |to| DeviceRoute { to, device, source, metric: METRIC, protocol: PROTOCOL };
     let mut outcome = Ok(());
-    for outdated in installed.iter().filter(|it| !desired.routes.contains_key(&it.to.into())) {
-        outcome = outcome.and(netlink.delete_device_route(route(outdated.to)).await);
-    }
-    for (to, wanted) in &desired.routes {
-        let mtu = u32::from(wanted.mtu);
-        if let IpNet::V4(to) = *to
-            && !installed.iter().any(|it| it.to == to && it.mtu == Some(mtu))
-        {
-            outcome = outcome.and(netlink.set_device_route(route(to), mtu).await);
+    for &source in &desired.addresses {
+        netlink.set_only_address(device, source, IpNet::from(source).prefix_len()).await?;
+        let family = IpFamily::of(source);
+        let route = |to| DeviceRoute { to, device, source, metric: METRIC, protocol: PROTOCOL };
+        for outdated in installed.iter().filter(|it| family.has(it.to) && !desired.routes.contains_key(&it.to)) {
+            outcome = outcome.and(netlink.delete_device_route(route(outdated.to)).await);
+        }
+        for (to, wanted) in desired.routes.iter().filter(|(to, _)| family.has(**to)) {
+            let mtu = u32::from(wanted.mtu);
+            if !installed.iter().any(|it| it.to == *to && it.mtu == Some(mtu)) {
+                outcome = outcome.and(netlink.set_device_route(route(*to), mtu).await);
+            }
         }
     }
     state.addresses.clone_from(&desired.addresses);
     let plain = netlink.routes(PLAIN_PROTOCOL).await?.into_iter().filter(|it| it.gateway.is_some());
-    state.plain = plain.map(|it| it.to.into()).collect();
+    state.plain = plain.map(|it| it.to).collect();
     outcome
 }
