@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apiserver_core::overlay_hosts::{self, OverlayConfig};
+use apiserver_core::server_nodes::{self, ProtectedNodes};
 use bytes::Bytes;
 use overlay::peers::{HostId, PeerList, Server};
 use overlay::protocol::encode_packet;
@@ -116,6 +117,12 @@ impl Relay {
             }
         });
         NetworkStatus { hosts: hosts.collect(), key_generation: list.key_generation }
+    }
+
+    /// Returns the Nodes whose keys the servers may need to reach each other.
+    pub(crate) fn protected_nodes(&self) -> ProtectedNodes {
+        let members = Vec::from_iter(self.servers().into_iter().map(|server| server.name));
+        server_nodes::protected(&self.status(), &members, self.started_at.elapsed() >= OVERLAY_TIMEOUT)
     }
 
     /// Returns the address of the server `name` in the overlay network, if its node's WireGuard process runs.

@@ -52,6 +52,13 @@ pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: &Va
     }
 }
 
+/// Checks that the values of an object may be released, before its deletion begins.
+pub(crate) fn check_release(call: &RequestContext<'_>, old: &Value) -> Result<(), ApiError> {
+    let (name, is_node) =
+        (meta(old, "name"), call.resource.behavior.allocation == Some(Allocation::NodeName));
+    call.protected_nodes.get(name).filter(|_| is_node).map_or(Ok(()), |why| Err(call.forbidden(name, why)))
+}
+
 /// Releases the values of a deleted object. `last` is its last state.
 pub(crate) fn release(call: &RequestContext<'_>, last: &Value, txn: &mut Txn) {
     match call.resource.behavior.allocation {

@@ -42,6 +42,7 @@ mod resource_ops;
 pub mod response;
 pub mod restore;
 pub mod served_resource;
+pub mod server_nodes;
 mod service_allocator;
 pub mod service_endpoints;
 pub mod storage_keys;

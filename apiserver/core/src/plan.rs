@@ -17,6 +17,7 @@ use crate::plan_types::{PlanError, PlanResult, RequestPlan};
 use crate::request::{ParsedRequest, RequestInfo, RequestVerb, option_validation};
 use crate::request_context::RequestContext;
 use crate::response::negotiation::{self, Encoding, NegotiatedOutput, OutputForm};
+use crate::server_nodes::ProtectedNodes;
 use crate::subresources::{
     binding, eviction, namespace_finalize, pod_connect, proxy_request, scale, token_request,
 };
@@ -35,6 +36,8 @@ pub struct PlanProgress {
     pub webhook_responses: WebhookResponses,
     /// Receives the annotations for the audit event of the request.
     pub audit: AuditAnnotations,
+    /// Nodes that cannot be deleted. It is only needed for a deletion of Nodes.
+    pub protected_nodes: ProtectedNodes,
 }
 
 /// Whether the request opens a stream to a node. The backend of a stream decides about its content type.
@@ -156,6 +159,7 @@ fn plan(
         deletion_cursor,
         webhook_responses,
         audit: &progress.audit,
+        protected_nodes: &progress.protected_nodes,
     };
     let planned = if info.subresource.is_empty() { object(&call, ids) } else { subresource(&call, ids) };
     match &resource.deprecation {

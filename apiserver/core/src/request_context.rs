@@ -17,6 +17,7 @@ use crate::request::{ParsedRequest, QueryOptions};
 use crate::response::encoder::ResponseEncoder;
 use crate::response::negotiation::NegotiatedOutput;
 use crate::served_resource::ServedResource;
+use crate::server_nodes::ProtectedNodes;
 use crate::storage_keys;
 use crate::user::User;
 use crate::webhook_calls::WebhookResponses;
@@ -38,6 +39,8 @@ pub(crate) struct RequestContext<'a> {
     pub webhook_responses: &'a WebhookResponses,
     /// Annotations for the audit event of the request.
     pub audit: &'a AuditAnnotations,
+    /// Nodes that cannot be deleted.
+    pub protected_nodes: &'a ProtectedNodes,
 }
 
 // === impl RequestContext ===

@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::kinds;
 use api::status::Status;
 use api::work::{self, LimitExceeded};
 use apiserver_core::errors::{self, ApiError};
@@ -14,7 +15,7 @@ use apiserver_core::{
     resume_request,
 };
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use jiff::Timestamp;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -279,6 +280,9 @@ impl ServerState {
         caller: &AuthenticatedUser,
         attempt: &mut AttemptState,
     ) -> RequestPlan {
+        if request.info.method == Method::DELETE && request.info.resource == kinds::NODE.names.plural {
+            attempt.progress.protected_nodes = self.relay.protected_nodes();
+        }
         if attempt.expensive.is_none() && request.body.len() as u64 <= MAX_INLINE_WORK {
             let planned = self.plan_within(MAX_INLINE_WORK, snapshot, request, caller, attempt);
             if let Ok(plan) = planned {

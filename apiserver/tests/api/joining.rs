@@ -3,8 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use http::{Method, StatusCode};
+use overlay::peers::{PublicKey, Registration};
+use overlay::protocol::{ALPN, ToServer, encode_message};
+use overlay::status::{HostReport, ServerReport};
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::support::{Client, Cluster};
 
@@ -195,5 +200,84 @@ async fn restored_server_takes_over_only_its_own_node() {
         certificate(&cluster, &mut before, RENEW).await.0.is_client_error(),
         "the previous host is rejected"
     );
+    cluster.stop().await;
+}
+
+/// Joins as the node of a server, and connects to the relay with a WireGuard key and a report.
+async fn connect_to_relay(
+    cluster: &Cluster,
+    server: &str,
+    key: u8,
+    report: HostReport,
+) -> AbortOnDropHandle<()> {
+    let user = apiserver::node_names::server_node_user(server);
+    let issued = cluster.ca.issue_client(&user.name, Some("system:masters"), Duration::from_secs(3600));
+    let pair = KeyPair::generate().expect("a key");
+    let csr = CertificateParams::default().serialize_request(&pair).expect("a request").pem().expect("PEM");
+    let mut client = cluster.client(Some(&issued.expect("issued"))).await;
+    let (_, response) = client.post(JOIN, &json!({"name": server, "csr": csr})).await;
+    let certificate = response["certificate"].as_str().expect("a certificate");
+    let protocol = std::str::from_utf8(ALPN).expect("text");
+    let mut stream = cluster.connect_with_key(certificate, &pair.serialize_pem(), protocol).await;
+    let registration = Registration { keys: vec![PublicKey([key; 32])], ..Registration::default() };
+    let mut messages =
+        vec![ToServer::Hello { version: String::new(), relays: true }, ToServer::Register(registration)];
+    // A report counts only once the host is in the peer list.
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        loop {
+            for frame in messages.iter().map(encode_message) {
+                let length = u32::try_from(frame.len()).expect("a small frame").to_be_bytes();
+                if stream.write_all(&[&length[..], &frame].concat()).await.and(stream.flush().await).is_err()
+                {
+                    return;
+                }
+            }
+            messages = vec![ToServer::Report(report.clone())];
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }))
+}
+
+/// Waits until exactly this number of hosts is in the overlay network, and each has reported.
+async fn wait_for_hosts(admin: &mut Client, count: usize) {
+    let waiting = async {
+        loop {
+            let status = admin.get(overlay::status::PATH).await.1;
+            let hosts = status["hosts"].as_array().expect("hosts");
+            if hosts.len() == count && hosts.iter().all(|host| host["report"].is_object()) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("the peer list is updated");
+}
+
+async fn cluster_with_overlay() -> Cluster {
+    Cluster::start_with(|options| options.overlay.overlay_cidrs = vec!["10.243.0.0/16".parse().unwrap()])
+        .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_a_member_needs_is_deleted_only_after_the_member() {
+    let cluster = cluster_with_overlay().await;
+    let mut admin = cluster.admin_client().await;
+    cluster.store.add_member("public", "127.0.0.1:2").await.expect("a learner");
+    let member = cluster.store.add_member("n1", "127.0.0.1:1").await.expect("a learner");
+    let report = |name: &str, through_overlay| HostReport {
+        servers: vec![ServerReport { name: name.to_owned(), address: Some(String::new()), through_overlay }],
+        ..HostReport::default()
+    };
+    let _public = connect_to_relay(&cluster, "public", 1, report("n1", true)).await;
+    let _behind_nat = connect_to_relay(&cluster, "n1", 2, report("public", false)).await;
+    assert_eq!(register(&mut admin).await.0, StatusCode::CREATED);
+    wait_for_hosts(&mut admin, 2).await;
+    for path in [NODE, "/api/v1/nodes"] {
+        let (status, error) = admin.text(Method::DELETE, path, "").await;
+        assert_eq!(status, StatusCode::FORBIDDEN, "{error}");
+        assert!(error.contains("reaches n1 only through WireGuard; remove the server"), "{error}");
+    }
+    cluster.store.remove_member(member).await.expect("removed");
+    assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
     cluster.stop().await;
 }

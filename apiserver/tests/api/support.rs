@@ -96,12 +96,21 @@ impl Cluster {
 
     /// Connects with a client certificate and its key, both PEM.
     pub async fn client_with_key(&self, certificate: &str, key: &str) -> Client {
+        Client::new(self.connect_with_key(certificate, key, "http/1.1").await).await
+    }
+
+    /// Opens a TLS connection with a client certificate and its key, both PEM.
+    pub async fn connect_with_key(
+        &self,
+        certificate: &str,
+        key: &str,
+        protocol: &str,
+    ) -> TlsStream<TcpStream> {
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate");
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key");
         let (stream, roots) = (TcpStream::connect(self.address()).await, self.ca.roots().expect("roots"));
         let identity = Some((certificate, key));
-        let session = session_with_key(stream.expect("connected"), roots, identity, "http/1.1").await;
-        Client::new(session.expect("a TLS session")).await
+        session_with_key(stream.expect("connected"), roots, identity, protocol).await.expect("a TLS session")
     }
 
     pub async fn admin_client(&self) -> Client {

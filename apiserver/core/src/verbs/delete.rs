@@ -46,6 +46,7 @@ pub(crate) fn delete_object(call: &RequestContext<'_>) -> PlanResult {
 
 /// Runs admission on the deletion of an object. Returns the warnings.
 fn admit_delete(call: &RequestContext<'_>, old: &Value) -> PlanResult<Vec<String>> {
+    allocations::check_release(call, old)?;
     // Only policies and webhooks need the conversion of a custom object.
     if !admission::has_policies_or_webhooks(call) {
         return Admission::delete(call, old).admit(&mut Value::Null);
