@@ -52,6 +52,12 @@ pub(crate) fn update_status(call: &RequestContext<'_>, new: &mut Value, old: &Va
     }
 }
 
+/// Returns the transaction that releases what is held under the requested name, although its object does not exist.
+pub(crate) fn release_unused(call: &RequestContext<'_>) -> Option<Txn> {
+    let is_node = call.resource.behavior.allocation == Some(Allocation::NodeName);
+    is_node.then(|| node_names::release_unregistered(call.state.snapshot, call.name())).flatten()
+}
+
 /// Checks that the values of an object may be released, before its deletion begins.
 pub(crate) fn check_release(call: &RequestContext<'_>, old: &Value) -> Result<(), ApiError> {
     let (name, is_node) =

@@ -128,6 +128,17 @@ pub(crate) fn release(name: &str) -> [Op; 3] {
         .map(|key| Op::Delete { key: key(name) })
 }
 
+/// Returns the transaction that releases the name of a host that has joined, but has no Node. `None` if there is no such host.
+pub(crate) fn release_unregistered(snapshot: &Snapshot, name: &str) -> Option<Txn> {
+    let (node, key) = (node_key(name), storage_keys::node_name(name));
+    let claim = snapshot.get(&key).filter(|_| snapshot.get(&node).is_none())?;
+    let txn = Txn { compares: Vec::new(), ops: release(name).into() };
+    Some(
+        txn.with_condition(key, Condition::Revision(claim.mod_revision))
+            .with_condition(node, Condition::Absent),
+    )
+}
+
 fn node_key(name: &str) -> Bytes {
     storage_keys::object("", "nodes", "", name)
 }

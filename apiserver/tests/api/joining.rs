@@ -281,3 +281,23 @@ async fn node_that_a_member_needs_is_deleted_only_after_the_member() {
     assert_eq!(admin.text(Method::DELETE, NODE, "").await.0, StatusCode::OK);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_the_missing_node_of_a_host_revokes_its_key() {
+    let cluster = cluster_with_overlay().await;
+    let mut admin = cluster.admin_client().await;
+    let _host = connect_to_relay(&cluster, "n1", 1, HostReport::default()).await;
+    wait_for_hosts(&mut admin, 1).await;
+    let mut other = cluster.client(Some(&cluster.ca.issue_node("n2").expect("issued"))).await;
+    assert_eq!(other.text(Method::DELETE, NODE, "").await.0, StatusCode::FORBIDDEN);
+    for (options, expected) in [
+        (r#"{"preconditions": {"uid": "earlier"}}"#, StatusCode::NOT_FOUND),
+        (r#"{"dryRun": ["All"]}"#, StatusCode::OK),
+        ("", StatusCode::OK),
+        ("", StatusCode::NOT_FOUND),
+    ] {
+        assert_eq!(admin.text(Method::DELETE, NODE, options).await.0, expected, "{options}");
+    }
+    wait_for_hosts(&mut admin, 0).await;
+    cluster.stop().await;
+}

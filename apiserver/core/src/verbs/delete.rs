@@ -37,10 +37,31 @@ enum DeletionStep {
 /// Plans the deletion of one object.
 pub(crate) fn delete_object(call: &RequestContext<'_>) -> PlanResult {
     let options = delete_options::of_request(call.request)?;
+    // Preconditions name an object that has existed.
+    if options.uid.is_none()
+        && options.revision.is_none()
+        && let Some(txn) = allocations::release_unused(call)
+    {
+        return plan_release(call, &options, txn);
+    }
     let (entry, old) = call.stored()?;
     check_preconditions(call, &options, &old)?;
     let warnings = admit_delete(call, &old)?;
     let planned = delete_stored(call, &options, entry, old)?;
+    Ok(planned.warn(&warnings.iter().map(String::as_str).collect::<Vec<_>>()))
+}
+
+/// Plans the deletion of an object that has its name, but was never created. Admission sees only that name.
+fn plan_release(call: &RequestContext<'_>, options: &DeleteOptions, txn: Txn) -> PlanResult {
+    let (version, kind) = (call.resource.api_version(), &call.resource.kind);
+    let warnings =
+        admit_delete(call, &json!({"apiVersion": version, "kind": kind, "metadata": {"name": call.name()}}))?;
+    let response = errors::response(&Status::deleted(call.resource, call.name(), ""));
+    let planned = if options.dry_run {
+        RequestPlan::Respond(response)
+    } else {
+        RequestPlan::Commit(CommitPlan { txn, reply: ResponseTemplate::fixed(response) })
+    };
     Ok(planned.warn(&warnings.iter().map(String::as_str).collect::<Vec<_>>()))
 }
 

@@ -39,7 +39,8 @@ pub fn server_of<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a MemberInfo>
 
 /// Fails if a host that is said to be gone still works.
 pub fn check_dead(cluster: &Cluster, name: &str, server: Option<&MemberInfo>) -> Result<()> {
-    if cluster.node(name).is_none() && server.is_none() {
+    let has_key = cluster.network.hosts.iter().any(|host| host.name == name);
+    if cluster.node(name).is_none() && server.is_none() && !has_key {
         return message(format!("there is no node or server named {name}; see `orlop get nodes`"));
     }
     if cluster.node(name).is_some_and(is_node_ready) || server.is_some_and(|it| it.applied_index.is_some()) {

@@ -150,11 +150,13 @@ fn server_is_removed_only_if_the_others_have_a_quorum() {
 
 #[test]
 fn running_host_is_not_dead() {
-    let cluster = cluster("++-");
+    let mut cluster = cluster("++-");
+    cluster.network = from_value(json!({"hosts": [{"name": "unregistered"}]})).unwrap();
     let dead = |name| remove_plan::check_dead(&cluster, name, remove_plan::server_of(&cluster, name));
     check(dead("w"), "still counts as running");
     check(dead("b"), "still counts as running");
     check(dead("c"), "ok ()");
+    check(dead("unregistered"), "ok ()");
     check(dead("x"), "there is no node");
 }
 
