@@ -34,6 +34,8 @@ pub struct Registration {
     pub endpoints: Vec<SocketAddr>,
     /// Port of the API server on its overlay addresses. It counts only for the node of a server.
     pub api_port: Option<u16>,
+    /// Number that the host raises with each change. A registration never replaces one with a higher number.
+    pub sequence: u64,
 }
 
 /// Node in the peer list.

@@ -73,8 +73,8 @@ fn has_name(snapshot: &Snapshot, name: &str, uid: &str) -> bool {
     }
 }
 
-/// Returns the transaction that stores what the node `user` says about itself; `None` if that is stored already. At the
-/// first time, the host gets an id.
+/// Returns the transaction that stores what the node `user` says about itself; `None` if that or something later is
+/// stored already. At the first time, the host gets an id.
 ///
 /// # Errors
 /// See [`RegistrationError`].
@@ -90,7 +90,9 @@ pub fn register(
     }
     let key = storage_keys::overlay_host(name);
     let stored: Option<Record> = read(snapshot, &key);
-    if stored.as_ref().is_some_and(|it| it.uid == user.uid && it.registration == *registration) {
+    // Each server stores what it has received, and a connection can be dead for some time before that is noticed.
+    let is_obsolete = |it: &Registration| it == registration || it.sequence > registration.sequence;
+    if stored.as_ref().is_some_and(|it| it.uid == user.uid && is_obsolete(&it.registration)) {
         return Ok(None);
     }
     let others: Vec<(&str, Record)> = records(snapshot).filter(|(other, _)| *other != name).collect();
@@ -294,6 +296,18 @@ mod tests {
         let expected =
             [r#"a Some("s") [10.243.0.1, fd00::1] [10.244.1.0/24]"#, "c None [10.243.0.2, fd00::2] []"];
         assert_eq!(cluster.hosts(), expected);
+    }
+
+    #[test]
+    fn earlier_registration_does_not_replace_a_later_one() {
+        let mut cluster = Cluster::default();
+        for (uid, sequence, is_stored) in [("1", 2, true), ("1", 1, false), ("1", 3, true), ("2", 1, true)] {
+            cluster.join("a", uid, "");
+            let registration =
+                Registration { keys: vec![PublicKey([1; 32])], sequence, ..Registration::default() };
+            let txn = register(&cluster.snapshot(), &config(), &user("a", uid), &registration).unwrap();
+            assert_eq!(txn.map(|txn| cluster.apply(txn.ops)).is_some(), is_stored, "{uid} {sequence}");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! - [`probe`]: the messages that two hosts exchange for this, inside their WireGuard session.
 //! - [`endpoints`]: the addresses at which this host may be reachable, and those of a peer that are worth a probe.
 //! - [`servers`]: the addresses at which a server may be reachable.
+//! - [`ordering`]: which of the messages to and from different servers is the later one.
 //! - [`rotation`]: when a key is added, and when the previous one is removed.
 //! - [`packet`]: what is read from IP packets, and changed in them.
 //! - [`routes`]: which peer a packet goes to, and the routes in the kernel.
@@ -11,6 +12,7 @@
 //! Times are durations since any fixed moment, on the monotonic clock.
 
 pub mod endpoints;
+pub mod ordering;
 pub mod packet;
 pub mod paths;
 pub mod probe;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use overlay::peers::Registration;
 use overlay::status::{HostReport, PathKind, PeerReport};
 use tokio::sync::watch;
+use wireguard_core::ordering::next_registration;
 use wireguard_core::paths::Path;
 use wireguard_core::routes::plan_routes;
 
@@ -67,7 +68,10 @@ impl Engine<'_> {
             key_generation: host.keys.first().map_or(0, |oldest| oldest.key.generation),
             endpoints: host.endpoints.stable(),
             api_port: host.settings.api_port,
+            sequence: 0,
         };
+        let stored = self.list.hosts.get(&host.settings.node).map(|own| &own.registration);
+        let registration = next_registration(registration, &outputs.registration.borrow(), stored);
         send_if_changed(&outputs.registration, registration);
 
         if let Some(own) = self.list.hosts.get(&host.settings.node) {
