@@ -88,8 +88,8 @@ pub struct PeerListUpdate {
     pub changed: PeerList,
     /// Names of the hosts that it no longer has.
     pub removed: Vec<String>,
-    /// Whether the list is the result of a linearizable read. It then also replaces one with a higher revision, which
-    /// is from before a restore.
+    /// Whether the list is the result of a linearizable read. If the host had a higher revision before it
+    /// connected, that is from before a restore.
     pub is_linearizable: bool,
 }
 

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tun_rs::SyncDevice;
 use wireguard_core::endpoints::Endpoints;
+use wireguard_core::ordering::ListOrder;
 use wireguard_core::paths::TICK;
 use wireguard_core::rotation::{KeyState, Rotation, Step};
 use wireguard_core::routes::AllowedIps;
@@ -60,6 +61,7 @@ struct Engine<'a> {
     now: Duration,
     ticks: u32,
     list: Arc<PeerList>,
+    list_order: ListOrder,
     own_id: Option<HostId>,
     allowed_ips: AllowedIps,
     peers: BTreeMap<HostId, Peer>,
@@ -182,6 +184,7 @@ impl<'a> Engine<'a> {
             now: Duration::ZERO,
             ticks: 0,
             list,
+            list_order: ListOrder::default(),
             own_id: None,
             allowed_ips: AllowedIps::default(),
             peers: BTreeMap::new(),
@@ -204,13 +207,13 @@ impl<'a> Engine<'a> {
         match event {
             Event::Packet(from, packet) => return self.receive_relayed(key, from, packet),
             Event::Peers(list, is_linearizable) => {
-                // A server that lags behind must not bring back the key of a deleted Node.
-                if is_linearizable || list.revision >= self.list.revision {
+                if self.list_order.accepts(key, self.list.revision, list.revision, is_linearizable) {
                     self.set_list(list);
                 }
                 return;
             }
             Event::Connected(link) => {
+                self.list_order.handle_connected(key, self.list.revision);
                 if link.packets.is_some() {
                     self.host.endpoints.observe_at_server(link.member, link.observed);
                 }

@@ -73,6 +73,7 @@ pub(crate) struct Link {
 
 /// Event of a client.
 pub(crate) enum Event {
+    /// It is queued before the first message to the server is sent.
     Connected(Link),
     /// There is no connection, for this reason.
     Disconnected(String),
