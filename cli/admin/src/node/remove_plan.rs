@@ -89,11 +89,17 @@ pub fn check_relay(cluster: &Cluster, server: &MemberInfo) -> Result<()> {
 /// and `host` further ones of the host of `server`.
 pub fn check_access(cluster: &Cluster, server: &MemberInfo, api: &[IpAddr], host: &[IpAddr]) -> Result<()> {
     let own = cluster.addresses_of(server);
+    let others = cluster.members.iter().filter(|member| member.id != server.id);
+    let port = cluster.api_address().map(|(_, port)| port);
+    let has_port =
+        |member: &MemberInfo| cluster.addresses_of(member).iter().any(|it| Some(it.port()) == port);
+    // Servers can share an address. A port that none of them has may be forwarded to this one.
+    let is_port_of_other = !has_port(server) && others.clone().any(has_port);
     // A name for several servers keeps working.
-    if api.is_empty() || !api.iter().all(|ip| host.contains(ip) || own.iter().any(|it| it.ip() == *ip)) {
+    let is_own = |ip: &IpAddr| host.contains(ip) || own.iter().any(|it| it.ip() == *ip);
+    if is_port_of_other || api.is_empty() || !api.iter().all(is_own) {
         return Ok(());
     }
-    let others = cluster.members.iter().filter(|member| member.id != server.id);
     message(format!(
         "the kubeconfig reaches the cluster through {}; first point it to another server ({}) with `orlop config set-cluster CLUSTER --server https://ADDRESS`",
         server.name,

@@ -171,6 +171,19 @@ fn server_of_the_kubeconfig_is_not_removed() {
 }
 
 #[test]
+fn servers_with_one_address_are_told_apart_by_their_ports() {
+    let mut cluster = cluster("++");
+    cluster.members[1].address = "10.0.0.1:7443".to_owned();
+    for (port, expected) in [(6443, "through a"), (7443, "ok ()"), (443, "through a")] {
+        cluster.url = format!("https://10.0.0.1:{port}");
+        check(
+            remove_plan::check_access(&cluster, &cluster.members[0], &[[10, 0, 0, 1].into()], &[]),
+            expected,
+        );
+    }
+}
+
+#[test]
 fn claims_that_no_other_node_can_use_are_stranded() {
     let volume = |claim: Value, key: &str, value: &str| {
         let terms = json!([{"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]}]);
