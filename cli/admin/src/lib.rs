@@ -15,6 +15,7 @@ pub mod leader_records;
 pub mod member;
 pub mod node;
 pub mod plan;
+mod server_addresses;
 pub mod status;
 pub mod token;
 pub mod volume;

@@ -4,7 +4,6 @@
 //! kubectl.
 
 use std::io::Write as _;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use api_typed::object::ObjectKey;
@@ -25,6 +24,7 @@ use rand::Rng;
 use serde_json::{Value, json};
 
 use crate::join::JoinToken;
+use crate::server_addresses::join_addresses;
 
 const NAMESPACE: &str = "kube-system";
 
@@ -149,31 +149,8 @@ async fn server_addresses(session: &CliSession) -> Result<String> {
     let members: Vec<admin_api::MemberInfo> = session.client.get_path(admin_api::MEMBERS).await?;
     // Without the permission to read it, the announced addresses remain.
     let network: NetworkStatus = session.client.get_path(overlay::status::PATH).await.unwrap_or_default();
-    Ok(join_addresses(&members, &network, &session.client.server_url().unwrap_or_default()).join(","))
-}
-
-/// Returns the addresses (`HOST:PORT`) at which another host may reach a server: those that the servers announce, their
-/// public ones, and that in `url`, which the caller has used. A server behind NAT does not know the last one.
-pub fn join_addresses(members: &[admin_api::MemberInfo], network: &NetworkStatus, url: &str) -> Vec<String> {
-    let mut members = Vec::from_iter(members.iter().filter(|member| !member.address.is_empty()));
-    members.sort_by_key(|member| !member.leader);
-    let mut all = Vec::from_iter(members.iter().map(|member| member.address.clone()));
-    for member in members {
-        let Ok(announced) = member.address.parse::<SocketAddr>() else { continue };
-        let hosts = network.hosts.iter().filter(|host| host.server.as_ref() == Some(&member.name));
-        let public = hosts.flat_map(|host| &host.endpoints).filter(|it| overlay::is_public(it.ip()));
-        all.extend(public.map(|it| SocketAddr::new(it.ip(), announced.port()).to_string()));
-    }
-    let uri = url.parse::<http::Uri>().unwrap_or_default();
-    let used = uri.host().map(|host| format!("{host}:{}", uri.port_u16().unwrap_or(443)));
-    let is_local = |it: &String| {
-        it.starts_with("localhost:") || it.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback())
-    };
-    let has_others = !all.is_empty();
-    all.extend(used.filter(|used| !has_others || !is_local(used)));
-    let mut seen = std::collections::BTreeSet::new();
-    all.retain(|address| seen.insert(address.clone()));
-    all
+    let url = session.client.server_url().unwrap_or_default();
+    Ok(join_addresses(&members, &network, &url, overlay::is_public).join(","))
 }
 
 /// Returns random lower-case letters and digits.
@@ -220,28 +197,4 @@ async fn delete(arguments: &TokenDeleteArgs) -> Result<()> {
         kubectl::report!("token {id} revoked");
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn join_command_has_each_address_that_may_work() {
-        let members = json!([
-            {"id": 1, "name": "a", "address": "172.31.0.2:6443", "role": "voter", "leader": false},
-            {"id": 2, "name": "b", "address": "192.168.1.2:6443", "role": "voter", "leader": true},
-        ]);
-        let network = json!({"hosts": [
-            {"server": "a", "endpoints": ["172.17.0.1:7", "203.0.113.2:7", "[2001:db8::2]:7", "[fd00::2]:7"]},
-            {"endpoints": ["203.0.113.9:7"]},
-        ]});
-        let members: Vec<_> = serde_json::from_value(members).unwrap();
-        let join =
-            |url| join_addresses(&members, &serde_json::from_value(network.clone()).unwrap(), url).join(",");
-        let known = "192.168.1.2:6443,172.31.0.2:6443,203.0.113.2:6443,[2001:db8::2]:6443";
-        assert_eq!(join("https://127.0.0.1:6443/"), known);
-        assert_eq!(join("https://203.0.113.2:6443/"), known);
-        assert_eq!(join("https://cluster.example/"), format!("{known},cluster.example:443"));
-    }
 }

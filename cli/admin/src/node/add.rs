@@ -209,7 +209,7 @@ impl Addition<'_> {
     /// others serve when the host joins again after that server is gone.
     async fn find_server(&mut self, executable: &str, cluster: &Cluster) -> Result<String> {
         let mut failures = String::new();
-        let mut addresses = add_plan::join_addresses(cluster);
+        let mut addresses = add_plan::addresses_to_try(cluster);
         for (index, address) in addresses.clone().into_iter().enumerate() {
             let output = self.shell.run(GET_CA, &[executable, &address, admin_api::CA]).await?;
             if output.is_success && is_same_cluster(&output.text, &cluster.ca) {

@@ -6,10 +6,10 @@ use api::names::is_dns1123_subdomain;
 use kubectl::error::{Result, message};
 
 use super::cluster::{Cluster, is_other_machine, is_voter};
-use super::destination::with_port;
 use super::host::{HostFacts, Installation, Role};
 use super::host_config::{self, UserConfig};
 use crate::join::is_same_cluster;
+use crate::server_addresses::{is_loopback, join_addresses};
 
 /// Minimum free space for the data directory.
 const MIN_DATA_MIB: u64 = 1024;
@@ -154,19 +154,10 @@ pub fn check_space(facts: &HostFacts, key: &str, directory: &str, needed_mib: u6
     }
 }
 
-/// Returns the addresses at which a new host may reach a server, with the one that works for the user first.
-pub fn join_addresses(cluster: &Cluster) -> Vec<String> {
-    let is_local =
-        |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    let servers = cluster.members.iter().flat_map(|member| cluster.addresses_of(member));
-    let all = cluster.api_address().into_iter().chain(servers.map(|it| (it.ip().to_string(), it.port())));
-    let mut addresses = Vec::new();
-    for address in all.filter(|(host, _)| !is_local(host)).map(|(host, port)| with_port(&host, port)) {
-        if !addresses.contains(&address) && addresses.len() < MAX_JOIN_ADDRESSES {
-            addresses.push(address);
-        }
-    }
-    addresses
+/// Returns the addresses that a host tries. They are not shown, so they include the private ones of the servers' nodes.
+pub fn addresses_to_try(cluster: &Cluster) -> Vec<String> {
+    let all = join_addresses(&cluster.members, &cluster.network, &cluster.url, |_| true);
+    all.into_iter().filter(|address| !is_loopback(address)).take(MAX_JOIN_ADDRESSES).collect()
 }
 
 /// Whether a certificate can have this name.

@@ -107,10 +107,6 @@ impl Cluster {
 
     /// Returns the known addresses of a server's API: the one that it advertises, then those that other hosts see.
     pub fn addresses_of(&self, member: &MemberInfo) -> Vec<std::net::SocketAddr> {
-        let Ok(advertised) = member.address.parse::<std::net::SocketAddr>() else { return Vec::new() };
-        let hosts = self.network.hosts.iter().filter(|host| host.server.as_ref() == Some(&member.name));
-        let seen =
-            hosts.flat_map(|host| &host.endpoints).map(|endpoint| (endpoint.ip(), advertised.port()).into());
-        std::iter::once(advertised).chain(seen).collect()
+        crate::server_addresses::addresses_of(member, &self.network)
     }
 }

@@ -114,11 +114,11 @@ fn host_tries_every_known_address_of_the_servers_except_loopback() {
     let hosts = json!([{"server": "a", "endpoints": endpoints}, {"endpoints": ["10.0.0.9:1"]}]);
     cluster.network = from_value(json!({"hosts": hosts})).unwrap();
     assert_eq!(
-        add_plan::join_addresses(&cluster),
+        add_plan::addresses_to_try(&cluster),
         ["api.example.com:6443", "10.0.0.1:6443", "[2001:db8::1]:6443"]
     );
     cluster.url = "https://[::1]:6443".to_owned();
-    assert_eq!(add_plan::join_addresses(&cluster), ["10.0.0.1:6443", "[2001:db8::1]:6443"]);
+    assert_eq!(add_plan::addresses_to_try(&cluster), ["10.0.0.1:6443", "[2001:db8::1]:6443"]);
 }
 
 #[test]
