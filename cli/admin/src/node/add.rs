@@ -24,7 +24,7 @@ use super::binary::Binary;
 use super::cluster::{Cluster, ClusterArgs, describe, is_other_machine, is_voter};
 use super::destination::{self, Destination, with_port};
 use super::host::{EXECUTABLE, HostFacts, Role};
-use super::host_config::UserConfig;
+use super::host_config::{self, UserConfig};
 use super::kubeconfig::{self, Credentials};
 use super::probe::{self, POLL_INTERVAL};
 use super::ssh::{HostKey, Shell, SshArgs};
@@ -160,7 +160,7 @@ impl Addition<'_> {
     /// `None` if the host is installed already. After a failed check, the host is as it was.
     async fn prepare(&mut self, cluster: Option<&Cluster>) -> Result<Option<(&'static str, String)>> {
         if self.plan.is_installed {
-            report!("the host is already node {}; its executable and its configuration stay", self.plan.node);
+            report!("the host is already node {}; its executable stays", self.plan.node);
             return Ok(None);
         }
         let binary = Binary::read(self.arguments.binary.as_deref(), self.facts.get("machine"))?;
@@ -222,6 +222,20 @@ impl Addition<'_> {
         message(format!("the host reaches no server; open the TCP port of a server's API for it{failures}"))
     }
 
+    /// Returns the configuration file of an installed host with the present addresses of the servers, if that differs.
+    async fn updated_config(&mut self, cluster: Option<&Cluster>) -> Option<String> {
+        let file = self.facts.file("config");
+        let cluster = cluster.filter(|_| host_config::with_join(&file, "").is_some())?;
+        match self.find_server(EXECUTABLE, cluster).await {
+            Ok(join) => host_config::with_join(&file, &join).filter(|updated| *updated != file),
+            Err(error) => {
+                // The only server that this host reaches can be its own, which is stopped.
+                report!("warning: `join` in {} stays as it is: {}", host_config::PATH, describe(&error));
+                None
+            }
+        }
+    }
+
     /// Starts the unit, and waits until the node works. Returns the last line for the user.
     async fn start_and_verify(
         &mut self,
@@ -244,9 +258,12 @@ impl Addition<'_> {
             let arguments = [executable, role.name(), role.unit(), &config, &token];
             self.shell.check("install orlop", include_str!("scripts/install.sh"), &arguments).await?;
         } else {
-            self.shell
-                .check("start orlop", include_str!("scripts/resume.sh"), &[role.name(), &token])
-                .await?;
+            let config = self.updated_config(cluster).await.unwrap_or_default();
+            // A restart of a server can cost the quorum, and a node that is ready does not need the addresses now.
+            let is_ready = cluster.and_then(|it| it.node(&node)).is_some_and(is_node_ready);
+            let restart = if role == Role::Agent && !config.is_empty() && !is_ready { "yes" } else { "" };
+            let arguments = [role.name(), &token, &config, restart];
+            self.shell.check("start orlop", include_str!("scripts/resume.sh"), &arguments).await?;
         }
         match self.verify().await {
             Ok(summary) => Ok(summary),

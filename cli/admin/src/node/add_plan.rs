@@ -36,7 +36,7 @@ pub struct Plan {
     pub node: String,
     /// Port of its API, if it is a server.
     pub port: u16,
-    /// Whether it has its identity already. Its executable and its configuration then stay as they are.
+    /// Whether it has its identity already. Its executable and its settings other than `join` then stay.
     pub is_installed: bool,
 }
 

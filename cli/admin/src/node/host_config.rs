@@ -25,6 +25,15 @@ fn values(text: &str) -> Option<Map<String, Value>> {
     }
 }
 
+/// Returns the file with another value of `join` in the block of `node add`. `None` if that block does not set it.
+pub fn with_join(file: &str, join: &str) -> Option<String> {
+    let (before, rest) = file.split_once(BEGIN)?;
+    let (block, after) = rest.split_once(END)?;
+    let (earlier, rest) = block.split_once("\njoin: ")?;
+    let later = rest.split_once('\n')?.1;
+    Some(format!("{before}{BEGIN}{earlier}\njoin: {}\n{later}{END}{after}", Value::from(join)))
+}
+
 // === impl UserConfig ===
 
 impl UserConfig {
@@ -74,6 +83,13 @@ mod tests {
             second.with_settings(&settings("[::1]:2")).unwrap(),
             format!("{user}port: 1\n{BEGIN}\njoin: \"[::1]:2\"\n{END}\n")
         );
+    }
+
+    #[test]
+    fn only_the_own_join_is_rewritten() {
+        let file = |join: &str| format!("port: 1\n{BEGIN}\nname: \"a\"\njoin: \"{join}\"\n{END}\n# mine\n");
+        assert_eq!(with_join(&file("a:1"), "b:1,c:1"), Some(file("b:1,c:1")));
+        assert_eq!(with_join(&format!("\njoin: a:1\n{BEGIN}\nname: a\n{END}\n"), "b:1"), None);
     }
 
     #[test]
