@@ -7,6 +7,7 @@ use apiserver_core::admin_api::{
     self, BackupMetadata, BackupRequest, JoinNodeRequest, JoinNodeResponse, JoinServerRequest,
     JoinServerResponse, MemberInfo, RotateKeyRequest, check_name,
 };
+use apiserver_core::authn::bootstrap;
 use apiserver_core::errors::{self, ApiError};
 use apiserver_core::node_keys::{self, NodeAccess};
 use apiserver_core::{IdGenerator, ParsedRequest, Response as CoreResponse, node_names, overlay_hosts};
@@ -104,7 +105,9 @@ impl ServerState {
                 Ok(with_date(CoreResponse::text(StatusCode::OK, self.ca.ca_pem())))
             }
             (&Method::POST, admin_api::JOIN_NODE, _) => self.join_node(&parse_body(request)?, caller).await,
-            (&Method::POST, admin_api::JOIN_SERVER, _) => self.join_server(parse_body(request)?).await,
+            (&Method::POST, admin_api::JOIN_SERVER, _) => {
+                self.join_server(parse_body(request)?, caller).await
+            }
             (&Method::POST, admin_api::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
             (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.relay.status())),
             (&Method::POST, admin_api::ROTATE_WIREGUARD_KEYS, _) => self.rotate_wireguard_keys().await,
@@ -137,7 +140,11 @@ impl ServerState {
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
         let uid = node_names::node_uid(&caller.user, IdGenerator::new(&mut rand::rng()).uid());
-        let claim = node_names::claim(&*self.latest().await?, &request.name, &uid)?;
+        let snapshot = self.latest().await?;
+        let token = bootstrap::consume(&snapshot, &caller.user)?.unwrap_or_default();
+        let mut claim = node_names::claim(&snapshot, &request.name, &uid)?;
+        claim.compares.extend(token.compares);
+        claim.ops.extend(token.ops);
         self.sign_node_cert(request, &uid, None, claim).await
     }
 
@@ -171,9 +178,9 @@ impl ServerState {
     async fn claim_node_name(&self, claim: Txn) -> Result<(), ApiError> {
         match self.store.commit(claim).await.map_err(|error| commit_failure(&error))? {
             TxnOutcome::Committed { .. } => Ok(()),
-            TxnOutcome::Conflict { .. } => {
-                Err(errors::conflict("a node with this name was created or deleted right now; try again"))
-            }
+            TxnOutcome::Conflict { .. } => Err(errors::conflict(
+                "a node with this name, or the join token, has changed right now; try again",
+            )),
         }
     }
 
@@ -208,11 +215,16 @@ impl ServerState {
     }
 
     /// Adds a server to the store as a learner, and returns the cluster's keys to it.
-    async fn join_server(&self, request: JoinServerRequest) -> Result<CoreResponse, ApiError> {
+    async fn join_server(
+        &self,
+        request: JoinServerRequest,
+        caller: &AuthenticatedUser,
+    ) -> Result<CoreResponse, ApiError> {
         check_name(&request.name)?;
         if !is_host_and_port(&request.address) {
             return Err(errors::bad_request("address: must be HOST:PORT"));
         }
+        let token = bootstrap::consume(&*self.latest().await?, &caller.user)?;
         let known = self.store.members().await;
         match known.iter().find(|member| member.name == request.name) {
             Some(member) if member.role == Role::Voter || member.applied.is_some() => {
@@ -234,6 +246,14 @@ impl ServerState {
             let message =
                 format!("a server named {:?} is joining right now; choose another --name", request.name);
             return Err(errors::conflict(&message));
+        }
+        // A change of the members is no transaction. The keys go only to the host that has used up the token.
+        if let Some(token) = token {
+            let outcome = self.store.commit(token).await.map_err(|error| commit_failure(&error))?;
+            if matches!(outcome, TxnOutcome::Conflict { .. }) {
+                self.store.remove_member(member).await.map_err(membership_error)?;
+                return Err(api::status::Status::unauthorized().into());
+            }
         }
         let response =
             JoinServerResponse { member, keyring: self.ca.keyring(), cluster: self.join_info.clone() };

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use apiserver::bootstrap;
+use apiserver::join::{JOIN_SERVER, NODE_BOOTSTRAPPERS, SERVER_BOOTSTRAPPERS};
 use http::{Method, StatusCode};
 use overlay::peers::{PublicKey, Registration};
 use overlay::protocol::{ALPN, ToServer, encode_message};
@@ -299,5 +301,39 @@ async fn deleting_the_missing_node_of_a_host_revokes_its_key() {
         assert_eq!(admin.text(Method::DELETE, NODE, options).await.0, expected, "{options}");
     }
     wait_for_hosts(&mut admin, 0).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_for_a_single_use_joins_one_host() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin_client().await;
+    let key = KeyPair::generate().expect("a key");
+    let csr = CertificateParams::default().serialize_request(&key).expect("a request").pem().expect("PEM");
+    let node = (JOIN, NODE_BOOTSTRAPPERS, "csr", csr.as_str());
+    let server = (JOIN_SERVER, SERVER_BOOTSTRAPPERS, "address", "127.0.0.1:1");
+    for (id, (path, group, field, value), is_single_use, second) in [
+        ("aaaaaa", node, false, StatusCode::OK),
+        ("bbbbbb", node, true, StatusCode::UNAUTHORIZED),
+        ("cccccc", server, true, StatusCode::UNAUTHORIZED),
+    ] {
+        let data = json!({"token-id": id, "token-secret": "0123456789abcdef", "auth-extra-groups": group,
+            "usage-bootstrap-authentication": "true", (bootstrap::SINGLE_USE): is_single_use.to_string()});
+        let secret = json!({"metadata": {"name": format!("bootstrap-token-{id}")}, "type": bootstrap::SECRET_TYPE, "stringData": data});
+        assert_eq!(
+            admin.post("/api/v1/namespaces/kube-system/secrets", &secret).await.0,
+            StatusCode::CREATED
+        );
+        let mut host = cluster.client(None).await.with_token(&format!("{id}.0123456789abcdef"));
+        // A join that fails does not count.
+        assert!(host.post(path, &json!({"name": "-", (field): value})).await.0.is_client_error());
+        for (name, expected) in [("first", StatusCode::OK), ("second", second)] {
+            assert_eq!(
+                host.post(path, &json!({"name": name, (field): value})).await.0,
+                expected,
+                "{id} {name}"
+            );
+        }
+    }
     cluster.stop().await;
 }

@@ -66,6 +66,11 @@ impl JoinToken {
         self.bearer.split('.').next().unwrap_or_default()
     }
 
+    /// Returns the secret.
+    pub(crate) fn secret(&self) -> &str {
+        self.bearer.split_once('.').unwrap_or_default().1
+    }
+
     /// Whether the token's CA is in this bundle (PEM).
     pub fn is_for(&self, ca_bundle: &str) -> bool {
         find_ca(ca_bundle, &self.hash).is_ok_and(|ca| ca.is_some())

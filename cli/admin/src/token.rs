@@ -75,6 +75,17 @@ struct TokenDeleteArgs {
     connection: GlobalArgs,
 }
 
+/// What a join token allows.
+#[derive(Clone, Copy)]
+pub(crate) struct TokenOptions {
+    /// Whether it joins servers instead of nodes.
+    pub for_server: bool,
+    /// Whether the first join deletes it.
+    pub is_single_use: bool,
+    /// Time until it expires.
+    pub ttl: Duration,
+}
+
 /// Runs `orlop token`.
 pub async fn run(arguments: &TokenArgs) -> Result<()> {
     match &arguments.command {
@@ -114,13 +125,28 @@ async fn create(arguments: &TokenCreateArgs) -> Result<()> {
 /// # Errors
 /// When `ttl` is too large, or the server rejects a request.
 pub async fn create_token(client: &Client, for_server: bool, ttl: Duration) -> Result<JoinToken> {
+    let token = generate_token(client).await?;
+    store_token(client, &token, TokenOptions { for_server, is_single_use: false, ttl }).await?;
+    Ok(token)
+}
+
+/// Returns a random join token for the cluster. It is not valid before [`store_token`].
+pub(crate) async fn generate_token(client: &Client) -> Result<JoinToken> {
+    let ca_bundle = client.request_text(Client::new_request(Method::GET, admin_api::CA)?).await?;
+    let bearer = format!("{}.{}", random_text(6), random_text(16));
+    JoinToken::new(bearer, &ca_bundle).map_err(|error| Error::Message(error.to_string()))
+}
+
+/// Makes a join token valid.
+pub(crate) async fn store_token(client: &Client, token: &JoinToken, options: TokenOptions) -> Result<()> {
+    let TokenOptions { for_server, is_single_use, ttl } = options;
     let expiration = SignedDuration::try_from(ttl)
         .ok()
         .and_then(|ttl| Timestamp::now().checked_add(ttl).ok())
         .ok_or_else(|| Error::Message("--ttl is too large".to_owned()))?;
-    let (id, secret) = (random_text(6), random_text(16));
+    let (id, secret) = (token.id(), token.secret());
     let group = if for_server { admin_api::SERVER_BOOTSTRAPPERS } else { admin_api::NODE_BOOTSTRAPPERS };
-    let object = json!({
+    let mut object = json!({
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": format!("{}{id}", bootstrap::SECRET_PREFIX), "namespace": NAMESPACE},
@@ -133,9 +159,11 @@ pub async fn create_token(client: &Client, for_server: bool, ttl: Duration) -> R
             "auth-extra-groups": group,
         },
     });
-    let ca_bundle = client.request_text(Client::new_request(Method::GET, admin_api::CA)?).await?;
+    if is_single_use {
+        object["stringData"][bootstrap::SINGLE_USE] = "true".into();
+    }
     client.create_object(&secrets(), Some(NAMESPACE), &object, &WriteParams::default()).await?;
-    JoinToken::new(format!("{id}.{secret}"), &ca_bundle).map_err(|error| Error::Message(error.to_string()))
+    Ok(())
 }
 
 /// Revokes the join token with this ID.

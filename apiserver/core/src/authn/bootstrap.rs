@@ -4,12 +4,15 @@
 //! (<https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/>). So tokens can be listed and
 //! revoked like any other object.
 
+use api::status::Status;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use jiff::Timestamp;
-use store_core::Snapshot;
+use store_core::{Condition, Op, Snapshot, Txn};
 
 use super::TokenError;
+use crate::errors::ApiError;
 use crate::user::User;
 use crate::{json_scan, storage_keys};
 
@@ -19,7 +22,11 @@ pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
 /// Group of all users with a bootstrap token, and prefix of their additional groups.
 pub const GROUP: &str = "system:bootstrappers";
+/// Key in such a Secret. With the value `true`, the first join deletes the token.
+pub const SINGLE_USE: &str = "orlop-single-use";
 
+/// Prefix of the user of a token. The token id follows.
+const USER_PREFIX: &str = "system:bootstrap:";
 const ID_LENGTH: usize = 6;
 const SECRET_LENGTH: usize = 16;
 
@@ -37,12 +44,8 @@ pub(super) fn user(
     (id, secret): (&str, &str),
     now: Timestamp,
 ) -> Result<User, TokenError> {
-    let key = storage_keys::object("", "secrets", "kube-system", &format!("{SECRET_PREFIX}{id}"));
-    let stored = snapshot.get(&key).ok_or(TokenError::Bootstrap)?.value.as_ref();
-    let data = |field: &str| {
-        let encoded = json_scan::text(stored, &["data", field])?;
-        String::from_utf8(STANDARD.decode(encoded.as_bytes()).ok()?).ok()
-    };
+    let stored = snapshot.get(&secret_key(id)).ok_or(TokenError::Bootstrap)?.value.as_ref();
+    let data = |field: &str| data(stored, field);
     let valid = json_scan::text(stored, &["type"]).as_deref() == Some(SECRET_TYPE)
         && json_scan::locate(stored, &["metadata", "deletionTimestamp"]).is_none()
         && data("token-id").as_deref() == Some(id)
@@ -63,7 +66,32 @@ pub(super) fn user(
     let is_bootstrap_group =
         |group: &&str| group.strip_prefix(GROUP).is_some_and(|rest| rest.starts_with(':'));
     groups.extend(extra_groups.split(',').map(str::trim).filter(is_bootstrap_group).map(str::to_owned));
-    Ok(User::authenticated(&format!("system:bootstrap:{id}"), &groups))
+    Ok(User::authenticated(&format!("{USER_PREFIX}{id}"), &groups))
+}
+
+/// Returns the transaction that deletes the token of `user`, if it has one that is for a single use.
+///
+/// # Errors
+/// If the token was deleted since it has authenticated the user.
+pub fn consume(snapshot: &Snapshot, user: &User) -> Result<Option<Txn>, ApiError> {
+    let id = user.name.strip_prefix(USER_PREFIX).filter(|_| user.in_group(GROUP));
+    let Some(key) = id.map(secret_key) else { return Ok(None) };
+    let entry = snapshot.get(&key).ok_or_else(Status::unauthorized)?;
+    if data(&entry.value, SINGLE_USE).as_deref() != Some("true") {
+        return Ok(None);
+    }
+    let txn = Txn { compares: Vec::new(), ops: vec![Op::Delete { key: key.clone() }] };
+    Ok(Some(txn.with_condition(key, Condition::Revision(entry.mod_revision))))
+}
+
+fn secret_key(id: &str) -> Bytes {
+    storage_keys::object("", "secrets", "kube-system", &format!("{SECRET_PREFIX}{id}"))
+}
+
+/// Returns a value of a stored Secret.
+fn data(secret: &[u8], field: &str) -> Option<String> {
+    let encoded = json_scan::text(secret, &["data", field])?;
+    String::from_utf8(STANDARD.decode(encoded.as_bytes()).ok()?).ok()
 }
 
 /// Compares two secrets in constant time.

@@ -29,7 +29,7 @@ use super::kubeconfig::{self, Credentials};
 use super::probe::{self, POLL_INTERVAL};
 use super::ssh::{HostKey, Shell, SshArgs};
 use crate::join::{JoinToken, is_same_cluster};
-use crate::token::{create_token, revoke_token};
+use crate::token::{TokenOptions, generate_token, revoke_token, store_token};
 
 /// Path of an executable that is uploaded and not installed yet.
 const STAGED: &str = "/usr/local/bin/.orlop-upload/orlop";
@@ -246,8 +246,15 @@ impl Addition<'_> {
         let needs_token =
             new.is_some() || (role == Role::Agent && cluster.is_some_and(|it| it.node(&node).is_none()));
         if let Some(client) = self.client.as_ref().filter(|_| needs_token) {
-            let lifetime = self.arguments.timeout.saturating_add(TOKEN_MARGIN);
-            self.token = Some(create_token(client, role == Role::Server, lifetime).await?);
+            let ttl = self.arguments.timeout.saturating_add(TOKEN_MARGIN);
+            // It is recorded first, so that it is also revoked if the response is lost.
+            let token = self.token.insert(generate_token(client).await?);
+            store_token(
+                client,
+                token,
+                TokenOptions { for_server: role == Role::Server, is_single_use: true, ttl },
+            )
+            .await?;
         }
         let token = self.token.as_ref().map(JoinToken::to_string).unwrap_or_default();
         match cluster {
@@ -357,12 +364,13 @@ impl Addition<'_> {
         Ok(CliSession::open(&GlobalArgs { context, ..connection }, "orlop").await?.client)
     }
 
-    /// Revokes the token, and deletes the pods of the probe.
+    /// Revokes the token unless the join has used it up, and deletes the pods of the probe.
     async fn clean_up(&mut self) -> Result<()> {
         let Some(client) = &self.client else { return Ok(()) };
         let mut errors = Vec::new();
         if let Some(token) = &self.token
             && let Err(error) = revoke_token(client, token.id()).await
+            && !error.is_not_found()
         {
             let (id, error) = (token.id(), describe(&error));
             errors.push(Error::Message(format!(
