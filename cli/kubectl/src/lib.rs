@@ -63,6 +63,7 @@ pub mod rollout;
 mod run;
 mod scale;
 mod set;
+pub mod signals;
 mod table;
 pub mod tabwriter;
 mod taint;

@@ -18,11 +18,10 @@ use super::resource_builder::DryRun;
 use super::watch_until::watch_until;
 use super::{delete, flag_help, logs, pod_lookup};
 use crate::help::examples;
+use crate::signals::Signals;
 
 mod spec;
 
-/// Exit status after SIGINT, as in shells.
-const INTERRUPTED: u8 = 130;
 /// Time for reading the log before attaching, as in kubectl.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -324,50 +323,5 @@ impl RunArgs {
             ),
         ];
         problems.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, text)| message(text))
-    }
-}
-
-/// Handlers of the signals that would end the process.
-#[cfg(unix)]
-struct Signals([tokio::signal::unix::Signal; 3]);
-
-/// Handler of Ctrl-C.
-#[cfg(windows)]
-struct Signals(tokio::signal::windows::CtrlC);
-
-// === impl Signals ===
-
-#[cfg(unix)]
-impl Signals {
-    fn new() -> std::io::Result<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
-        Ok(Self([
-            signal(SignalKind::hangup())?,
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-        ]))
-    }
-
-    /// Waits for a signal, and returns the exit status for it: 128 and its number.
-    async fn next(&mut self) -> u8 {
-        let [hangup, interrupt, terminate] = &mut self.0;
-        tokio::select! {
-            _ = hangup.recv() => 129,
-            _ = interrupt.recv() => INTERRUPTED,
-            _ = terminate.recv() => 143,
-        }
-    }
-}
-
-#[cfg(windows)]
-impl Signals {
-    fn new() -> std::io::Result<Self> {
-        tokio::signal::windows::ctrl_c().map(Self)
-    }
-
-    /// Waits for Ctrl-C, and returns the exit status for it.
-    async fn next(&mut self) -> u8 {
-        self.0.recv().await;
-        INTERRUPTED
     }
 }

@@ -16,6 +16,7 @@ use kubectl::error::{Error, Result, message};
 use kubectl::help::examples;
 use kubectl::printers::print_line;
 use kubectl::report;
+use kubectl::signals::Signals;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -102,9 +103,10 @@ pub async fn run(arguments: &NodeAddArgs) -> Result<()> {
     let mut addition = Addition { arguments, shell, facts, plan, address, client, token: None };
     addition.check_address(cluster.is_none())?;
     let installation = addition.prepare(cluster.as_ref()).await?;
+    let mut signals = Signals::new()?;
     let result = tokio::select! {
         result = addition.start_and_verify(installation, cluster.as_ref()) => result,
-        Ok(()) = tokio::signal::ctrl_c() => message("interrupted; repeat the command to continue"),
+        _ = signals.next() => message("interrupted; repeat the command to continue"),
     };
     let cleaned = addition.clean_up().await;
     match result {
