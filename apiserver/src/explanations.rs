@@ -155,10 +155,8 @@ impl Source for ServerSource<'_> {
         leadership.borrow().members
     }
 
-    fn network(&self) -> (NetworkStatus, Vec<String>) {
-        // Asking for the roles could take a second, so a server that is still a learner counts as a voter.
-        let servers = self.state.store.membership().iter().map(|(_, member)| member.name.clone()).collect();
-        (self.state.relay.status(), servers)
+    fn network(&self) -> BoxFuture<'_, (NetworkStatus, Vec<String>)> {
+        Box::pin(async { (self.state.relay.status(), self.state.store.voter_names().await) })
     }
 }
 

@@ -81,7 +81,7 @@ async fn observe(round: &Round<'_>, request: &ObservationRequest) -> Result<Obse
             unless_partial(denied, Observation::DeniedRequests, 1, round.source.servers(), "servers")
         }
         ObservationRequest::Network => {
-            let (status, servers) = round.source.network();
+            let (status, servers) = round.source.network().await;
             Ok(Observation::Network { status, servers })
         }
     }

@@ -39,6 +39,6 @@ pub trait Source: Send + Sync {
     /// Returns the number of servers in the cluster.
     fn servers(&self) -> usize;
 
-    /// Returns the last reports about the overlay network, and the names of the servers.
-    fn network(&self) -> (NetworkStatus, Vec<String>);
+    /// Returns the last reports about the overlay network, and the names of the voters.
+    fn network(&self) -> BoxFuture<'_, (NetworkStatus, Vec<String>)>;
 }

@@ -24,7 +24,7 @@ use crate::peer_client;
 use crate::peer_service::PeerService;
 use crate::shared_state::{Observer, SharedState};
 use crate::store_request::StoreRequest;
-use crate::{CommitError, OpenError, Options, ReadError, RekeyError};
+use crate::{CommitError, OpenError, Options, ReadError, RekeyError, Role};
 
 /// Delay before a member's status is checked again: a learner must then have what was applied before.
 const STATUS_RECHECK_DELAY: Duration = Duration::from_millis(500);
@@ -182,6 +182,19 @@ impl Store {
     /// Returns the members in the newest applied state. Never waits.
     pub fn membership(&self) -> Arc<store_core::membership::Membership> {
         self.inner.service.membership()
+    }
+
+    /// Returns the names of the voters, as this member knows them. Queries no other member.
+    pub async fn voter_names(&self) -> Vec<String> {
+        let (reply, response) = oneshot::channel();
+        // If the store is closed, `reply` is dropped, and there is no response.
+        let _ = self.inner.requests.send(StoreRequest::Status { reply });
+        let members = response.await.map(|view| view.members).unwrap_or_default();
+        members
+            .into_iter()
+            .filter(|(_, _, role, _)| *role == Role::Voter)
+            .map(|(_, member, ..)| member.name)
+            .collect()
     }
 
     /// Returns the status of all members, ordered by id. Queries the other members, for about one second at most.

@@ -337,3 +337,28 @@ async fn token_for_a_single_use_joins_one_host() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn learners_are_no_quorum_that_depends_on_a_relay() {
+    let cluster = cluster_with_overlay().await;
+    let mut admin = cluster.admin_client().await;
+    let mut connections = Vec::new();
+    // With the server of this test, which has no node and no name, these would be three voters.
+    for (key, name, other) in [(1, "n1", "n2"), (2, "n2", "n1")] {
+        cluster.store.add_member(name, format!("127.0.0.1:{key}")).await.expect("a learner");
+        let report = json!({"servers": [{"name": "", "address": ""}],
+            "peers": [{"name": other, "path": {"type": "Relayed", "server": ""}, "reason": "NoAnswer", "mtu": 1280}]});
+        connections
+            .push(connect_to_relay(&cluster, name, key, serde_json::from_value(report).unwrap()).await);
+        let node = json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        assert_eq!(admin.post("/api/v1/nodes", &node).await.0, StatusCode::CREATED);
+    }
+    wait_for_hosts(&mut admin, 2).await;
+    let answer = admin
+        .post(explain_core::review::PATH, &json!({"spec": {"resource": "nodes", "name": "n1"}}))
+        .await
+        .1
+        .to_string();
+    assert!(answer.contains("only through a relay") && !answer.contains("QuorumDependsOnRelay"), "{answer}");
+    cluster.stop().await;
+}

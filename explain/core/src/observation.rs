@@ -87,7 +87,7 @@ pub enum Observation {
     Network {
         /// Last reports.
         status: NetworkStatus,
-        /// Names of the servers.
+        /// Names of the servers that are voters.
         servers: Vec<String>,
     },
     /// What some of the sources have found, and why the others are missing.

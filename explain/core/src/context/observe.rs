@@ -109,7 +109,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns the reports about the overlay network, and the names of the servers.
+    /// Returns the reports about the overlay network, and the names of the voters.
     ///
     /// This checks no permission. Names and addresses in them are only for a caller who may list nodes.
     pub(crate) fn network(&self) -> Result<(&'a NetworkStatus, &'a [String]), Unavailable> {
