@@ -37,6 +37,8 @@ fn some_address(family: IpFamily) -> IpAddr {
 pub fn explain(cx: &Context<'_>, from: &ObjectId, to: &Destination) -> ExplainResult {
     let (namespace, name) = (from.namespace.as_str(), from.name.as_str());
     let missing = || Ok(vec![cx.not_found(from)]);
+    // Only the request matters here: the trial of a fix that adds endpoints or a route cannot collect the reports.
+    let _ = cx.network();
     if from.is::<Ingress>() {
         return cx
             .get::<Ingress>(namespace, name)?

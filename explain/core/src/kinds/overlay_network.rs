@@ -6,8 +6,10 @@ use std::sync::Arc;
 use api_typed::condition::HasConditions as _;
 use api_typed::object::Object as _;
 use api_typed::pod::node_name;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use overlay::status::HostStatus;
 
+use super::service;
 use crate::context::Context;
 use crate::finding::{Finding, Verdict};
 use crate::fix::Fix;
@@ -16,7 +18,7 @@ use crate::object_id::ObjectId;
 use crate::observation::Unavailable;
 use crate::view::Permission;
 
-/// Maximum number of paths that an answer lists although they work.
+/// Maximum number of paths that an answer lists, both of those that work and of the others.
 const MAX_SHOWN: usize = 5;
 
 /// What the paths mean for a connection.
@@ -83,26 +85,97 @@ fn evaluate(cx: &Context<'_>) -> Result<Network, Unavailable> {
 /// Checks the paths from the node of a client to those of its endpoints. A caller who may not list nodes learns only
 /// whether they work, which the pods could find out themselves.
 pub(super) fn paths(cx: &Context<'_>, client: &Pod, endpoints: &[Arc<Pod>]) -> Paths {
+    let from = Vec::from_iter(node_name(client));
+    if from.is_empty() {
+        Paths::default()
+    } else {
+        check(cx, &ObjectId::of(client), &from, &targets(endpoints))
+    }
+}
+
+/// Returns the problems of the path from the node of a client to the node `to`, whose overlay address it connects to.
+pub(super) fn to_node(cx: &Context<'_>, client: &Pod, to: &str) -> Vec<Finding> {
+    let Some(from) = node_name(client) else { return Vec::new() };
+    check(cx, &ObjectId::of(client), &[from], &[(to, "has the address".to_owned())].into()).problems
+}
+
+/// Returns the problems of the paths from the nodes that forward connections for `subject` to those of its endpoints.
+/// These nodes have one of `addresses`. If none is known to, as with a floating address, it can be any node.
+pub(super) fn forwarded(
+    cx: &Context<'_>,
+    subject: &ObjectId,
+    addresses: &[&str],
+    endpoints: &[Arc<Pod>],
+) -> Vec<Finding> {
+    let has_address = |node: &&Arc<Node>| {
+        let mut own = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        own.any(|it| addresses.contains(&it.address.as_str()))
+    };
+    let nodes = visible_nodes(cx).unwrap_or_default();
+    // A node that is down is a cause of its own.
+    let (entries, is_ready) = (Vec::from_iter(nodes.iter().filter(has_address)), |node: &Node| {
+        node.true_condition("Ready").is_some()
+    });
+    let from = Vec::from_iter(entries.iter().filter(|node| is_ready(node)).map(|node| node.name()));
+    if from.is_empty() && !entries.is_empty() {
+        return Vec::new();
+    }
+    check(cx, subject, &from, &targets(endpoints)).problems
+}
+
+/// Returns the problems of the paths from the gateways of `owner` to the endpoints of one of its backends.
+pub(super) fn to_backend(
+    cx: &Context<'_>,
+    owner: &ObjectId,
+    addresses: &[&str],
+    backend: &ObjectId,
+) -> Vec<Finding> {
+    // The check of the backend reports what cannot be read.
+    let found = cx.get::<Service>(&backend.namespace, &backend.name).ok().flatten();
+    let endpoints = found.and_then(|found| service::ready_pods(cx, &found).ok()).unwrap_or_default().0;
+    forwarded(cx, owner, addresses, &endpoints)
+}
+
+/// Returns the nodes, if the caller may list them.
+fn visible_nodes(cx: &Context<'_>) -> Option<Vec<Arc<Node>>> {
+    sees_nodes(cx).then(|| cx.list::<Node>("").ok()).flatten()
+}
+
+fn sees_nodes(cx: &Context<'_>) -> bool {
+    cx.may(&Permission::new("list", "", "nodes", ""), "")
+}
+
+/// Returns the nodes of endpoints, each with the reason why it matters.
+fn targets(endpoints: &[Arc<Pod>]) -> BTreeMap<&str, String> {
+    endpoints.iter().filter_map(|pod| Some((node_name(pod)?, format!("runs pod/{}", pod.name())))).collect()
+}
+
+/// Checks the paths from some nodes to `targets`. Without any in `from`, a connection can come from each running node.
+fn check(cx: &Context<'_>, subject: &ObjectId, from: &[&str], targets: &BTreeMap<&str, String>) -> Paths {
     let mut paths = Paths::default();
-    let Some(from) = node_name(client) else { return paths };
-    let mut by_node: BTreeMap<&str, &Pod> =
-        endpoints.iter().filter_map(|pod| Some((node_name(pod)?, pod.as_ref()))).collect();
-    by_node.remove(from);
-    // It is requested even without endpoints: the trial of a fix that adds some cannot collect it.
-    let network = cx.network();
-    if by_node.is_empty() {
+    if targets.keys().all(|to| from == [*to]) {
         return paths;
     }
-    let reports = match network {
+    let reports = match cx.network() {
         Ok((status, _)) => Reports::new(status, &|_| false),
         Err(error) => {
             let message = format!("has unknown paths to other nodes, because {error}");
-            paths.problems.push(Finding::unknown("PathUnknown", ObjectId::of(client), message));
+            paths.problems.push(Finding::unknown("PathUnknown", subject.clone(), message));
             return paths;
         }
     };
-    let sees_nodes = cx.may(&Permission::new("list", "", "nodes", ""), "");
-    for (to, pod) in by_node {
+    let (sees_nodes, is_certain) = (sees_nodes(cx), !from.is_empty());
+    let is_running = |host: &&&HostStatus| {
+        if sees_nodes {
+            matches!(cx.get::<Node>("", &host.name), Ok(Some(node)) if node.true_condition("Ready").is_some())
+        } else {
+            host.current_report().is_some()
+        }
+    };
+    let running = || reports.hosts.values().filter(is_running).map(|host| host.name.as_str()).collect();
+    let from: Vec<&str> = if is_certain { from.to_vec() } else { running() };
+    let pairs = from.iter().flat_map(|from| targets.iter().map(move |(to, why)| (*from, *to, why)));
+    for (from, to, why) in pairs.filter(|(from, to, _)| from != to) {
         let Some(pair) = reports.pair(from, to) else { continue };
         let (verdict, reason, statement) = match pair.state {
             PathState::Unreachable => (Verdict::Broken, "NoPath", "has no path"),
@@ -114,13 +187,28 @@ pub(super) fn paths(cx: &Context<'_>, client: &Pod, endpoints: &[Arc<Pod>]) -> P
                 continue;
             }
         };
-        let message = format!("{statement} to {to}, which runs pod/{}", pod.name());
-        let mut finding = Finding::new(verdict, reason, ObjectId::named::<Node>("", from), message);
+        let (node, message) =
+            (ObjectId::named::<Node>("", from), format!("{statement} to {to}, which {why}"));
+        let mut finding = if is_certain {
+            Finding::new(verdict, reason, node, message)
+        } else if sees_nodes {
+            Finding::unknown(
+                reason,
+                node,
+                format!("{message}; this matters if a connection arrives at {from}"),
+            )
+        } else {
+            Finding::unknown(reason, subject.clone(), format!("may get connections at a node that {message}"))
+        };
         if sees_nodes {
             finding.evidence.push(pair.line());
             finding.fixes.extend((!pair.advice.is_empty()).then(|| Fix::guess(&pair.advice)));
         }
-        paths.problems.push(finding);
+        if !paths.problems.contains(&finding) {
+            paths.problems.push(finding);
+            paths.problems.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
+            paths.problems.truncate(MAX_SHOWN);
+        }
     }
     paths
 }

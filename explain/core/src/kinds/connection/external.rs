@@ -15,7 +15,7 @@ use proxy_core::network_policy::Direction;
 use super::some_address;
 use crate::kinds::network_policy::flow::{self, Connection, Peer};
 use crate::kinds::service::{self, Traffic, ports};
-use crate::kinds::warnings;
+use crate::kinds::{overlay_network, warnings};
 use crate::{Context, Destination, Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
 
 const POLICY: &str = "spec.externalTrafficPolicy";
@@ -87,12 +87,40 @@ pub(super) fn follow(
             traffic.problems.extend(without_local_endpoint(cx, client, found, node.name())?);
         }
     }
+    if !targets.is_empty() {
+        check_paths(cx, client, entry, to, &mut traffic)?;
+    }
     for (pod, port) in &targets {
         traffic.problems.extend(dropped(cx, client, entry, (pod.as_ref(), *port), to)?);
     }
     let reported = warnings::recent(cx, &id, found, &["AddressInUse", "PortConflict", "PortUnavailable"]);
     traffic.problems.extend(reported.into_iter().map(|it| Finding { verdict: Verdict::Unknown, ..it }));
     Ok(traffic)
+}
+
+/// Adds the paths between nodes that the connection takes.
+fn check_paths(
+    cx: &Context<'_>,
+    client: Option<&Pod>,
+    entry: &Entry,
+    to: &Destination,
+    traffic: &mut Traffic,
+) -> Result<(), Unreadable> {
+    let (found, ready) = (entry.service.as_ref(), service::ready_pods(cx, &entry.service)?.0);
+    // The node of a pod sends connections to its own node ports, and to the other addresses of a Service, to all endpoints.
+    if client.is_some_and(|client| !entry.is_node_port || entry.is_on_node_of(client)) {
+        traffic.endpoints = ready;
+        return Ok(());
+    }
+    // The first address of a node is the one in the overlay network.
+    let overlay_node = entry.node.as_deref().filter(|node| node_address(node) == Some(entry.address));
+    if let Some((client, node)) = client.zip(overlay_node) {
+        traffic.problems.extend(overlay_network::to_node(cx, client, node.name()));
+    }
+    if !has_local_policy(found) {
+        traffic.problems.extend(overlay_network::forwarded(cx, &ObjectId::of(found), &[&to.host], &ready));
+    }
+    Ok(())
 }
 
 fn has_external_ip(found: &Service, address: &str) -> bool {

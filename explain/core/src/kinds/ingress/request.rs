@@ -23,7 +23,7 @@ use super::{
 use crate::context::{Context, ExplainResult};
 use crate::kinds::gateway::routing::{self, Outcome};
 use crate::kinds::service::or_healthy;
-use crate::kinds::{gateway, tls_secret};
+use crate::kinds::{gateway, overlay_network, tls_secret};
 use crate::near_match::closest;
 use crate::{Destination, Finding, Fix, ObjectId, Permission, Unreadable, Verdict, Write};
 
@@ -100,6 +100,11 @@ pub fn explain(cx: &Context<'_>, ingress: &Ingress, to: &Destination) -> Explain
     };
     findings.extend(backend_problem(cx, &owner, &field, backend));
     let name = backend.service.as_ref().map_or("", |service| service.name.as_str());
+    let published =
+        ingress.status.iter().flat_map(|it| &it.load_balancer).flat_map(|it| it.ingress.iter().flatten());
+    let addresses = Vec::from_iter(published.filter_map(|it| it.ip.as_deref()));
+    let service = ObjectId::named::<Service>(&owner.namespace, name);
+    findings.extend(overlay_network::to_backend(cx, &owner, &addresses, &service));
     let healthy =
         Finding::healthy("Routed", id, format!("sends {to} to service/{name}, which has ready endpoints"));
     findings.extend(effects::notices(winner.ingress, &winner.reading));

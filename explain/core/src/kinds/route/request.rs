@@ -7,12 +7,13 @@ use controller_core::network_rules::{
 };
 use gateway_core::fragment::{Address, Attachment, Fragment, Host};
 use gateway_core::model::{self, PathMatch, Protocol, VirtualHost};
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, Service};
 
 use super::{Route, attachment};
 use crate::context::{Context, ExplainResult};
 use crate::kinds::gateway::routing::{self, Outcome};
 use crate::kinds::gateway::{self, request_path};
+use crate::kinds::overlay_network;
 use crate::kinds::service::or_healthy;
 use crate::{Destination, Finding, Fix, ObjectId, Write};
 
@@ -73,7 +74,16 @@ fn follow(cx: &Context<'_>, route: &Route<'_>, to: &Destination) -> ExplainResul
     let mut findings = route.parent_problems(cx, Some(to.port));
     findings.extend(missing_listener(cx, route, to));
     match select_rule(&[route], to) {
-        Ok(Some((_, index))) => findings.extend(route.backend_problems(cx, index)),
+        Ok(Some((_, index))) => {
+            findings.extend(route.backend_problems(cx, index));
+            let backends = route.spec.rules.get(index).into_iter().flat_map(|rule| &rule.backend_refs);
+            for backend in backends.filter(|it| it.weight != Some(0) && it.reference.is("", "Service")) {
+                let (namespace, name) =
+                    (backend.reference.namespace_or(&id.namespace), &backend.reference.name);
+                let service = ObjectId::named::<Service>(namespace, name);
+                findings.extend(overlay_network::to_backend(cx, &id, &[&to.host], &service));
+            }
+        }
         Ok(None) if has_host(route, &to.host) => findings.push(no_rule(route, path)),
         Ok(None) => {
             let message =
