@@ -13,9 +13,9 @@ use futures::FutureExt;
 use nix::sys::stat::{Mode, SFlag, mknod};
 
 use super::fixture::{
-    Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start, timeout_factor,
-    wait_for_exit,
+    Outcome, RuntimeFixture, Test, check_contains, check_equal, exec_workload, start, wait_for_exit,
 };
+use super::observer::HAS_SEEN;
 
 /// Returns all attacks. A name begins with the CVE number of the vulnerability, if there is one.
 pub fn all() -> Vec<(&'static str, Test)> {
@@ -102,27 +102,45 @@ fn long_path() -> Vec<(String, std::ffi::OsString)> {
     vec![("PATH".to_owned(), dirs.join(":").into())]
 }
 
-/// Returns what an observer, the workload `observe`, has printed.
-async fn observations(fixture: &RuntimeFixture, id: &ContainerId, log: &Path) -> Result<String, String> {
-    wait_for_exit(&fixture.nodes[0], id).await?;
-    std::fs::read_to_string(log).map_err(text)
+/// Repeats `attempt` until an observer, the workload `observe`, has seen a process, and `more` times after that. Then
+/// stops the observer, and fails if anything was exposed to it.
+async fn check_unobserved(
+    fixture: &RuntimeFixture,
+    (observer, log): (&ContainerId, &Path),
+    more: usize,
+    attempt: impl AsyncFn(usize) -> Outcome,
+) -> Outcome {
+    let (node, mut attempts) = (&fixture.nodes[0], 0..);
+    let output = || std::fs::read_to_string(log).unwrap_or_default();
+    // Under load, a process can come and go while the observer is not scheduled.
+    for number in attempts.by_ref() {
+        attempt(number).await?;
+        if output().contains(HAS_SEEN) {
+            break;
+        }
+    }
+    for number in attempts.take(more) {
+        attempt(number).await?;
+    }
+    node.stop_container(observer, Duration::ZERO).await.map_err(text)?;
+    wait_for_exit(node, observer).await?;
+    check_equal("exposed", output().lines().find(|line| line.contains("exposed")), None)
 }
 
 async fn observed_exec(fixture: &mut RuntimeFixture) -> Outcome {
     let node = &fixture.nodes[0];
     for ptrace in [false, true] {
-        let mut config = fixture.container(&["observe", &(1000 * timeout_factor()).to_string()]);
+        let mut config = fixture.container(&["observe"]);
         config.env = long_path();
         config.security.capabilities_add = if ptrace { vec!["SYS_PTRACE".to_owned()] } else { Vec::new() };
         let log = config.log_path.clone();
         let (_, id) = start(node, fixture.pod(), config).await?;
         // The search fails, so the process never becomes one that the container may observe.
-        for _ in 0..20 {
+        let exec = async |_: usize| {
             let _ = node.exec_sync(&id, vec!["no-such-program".to_owned()], Duration::from_secs(10)).await;
-        }
-        let seen = observations(fixture, &id, &log).await?;
-        check_contains("observer", &seen, "saw other processes")?;
-        check_equal("exposed", seen.lines().find(|line| line.contains("exposed")), None)?;
+            Ok(())
+        };
+        check_unobserved(fixture, (&id, &log), 20, exec).await?;
     }
     Ok(())
 }
@@ -132,22 +150,20 @@ async fn observed_start(fixture: &mut RuntimeFixture) -> Outcome {
     let mut pod = fixture.pod();
     pod.share_process_namespace = true;
     let sandbox = node.run_sandbox(pod).await.map_err(text)?;
-    let mut config = fixture.container(&["observe", &(2000 * timeout_factor()).to_string()]);
+    let mut config = fixture.container(&["observe"]);
     config.security.capabilities_add = vec!["SYS_PTRACE".to_owned()];
     let log = config.log_path.clone();
     let observer = node.create_container(&sandbox.id, config).await.map_err(text)?;
     node.start_container(&observer).await.map_err(text)?;
-    for number in 0..5 {
+    let start_victim = async |number: usize| {
         let mut config = fixture.container(&["sleep"]);
         config.name = format!("victim-{number}");
         config.env = long_path();
         config.command = vec!["no-such-program".into()];
         let victim = node.create_container(&sandbox.id, config).await.map_err(text)?;
-        check_refused(node.start_container(&victim).await.map_err(text), "not found in $PATH")?;
-    }
-    let seen = observations(fixture, &observer, &log).await?;
-    check_contains("observer", &seen, "saw other processes")?;
-    check_equal("exposed", seen.lines().find(|line| line.contains("exposed")), None)
+        check_refused(node.start_container(&victim).await.map_err(text), "not found in $PATH")
+    };
+    check_unobserved(fixture, (&observer, &log), 5, start_victim).await
 }
 
 async fn executable(fixture: &mut RuntimeFixture) -> Outcome {

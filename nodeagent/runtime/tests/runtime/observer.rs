@@ -1,16 +1,18 @@
 //! Workload that looks for processes of the runtime in its PID namespace, as a hostile container would.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
-/// Watches all other processes for some time. Prints what a process has exposed that a container must not get.
-pub fn observe(duration: Duration) {
+/// Line that is printed after the first look at another process.
+pub const HAS_SEEN: &str = "saw other processes";
+
+/// Watches all other processes until it is killed. Prints what a process has exposed that a container must not get.
+pub fn observe() {
     let own = std::process::id();
     let Some(status) = Status::of(own) else { return };
     let can_trace = status.permitted & (1 << 19) != 0;
     let (mut seen, mut exposed) = (BTreeSet::new(), BTreeSet::new());
-    let begin = Instant::now();
-    while begin.elapsed() < duration {
+    let (mut printed, mut has_seen) = (BTreeSet::new(), false);
+    loop {
         for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
             let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
                 continue;
@@ -20,11 +22,16 @@ pub fn observe(duration: Duration) {
                 look_at(pid, can_trace, &status, &mut seen, &mut exposed);
             }
         }
+        for what in std::mem::take(&mut exposed) {
+            if printed.insert(what.clone()) {
+                println!("exposed: {what}");
+            }
+        }
+        if !has_seen && !seen.is_empty() {
+            has_seen = true;
+            println!("{HAS_SEEN}");
+        }
     }
-    for what in exposed {
-        println!("exposed: {what}");
-    }
-    println!("{}", if seen.is_empty() { "nothing to see" } else { "saw other processes" });
 }
 
 fn look_at(

@@ -63,7 +63,7 @@ pub fn run(args: &[String]) -> ExitCode {
                 allocated.push(vec![1; 1 << 20]);
             }
         }
-        "observe" => super::observer::observe(Duration::from_millis(arg(1).parse().unwrap_or(0))),
+        "observe" => super::observer::observe(),
         "files" => println!("{}", open_files()),
         "link" => println!("{}", std::fs::read_link(arg(1)).unwrap_or_default().display()),
         "read-only" => println!("{}", is_read_only(arg(1))),
