@@ -19,6 +19,8 @@ use crate::token::random_text;
 
 /// Maximum size of the output of one script.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+/// Maximum number of lines that are shown of what a host has printed during a failed login.
+const MAX_LOGIN_LINES: usize = 5;
 /// Maximum duration of one script, or of a login with its prompts.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time between two messages about a long upload.
@@ -62,6 +64,8 @@ pub struct Shell {
     marker: String,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
+    /// Output since the last marker.
+    unfinished: String,
     _process: Child,
 }
 
@@ -114,15 +118,8 @@ impl SshArgs {
     pub async fn connect(&self, destination: &Destination, host_key: HostKey) -> Result<Shell> {
         let mut command = Command::new("ssh");
         command.args(self.arguments(destination, host_key)).arg("sh");
-        let mut shell = Shell::start(command, destination.to_string())?;
-        let login = shell.run("id -u", &[]).await.map_err(|_| {
-            Error::Message(format!(
-                "cannot log in to {destination}; check that `ssh` can, with the same options"
-            ))
-        })?;
-        if login.text != "0" {
-            self.become_root(&mut shell).await?;
-        }
+        let label = destination.to_string();
+        let mut shell = Shell::log_in(command, label.clone(), || self.sudo_password(&label)).await?;
         let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
         shell.step(&format!("export PATH={path} LC_ALL=C; umask 022; cd /")).await?;
         // The checks of the host explain why other systems are not supported.
@@ -134,28 +131,6 @@ impl SshArgs {
             ));
         }
         Ok(shell)
-    }
-
-    async fn become_root(&self, shell: &mut Shell) -> Result<()> {
-        let (label, marker) = (shell.label.clone(), shell.marker.clone());
-        if !shell.run("command -v sudo", &[]).await?.is_success {
-            return message(format!("{label} is not root, and the host has no sudo; log in as root"));
-        }
-        let root_shell = quote(&format!("echo; echo {marker} 0; exec sh"));
-        if shell.run("sudo -k -n sh -c :", &[]).await?.is_success {
-            shell.send(format!("exec sudo -n sh -c {root_shell}\n").as_bytes()).await?;
-            return shell.receive().await.map(drop);
-        }
-        let password = self.sudo_password(&label)?;
-        // A wrong password must not end the shell. `printf` is built in, so no process has the password as an argument.
-        let check = shell.run("printf '%s\\n' \"$1\" | sudo -k -S -p '' sh -c :", &[&password]).await?;
-        if !check.is_success {
-            return message(format!("cannot become root on {label} with sudo: {}", check.text));
-        }
-        shell.send(format!("echo {marker} 0; exec sudo -k -S -p '' sh -c {root_shell}\n").as_bytes()).await?;
-        shell.receive().await?;
-        shell.send(format!("{password}\n").as_bytes()).await?;
-        shell.receive().await.map(drop)
     }
 
     fn sudo_password(&self, label: &str) -> Result<String> {
@@ -185,7 +160,62 @@ impl Shell {
             return message("cannot connect to the input and output of ssh");
         };
         let marker = format!("orlop-{}", random_text(16));
-        Ok(Shell { label, marker, input, output: BufReader::new(output), _process: process })
+        Ok(Shell {
+            label,
+            marker,
+            input,
+            output: BufReader::new(output),
+            unfinished: String::new(),
+            _process: process,
+        })
+    }
+
+    /// Starts `ssh`, and becomes root. `password` is called if sudo needs one.
+    async fn log_in(ssh: Command, label: String, password: impl FnOnce() -> Result<String>) -> Result<Shell> {
+        let mut shell = Shell::start(ssh, label)?;
+        let Ok(login) = shell.run("id -u", &[]).await else {
+            // An account that is disabled, or a forced command, says why on stdout.
+            let lines = Vec::from_iter(shell.unfinished.trim().lines());
+            let last = lines.iter().skip(lines.len().saturating_sub(MAX_LOGIN_LINES));
+            let said: String = last.flat_map(|line| ["\n  ", line]).collect();
+            return message(format!(
+                "cannot log in to {}; check that `ssh` can, with the same options{said}",
+                shell.label
+            ));
+        };
+        if login.text != "0" {
+            shell.become_root(password).await?;
+        }
+        Ok(shell)
+    }
+
+    async fn become_root(&mut self, password: impl FnOnce() -> Result<String>) -> Result<()> {
+        let (label, marker) = (self.label.clone(), self.marker.clone());
+        if !self.run("command -v sudo", &[]).await?.is_success {
+            return message(format!("{label} is not root, and the host has no sudo; log in as root"));
+        }
+        let root_shell = quote(&format!("echo; echo {marker} 0; exec sh"));
+        let without_password = self.run("LC_ALL=C sudo -k -n sh -c :", &[]).await?;
+        if without_password.is_success {
+            self.send(format!("exec sudo -n sh -c {root_shell}\n").as_bytes()).await?;
+            return self.receive().await.map(drop);
+        }
+        // A terminal would change the bytes of an upload.
+        if without_password.text.contains("must have a tty") {
+            return message(format!(
+                "sudo on {label} requires a terminal; log in as root, or set `Defaults:USER !requiretty` in its sudoers"
+            ));
+        }
+        let password = password()?;
+        // A wrong password must not end the shell. `printf` is built in, so no process has the password as an argument.
+        let check = self.run("printf '%s\\n' \"$1\" | sudo -k -S -p '' sh -c :", &[&password]).await?;
+        if !check.is_success {
+            return message(format!("cannot become root on {label} with sudo: {}", check.text));
+        }
+        self.send(format!("echo {marker} 0; exec sudo -k -S -p '' sh -c {root_shell}\n").as_bytes()).await?;
+        self.receive().await?;
+        self.send(format!("{password}\n").as_bytes()).await?;
+        self.receive().await.map(drop)
     }
 
     /// Runs a script with `set -e` and these arguments. Once it has started, a lost connection does not stop it.
@@ -248,9 +278,11 @@ impl Shell {
     /// Runs a command in the shell itself. Because of the braces, a truncated command is a syntax error.
     async fn step(&mut self, command: &str) -> Result<Output> {
         let marker = self.marker.clone();
-        self.send(format!("{{ echo; echo {marker} 0; {command}; echo {marker} $?; }}\n").as_bytes()).await?;
-        // This skips what the user's startup files have printed.
-        self.receive().await?;
+        let sent = self
+            .send(format!("{{ echo; echo {marker} 0; {command}; echo {marker} $?; }}\n").as_bytes())
+            .await;
+        // This skips what the user's startup files have printed. If the shell has ended, it reads why.
+        self.receive().await.and(sent)?;
         self.receive().await
     }
 
@@ -264,7 +296,7 @@ impl Shell {
 
     /// Returns the output up to the next marker.
     async fn receive(&mut self) -> Result<Output> {
-        let (deadline, mut text) = (Instant::now() + STEP_TIMEOUT, String::new());
+        let deadline = Instant::now() + STEP_TIMEOUT;
         let mut output = (&mut self.output).take(MAX_OUTPUT_BYTES);
         loop {
             let mut line = Vec::new();
@@ -275,9 +307,10 @@ impl Shell {
             }
             let line = String::from_utf8_lossy(&line);
             if let Some(status) = line.strip_prefix(&self.marker) {
+                let text = std::mem::take(&mut self.unfinished);
                 return Ok(Output { is_success: status.trim() == "0", text: text.trim_end().to_owned() });
             }
-            text.push_str(&line);
+            self.unfinished.push_str(&line);
         }
     }
 
@@ -325,5 +358,41 @@ mod tests {
         assert!(
             shell.run("kill -9 $$", &[]).await.unwrap_err().to_string().starts_with("lost the connection")
         );
+    }
+
+    /// Logs in through a fake ssh that runs `login`, on a host whose sudo begins with the script `sudo`.
+    #[cfg(target_os = "linux")]
+    async fn log_in(login: &str, sudo: &str, password: Option<&str>) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        // The shell writes the programs: a file that this process has open for writing could not be executed.
+        let setup = r#"cd "$1"; echo 'echo ${FAKE_UID:-1000}' >id; printf '%s\n' "$2" >sudo; chmod +x id sudo; PATH=$1:$PATH"#;
+        let sudo = format!("{sudo}\nwhile [ \"$1\" != sh ]; do shift; done; FAKE_UID=0 exec \"$@\"");
+        let mut ssh = Command::new("sh");
+        ssh.args(["-c", &format!("{setup}; {login}"), "ssh"]).arg(dir.path()).arg(sudo);
+        let password =
+            || password.map(str::to_owned).ok_or(Error::Message("asked for a password".to_owned()));
+        match Shell::log_in(ssh, "a".to_owned(), password).await {
+            Ok(mut shell) => shell.check("run id", "id -u", &[]).await.unwrap(),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn login_ends_in_a_root_shell_or_says_why_not() {
+        let noisy = "printf 'Last login\\n0\\n\\033]0;title\\007'; exec sh";
+        let asks = r#"case "$*" in *-S*) read -r line; [ "$line" = "it's \\x" ] || { echo wrong; exit 1; } ;; *) exit 1 ;; esac
+            printf lecture"#;
+        let requires_tty = "echo 'sudo: sorry, you must have a tty to run sudo' >&2; exit 1";
+        for (login, sudo, password, expected) in [
+            (noisy, "printf notice", None, "0"),
+            (noisy, asks, Some("it's \\x"), "0"),
+            (noisy, asks, Some("other"), "with sudo: wrong"),
+            (noisy, requires_tty, None, "!requiretty` in its sudoers"),
+            ("echo 'Use the account ubuntu.'", "", None, "same options\n  Use the account ubuntu."),
+        ] {
+            let outcome = log_in(login, sudo, password).await;
+            assert!(outcome.ends_with(expected), "{outcome}");
+        }
     }
 }
