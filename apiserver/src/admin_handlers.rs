@@ -56,6 +56,12 @@ impl ServerState {
                 Err(error) => error.into_http(),
             };
         }
+        if request.info.path.starts_with(upgrade_core::api::PATH) {
+            return Box::pin(self.handle_upgrade(request, caller))
+                .await
+                .unwrap_or_else(|error| *error)
+                .into_http();
+        }
         self.route_admin(request, caller).await.unwrap_or_else(|error| *error).into_http()
     }
 
@@ -139,6 +145,7 @@ impl ServerState {
         request: &JoinNodeRequest,
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
+        self.check_node_version(request.protocol)?;
         let uid = node_names::node_uid(&caller.user, IdGenerator::new(&mut rand::rng()).uid());
         let snapshot = self.latest().await?;
         let token = bootstrap::consume(&snapshot, &caller.user)?.unwrap_or_default();
@@ -170,7 +177,7 @@ impl ServerState {
     }
 
     /// Returns a snapshot that contains everything that was acknowledged before.
-    async fn latest(&self) -> Result<Arc<Snapshot>, ApiError> {
+    pub(crate) async fn latest(&self) -> Result<Arc<Snapshot>, ApiError> {
         let snapshot = self.store.linearizable_snapshot().await;
         snapshot.map_err(|error| api::status::Status::unavailable(error.to_string()).into())
     }
@@ -225,6 +232,7 @@ impl ServerState {
             return Err(errors::bad_request("address: must be HOST:PORT"));
         }
         let token = bootstrap::consume(&*self.latest().await?, &caller.user)?;
+        self.check_server_version(request.protocol).await?;
         let known = self.store.members().await;
         match known.iter().find(|member| member.name == request.name) {
             Some(member) if member.role == Role::Voter || member.applied.is_some() => {
@@ -372,12 +380,12 @@ fn is_host_and_port(address: &str) -> bool {
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
 }
 
-fn parse_body<T: DeserializeOwned>(request: &ParsedRequest) -> Result<T, ApiError> {
+pub(crate) fn parse_body<T: DeserializeOwned>(request: &ParsedRequest) -> Result<T, ApiError> {
     serde_json::from_slice(&request.body)
         .map_err(|error| errors::bad_request(&format!("invalid request body: {error}")))
 }
 
-fn json_response<T: serde::Serialize>(value: &T) -> CoreResponse {
+pub(crate) fn json_response<T: serde::Serialize>(value: &T) -> CoreResponse {
     match serde_json::to_value(value) {
         Ok(value) => CoreResponse::document(StatusCode::OK, &value),
         Err(error) => *errors::internal(&error.to_string()),

@@ -85,6 +85,8 @@ pub struct ServerOptions {
     pub audit: Option<AuditOptions>,
     /// Whether nodes must renew their Leases at Kubernetes' rate, for a controller manager that may not read heartbeats.
     pub needs_node_leases: bool,
+    /// Directory for the binaries of upgrades; `None` if the server takes none.
+    pub binaries_dir: Option<std::path::PathBuf>,
 }
 
 /// A running API server.
@@ -139,6 +141,7 @@ impl ServerOptions {
             issuers: Vec::new(),
             audit: None,
             needs_node_leases: false,
+            binaries_dir: None,
         }
     }
 }
@@ -160,6 +163,7 @@ impl Server {
             issuers,
             audit,
             needs_node_leases,
+            binaries_dir,
         } = options;
         let oidc = Arc::new(OidcAuthenticator::new(issuers)?);
         let listeners = listen.into_iter().map(bind).collect::<Result<Vec<_>, _>>()?;
@@ -202,6 +206,7 @@ impl Server {
             audit_log: audit.map(AuditLog::open).transpose().map_err(StartError::AuditLog)?,
             write_locks: KeyedMutex::default(),
             openapi: OpenApiCache::default(),
+            binaries_dir,
             stop: stop.clone(),
             tasks: tasks.clone(),
             ready: AtomicBool::new(false),

@@ -82,6 +82,7 @@ pub(crate) struct ServerState {
     pub(crate) audit_log: Option<Arc<AuditLog>>,
     pub(crate) write_locks: KeyedMutex,
     pub(crate) openapi: OpenApiCache,
+    pub(crate) binaries_dir: Option<std::path::PathBuf>,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Set when the bootstrap objects are stored.

@@ -324,6 +324,7 @@ impl tunnel_server::Tunnel for TunnelService {
         request: Request<Streaming<Heartbeat>>,
     ) -> Result<Response<Self::RegisterStream>, Status> {
         let node = authenticated_node(&request)?;
+        check_version(&request)?;
         let mut heartbeats = request.into_inner();
         let heartbeat = heartbeats
             .message()
@@ -403,4 +404,12 @@ fn receiver_stream<T>(receiver: mpsc::Receiver<T>) -> impl Stream<Item = T> {
         let item = receiver.recv().await?;
         Some((item, receiver))
     })
+}
+
+/// Refuses an agent whose version does not work with this server.
+fn check_version<T>(request: &Request<T>) -> Result<(), Status> {
+    let protocol =
+        request.metadata().get(version::METADATA_KEY).and_then(|it| it.to_str().ok()?.parse().ok());
+    version::check_peer(protocol.unwrap_or_default())
+        .map_err(|error| Status::failed_precondition(error.to_string()))
 }

@@ -65,7 +65,11 @@ async fn maintain_tunnel(config: TunnelConfig, pods: Arc<PodManager>) {
         match connector.connect().await {
             Ok(channel) => {
                 if let Err(status) = accept_sessions(channel, &pods).await {
-                    tracing::debug!(server, %status, "the tunnel was closed, will reconnect");
+                    if status.code() == tonic::Code::FailedPrecondition {
+                        tracing::warn!(server, "the server refuses the tunnel: {}", status.message());
+                    } else {
+                        tracing::debug!(server, %status, "the tunnel was closed, will reconnect");
+                    }
                 }
             }
             Err(error) => tracing::debug!(server, %error, "cannot open a tunnel, will retry"),
@@ -86,7 +90,9 @@ async fn accept_sessions(channel: Channel, pods: &Arc<PodManager>) -> Result<(),
         (!has_stopped).then(|| (Heartbeat { node: node.clone() }, (node, acks)))
     });
     let mut client = TunnelClient::new(channel);
-    let mut session_requests = client.register(Request::new(heartbeats)).await?.into_inner();
+    let mut request = Request::new(heartbeats);
+    request.metadata_mut().insert(version::METADATA_KEY, version::own().protocol.into());
+    let mut session_requests = client.register(request).await?.into_inner();
     while let Some(session_request) = session_requests.message().await? {
         let (client, pods) = (client.clone(), pods.clone());
         tokio::spawn(async move {

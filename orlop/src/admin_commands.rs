@@ -16,6 +16,7 @@ kubectl::commands! {
         Node(admin::node::NodeArgs) => admin::node::run,
         Token(admin::token::TokenArgs) => admin::token::run,
         Member(MemberArgs) => member,
+        Upgrade(admin::upgrade::UpgradeArgs) => admin::upgrade::run,
         Backup(BackupArgs) => backup,
         Volume(admin::volume::VolumeArgs) => admin::volume::run,
         Key(admin::key::KeyArgs) => admin::key::run,

@@ -114,6 +114,18 @@ impl ClusterCommand {
         if starts_containers && container_init::is_needed() {
             return container_init::run();
         }
+        let host = match &self {
+            Self::Server(command) => {
+                Some((command.daemon.arguments.data_dir.as_path(), upgrade::Role::Server))
+            }
+            Self::Agent(command) => Some((command.daemon.arguments.data_dir(), upgrade::Role::Agent)),
+            _ => None,
+        };
+        if let Some((data_dir, role)) = host
+            && let Some(code) = upgrade::before_start(data_dir, role)?
+        {
+            return Ok(code);
+        }
         match self {
             Self::Up(daemon) => daemon.run(up::run, "warn"),
             Self::Server(command) => command.daemon.run(server::run, SERVICE_FILTER),
@@ -211,7 +223,7 @@ fn run_with_log(
     runtime.shutdown_timeout(Duration::from_secs(1));
     logging::flush();
     if result.as_ref().is_err_and(|error| error.is::<restart::Restart>()) {
-        return Err(restart::exec());
+        return if upgrade::is_watched() { Ok(upgrade::RESTART_CODE.into()) } else { Err(restart::exec()) };
     }
     result.map(|succeeded| if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -10,6 +10,9 @@ pub struct StreamHeader {
     /// Peer address of the sender, for receivers that do not know it yet.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
+    /// Protocol version of the sender.
+    #[prost(uint32, tag = "3")]
+    pub protocol: u32,
 }
 /// Sent before the receiver closes a stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -38,12 +38,15 @@ pub const SERVER_BOOTSTRAPPERS: &str = "system:bootstrappers:orlop:servers";
 
 /// Request to join as a node, or to renew a node's certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 pub struct JoinNodeRequest {
     /// The name of the Node.
     pub name: String,
     /// PKCS#10 certificate signing request, PEM. Only its public key is used.
     pub csr: String,
+    /// Protocol version of the host.
+    #[serde(default)]
+    pub protocol: u32,
 }
 
 /// What a node needs to run: its certificate, the cluster settings and the servers.
@@ -62,12 +65,15 @@ pub struct JoinNodeResponse {
 
 /// Request to join as a server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 pub struct JoinServerRequest {
     /// The name of the server.
     pub name: String,
     /// `HOST:PORT` at which the other servers reach this one.
     pub address: String,
+    /// Protocol version of the host.
+    #[serde(default)]
+    pub protocol: u32,
 }
 
 /// What a server needs to run: its member id, the shared keys and the cluster settings.

@@ -291,7 +291,8 @@ impl PeerContext {
             Ok(stream) => stream,
             Err(error) => return StreamEnd::Broken(error.to_string()),
         };
-        let header = StreamHeader { member: self.member, address: self.address.clone() };
+        let protocol = version::own().protocol;
+        let header = StreamHeader { member: self.member, address: self.address.clone(), protocol };
         let mut first = Vec::new();
         // Encoding into a `Vec` cannot fail.
         let _ = framing::put(&mut first, |out| header.encode(out));

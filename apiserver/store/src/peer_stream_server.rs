@@ -65,6 +65,7 @@ impl PeerService {
             )
             .into());
         }
+        version::check_peer(header.protocol).map_err(|error| Status::aborted(error.to_string()))?;
         self.set_peer_address(caller, header.address);
         while let Some(message) = frames.next().await? {
             self.handle_message(caller, &message)?;

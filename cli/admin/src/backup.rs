@@ -112,6 +112,21 @@ pub async fn run(command: &BackupCommand) -> Result<()> {
     }
 }
 
+/// Runs `orlop backup create FILE`.
+pub(crate) async fn create_file(file: PathBuf, key_file: PathBuf, connection: &GlobalArgs) -> Result<()> {
+    let arguments = BackupCreateArgs {
+        file: Some(file),
+        repository: None,
+        require_repository: false,
+        key_file,
+        keep: None,
+        freeze_timeout: Duration::ZERO,
+        format_version: None,
+        connection: connection.clone(),
+    };
+    create(&arguments).await
+}
+
 async fn create(arguments: &BackupCreateArgs) -> Result<()> {
     let session = CliSession::open(&arguments.connection, "orlop").await?;
     if let Some(file) = arguments.file.as_ref().filter(|file| file.exists()) {

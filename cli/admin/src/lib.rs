@@ -18,6 +18,7 @@ pub mod plan;
 mod server_addresses;
 pub mod status;
 pub mod token;
+pub mod upgrade;
 pub mod volume;
 pub mod why;
 

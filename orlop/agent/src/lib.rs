@@ -28,6 +28,7 @@ pub mod reset;
 pub mod server_agent;
 mod server_list;
 pub mod stop;
+mod upgrades;
 pub mod wireguard_process;
 
 use std::collections::BTreeSet;
@@ -82,6 +83,13 @@ pub struct AgentArgs {
     join: join::JoinArgs,
     #[command(flatten)]
     node: NodeArgs,
+}
+
+impl AgentArgs {
+    /// Returns the data directory.
+    pub fn data_dir(&self) -> &Path {
+        &self.join.data_dir
+    }
 }
 
 /// Runs `orlop agent` until it gets a signal.
@@ -152,8 +160,8 @@ async fn serve(path: PathBuf, file: AgentConfig, flags: &NodeArgs, mut requests:
                 started = node.start_wireguard(&file, flags) => started?,
                 mode = requests.stop() => return exit_with(Some(mode)),
             }
-            node.start(&path, &file, client, flags, clock_steps).await?;
-            node.run(requests).await
+            node.start(&path, &file, client.clone(), flags, clock_steps).await?;
+            node.run(upgrades::follow(requests, &path, &file, client)).await
         }
     }
 }

@@ -139,7 +139,9 @@ impl ControlPlane {
         server_options.issuers = issuers;
         server_options.audit = audit;
         server_options.needs_node_leases = disabled.disable_controller;
+        server_options.binaries_dir = Some(upgrade::binaries_dir(layout.root()));
         let server = Server::start(server_options).await?;
+        upgrade::check_cluster_version(apiserver::cluster_version(&store.snapshot()))?;
         create_store_marker(&layout)?;
         std::fs::create_dir_all(&manifests).with_context(|| format!("creating {}", manifests.display()))?;
         let url = format!("https://{url}");

@@ -22,6 +22,7 @@ pub mod server_config;
 pub mod service_args;
 pub mod standalone;
 pub mod toleration_args;
+mod upgrades;
 
 use shared_features as _;
 
@@ -234,6 +235,7 @@ pub async fn run(mut arguments: ServerArgs) -> Result<()> {
             layout.root().display()
         );
     };
+    upgrade::check_data_dir(layout.root())?;
     let mut file = tokio::select! {
         loaded = load_or_join(&mut arguments, &layout) => loaded?,
         () = signals.next() => return Ok(()),
@@ -249,7 +251,10 @@ pub async fn run(mut arguments: ServerArgs) -> Result<()> {
         if let Some(node) = &node {
             node.set_client(plane.client(server_node_user(&file.name)));
         }
-        plane.failed().await;
+        tokio::select! {
+            () = plane.failed() => {}
+            () = upgrades::follow(plane, &layout, &file.name, node.is_some()), if arguments.netns.is_none() => return Err(Restart.into()),
+        }
         Err::<(), _>(anyhow::anyhow!("a control plane component exited unexpectedly; see the log"))
     };
     let outcome = tokio::select! {
@@ -512,7 +517,11 @@ async fn join(
         })?,
     };
     let address = SocketAddr::new(address, arguments.port);
-    let request = JoinServerRequest { name: name.clone(), address: address.to_string() };
+    let request = JoinServerRequest {
+        name: name.clone(),
+        address: address.to_string(),
+        protocol: version::own().protocol,
+    };
     let response: JoinServerResponse = bootstrap
         .post(JOIN_SERVER, &request)
         .await

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 /// Identity and network settings of a server, stored in `server.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct ServerConfig {
     /// Server name.
     pub name: String,

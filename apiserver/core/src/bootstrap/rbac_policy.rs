@@ -271,6 +271,11 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
         ("system:orlop:join-node", vec![posts(admin_api::JOIN_NODE)], json!({})),
         ("system:orlop:join-server", vec![posts(admin_api::JOIN_SERVER)], json!({})),
         ("system:orlop:renew-certificate", vec![posts(admin_api::CERTIFICATE)], json!({})),
+        (
+            "system:orlop:upgrade-node",
+            vec![posts("/orlop/v1/upgrade/report"), paths(&["/orlop/v1/upgrade/binaries/*"])],
+            json!({}),
+        ),
         ("system:hollow-nodes", rules_of(&[HOLLOW_NODES]), json!({})),
     ]
     .into_iter()
@@ -306,6 +311,7 @@ fn bindings() -> Vec<(&'static str, Value)> {
         ("system:orlop:join-node", "system:orlop:join-node", group(admin_api::NODE_BOOTSTRAPPERS)),
         ("system:orlop:join-server", "system:orlop:join-server", group(admin_api::SERVER_BOOTSTRAPPERS)),
         ("system:orlop:renew-certificate", "system:orlop:renew-certificate", group(user::NODES)),
+        ("system:orlop:upgrade-node", "system:orlop:upgrade-node", group(user::NODES)),
         (
             "system:cluster-trust-bundle-discovery",
             "system:cluster-trust-bundle-discovery",

@@ -96,7 +96,7 @@ impl Reader {
 
     /// Reads the paths that cannot be watched.
     pub async fn read_server(&self) -> ServerReadings {
-        let (version, failed_checks, members, heartbeats, ca_bundle, keys, network) = futures::join!(
+        let (version, failed_checks, members, heartbeats, ca_bundle, keys, network, versions) = futures::join!(
             self.read("the version", self.version()),
             self.read("/readyz", self.failed_checks()),
             self.members(),
@@ -104,6 +104,7 @@ impl Reader {
             self.read("the CA", self.text_with_offset(admin_api::CA)),
             self.read("the keyring", self.client.get_path(admin_api::KEYRING)),
             self.read("the network", self.client.get_path(overlay::status::PATH)),
+            self.read("the versions", self.client.get_path(upgrade_core::api::PATH)),
         );
         // Only the response with the CA has a date that is never cached.
         let clock_offset =
@@ -119,6 +120,7 @@ impl Reader {
             ca_bundle: ca_bundle.map(|(pem, _)| pem),
             keys,
             network,
+            versions,
         }
     }
 

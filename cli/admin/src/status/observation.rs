@@ -151,6 +151,8 @@ pub struct ServerReadings {
     pub keys: Reading<KeyringStatus>,
     /// Reports of the nodes about the overlay network.
     pub network: Reading<NetworkStatus>,
+    /// Versions of the hosts, and the last upgrade.
+    pub versions: Reading<upgrade_core::api::Cluster>,
 }
 
 /// Input of all sections.

@@ -17,6 +17,7 @@ pub mod nodes;
 mod problems;
 mod servers;
 mod services;
+mod versions;
 mod warnings;
 mod workloads;
 
@@ -35,6 +36,7 @@ const SECTIONS: &[(&str, &str, Check)] = &[
     ("claims", "Claims", claims::check),
     ("services", "Services", services::check),
     ("certificates", "Certificates", certificates::check),
+    ("versions", "Versions", versions::check),
     ("backups", "Backups", backups::check),
     ("alerts", "Alerts", alerts::check),
     ("problems", "Root causes", problems::check),

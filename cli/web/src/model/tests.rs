@@ -28,6 +28,7 @@ fn shop(heartbeat_millis: u64) -> Observation {
         namespace: None,
         own_certificate: None,
         server: ServerReadings {
+            versions: Ok(Default::default()),
             now: "2026-01-01T00:00:00Z".parse().unwrap(),
             clock_offset: Default::default(),
             version: failure(),

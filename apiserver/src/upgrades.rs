@@ -1,0 +1,225 @@
+//! Handlers of `/orlop/v1/upgrade`: reports of hosts, rollouts and the cluster version (ADR 050).
+
+mod binaries;
+
+use std::collections::BTreeMap;
+
+use api::status::Status;
+use apiserver_core::errors::{self, ApiError};
+use apiserver_core::{ParsedRequest, Response, storage_keys, user};
+use bytes::Bytes;
+use http::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use store::{Condition, MemberStatus, Op, Snapshot, Txn, TxnOutcome};
+use upgrade_core::api::{
+    BINARIES, Binary, Cluster, Host, Instruction, Member, Order, PATH, Phase, REPORT, Report, Rollout,
+};
+
+use crate::admin_handlers::{json_response, parse_body};
+use crate::http_response::commit_failure;
+use crate::server_state::{AuthenticatedUser, ServerState};
+
+/// Key of the cluster version.
+const VERSION_KEY: &str = "/upgrade/version";
+/// Key of the last rollout.
+const ROLLOUT_KEY: &str = "/upgrade/rollout";
+/// Prefix of the keys with the last report of each host.
+const REPORTS: &str = "/upgrade/reports/";
+/// Maximum size of a report. Nodes must not fill the store.
+const MAX_REPORT_BYTES: usize = 8192;
+
+/// Returns the cluster version: the protocol version that all servers have installed, or 0 before their first reports.
+///
+/// Nothing may be written in a format of a higher version.
+pub fn cluster_version(snapshot: &Snapshot) -> u32 {
+    read(snapshot, VERSION_KEY).unwrap_or_default()
+}
+
+fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
+    serde_json::from_slice(&snapshot.get(key.as_bytes())?.value).ok()
+}
+
+/// Returns a transaction that replaces a value, unless it has changed since `snapshot`.
+fn replace(snapshot: &Snapshot, key: &str, value: &impl Serialize) -> Result<Txn, ApiError> {
+    let value = serde_json::to_vec(value).map_err(|error| errors::internal(&error.to_string()))?;
+    Ok(if_unchanged(Txn::put(key.to_owned(), value), snapshot, key))
+}
+
+fn if_unchanged(txn: Txn, snapshot: &Snapshot, key: &str) -> Txn {
+    let stored = snapshot.get(key.as_bytes());
+    txn.with_condition(
+        key.to_owned(),
+        stored.map_or(Condition::Absent, |it| Condition::Revision(it.mod_revision)),
+    )
+}
+
+/// Returns the servers, and the nodes that have joined by themselves.
+fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
+    let servers = members.iter().map(|member| {
+        let (is_leader, is_reachable) = (member.is_leader, member.applied.is_some());
+        let state = Member { is_leader, is_reachable, available_bytes: member.available_bytes };
+        (format!("server/{}", member.name), Some(state))
+    });
+    let claims = storage_keys::node_name("");
+    let nodes = snapshot.prefix(&claims);
+    let nodes =
+        nodes.map(|(key, _)| (format!("node/{}", String::from_utf8_lossy(&key[claims.len()..])), None));
+    let mut hosts = BTreeMap::new();
+    for (name, member) in servers.chain(nodes) {
+        let report: Option<Report> = read(snapshot, &format!("{REPORTS}{name}"));
+        if !report.as_ref().is_some_and(|report| report.follows_server) {
+            hosts.insert(name, Host { member, report });
+        }
+    }
+    Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts }
+}
+
+// === impl ServerState ===
+
+impl ServerState {
+    /// Handles an authorized request.
+    pub(crate) async fn handle_upgrade(
+        &self,
+        request: &ParsedRequest,
+        caller: &AuthenticatedUser,
+    ) -> Result<Response, ApiError> {
+        let (method, path) = (&request.info.method, request.info.path.as_str());
+        if let Some(chunk) = path.strip_prefix(BINARIES) {
+            return binaries::handle(self.binaries_dir()?, method, chunk, request.body.clone()).await;
+        }
+        match (method, path) {
+            (&Method::GET, PATH) => {
+                let members = self.store.members().await;
+                Ok(json_response(&cluster(&*self.latest().await?, &members)))
+            }
+            (&Method::POST, PATH) => Ok(json_response(&self.start_rollout(parse_body(request)?).await?)),
+            (&Method::POST, REPORT) if request.body.len() > MAX_REPORT_BYTES => {
+                Err(errors::bad_request("the report is too large"))
+            }
+            (&Method::POST, REPORT) => Ok(json_response(&self.report(parse_body(request)?, caller).await?)),
+            (_, PATH | REPORT) => Err(Status::method_not_allowed_here().into()),
+            _ => Err(errors::no_such_path()),
+        }
+    }
+
+    /// Refuses a joining node whose version does not work with this server.
+    pub(crate) fn check_node_version(&self, protocol: u32) -> Result<(), ApiError> {
+        version::check_peer(protocol).map_err(|error| errors::bad_request(&error.to_string()))
+    }
+
+    /// Refuses a joining server whose version does not work with this one, or cannot read the store.
+    pub(crate) async fn check_server_version(&self, protocol: u32) -> Result<(), ApiError> {
+        self.check_node_version(protocol)?;
+        let cluster = cluster_version(&*self.latest().await?);
+        if protocol < cluster {
+            return Err(errors::bad_request(&format!(
+                "the cluster version is {cluster}, but the joining server has protocol version {protocol}; install the binary of the other servers"
+            )));
+        }
+        Ok(())
+    }
+
+    fn binaries_dir(&self) -> Result<std::path::PathBuf, ApiError> {
+        self.binaries_dir.clone().ok_or_else(|| errors::bad_request("this server cannot store binaries"))
+    }
+
+    /// Returns whether the conditions of the transaction were met.
+    async fn try_commit(&self, txn: Txn) -> Result<bool, ApiError> {
+        let outcome = self.store.commit(txn).await.map_err(|error| commit_failure(&error))?;
+        Ok(matches!(outcome, TxnOutcome::Committed { .. }))
+    }
+
+    async fn start_rollout(&self, binary: Binary) -> Result<Rollout, ApiError> {
+        binaries::complete(self.binaries_dir()?, binary.clone()).await?;
+        let members = self.store.members().await;
+        let snapshot = self.latest().await?;
+        let cluster = cluster(&snapshot, &members);
+        if let Some(obstacle) = cluster.obstacles(&binary).first() {
+            return Err(errors::conflict(&obstacle.to_string()));
+        }
+        let rollout = cluster.start(format!("{:016x}", rand::random::<u64>()), binary);
+        let mut txn = if_unchanged(replace(&snapshot, ROLLOUT_KEY, &rollout)?, &snapshot, VERSION_KEY);
+        txn.ops.extend(reports_of_removed_hosts(&snapshot, &cluster).map(|key| Op::Delete { key }));
+        if !self.try_commit(txn).await? {
+            return Err(errors::conflict("the previous upgrade has just made progress; try again"));
+        }
+        Ok(rollout)
+    }
+
+    /// Stores a report if it has changed, and returns what the host is to do. Without a rollout, this reads only the
+    /// local state.
+    async fn report(&self, report: Report, caller: &AuthenticatedUser) -> Result<Instruction, ApiError> {
+        let name = match (caller.user.node(), &report.server) {
+            (Some(node), None) => format!("node/{node}"),
+            (None, Some(server)) if caller.user.in_group(user::MASTERS) => format!("server/{server}"),
+            _ => return Err(errors::bad_request("a host can only report about itself")),
+        };
+        let (key, snapshot) = (format!("{REPORTS}{name}"), self.store.snapshot());
+        if read::<Report>(&snapshot, &key).as_ref() != Some(&report)
+            && !self.try_commit(replace(&snapshot, &key, &report)?).await?
+        {
+            return Err(errors::conflict("another report of this host was stored meanwhile; try again"));
+        }
+        let is_pending = |rollout: &Rollout| {
+            rollout.hosts.contains(&name)
+                && !matches!(report.phase(rollout), Some(Phase::Done | Phase::Failed(_)))
+        };
+        let has_order = read::<Rollout>(&snapshot, ROLLOUT_KEY).is_some_and(|rollout| is_pending(&rollout));
+        let version = cluster_version(&snapshot);
+        // During a trial, the answer must prove that the host works with a quorum.
+        let needs_quorum =
+            report.is_on_trial() || (report.server.is_some() && report.build.protocol > version);
+        if !has_order && !needs_quorum {
+            return Ok(Instruction { cluster_version: version, order: None });
+        }
+        self.instruct(&name).await
+    }
+
+    /// Raises the cluster version if it is time, and gives a host its turn if it may restart.
+    async fn instruct(&self, name: &str) -> Result<Instruction, ApiError> {
+        let members = self.store.members().await;
+        let snapshot = self.latest().await?;
+        let cluster = cluster(&snapshot, &members);
+        let mut instruction = Instruction { cluster_version: cluster.version, order: None };
+        if let Some(version) = cluster.raised_version()
+            && self
+                .try_commit(if_unchanged(replace(&snapshot, VERSION_KEY, &version)?, &snapshot, ROLLOUT_KEY))
+                .await?
+        {
+            instruction.cluster_version = version;
+        }
+        let is_pending = !cluster.has_failed() && cluster.pending().iter().any(|(host, _)| *host == name);
+        let Some(mut rollout) = cluster.rollout.clone().filter(|_| is_pending) else {
+            return Ok(instruction);
+        };
+        rollout.turn = Some(name.to_owned());
+        let may_restart =
+            cluster.may_restart(name) && self.try_commit(replace(&snapshot, ROLLOUT_KEY, &rollout)?).await?;
+        let sources = members.into_iter().map(|member| member.address).collect();
+        instruction.order = Some(Order { rollout: rollout.id, binary: rollout.binary, sources, may_restart });
+        Ok(instruction)
+    }
+}
+
+fn reports_of_removed_hosts(snapshot: &Snapshot, cluster: &Cluster) -> impl Iterator<Item = Bytes> {
+    let is_removed = |key: &Bytes| {
+        let name = String::from_utf8_lossy(&key[REPORTS.len()..]);
+        match name.strip_prefix("node/") {
+            Some(node) => snapshot.get(&storage_keys::node_name(node)).is_none(),
+            None => !cluster.hosts.contains_key(&*name),
+        }
+    };
+    snapshot.prefix(REPORTS.as_bytes()).map(|(key, _)| key.clone()).filter(is_removed)
+}
+
+#[cfg(test)]
+mod tests {
+    /// A server of the previous version must be able to read what is written before the cluster version is raised. To
+    /// change a format, raise the protocol version, and write the previous format while `cluster_version` is lower.
+    #[test]
+    fn formats_of_the_store_belong_to_a_protocol_version() {
+        let formats = (store_core::command::FORMAT, store_core::checkpoint::VERSION);
+        assert_eq!((version::own().protocol, formats), (1, (2, 2)));
+    }
+}

@@ -1,0 +1,111 @@
+//! Binaries that a server keeps for other hosts, in files that are named by their digest.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use apiserver_core::Response;
+use apiserver_core::errors::{self, ApiError};
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use sha2::{Digest as _, Sha256};
+use upgrade_core::api::{Binary, CHUNK_BYTES, MAX_BINARY_BYTES, is_digest};
+
+/// File of the upload. There is only one, so that abandoned uploads do not fill the disk.
+const UPLOAD: &str = "upload";
+
+/// Handles `GET` and `PUT` of `DIGEST/OFFSET`.
+pub(super) async fn handle(
+    dir: PathBuf,
+    method: &Method,
+    chunk: &str,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let parsed =
+        chunk.split_once('/').and_then(|(digest, offset)| Some((digest, offset.parse::<u64>().ok()?)));
+    let Some((digest, offset)) =
+        parsed.filter(|(digest, offset)| is_digest(digest) && *offset < MAX_BINARY_BYTES)
+    else {
+        return Err(errors::no_such_path());
+    };
+    let path = dir.join(digest);
+    let content = match *method {
+        Method::GET => blocking(move || read_chunk(&path, offset)).await?,
+        Method::PUT => blocking(move || write_chunk(&dir, offset, &body).map(|()| Vec::new())).await?,
+        _ => return Err(api::status::Status::method_not_allowed_here().into()),
+    };
+    Ok(Response { content_type: "application/octet-stream", ..Response::text(StatusCode::OK, content) })
+}
+
+/// Makes the upload available under its digest, unless the binary is already there.
+pub(super) async fn complete(dir: PathBuf, binary: Binary) -> Result<(), ApiError> {
+    if !is_digest(&binary.digest) {
+        return Err(errors::bad_request("digest: must be 64 hexadecimal digits"));
+    }
+    blocking(move || {
+        let (upload, target) = (dir.join(UPLOAD), dir.join(&binary.digest));
+        if target.exists() {
+            return Ok(());
+        }
+        let (mut file, mut hash) = (File::open(&upload)?, Sha256::new());
+        let size = io::copy(&mut file, &mut hash)?;
+        if size != binary.size || format!("{:x}", hash.finalize()) != binary.digest {
+            let message = "the upload does not match its digest. Use the address of one server, not of a load balancer, and run only one upgrade at a time";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        file.sync_all()?;
+        fs::rename(upload, target)?;
+        hostfile::sync_dir(&dir)
+    })
+    .await
+}
+
+fn read_chunk(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut chunk) = (File::open(path)?, Vec::with_capacity(CHUNK_BYTES));
+    file.seek(SeekFrom::Start(offset))?;
+    file.take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+    Ok(chunk)
+}
+
+fn write_chunk(dir: &Path, offset: u64, chunk: &[u8]) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    let file = OpenOptions::new().write(true).create(true).truncate(offset == 0).open(dir.join(UPLOAD))?;
+    file.write_all_at(chunk, offset)?;
+    // Otherwise the next sync of the Raft log could wait for the whole binary.
+    file.sync_data()
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, ApiError> {
+    let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other).and_then(|result| result);
+    result.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Box::new(Response::failure(
+            StatusCode::NOT_FOUND,
+            "NotFound",
+            "this server does not have the binary",
+        )),
+        io::ErrorKind::InvalidData => errors::bad_request(&error.to_string()),
+        _ => errors::internal(&format!("cannot access the binary: {error}")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn binary_is_served_only_if_it_matches_its_digest() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = || folder.path().to_owned();
+        let binary = Binary { digest: format!("{:x}", Sha256::digest("new")), size: 3, ..Binary::default() };
+        let chunk = format!("{}/0", binary.digest);
+        for (content, is_valid) in [("bad", false), ("new", true)] {
+            assert!(handle(dir(), &Method::PUT, &chunk, content.into()).await.is_ok());
+            assert_eq!(complete(dir(), binary.clone()).await.is_ok(), is_valid);
+            assert_eq!(handle(dir(), &Method::GET, &chunk, Bytes::new()).await.is_ok(), is_valid);
+        }
+        assert!(handle(dir(), &Method::GET, "upload/0", Bytes::new()).await.is_err());
+    }
+}

@@ -1,0 +1,210 @@
+//! `orlop upgrade`: brings all hosts of a cluster to another binary (ADR 050).
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use client::Client;
+use http::Method;
+use kubectl::client_config::{CliSession, GlobalArgs};
+use kubectl::duration::parse_duration;
+use kubectl::error::{Error, Result};
+use kubectl::report;
+use sha2::{Digest as _, Sha256};
+use upgrade_core::api::{
+    BINARIES, Binary, Build, CHUNK_BYTES, Cluster, PATH, Phase, Rollout, elf_architecture,
+};
+
+use crate::{backup, join, local_error};
+
+/// Interval at which the progress is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time limit for reading the progress.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a node that has not heard of the rollout counts as off. Nodes ask every 10 seconds.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// Upgrade all servers and nodes, without stopping their pods
+#[derive(Args, Debug)]
+pub struct UpgradeArgs {
+    /// Linux binary to install. Default: this one
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Directory for the backup that is created first
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    backup_dir: PathBuf,
+    /// Encryption key file of the backup, created if missing
+    #[arg(long, value_name = "FILE", default_value = "backup.key")]
+    key_file: PathBuf,
+    /// Time without progress after which to stop waiting. The upgrade continues
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    connection: GlobalArgs,
+}
+
+/// Runs `orlop upgrade`.
+pub async fn run(arguments: &UpgradeArgs) -> Result<()> {
+    let path = arguments.binary.clone().map_or_else(std::env::current_exe, Ok)?;
+    let content = std::fs::read(&path)
+        .map_err(|error| Error::Message(format!("cannot read {}: {error}", path.display())))?;
+    let binary = describe(&path, &content)?;
+    let session = CliSession::open(&arguments.connection, "orlop").await?;
+    let client = &session.client;
+    let cluster: Cluster =
+        client.get_path(PATH).await.map_err(|error| session.connection_error(error.into()))?;
+    let obstacles: String =
+        cluster.obstacles(&binary).iter().map(|obstacle| format!("\n  {obstacle}")).collect();
+    if !obstacles.is_empty() {
+        return Err(Error::Message(format!("cannot upgrade; nothing was changed:{obstacles}")));
+    }
+    if cluster.hosts.values().filter(|host| host.member.is_some()).count() < 3 {
+        report!(
+            "with fewer than three servers, the API is unavailable while one restarts; pods keep running"
+        );
+    }
+    let name = format!("before-upgrade-{}.backup", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
+    backup::create_file(arguments.backup_dir.join(name), arguments.key_file.clone(), &arguments.connection)
+        .await?;
+    report!(
+        "uploading {} (protocol version {}, sha256:{})",
+        binary.build.release,
+        binary.build.protocol,
+        binary.digest
+    );
+    for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
+        let path = format!("{BINARIES}{}/{}", binary.digest, index * CHUNK_BYTES);
+        let request =
+            Client::new_request_with_body(Method::PUT, &path, "application/octet-stream", chunk.to_vec())?;
+        client.request_text(request).await?;
+    }
+    drop(content);
+    let rollout: Rollout = join::post(client, PATH, &binary).await?;
+    wait(client, &rollout, arguments.timeout).await
+}
+
+fn describe(path: &Path, content: &[u8]) -> Result<Binary> {
+    let Some((architecture, version)) = elf_architecture(content).zip(version::find(content)) else {
+        let path = path.display();
+        return Err(Error::Message(format!(
+            "{path} is not a Linux binary of Orlop; select one with --binary"
+        )));
+    };
+    let build =
+        Build { release: version.release, protocol: version.protocol, architecture: architecture.to_owned() };
+    Ok(Binary { digest: hex::encode(Sha256::digest(content)), size: content.len() as u64, build })
+}
+
+/// Returns the state of a host that is not done.
+pub(crate) fn state(phase: Option<&Phase>) -> String {
+    phase.map_or("has not answered yet".to_owned(), Phase::to_string)
+}
+
+/// Shows the progress until all hosts run the binary, one has failed, or nothing happens any more.
+async fn wait(client: &Client, rollout: &Rollout, timeout: Duration) -> Result<()> {
+    let mut shown: BTreeMap<String, String> =
+        rollout.hosts.iter().map(|name| (name.clone(), state(None))).collect();
+    let mut changed_at = Instant::now();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let read = tokio::time::timeout(READ_TIMEOUT, client.get_path::<Cluster>(PATH)).await;
+        // The server does not answer while it restarts.
+        let cluster = match read.map_err(local_error).and_then(|read| Ok(read?)) {
+            Ok(cluster) => cluster,
+            Err(_) if changed_at.elapsed() < timeout => continue,
+            Err(error) => {
+                return Err(Error::Message(format!("the result of the upgrade is unknown: {error}")));
+            }
+        };
+        if cluster.rollout.as_ref().is_none_or(|current| current.id != rollout.id) {
+            return Err(Error::Message(
+                "another upgrade has replaced this one; see `orlop status`".to_owned(),
+            ));
+        }
+        for (name, host) in cluster.hosts.iter().filter(|(name, _)| rollout.hosts.contains(name)) {
+            let state = state(host.report.as_ref().and_then(|report| report.phase(rollout)));
+            if shown.insert(name.clone(), state.clone()).as_ref() != Some(&state) {
+                report!("{name}: {state}");
+                changed_at = Instant::now();
+            }
+        }
+        if let Some(result) = result(&cluster, rollout, changed_at.elapsed(), timeout) {
+            result.map_err(Error::Message)?;
+            report!(
+                "all hosts run {}; the cluster version is {}",
+                rollout.binary.build.release,
+                cluster.version
+            );
+            return Ok(());
+        }
+    }
+}
+
+/// Returns the result of the command, or `None` if it waits. `idle` is the time since the last progress.
+fn result(
+    cluster: &Cluster,
+    rollout: &Rollout,
+    idle: Duration,
+    timeout: Duration,
+) -> Option<Result<(), String>> {
+    let pending = cluster.pending();
+    let joined = cluster.hosts.keys().filter(|name| !rollout.hosts.contains(name));
+    let joined = joined.map(|name| format!("\n  {name}: has joined during the upgrade; repeat the command"));
+    let hosts: String =
+        pending.iter().map(|(name, phase)| format!("\n  {name}: {}", state(*phase))).chain(joined).collect();
+    let are_off = pending.iter().all(|(name, phase)| name.starts_with("node/") && phase.is_none());
+    let summary = if hosts.is_empty() {
+        return Some(Ok(()));
+    } else if pending.is_empty() {
+        "not all hosts run the new binary"
+    } else if cluster.has_failed() {
+        "the upgrade has stopped. Repeat it to try again, or upgrade to the previous binary to end it. Not upgraded"
+    } else if idle >= timeout || (are_off && idle >= SILENCE) {
+        "not all hosts run the new binary yet. The upgrade continues without this command; see `orlop status`"
+    } else {
+        return None;
+    };
+    Some(Err(format!("{summary}:{hosts}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use upgrade_core::api::{Host, Progress, Report};
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        upgrade: UpgradeArgs,
+    }
+
+    #[test]
+    fn command_succeeds_only_if_every_host_is_done() {
+        let timeout = Line::parse_from(["upgrade", "--timeout", "60s"]).upgrade.timeout;
+        for (phase, idle, expected) in [
+            (Some(Phase::Done), 0, Some(true)),
+            (Some(Phase::Failed("full".to_owned())), 0, Some(false)),
+            (Some(Phase::Trying), 59, None),
+            (Some(Phase::Trying), 60, Some(false)),
+            (None, 29, None),
+            (None, 30, Some(false)),
+        ] {
+            let progress = phase.map(|phase| Progress { rollout: String::new(), phase });
+            let host = Host { member: None, report: Some(Report { progress, ..Report::default() }) };
+            let mut cluster = Cluster { hosts: [("node/a".to_owned(), host)].into(), ..Cluster::default() };
+            let rollout = cluster.start(String::new(), Binary::default());
+            cluster.rollout = Some(rollout.clone());
+            let result = result(&cluster, &rollout, Duration::from_secs(idle), timeout);
+            assert_eq!(result.as_ref().map(|it| it.is_ok()), expected, "{result:?}");
+            assert!(result.and_then(|it| it.err()).is_none_or(|message| message.contains("node/a")));
+        }
+    }
+
+    #[test]
+    fn other_files_are_refused() {
+        assert!(describe(Path::new("script"), b"#!/bin/sh").is_err());
+    }
+}

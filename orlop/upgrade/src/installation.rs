@@ -1,0 +1,268 @@
+//! Files of an upgrade on one host. Each change is atomic and synced.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use hostfile::{Access, Durability};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use upgrade_core::api::{Phase, Progress};
+use upgrade_core::host::{self, CommitStep, Start};
+
+/// Executable of this process, even if its file was replaced.
+pub(crate) const RUNNING: &str = "/proc/self/exe";
+/// Directory in the data directory.
+const DIR: &str = "upgrade";
+/// Copy of the cluster version, which can be read without opening the store.
+const VERSION_FILE: &str = "cluster-version";
+
+/// Kind of a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// `orlop server`.
+    Server,
+    /// The agent that a server starts. It is upgraded with the server.
+    ServerAgent,
+    /// `orlop agent`.
+    Agent,
+}
+
+/// State of the last rollout on this host. The next version must be able to read it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Marker {
+    pub(crate) progress: Progress,
+    /// Digest of the new binary.
+    pub(crate) digest: String,
+    /// Processes that must become healthy in the trial.
+    pub(crate) processes: Vec<Role>,
+}
+
+/// Paths of a server or an agent.
+#[derive(Clone, Debug)]
+pub(crate) struct Installation {
+    dir: PathBuf,
+    /// Name of the command, which keeps a server and a separate agent on one host apart.
+    command: &'static str,
+    /// Binary that the host starts.
+    pub(crate) installed: PathBuf,
+}
+
+/// Returns the directory with the binaries that a server hands to other hosts.
+pub fn binaries_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join(DIR).join("binaries")
+}
+
+/// Checks that this binary can use the store of a cluster with this version.
+///
+/// # Errors
+/// If the cluster version is higher than the binary's protocol version.
+pub fn check_cluster_version(cluster: u32) -> Result<()> {
+    let own = version::own();
+    ensure!(
+        cluster <= own.protocol,
+        "the data has cluster version {cluster}, but this binary ({}) has protocol version {}; install the newer binary again, or restore a backup from before the upgrade into an empty data directory",
+        own.release,
+        own.protocol
+    );
+    Ok(())
+}
+
+/// Like [`check_cluster_version`], with the last version that the server of a data directory has seen.
+///
+/// # Errors
+/// If it is too high.
+pub fn check_data_dir(data_dir: &Path) -> Result<()> {
+    check_cluster_version(recorded_version(&data_dir.join(DIR)))
+}
+
+/// Returns 0 without a readable file. The version in the store is checked too.
+fn recorded_version(dir: &Path) -> u32 {
+    fs::read_to_string(dir.join(VERSION_FILE))
+        .ok()
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or_default()
+}
+
+/// Whether a file can be read, and has this SHA-256 digest.
+pub(crate) fn has_digest(path: &Path, digest: &str) -> bool {
+    let mut hash = Sha256::new();
+    File::open(path).and_then(|mut file| io::copy(&mut file, &mut hash)).is_ok()
+        && hex::encode(hash.finalize()) == digest
+}
+
+// === impl Installation ===
+
+impl Installation {
+    /// Returns the paths of this process.
+    pub(crate) fn new(data_dir: &Path, role: Role) -> Result<Installation> {
+        let running = std::env::current_exe().context("cannot find this program")?;
+        // The kernel adds this suffix when the file was replaced.
+        let replaced = running.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(PathBuf::from);
+        let command = if role == Role::Agent { "agent" } else { "server" };
+        Ok(Installation { dir: data_dir.join(DIR), command, installed: replaced.unwrap_or(running) })
+    }
+
+    /// Returns the path of the new binary. It is on the file system of the installed one, so that a rename replaces that.
+    pub(crate) fn candidate(&self) -> PathBuf {
+        // The file name becomes the name of the process.
+        self.installed.with_file_name(format!(".orlop-{}-upgrade", self.command)).join("orlop")
+    }
+
+    pub(crate) fn binaries(&self) -> PathBuf {
+        self.dir.join("binaries")
+    }
+
+    /// Returns the lock that the watcher holds during a trial.
+    pub(crate) fn lock(&self) -> PathBuf {
+        self.dir.join(format!("{}.lock", self.command))
+    }
+
+    /// Returns the file that a process creates when it has passed its trial.
+    pub(crate) fn health_file(&self, role: Role) -> PathBuf {
+        self.dir.join(format!("healthy-{role:?}"))
+    }
+
+    fn marker_file(&self) -> PathBuf {
+        self.dir.join(format!("{}.json", self.command))
+    }
+
+    pub(crate) fn marker(&self) -> Result<Option<Marker>> {
+        let path = self.marker_file();
+        let read = || match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => anyhow::Ok(None),
+            content => Ok(Some(serde_json::from_slice(&content?)?)),
+        };
+        read().with_context(|| format!("cannot read {}", path.display()))
+    }
+
+    /// Saves a marker with another phase.
+    pub(crate) fn record(&self, marker: &Marker, phase: Phase) -> Result<()> {
+        let is_over = matches!(phase, Phase::Done | Phase::Failed(_));
+        let mut marker = marker.clone();
+        marker.progress.phase = phase;
+        if is_over {
+            self.remove_candidate();
+        }
+        self.write(&self.marker_file(), &serde_json::to_vec(&marker)?)
+    }
+
+    pub(crate) fn record_cluster_version(&self, version: u32) -> Result<()> {
+        if recorded_version(&self.dir) >= version {
+            return Ok(());
+        }
+        self.write(&self.dir.join(VERSION_FILE), format!("{version}\n").as_bytes())
+    }
+
+    fn write(&self, path: &Path, content: &[u8]) -> Result<()> {
+        let write = || {
+            fs::create_dir_all(&self.dir)?;
+            self.dir.parent().map_or(Ok(()), hostfile::sync_dir)?;
+            hostfile::write(path, content, Access::Owner, Durability::Synced)
+        };
+        write().with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    fn remove_candidate(&self) {
+        // It is usually missing. A leftover only takes space, until the next upgrade.
+        let _ = self.candidate().parent().map(fs::remove_dir_all);
+    }
+
+    /// Copies a binary next to the installed one.
+    pub(crate) fn stage(&self, source: &Path) -> Result<()> {
+        let candidate = self.candidate();
+        self.remove_candidate();
+        let copy = || {
+            candidate.parent().map_or(Ok(()), fs::create_dir)?;
+            fs::copy(source, &candidate)?;
+            fs::set_permissions(&candidate, fs::Permissions::from_mode(0o755))?;
+            File::open(&candidate)?.sync_all()?;
+            candidate.ancestors().skip(1).take(2).try_for_each(hostfile::sync_dir)
+        };
+        copy().with_context(|| format!("cannot write {}", candidate.display()))
+    }
+
+    pub(crate) fn commit_step(&self, marker: &Marker, step: CommitStep) -> Result<()> {
+        match step {
+            CommitStep::Replace => fs::rename(self.candidate(), &self.installed)
+                .and_then(|()| self.installed.parent().map_or(Ok(()), hostfile::sync_dir))
+                .with_context(|| format!("cannot replace {}", self.installed.display())),
+            CommitStep::RecordDone => self.record(marker, Phase::Done),
+        }
+    }
+
+    /// Obeys the marker at the start of a process whose executable is `running`. Returns whether a trial begins.
+    pub(crate) fn resume(&self, marker: &Marker, running: &Path) -> Result<bool> {
+        match host::on_start(&marker.progress.phase, || has_digest(running, &marker.digest)) {
+            Start::Run => Ok(false),
+            Start::Record(phase) => self.record(marker, phase).map(|()| false),
+            Start::Try => {
+                for role in &marker.processes {
+                    let path = self.health_file(*role);
+                    if path.exists() {
+                        fs::remove_file(&path)
+                            .with_context(|| format!("cannot remove {}", path.display()))?;
+                    }
+                }
+                self.record(marker, Phase::Trying).map(|()| true)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs the first steps of an upgrade, and then starts the host twice. Returns its binary and its phase.
+    fn crash_after(steps: usize) -> (String, Phase) {
+        let folder = tempfile::tempdir().unwrap();
+        let (installed, download) = (folder.path().join("orlop"), folder.path().join("download"));
+        fs::write(&installed, "old").unwrap();
+        fs::write(&download, "new").unwrap();
+        let host = Installation { dir: folder.path().join(DIR), command: "agent", installed };
+        let progress = Progress { rollout: "1".to_owned(), phase: Phase::Downloading(None) };
+        let marker =
+            Marker { progress, digest: hex::encode(Sha256::digest("new")), processes: vec![Role::Agent] };
+        host.record(&marker, Phase::Downloading(None)).unwrap();
+        let start = || host.resume(&host.marker().unwrap().unwrap(), &host.installed).unwrap();
+        let all: [&dyn Fn() -> Result<()>; 6] = [
+            &|| host.stage(&download),
+            &|| host.record(&marker, Phase::Prepared),
+            &|| host.record(&marker, Phase::Restarting),
+            &|| start().then_some(()).context("no trial"),
+            &|| host.commit_step(&marker, host::COMMIT[0]),
+            &|| host.commit_step(&marker, host::COMMIT[1]),
+        ];
+        all[..steps].iter().for_each(|step| step().unwrap());
+        assert_eq!([start(), start()], [steps == 3, false], "a binary is tried once");
+        (fs::read_to_string(&host.installed).unwrap(), host.marker().unwrap().unwrap().progress.phase)
+    }
+
+    #[test]
+    fn marker_and_binary_agree_after_a_crash_at_any_step() {
+        for steps in 0..=6 {
+            let (binary, phase) = crash_after(steps);
+            let is_expected = match steps {
+                0 | 1 => phase == Phase::Downloading(None),
+                2 => phase == Phase::Prepared,
+                3 | 4 => matches!(phase, Phase::Failed(_)),
+                _ => phase == Phase::Done,
+            };
+            assert!(is_expected, "{steps}: {phase:?}");
+            assert_eq!(binary == "new", phase == Phase::Done, "{steps}");
+        }
+    }
+
+    #[test]
+    fn data_of_a_newer_cluster_version_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let (host, own) = (Installation::new(folder.path(), Role::Server).unwrap(), version::own().protocol);
+        for (recorded, is_usable) in [(0, true), (own, true), (own + 1, false), (own, false)] {
+            host.record_cluster_version(recorded).unwrap();
+            assert_eq!(check_data_dir(folder.path()).is_ok(), is_usable, "{recorded}");
+        }
+    }
+}
