@@ -178,6 +178,14 @@ impl Machine {
         Ok(fs::rename(next, self.folder.join("clock"))?)
     }
 
+    /// Gives the machine a copy of the binary on its disk, which its units then run. An upgrade replaces that file.
+    ///
+    /// # Errors
+    /// If the machine is off.
+    pub fn install_binary(&self) -> Result<()> {
+        self.shell(&format!("cp {0} {1}/orlop; sync -f {1}", binary::path()?.display(), self.disk)).map(drop)
+    }
+
     /// Starts the unit `server` or `agent` with `flags`, in the syntax of the shell.
     ///
     /// # Errors
@@ -186,8 +194,9 @@ impl Machine {
         let (orlop, disk, folder) = (self.orlop_command()?, &self.disk, self.folder.display());
         self.shell(&format!(
             "touch /run/{unit}.enabled
+             orlop() {{ if [ -e {disk}/orlop ]; then exec {disk}/orlop \"$@\"; else exec env {orlop} \"$@\"; fi; }}
              (set +e; while [ -e /run/{unit}.enabled ]; do
-                 {orlop} {unit} --data-dir {disk}/{unit} {flags} &
+                 orlop {unit} --data-dir {disk}/{unit} {flags} &
                  echo $! > /run/{unit}.pid; wait $!; sleep 1
              done) >> {folder}/{unit}.log 2>&1 &"
         ))?;

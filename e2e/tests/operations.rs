@@ -20,6 +20,8 @@ mod resources;
 mod restarts;
 #[path = "operations/status.rs"]
 mod status;
+#[path = "operations/upgrades.rs"]
+mod upgrades;
 
 use std::process::ExitCode;
 
@@ -40,6 +42,8 @@ const LONG_TESTS: &[Case] = &[
     ("twenty_power_cuts_cost_seconds", &[], lost_node::twenty_power_cuts),
     ("hour_of_overload_evicts_no_pod", &[], lost_node::hour_of_overload),
     ("nodes_follow_a_late_server", &[], restarts::late_server),
+    ("upgrade_loses_no_request", &[], upgrades::server_and_node),
+    ("upgrade_outlasts_failures", &[], upgrades::three_servers_and_failures),
     ("idle_servers_hardly_work", &[], resources::idle),
     ("databases_outlast_a_full_disk", &[E2FSCK, MARIADB, PGBENCH, REDIS], full_disk::twenty_times),
     ("pgbench_is_nearly_as_fast_on_a_volume", &[PGBENCH], full_disk::pgbench),
