@@ -46,6 +46,9 @@ pub enum ToServer {
     Hello {
         /// Version of Orlop.
         version: String,
+        /// Protocol version of the host.
+        #[serde(default)]
+        protocol: u32,
         /// Whether the connection may carry packets. One that runs through the overlay network must not.
         relays: bool,
     },
@@ -72,7 +75,7 @@ pub enum ToHost {
     },
     /// Change of the peer list. On each connection, the list is empty at first.
     Peers(PeerListUpdate),
-    /// Reason why a registration was not stored.
+    /// Reason why a registration was not stored, or why the host is refused.
     Rejected(String),
     /// Last message to a host whose Node was deleted.
     Revoked,
@@ -111,7 +114,7 @@ mod tests {
 
     #[test]
     fn unknown_and_malformed_frames_are_ignored() {
-        let hello = ToServer::Hello { version: "9".to_owned(), relays: true };
+        let hello = ToServer::Hello { version: "9".to_owned(), protocol: 0, relays: true };
         let later_hello = b"\0{\"hello\": {\"version\": \"9\", \"relays\": true, \"later\": 1}}";
         assert_eq!(decode(later_hello), Some(Frame::Message(hello)));
         assert_eq!(decode(&encode_message(&ToServer::KeepAlive)), Some(Frame::Message(ToServer::KeepAlive)));

@@ -68,9 +68,14 @@ pub(crate) async fn serve(relay: &Relay, user: &User, stream: TlsStream<TcpStrea
         .send(frame(&ToHost::Welcome { version: env!("CARGO_PKG_VERSION").to_owned(), member, observed }))
         .await?;
     let hello = next_frame(&mut reader).await?;
-    let Some(Frame::Message(ToServer::Hello { relays, .. })) = protocol::decode(&hello) else {
+    let Some(Frame::Message(ToServer::Hello { relays, protocol: peer, .. })) = protocol::decode(&hello)
+    else {
         return Err(io::ErrorKind::InvalidData.into());
     };
+    if let Err(error) = version::check_peer(peer) {
+        let refusal = frame(&ToHost::Rejected(error.to_string()));
+        return tokio::time::timeout(IDLE_TIMEOUT, writer.send(refusal)).await?;
+    }
     let (queue, frames) = mpsc::channel(QUEUE_FRAMES);
     let (id, registration, confirmed, replaced) = Default::default();
     let connection = Connection { relay, user, node, relays, queue, id, registration, confirmed, replaced };

@@ -292,7 +292,9 @@ impl Client {
         report.mark_changed();
         let mut keep_alive = tokio::time::interval(protocol::KEEP_ALIVE_INTERVAL);
         keep_alive.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut message = Some(ToServer::Hello { version: env!("CARGO_PKG_VERSION").to_owned(), relays });
+        let own = version::own();
+        let mut message =
+            Some(ToServer::Hello { version: own.release.clone(), protocol: own.protocol, relays });
         loop {
             if let Some(message) = message {
                 writer.feed(Bytes::from(encode_message(&message))).await?;
