@@ -74,7 +74,8 @@ impl Follower {
         // The path of a new binary changes when it is installed.
         let installation = Installation::new(&self.data_dir, self.role)?;
         let marker = on_disk(&installation, Installation::marker).await?;
-        let report = self.report(marker.as_ref());
+        let available_bytes = on_disk(&installation, |it| Ok(it.available_bytes())).await?;
+        let report = Report { available_bytes, ..self.report(marker.as_ref()) };
         let is_on_trial = report.is_on_trial();
         let Some(instruction) = self.send(&report).await else {
             *healthy_since = None;
@@ -102,6 +103,7 @@ impl Follower {
             server: self.server.clone(),
             follows_server: self.role == Role::ServerAgent,
             build: Build { release: own.release.clone(), protocol: own.protocol, architecture },
+            available_bytes: None,
             progress: marker.map(|marker| marker.progress.clone()),
         }
     }

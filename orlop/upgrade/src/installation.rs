@@ -18,6 +18,10 @@ pub(crate) const RUNNING: &str = "/proc/self/exe";
 const DIR: &str = "upgrade";
 /// Copy of the cluster version, which can be read without opening the store.
 const VERSION_FILE: &str = "cluster-version";
+/// Unit in which free space is reported. Each change of a report is a write to the store.
+const SPACE_UNIT: u64 = 64 << 20;
+/// Free space above which no change is reported. It is enough for the largest binary.
+const AMPLE_SPACE: u64 = 3 * upgrade_core::api::MAX_BINARY_BYTES;
 
 /// Kind of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +113,16 @@ impl Installation {
     pub(crate) fn candidate(&self) -> PathBuf {
         // The file name becomes the name of the process.
         self.installed.with_file_name(format!(".orlop-{}-upgrade", self.command)).join("orlop")
+    }
+
+    /// Returns the free space of the fuller one of the file systems of the data and of the binary.
+    pub(crate) fn available_bytes(&self) -> Option<u64> {
+        let free = |path: &Path| {
+            let disk = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0)?;
+            Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        };
+        let least = [&self.dir, &self.installed].into_iter().filter_map(|path| free(path.parent()?)).min()?;
+        Some(least.min(AMPLE_SPACE) / SPACE_UNIT * SPACE_UNIT)
     }
 
     pub(crate) fn binaries(&self) -> PathBuf {

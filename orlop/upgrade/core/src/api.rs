@@ -88,6 +88,8 @@ pub struct Report {
     pub follows_server: bool,
     /// Running binary.
     pub build: Build,
+    /// Space for a binary in bytes, rounded down, if that is known.
+    pub available_bytes: Option<u64>,
     /// Last rollout that the host knows.
     pub progress: Option<Progress>,
 }

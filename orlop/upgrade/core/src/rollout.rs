@@ -2,7 +2,7 @@
 
 use crate::api::{Binary, Cluster, Host, Phase, Rollout};
 
-/// Copies of the binary for which a server needs space: one to serve, one to install, and one in reserve.
+/// Copies of the binary for which a host needs space: one to serve, one to install, and one in reserve.
 const COPIES: u64 = 3;
 
 /// Reason why a rollout must not start.
@@ -30,7 +30,7 @@ pub enum Obstacle {
         "the cluster version is {0}, but the binary has protocol version {1}; to downgrade, restore a backup"
     )]
     Downgrade(u32, u32),
-    /// A server's disk is too full.
+    /// A host's disk is too full.
     #[error("{0} needs {1} MiB of free disk space")]
     Disk(String, u64),
 }
@@ -41,14 +41,16 @@ impl Host {
         if self.member.is_some_and(|member| !member.is_reachable) {
             return Some(Obstacle::Unreachable(name));
         }
-        let Some(build) = self.report.as_ref().map(|report| &report.build) else {
+        let Some(report) = &self.report else {
             return Some(Obstacle::Unknown(name));
         };
+        let build = &report.build;
+        let space = [self.member.and_then(|member| member.available_bytes), report.available_bytes];
         if build.architecture != wanted.architecture {
             Some(Obstacle::Architecture(name, build.architecture.clone(), wanted.architecture.clone()))
         } else if !version::are_compatible(build.protocol, wanted.protocol) {
             Some(Obstacle::Skew(name, build.protocol, wanted.protocol))
-        } else if self.member.and_then(|member| member.available_bytes).is_some_and(|bytes| bytes < needed) {
+        } else if space.into_iter().flatten().any(|bytes| bytes < needed) {
             Some(Obstacle::Disk(name, needed.div_ceil(1 << 20)))
         } else {
             None
@@ -213,6 +215,13 @@ mod tests {
             cluster.rollout.as_mut().unwrap().turn = Some(name.to_owned());
             assert_eq!(cluster.start("2".to_owned(), binary(2)).turn.as_deref(), expected);
         }
+    }
+
+    #[test]
+    fn full_disk_of_a_node_is_an_obstacle() {
+        let mut cluster = cluster();
+        cluster.hosts.get_mut("n").unwrap().report.as_mut().unwrap().available_bytes = Some(0);
+        assert_eq!(cluster.obstacles(&binary(2)), [Obstacle::Disk("n".to_owned(), 3)]);
     }
 
     #[test]
