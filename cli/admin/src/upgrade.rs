@@ -155,7 +155,11 @@ fn result(
         pending.iter().map(|(name, phase)| format!("\n  {name}: {}", state(*phase))).chain(joined).collect();
     let are_off = pending.iter().all(|(name, phase)| name.starts_with("node/") && phase.is_none());
     let summary = if hosts.is_empty() {
-        return Some(Ok(()));
+        if cluster.version >= rollout.binary.build.protocol {
+            return Some(Ok(()));
+        }
+        let message = "all hosts run the new binary, but the cluster version has not been raised yet; see `orlop status`";
+        return (idle >= timeout).then(|| Err(message.to_owned()));
     } else if pending.is_empty() {
         "not all hosts run the new binary"
     } else if cluster.has_failed() {
@@ -200,6 +204,17 @@ mod tests {
             let result = result(&cluster, &rollout, Duration::from_secs(idle), timeout);
             assert_eq!(result.as_ref().map(|it| it.is_ok()), expected, "{result:?}");
             assert!(result.and_then(|it| it.err()).is_none_or(|message| message.contains("node/a")));
+        }
+    }
+
+    #[test]
+    fn command_waits_for_the_cluster_version() {
+        let mut rollout = Rollout::default();
+        rollout.binary.build.protocol = 2;
+        for (version, idle, expected) in [(1, 0, None), (1, 60, Some(false)), (2, 0, Some(true))] {
+            let cluster = Cluster { version, ..Cluster::default() };
+            let result = result(&cluster, &rollout, Duration::from_secs(idle), Duration::from_secs(60));
+            assert_eq!(result.map(|it| it.is_ok()), expected);
         }
     }
 
