@@ -20,5 +20,6 @@ mod quotas;
 mod streams;
 mod support;
 mod upgrades;
+mod versions;
 mod watches;
 mod webhooks;

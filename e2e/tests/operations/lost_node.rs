@@ -118,7 +118,7 @@ fn cut_power(entry: &Machine, victim: &mut Machine, unit: &str) -> Result<Cost> 
     wait_for_replacement(entry, victim)?;
     let replacement = cut_at.elapsed();
     boot_again(entry, victim, unit)?;
-    Ok(Cost { outage: load.finish()?.0, replacement })
+    Ok(Cost { outage: load.finish()?.outage, replacement })
 }
 
 fn is_on(pod: &Value, machine: &Machine) -> bool {

@@ -45,8 +45,18 @@ pub fn resolve_web(machine: &Machine, timeout: Duration) -> Result<()> {
 /// 200 requests a second, each on a connection of its own. They do not wait for each other, and are not retried.
 pub struct Load {
     stop: oneshot::Sender<()>,
-    /// Returns the start time of each request, and whether it has succeeded.
-    thread: std::thread::JoinHandle<Vec<(Instant, bool)>>,
+    /// Returns the start time of each request, and its duration if it has succeeded.
+    thread: std::thread::JoinHandle<Vec<(Instant, Option<Duration>)>>,
+}
+
+/// Result of a [`Load`].
+pub struct Measured {
+    /// Total length of the outages.
+    pub outage: Duration,
+    /// Number of failed requests.
+    pub failures: usize,
+    /// Duration of the longest request that has succeeded.
+    pub longest: Duration,
 }
 
 impl Load {
@@ -61,7 +71,7 @@ impl Load {
                 requests.spawn(async move {
                     let started = Instant::now();
                     let result = tokio::time::timeout(REQUEST_TIMEOUT, request(target)).await;
-                    (started, matches!(result, Ok(Ok(()))))
+                    (started, matches!(result, Ok(Ok(()))).then(|| started.elapsed()))
                 });
             }
             requests.join_all().await
@@ -69,15 +79,17 @@ impl Load {
         Ok(Load { stop, thread: std::thread::spawn(move || runtime.block_on(send)) })
     }
 
-    /// Stops the requests. Returns the total length of the outages, and the number of failed requests.
-    pub fn finish(self) -> Result<(Duration, usize)> {
+    /// Stops the requests.
+    pub fn finish(self) -> Result<Measured> {
         drop(self.stop);
         let requests = self.thread.join().map_err(|_| anyhow!("the load generator panicked"))?;
-        ensure!(requests.iter().any(|(_, succeeded)| *succeeded), "no request has succeeded");
-        let mut failures: Vec<Instant> = requests.iter().filter(|(_, ok)| !ok).map(|(at, _)| *at).collect();
+        let longest =
+            requests.iter().filter_map(|(_, took)| *took).max().context("no request has succeeded")?;
+        let mut failures: Vec<Instant> =
+            requests.iter().filter(|(_, took)| took.is_none()).map(|(at, _)| *at).collect();
         failures.sort();
         let gaps = failures.windows(2).map(|pair| pair[1] - pair[0]);
-        Ok((gaps.filter(|gap| *gap < OUTAGE_GAP).sum(), failures.len()))
+        Ok(Measured { outage: gaps.filter(|gap| *gap < OUTAGE_GAP).sum(), failures: failures.len(), longest })
     }
 }
 

@@ -14,7 +14,7 @@ use e2e::wait::{DEFAULT_TIMEOUT, eventually};
 use serde_json::Value;
 
 use crate::installation::{self, on_machines};
-use crate::requests::{Load, resolve_web};
+use crate::requests::{Load, Measured, resolve_web};
 
 const MARKER: &str = "orlop-version-marker:";
 
@@ -72,18 +72,44 @@ fn has_binary(machine: &Machine, binary: &Path) -> bool {
     machine.shell(&format!("cmp {}/orlop {}", machine.disk, binary.display())).is_ok()
 }
 
+/// Waits until the gateway, the WireGuard process and the holder of the DNS sockets run only the installed binary.
+fn wait_for_helpers(machine: &Machine) -> Result<()> {
+    for helper in ["gateway", "wireguard", "dns-sockets"] {
+        let script = format!(
+            r#"for process in /proc/[0-9]*; do
+                   case "$(tr '\0' ' ' < $process/cmdline)" in "orlop internal {helper} "*)
+                       if [ $process/exe -ef {}/orlop ]; then echo new; else echo previous; fi
+                   esac
+               done"#,
+            machine.disk
+        );
+        eventually(&format!("{helper} of {} runs the new binary", machine.name), || {
+            let found = machine.shell(&script)?;
+            ensure!(found == "new", "processes: {found:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
 /// Runs `work` while requests and DNS queries go to `entry`. None may fail, and no container may restart.
 fn under_load(server: &Machine, entry: &Machine, work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     let (before, load) = (containers(server)?, Load::start((entry.address, 80).into())?);
+    let mut longest_query = Duration::ZERO;
     let result = std::thread::scope(|scope| {
         let work = scope.spawn(work);
         while !work.is_finished() {
+            let started = Instant::now();
             resolve_web(entry, DEFAULT_TIMEOUT)?;
+            longest_query = longest_query.max(started.elapsed());
             std::thread::sleep(Duration::from_millis(100));
         }
         work.join().ok().context("the upgrade has panicked")?
     });
-    let (_, failures) = load.finish()?;
+    let Measured { failures, longest, .. } = load.finish()?;
+    println!(
+        "{failures} failed requests; longest request {longest:.2?}, longest DNS query {longest_query:.2?}"
+    );
     result?;
     ensure!(failures == 0, "{failures} requests have failed");
     ensure!(containers(server)? == before, "a container was restarted");
@@ -110,7 +136,7 @@ pub fn server_and_node() -> Result<()> {
             );
             let (succeeded, messages) = upgrade(server, &next)?;
             ensure!(succeeded && messages.contains("the cluster version is 2"), "{messages}");
-            Ok(())
+            [&*server, &*node].into_iter().try_for_each(wait_for_helpers)
         })?;
         ensure!(has_binary(server, &next) && has_binary(node, &next), "a binary was not replaced");
         wait_for_version(server, 2, 2)?;
