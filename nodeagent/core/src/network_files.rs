@@ -178,14 +178,14 @@ pub fn resolv_conf(pod: &Pod, settings: &DnsConfig) -> String {
 
 /// Returns the host's `resolv.conf` as pods can use it. Name servers that only the host itself reaches are replaced by
 /// `node_dns`, the node's own DNS server, which forwards queries to them: those on a loopback or link-local address, and
-/// all IPv6 addresses, because pods have only IPv4.
+/// those of another IP family than `node_dns`, which pods may lack.
 pub fn pod_reachable_resolv_conf(host: &str, node_dns: IpAddr) -> String {
     let mut text = String::new();
     let mut replaced = false;
     for line in host.lines() {
         let mut words = line.split_whitespace();
         let server = if words.next() == Some("nameserver") { words.next() } else { None };
-        if server.is_none_or(is_reachable_from_pods) {
+        if server.is_none_or(|server| is_reachable_from_pods(server, node_dns)) {
             text.push_str(line);
             text.push('\n');
         } else if !std::mem::replace(&mut replaced, true) {
@@ -201,9 +201,13 @@ pub fn names_only_systemd_resolved(resolv_conf: &str) -> bool {
     !servers.is_empty() && servers.iter().all(|server| ["127.0.0.53", "127.0.0.54"].contains(&&**server))
 }
 
-fn is_reachable_from_pods(server: &str) -> bool {
-    let address = server.parse::<std::net::Ipv4Addr>();
-    address.is_ok_and(|ip| !ip.is_loopback() && !ip.is_unspecified() && !ip.is_link_local())
+fn is_reachable_from_pods(server: &str, node_dns: IpAddr) -> bool {
+    let Ok(address) = server.parse::<IpAddr>() else { return false };
+    let is_link_local = match address {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    address.is_ipv4() == node_dns.is_ipv4() && !address.is_loopback() && !address.is_unspecified() && !is_link_local
 }
 
 fn append_missing<'a>(list: &mut Vec<String>, items: impl Iterator<Item = &'a String>) {

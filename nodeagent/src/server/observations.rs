@@ -150,8 +150,8 @@ async fn policy_drops(node: &KubeletContext, pod: &Pod) -> Result<Vec<PolicyDrop
     if pod::host_network(pod) {
         return Ok(Vec::new());
     }
-    let (sandbox, address) = sandbox(node, pod).await?;
-    let observer = observer(node)?;
+    let sandbox = sandbox(node, pod).await?;
+    let (observer, ips) = (observer(node)?, sandbox.ips.clone());
     let mut drops = tokio::task::spawn_blocking(move || observer.policy_drops(&ips)).await??;
     // Older ones belong to a former pod with this address.
     if let Ok(age) = u64::try_from(jiff::Timestamp::now().duration_since(sandbox.created_at).as_secs()) {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use hostnet::Ipv4Net;
+use cidr_core::IpNet;
 use nix::net::if_::InterfaceFlags;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub struct AddressPolicy {
     /// Address of the last start. A new address in its network is a candidate.
     pub previous: Option<IpAddr>,
     /// CIDRs of the cluster, in which nodes have addresses that other hosts cannot use.
-    pub excluded: Vec<Ipv4Net>,
+    pub excluded: Vec<IpNet>,
 }
 
 /// Selection of this host's address.
@@ -146,13 +146,13 @@ impl AddressSelector {
         if let Some(address) = policy.preferred.iter().chain(&history.known).copied().find(is_own) {
             return Some(address);
         }
-        let is_usable = |device: &&DeviceAddress| match device.ip {
-            IpAddr::V4(ip) => {
-                !ip.is_loopback()
-                    && !ip.is_link_local()
-                    && !policy.excluded.iter().any(|cidr| cidr.contains(&ip))
-            }
-            IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
+        let is_usable = |device: &&DeviceAddress| {
+            let is_link_local = match device.ip {
+                IpAddr::V4(ip) => ip.is_link_local(),
+                IpAddr::V6(ip) => ip.is_unicast_link_local(),
+            };
+            let is_excluded = policy.excluded.iter().any(|cidr| cidr.contains(&device.ip));
+            !device.ip.is_loopback() && !is_link_local && !is_excluded
         };
         if let Some(device) = sources.filter_map(find).find(is_usable) {
             // A single address may be a floating one. On some clouds, it is the only kind that a host has.

@@ -1,8 +1,9 @@
 //! Makes the address pool of a local cluster reachable from the host.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, Result, bail, ensure};
-use cidr_core::overlap;
-use hostnet::Ipv4Net;
+use cidr_core::{IpNet, overlap};
 use hostnet::links::Netlink;
 use network::local_network::LocalNetwork;
 
@@ -14,21 +15,21 @@ use server::service_args::LoadBalancerArgs;
 /// # Errors
 /// When the host uses addresses of the pool.
 pub async fn add(network: &LocalNetwork, arguments: &LoadBalancerArgs) -> Result<()> {
-    let pool: Vec<Ipv4Net> = arguments.pool_networks().collect();
+    let pool: Vec<IpNet> = arguments.pool_networks().collect();
     if pool.is_empty() {
         return Ok(());
     }
     let host = Netlink::open(None)?;
     let bridge = host.index_of(&network.bridge).await?.context("the bridge of the nodes was removed")?;
-    let subnet = Ipv4Net::new(network.bridge_ip, network.prefix)?.trunc();
+    let bridge_ip = IpAddr::from(network.bridge_ip);
+    let subnet = IpNet::new(bridge_ip, network.prefix)?.trunc();
     let mut used = host.route_destinations().await?;
     // A more specific route does no harm to those of a VPN, which split the default route.
     used.retain(|route| route.prefix_len() > 8 && !subnet.contains(route));
     for part in &pool {
         ensure!(
-            !part.contains(&network.bridge_ip),
-            "--load-balancer-pool contains {}, the address of this host; choose other addresses",
-            network.bridge_ip
+            !part.contains(&bridge_ip),
+            "--load-balancer-pool contains {bridge_ip}, the address of this host; choose other addresses"
         );
         if subnet.contains(part) {
             continue;
@@ -38,7 +39,7 @@ pub async fn add(network: &LocalNetwork, arguments: &LoadBalancerArgs) -> Result
                 "--load-balancer-pool overlaps {route}, which this host has a route to; choose other addresses"
             );
         }
-        host.set_link_route(bridge, *part, Some(network.bridge_ip)).await?;
+        host.set_link_route(bridge, *part, Some(bridge_ip)).await?;
     }
     Ok(())
 }
