@@ -23,7 +23,7 @@ const STAGES: &[Stage] = &[
         name: "conformance",
         needs: &[
             CONTAINERS,
-            &[GO, PYTHON, BUSYBOX, DIG, DNSMASQ, CURL, WGET, NETCAT, IP, SOCAT, STRESS, UNSHARE, OPENSSL],
+            &[GO, PYTHON, BUSYBOX, DIG, DNSMASQ, CURL, WGET, NETCAT, IP, NFT, SOCAT, STRESS, UNSHARE, OPENSSL],
         ],
         run: conformance,
     },
@@ -125,9 +125,12 @@ fn conformance() -> Result<()> {
     let mut transcripts =
         cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "clients", "kubectl_"]);
     transcripts.env("ORLOP_TEST_BINARY", &orlop).env(programs::KUBECTL_VARIABLE, suite.join("bin/kubectl"));
+    let dual_stack = ["--lab", "IPv4,IPv6", "--labels", "Feature:IPv6DualStack"];
     all([
         execute(script("e2e/conformance/run").arg(&orlop)),
         execute(script("e2e/conformance/run").arg(&orlop).args(["--set", "extended"])),
+        execute(script("e2e/conformance/run").arg(&orlop).args(["--lab", "IPv4"])),
+        execute(script("e2e/conformance/run").arg(&orlop).args(dual_stack)),
         execute(&mut transcripts),
         protobuf_test_data(&suite.join("kubernetes")),
     ])
