@@ -27,13 +27,15 @@ def echo():
         def handle(self):
             self.request[1].sendto(self.request[0], self.client_address)
 
+    # These sockets also accept IPv4.
+    socketserver.TCPServer.address_family = socket.AF_INET6
     socketserver.ThreadingTCPServer.allow_reuse_address = socketserver.ThreadingTCPServer.daemon_threads = True
     threading.Thread(target=socketserver.UDPServer(('', ECHO_PORT), Datagram).serve_forever, daemon=True).start()
     socketserver.ThreadingTCPServer(('', ECHO_PORT), Stream).serve_forever()
 
 
 def probe(own, *targets):
-    """Prints the result for each target."""
+    """Prints the result for each target, which is a list of addresses with commas."""
     def tcp(ip, size):
         with socket.create_connection((ip, ECHO_PORT), PROBE_TIMEOUT) as stream:
             stream.sendall(bytes(size))
@@ -41,7 +43,7 @@ def probe(own, *targets):
             return len(stream.makefile('rb').read()) == size
 
     def udp(ip, size):
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
+        with socket.socket(socket.AF_INET6 if ':' in ip else socket.AF_INET, socket.SOCK_DGRAM) as datagrams:
             datagrams.settimeout(PROBE_TIMEOUT / 3)
             datagrams.sendto(bytes(size), (ip, ECHO_PORT))
             return len(datagrams.recv(size)) == size
@@ -57,11 +59,12 @@ def probe(own, *targets):
                 pass
         return False
 
-    def result(ip):
+    def result(ips):
         steps = (('FAIL', tcp, 1, 2), ('small', tcp, BULK_BYTES, 2), ('no-udp', udp, 4000, 3))
-        return next((name for name, test, size, attempts in steps if not passes(test, ip, size, attempts)), 'ok')
+        failures = (name for name, test, size, attempts in steps for ip in ips.split(',') if not passes(test, ip, size, attempts))
+        return next(failures, 'ok')
 
-    passes(tcp, own, 1, 30)
+    passes(tcp, own.split(',')[0], 1, 30)
     with concurrent.futures.ThreadPoolExecutor(32) as pool:
         print(*pool.map(result, targets))
 

@@ -10,6 +10,8 @@ mod cluster;
 mod cost;
 #[path = "networks/encryption.rs"]
 mod encryption;
+#[path = "networks/families.rs"]
+mod families;
 #[path = "networks/lab.rs"]
 mod lab;
 #[path = "networks/topologies.rs"]
@@ -25,10 +27,13 @@ use e2e::harness::{self, Case, Threads};
 const TESTS: &[Case] = &[
     ("hosts_anywhere_form_an_encrypted_cluster", &[], anywhere),
     ("servers_in_homes_keep_the_quorum", &[], || topologies::THREE_HOMES.run(changes::reboot_servers)),
+    ("dual_stack_works_in_both_families", &[], families::dual_stack),
 ];
 
 const LONG_TESTS: &[Case] = &[
     ("each_topology_connects_without_flags", &[], topologies::each),
+    ("ipv6_can_be_the_primary_family", &[], families::ipv6_first),
+    ("ipv6_works_alone", &[], families::ipv6_alone),
     ("only_trusted_networks_carry_clear_text", &[], encryption::trusted_networks),
     ("neighbour_reaches_no_pod", &[], encryption::neighbour),
     ("connections_survive_twenty_address_changes", &[], changes::twenty_addresses),

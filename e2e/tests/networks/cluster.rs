@@ -31,6 +31,8 @@ pub struct Plan {
     pub plain: &'static [[&'static str; 2]],
     /// Flags of all servers and agents.
     pub flags: &'static str,
+    /// Further flags of host `a`.
+    pub cluster_flags: &'static str,
 }
 
 /// Cluster in which each node has a pod of `lab check`.
@@ -49,7 +51,7 @@ pub struct Cluster {
 impl Plan {
     /// Describes a cluster with one server, no flags, and only direct paths.
     pub const fn new(sites: &'static str, agents: &'static [&'static str]) -> Plan {
-        Plan { sites, servers: &[], agents, relayed: &[], plain: &[], flags: "" }
+        Plan { sites, servers: &[], agents, relayed: &[], plain: &[], flags: "", cluster_flags: "" }
     }
 
     pub fn nodes(&self) -> Vec<&'static str> {
@@ -87,7 +89,7 @@ impl Plan {
 
 impl Cluster {
     fn start(&mut self) -> Result<()> {
-        self.start_unit("a", "server", "")?;
+        self.start_unit("a", "server", self.plan.cluster_flags)?;
         // Creates the DaemonSet, so that the other nodes start their pods when they join.
         self.wait_for_traffic()?;
         for host in self.plan.servers {
@@ -168,7 +170,7 @@ impl Cluster {
     pub fn pods(&self) -> Result<Pods> {
         let ports = ["TCP", "UDP"].map(|it| json!({"name": it.to_lowercase(), "protocol": it, "port": PORT}));
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "lab"},
-            "spec": {"selector": {"app": "lab"}, "ports": ports}});
+            "spec": {"selector": {"app": "lab"}, "ipFamilyPolicy": "PreferDualStack", "ports": ports}});
         self.lab.run("a", &format!("echo '{service}' | orlop apply -f -"))?;
         let service = self.orlop("get service lab -o 'jsonpath={.spec.clusterIP}'")?.trim().parse()?;
         let list: Value = serde_json::from_str(&self.orlop("get pods -l app=lab -o json")?)?;

@@ -1,7 +1,7 @@
 //! CPU time and memory of the WireGuard process, compared with the latest wireguard-go on the same hosts.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{IpAddr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ const ENDS: [[&str; 4]; 2] = [
 struct Tunnel {
     name: &'static str,
     /// Address of `a` in it.
-    address: Ipv4Addr,
+    address: IpAddr,
     /// Directories in `/proc` of the processes at both ends.
     processes: [PathBuf; 2],
 }

@@ -1,12 +1,13 @@
 //! Other machines can neither read the traffic of pods, nor add packets to it.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use cidr_core::IpFamily;
 use e2e::netns;
 use e2e::wait::{DEFAULT_TIMEOUT, eventually};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
@@ -106,9 +107,10 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
     let (lab, pod, peer) = (&cluster.lab, pods.on("a")?, pods.on("b")?);
     let address = |host| lab.location(host)?.public.context("no IPv4 address");
     let (node, peer_node) = (address("a")?, address("b")?);
-    let targets = [(pod.address, PORT), (pods.service, PORT), (pods.dns, 53)];
+    let targets = [(ipv4(pod.address)?, PORT), (ipv4(pods.service)?, PORT), (ipv4(pods.dns)?, 53)];
+    let peer_address = ipv4(peer.address)?;
     let forge = |from, (to, port)| {
-        udp_packet(SocketAddrV4::new(from, PORT), SocketAddrV4::new(to, port), &dns_query(FORGED_NAME))
+        udp_packet(SocketAddrV4::new(from, PORT), SocketAddrV4::new(to, port), &dns_query(FORGED_NAME, IpFamily::V4))
     };
     let own = Receiver::start(&lab.netns(neighbour)?)?;
     let received =
@@ -116,7 +118,7 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
 
     // The same packets are noticed if a pod sends them.
     for target in targets {
-        send(&peer.netns, &[forge(peer.address, target)], 1)?;
+        send(&peer.netns, &[forge(peer_address, target)], 1)?;
         eventually(&format!("a packet to {target:?} is noticed"), || received().pop().context("none"))?;
     }
 
@@ -124,13 +126,13 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
     let own_address = {
         let socket = traffic::udp_socket(&lab.netns(neighbour)?, 0, DEFAULT_TIMEOUT)?;
         socket.connect((node, PORT))?;
-        socket.local_addr()?.ip().to_string().parse()?
+        ipv4(socket.local_addr()?.ip())?
     };
     let overlay_addresses = cluster.status()?.hosts.into_iter().flat_map(|host| host.addresses);
-    let mut sources = vec![own_address, peer_node, peer.address, pod.address];
+    let mut sources = vec![own_address, peer_node, peer_address, ipv4(pod.address)?];
     sources.extend(overlay_addresses.filter_map(|address| address.to_string().parse::<Ipv4Addr>().ok()));
     let plain: Vec<_> = sources.iter().flat_map(|from| targets.map(|to| forge(*from, to))).collect();
-    let inner = forge(peer.address, targets[0]);
+    let inner = forge(peer_address, targets[0]);
     let tunnelled = forged_messages(&messages, &inner, [peer_node, own_address], node);
 
     let routes = |verb| targets.map(|(to, _)| format!("ip route {verb} {to} via {node}")).join("; ");
@@ -150,6 +152,13 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
     let arrived = arrivals.iter().filter(|it| it.get(12..).is_some_and(|rest| sent.contains(rest))).count();
     ensure!(arrived >= FORGED_PACKETS * 9 / 10, "only {arrived} packets have reached the node");
     Ok(())
+}
+
+fn ipv4(address: IpAddr) -> Result<Ipv4Addr> {
+    match address.to_canonical() {
+        IpAddr::V4(address) => Ok(address),
+        IpAddr::V6(address) => anyhow::bail!("{address} is no IPv4 address"),
+    }
 }
 
 /// Sends datagrams from the pod of `b` to that of `a`, and returns the WireGuard data messages between the hosts.

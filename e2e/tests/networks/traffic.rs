@@ -1,7 +1,7 @@
 //! Traffic between pods. The sockets are in the network namespaces of the lab, and belong to threads of the test.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use cidr_core::IpFamily;
 use e2e::netns;
 use e2e::wait::{DEFAULT_TIMEOUT, eventually};
 use parking_lot::Mutex;
@@ -38,7 +39,7 @@ pub struct Receiver {
 /// Pod with echo servers.
 pub struct Pod {
     pub node: &'static str,
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub netns: PathBuf,
     pub receiver: Receiver,
     _listener: Repeater,
@@ -48,8 +49,8 @@ pub struct Pod {
 pub struct Pods {
     pub all: Vec<Pod>,
     /// Cluster IP of the Service `lab`, which selects them.
-    pub service: Ipv4Addr,
-    pub dns: Ipv4Addr,
+    pub service: IpAddr,
+    pub dns: IpAddr,
 }
 
 /// Datagrams to an echo server. They show the length of an interruption, which the backoff of TCP would extend.
@@ -126,8 +127,8 @@ impl Receiver {
 // === impl Pod ===
 
 impl Pod {
-    pub fn serve(node: &'static str, address: Ipv4Addr, netns: PathBuf) -> Result<Pod> {
-        let listener = netns::within(&netns, || Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT))?))?;
+    pub fn serve(node: &'static str, address: IpAddr, netns: PathBuf) -> Result<Pod> {
+        let listener = netns::within(&netns, || Ok(TcpListener::bind((Ipv6Addr::UNSPECIFIED, PORT))?))?;
         listener.set_nonblocking(true)?;
         let listener = Repeater::start(move || {
             match listener.accept() {
@@ -174,7 +175,7 @@ impl Pods {
 
 impl Pings {
     /// Returns after the first reply.
-    pub fn start(netns: &Path, to: Ipv4Addr) -> Result<Pings> {
+    pub fn start(netns: &Path, to: IpAddr) -> Result<Pings> {
         let socket = udp_socket(netns, 0, INTERVAL)?;
         let replies = Arc::new(Mutex::new((Instant::now(), Duration::ZERO)));
         let (shared, mut sent) = (replies.clone(), Instant::now());
@@ -228,13 +229,14 @@ pub fn longest_gap(flows: &[Flow]) -> Result<Duration> {
     flows.iter().try_fold(Duration::ZERO, |longest, flow| Ok(longest.max(gap(flow)?)))
 }
 
+/// Opens a socket for both IP families.
 pub fn udp_socket(netns: &Path, port: u16, timeout: Duration) -> Result<UdpSocket> {
-    let socket = netns::within(netns, move || Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?))?;
+    let socket = netns::within(netns, move || Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))?))?;
     socket.set_read_timeout(Some(timeout))?;
     Ok(socket)
 }
 
-pub fn connect(netns: &Path, to: Ipv4Addr, timeout: Duration) -> Result<TcpStream> {
+pub fn connect(netns: &Path, to: IpAddr, timeout: Duration) -> Result<TcpStream> {
     let stream = netns::within(netns, move || Ok(TcpStream::connect_timeout(&(to, PORT).into(), timeout)?))?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
@@ -248,14 +250,15 @@ pub fn echo(mut stream: &TcpStream) -> Result<()> {
     Ok(())
 }
 
-/// Returns a DNS query for the IPv4 address of a Service in the namespace `default`.
-pub fn dns_query(service: &str) -> Vec<u8> {
+/// Returns a DNS query for the address of a Service in the namespace `default`.
+pub fn dns_query(service: &str, family: IpFamily) -> Vec<u8> {
     let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in [service, "default", "svc", "cluster", "local", ""] {
         query.push(label.len() as u8);
         query.extend(label.bytes());
     }
-    query.extend([0, 1, 0, 1]);
+    let record_type = if family == IpFamily::V4 { 1 } else { 28 };
+    query.extend([0, record_type, 0, 1]);
     query
 }
 
@@ -263,10 +266,14 @@ pub fn contains(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 
-fn request(netns: &Path, dns: Ipv4Addr, service: Ipv4Addr) -> Result<()> {
+fn request(netns: &Path, dns: IpAddr, service: IpAddr) -> Result<()> {
     let (socket, mut response) = (udp_socket(netns, 0, REQUEST_TIMEOUT)?, [0; 512]);
-    socket.send_to(&dns_query("lab"), (dns, 53))?;
+    socket.send_to(&dns_query("lab", IpFamily::of(service)), (dns, 53))?;
     let length = socket.recv(&mut response).context("no DNS response")?;
-    ensure!(contains(&response[..length], &service.octets()), "the DNS response lacks {service}");
+    let octets = match service {
+        IpAddr::V4(ip) => ip.octets().to_vec(),
+        IpAddr::V6(ip) => ip.octets().to_vec(),
+    };
+    ensure!(contains(&response[..length], &octets), "the DNS response lacks {service}");
     echo(&connect(netns, service, REQUEST_TIMEOUT).context("cannot connect to the Service")?)
 }
