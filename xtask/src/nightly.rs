@@ -23,7 +23,10 @@ const STAGES: &[Stage] = &[
         name: "conformance",
         needs: &[
             CONTAINERS,
-            &[GO, PYTHON, BUSYBOX, DIG, DNSMASQ, CURL, WGET, NETCAT, IP, NFT, SOCAT, STRESS, UNSHARE, OPENSSL],
+            &[
+                GO, PYTHON, BUSYBOX, DIG, DNSMASQ, CURL, WGET, NETCAT, IP, NFT, SOCAT, STRESS, UNSHARE,
+                OPENSSL,
+            ],
         ],
         run: conformance,
     },

@@ -110,7 +110,11 @@ pub fn check_forgery(cluster: &Cluster, pods: &Pods, neighbour: &str) -> Result<
     let targets = [(ipv4(pod.address)?, PORT), (ipv4(pods.service)?, PORT), (ipv4(pods.dns)?, 53)];
     let peer_address = ipv4(peer.address)?;
     let forge = |from, (to, port)| {
-        udp_packet(SocketAddrV4::new(from, PORT), SocketAddrV4::new(to, port), &dns_query(FORGED_NAME, IpFamily::V4))
+        udp_packet(
+            SocketAddrV4::new(from, PORT),
+            SocketAddrV4::new(to, port),
+            &dns_query(FORGED_NAME, IpFamily::V4),
+        )
     };
     let own = Receiver::start(&lab.netns(neighbour)?)?;
     let received =

@@ -207,7 +207,10 @@ fn is_reachable_from_pods(server: &str, node_dns: IpAddr) -> bool {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
     };
-    address.is_ipv4() == node_dns.is_ipv4() && !address.is_loopback() && !address.is_unspecified() && !is_link_local
+    address.is_ipv4() == node_dns.is_ipv4()
+        && !address.is_loopback()
+        && !address.is_unspecified()
+        && !is_link_local
 }
 
 fn append_missing<'a>(list: &mut Vec<String>, items: impl Iterator<Item = &'a String>) {

@@ -18,8 +18,8 @@ use hostnet::links::Link;
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::HeaderAddress::{self, Destination, Source};
 use hostnet::nftables::{
-    self, ElementValue, address_bytes, load_address, table_family, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction, REGISTER,
-    match_established, match_mark, match_network, set_mark,
+    self, ElementValue, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction, REGISTER, address_bytes,
+    load_address, match_established, match_mark, match_network, set_mark, table_family,
 };
 use hostnet::{IpFamily, IpNet, NetError, netns};
 use network_core::NetworkConfig;
@@ -75,7 +75,7 @@ impl FilterConfig {
     /// Returns the settings for a node with the devices `links`. With WireGuard, `routes` lead through the one with the
     /// index `trusted_link`. `None` without a pod CIDR or a service CIDR of `family`.
     pub fn new(
-family: IpFamily,
+        family: IpFamily,
         config: &NetworkConfig,
         routes: &[PodRoute],
         closed_links: &BTreeSet<ClosedLink>,
@@ -237,10 +237,7 @@ fn within(network: IpNet, side: HeaderAddress) -> [NftExpr; 3] {
 }
 
 fn in_set(family: IpFamily, set: &str, side: HeaderAddress) -> [NftExpr; 2] {
-    [
-        load_address(family, REGISTER, side),
-        NftExpr::Lookup { set: set.to_owned(), key: REGISTER, into: None },
-    ]
+    [load_address(family, REGISTER, side), NftExpr::Lookup { set: set.to_owned(), key: REGISTER, into: None }]
 }
 
 /// Matches the name of the incoming device. Without a final null byte, `name` is a prefix.
@@ -310,7 +307,9 @@ impl ClusterFilter {
     async fn write(&mut self, config: FilterConfig) -> Result<(), NetError> {
         let family = config.family;
         let replace = move |socket: &Socket| {
-            nftables::replace_owned_table(socket, table_family(family), TABLE, |table| config.fill_table(table))?;
+            nftables::replace_owned_table(socket, table_family(family), TABLE, |table| {
+                config.fill_table(table)
+            })?;
             Ok((config, fingerprint(socket, family)?))
         };
         let written = self.blocking(replace).await?;

@@ -57,7 +57,9 @@ fn enable_in(files: &Files) -> io::Result<()> {
         return Ok(());
     }
     // A host that forwards IPv6 ignores router advertisements, and loses its default route, unless `accept_ra` is 2.
-    for (device, _) in devices(&files.settings)?.iter().filter(|(name, forwards)| !**forwards && *name != "default") {
+    for (device, _) in
+        devices(&files.settings)?.iter().filter(|(name, forwards)| !**forwards && *name != "default")
+    {
         let setting = files.settings.join("conf").join(device).join("accept_ra");
         if fs::read_to_string(&setting).is_ok_and(|value| value.trim() == "1") {
             fs::write(setting, "2")?;
@@ -74,13 +76,15 @@ fn enable_in(files: &Files) -> io::Result<()> {
 pub fn restore(state_dir: &Path) -> Result<Vec<String>, NetError> {
     let mut added = BTreeSet::new();
     for family in IpFamily::ALL {
-        added.extend(restore_in(state_dir, &Files::of(family)).map_err(NetError::of("disable IP forwarding again"))?);
+        added.extend(
+            restore_in(state_dir, &Files::of(family)).map_err(NetError::of("disable IP forwarding again"))?,
+        );
     }
     Ok(added.into_iter().collect())
 }
 
 fn record_in(state_dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
-let (settings, path) = (&files.settings, state_dir.join(files.record));
+    let (settings, path) = (&files.settings, state_dir.join(files.record));
     let record = match Record::load(&path)? {
         Some(record) => record,
         None if is_on(&files.switch)? => return Ok(BTreeSet::new()),
@@ -91,9 +95,7 @@ let (settings, path) = (&files.settings, state_dir.join(files.record));
                 devices: devices(settings)?,
             };
             let bytes = serde_json::to_vec(&record)?;
-            if let Err(error) =
-                hostfile::write(&path, &bytes, Access::Umask, Durability::Unsynced)
-            {
+            if let Err(error) = hostfile::write(&path, &bytes, Access::Umask, Durability::Unsynced) {
                 tracing::warn!(%error, "cannot save that IP forwarding was off; `orlop reset` will leave it on");
             }
             record
@@ -104,7 +106,7 @@ let (settings, path) = (&files.settings, state_dir.join(files.record));
 }
 
 fn restore_in(state_dir: &Path, files: &Files) -> io::Result<Vec<String>> {
-let (settings, path) = (&files.settings, state_dir.join(files.record));
+    let (settings, path) = (&files.settings, state_dir.join(files.record));
     let Some(record) = Record::load(&path)? else { return Ok(Vec::new()) };
     let current = devices(settings)?;
     let added: Vec<String> =
@@ -150,7 +152,9 @@ impl Files {
     fn of(family: IpFamily) -> Files {
         let (settings, switch, record) = match family {
             IpFamily::V4 => (Path::new("/proc/sys/net/ipv4"), "ip_forward", "host-forwarding.json"),
-            IpFamily::V6 => (Path::new("/proc/sys/net/ipv6"), "conf/all/forwarding", "host-forwarding-ipv6.json"),
+            IpFamily::V6 => {
+                (Path::new("/proc/sys/net/ipv6"), "conf/all/forwarding", "host-forwarding-ipv6.json")
+            }
         };
         Files { settings: settings.to_owned(), switch: settings.join(switch), record }
     }
@@ -197,7 +201,11 @@ mod tests {
         }
         enable_in(&files(dir)).unwrap();
         for (name, _, after) in devices {
-            assert_eq!(fs::read_to_string(dir.join(format!("conf/{name}/accept_ra"))).unwrap(), after, "{name}");
+            assert_eq!(
+                fs::read_to_string(dir.join(format!("conf/{name}/accept_ra"))).unwrap(),
+                after,
+                "{name}"
+            );
         }
     }
 

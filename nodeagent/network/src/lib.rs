@@ -183,8 +183,8 @@ impl PodNetwork {
         let link = link_name(sandbox);
         // The filter comes first: the pod must not send a single packet without it.
         for ip in ips {
-self.allow_source((link.clone(), *ip)).await?;
-}
+            self.allow_source((link.clone(), *ip)).await?;
+        }
         let file = File::open(netns).map_err(NetError::of("open the pod's network namespace"))?;
         let node_end = VethEnd { name: &link, mac: Some(GATEWAY_MAC) };
         let pod_end = VethEnd { name: "eth0", mac: Some(mac(ips)) };
@@ -194,7 +194,12 @@ self.allow_source((link.clone(), *ip)).await?;
     }
 
     /// Configures the node's end of a pod's veth pair. Idempotent. Does nothing if the device does not exist.
-    async fn connect_node_end(&self, cidrs: &[IpNet], link: &str, ips: &[IpAddr]) -> Result<(), NetworkError> {
+    async fn connect_node_end(
+        &self,
+        cidrs: &[IpNet],
+        link: &str,
+        ips: &[IpAddr],
+    ) -> Result<(), NetworkError> {
         let Some(index) = self.netlink.index_of(link).await? else { return Ok(()) };
         self.netlink.set_routed(index, GATEWAY_MAC).await?;
         route_loopback(self.netns.as_deref(), link);
@@ -264,13 +269,13 @@ self.allow_source((link.clone(), *ip)).await?;
     ) -> Result<(), NetworkError> {
         let links = self.netlink.links().await?;
         let trusted_link = match config.overlay.as_ref().map(|overlay| overlay.host_ip) {
-            Some(host_ip) if !routes.is_empty() => {
-                self.netlink.link_with_address(host_ip).await?
-            }
+            Some(host_ip) if !routes.is_empty() => self.netlink.link_with_address(host_ip).await?,
             _ => None,
         };
         for family in IpFamily::ALL {
-            if let Some(filter) = FilterConfig::new(family, config, routes, closed_links, &links, trusted_link) {
+            if let Some(filter) =
+                FilterConfig::new(family, config, routes, closed_links, &links, trusted_link)
+            {
                 self.cluster_filter.lock().await.set(filter).await?;
             }
         }

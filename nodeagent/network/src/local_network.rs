@@ -231,7 +231,11 @@ async fn select_subnet(host: &Netlink, service: IpNet) -> Result<(String, Ipv4Ne
     let links = host.links().await?;
     let mut used: Vec<Ipv4Net> = Vec::new();
     let networks = host.addresses().await?.into_iter().map(|(_, network)| network);
- for network in networks.chain(host.route_destinations().await?).chain([service]) { if let IpNet::V4(network) = network { used.push(network); } }
+    for network in networks.chain(host.route_destinations().await?).chain([service]) {
+        if let IpNet::V4(network) = network {
+            used.push(network);
+        }
+    }
     let names = (0u32..).map(|number| format!("{BRIDGE_PREFIX}{number}"));
     let free_name = names.into_iter().find(|name| !links.iter().any(|link| link.name == *name));
     free_name.zip(free_subnet(&used)).ok_or(LocalNetworkError::SubnetsInUse)

@@ -75,7 +75,7 @@ fn run(
             let _ = socket.send(address);
         }
         std::thread::sleep(ROUND_INTERVAL);
-                prober.handle_round(source, &socket.take_replies());
+        prober.handle_round(source, &socket.take_replies());
         let current = prober.report();
         if *report.borrow() != current {
             report.send_replace(current);

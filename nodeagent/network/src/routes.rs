@@ -23,9 +23,7 @@ pub struct RouteProbes {
 /// Returns the kernel's plain routes to the pods of other nodes.
 pub(crate) async fn installed(netlink: &Netlink) -> Result<Vec<PodRoute>, NetError> {
     let routes = netlink.routes(ROUTE_PROTOCOL).await?.into_iter();
-    Ok(routes
-        .filter_map(|route| Some(PodRoute { cidr: route.to, via: route.gateway? }))
-        .collect())
+    Ok(routes.filter_map(|route| Some(PodRoute { cidr: route.to, via: route.gateway? })).collect())
 }
 
 /// Returns the addresses and routes that are not Orlop's.

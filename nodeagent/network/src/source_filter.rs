@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use hostnet::nfnetlink::{NetlinkError, Socket};
 use hostnet::nftables::{
-    self, Element, ElementValue, FAMILY_INET, Field, Fingerprint, Hook, MapType, NftExpr, NftTransaction,
-HeaderAddress, REGISTER, address_bytes, load_address, match_family,
+    self, Element, ElementValue, FAMILY_INET, Field, Fingerprint, HeaderAddress, Hook, MapType, NftExpr,
+    NftTransaction, REGISTER, address_bytes, load_address, match_family,
 };
 use hostnet::{IpFamily, NetError, ipv4, netns};
 use nix::errno::Errno;
@@ -67,7 +67,8 @@ impl SourceFilter {
         // With `route_localnet`, a pod could otherwise reach servers on the node's loopback (CVE-2020-8558).
         let to_loopback = nftables::match_network(ipv4::LOOPBACK, REGISTER, HeaderAddress::Destination, true);
         let is_ipv4 = match_family(IpFamily::V4, REGISTER);
-        transaction.add_rule(CHAIN, &[from_pod.as_slice(), &is_ipv4, &to_loopback, &[NftExpr::Drop]].concat());
+        transaction
+            .add_rule(CHAIN, &[from_pod.as_slice(), &is_ipv4, &to_loopback, &[NftExpr::Drop]].concat());
         for (family, field) in [(IpFamily::V4, Field::Address), (IpFamily::V6, Field::Ipv6Address)] {
             transaction.add_set(set(family), &[Field::LinkName, field], MapType::Set);
             transaction.add_elements(set(family), pods.iter().filter(|pod| family.has(pod.1)).map(element));
@@ -78,7 +79,10 @@ impl SourceFilter {
                 NftExpr::Lookup { set: set(family).to_owned(), key: REGISTER, into: None },
                 NftExpr::Accept,
             ];
-            transaction.add_rule(CHAIN, &[from_pod.as_slice(), &match_family(family, address), &own_address].concat());
+            transaction.add_rule(
+                CHAIN,
+                &[from_pod.as_slice(), &match_family(family, address), &own_address].concat(),
+            );
         }
         transaction.add_rule(CHAIN, &[from_pod.as_slice(), &[NftExpr::Drop]].concat());
     }

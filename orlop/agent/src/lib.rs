@@ -494,7 +494,8 @@ fn kubelet_config(
         bail!("not a node with containers")
     };
     let has_overlay = overlay_addresses.is_some();
-let mut config = nodeagent::KubeletConfig::new(name, state_dir, overlay_addresses.unwrap_or(vec![*address]));
+    let mut config =
+        nodeagent::KubeletConfig::new(name, state_dir, overlay_addresses.unwrap_or(vec![*address]));
     config.disk_check_file = Some(state_dir.join(data_dir::AGENT_LOCK));
     config.netns = netns.clone();
     config.cluster_dns = file.networks.dns_ips();

@@ -70,7 +70,9 @@ impl NodeNetwork {
             );
         }
         if !trusted_networks.is_empty() && (address.is_ipv6() || cluster.cluster_dns.is_ipv6()) {
-            warn!("--trusted-network has no effect: plain routes need IPv4 as the primary family of host and cluster");
+            warn!(
+                "--trusted-network has no effect: plain routes need IPv4 as the primary family of host and cluster"
+            );
         }
         // A server without an agent of its own has only the address of the host.
         let servers = file.servers.iter().filter_map(|server| server.parse().ok()).chain(own_server);
@@ -81,13 +83,9 @@ impl NodeNetwork {
             cluster_dns: cluster.dns_ips(),
             api_servers: servers.collect(),
             overlay: overlay_addresses.map(|_| overlay),
-node_ips,
+            node_ips,
         };
-        Ok(NodeNetwork {
-            config,
-            netns: netns.clone(),
-            closed_links: BTreeSet::new(),
-        })
+        Ok(NodeNetwork { config, netns: netns.clone(), closed_links: BTreeSet::new() })
     }
 
     /// Records the host's settings for IP forwarding in `state_dir`, unless the node has its own network namespace.

@@ -35,7 +35,10 @@ pub fn pod_traffic(config: &NetworkConfig) -> Vec<PodTraffic> {
             traffic.extend([PodTraffic::UdpToNode(pods, dns), PodTraffic::TcpToNode(pods, dns)]);
         }
         let own = [family.first(&config.node_ips), config.overlay.as_ref().map(|overlay| overlay.host_ip)];
-        let on_this_node = config.api_servers.iter().filter(|server| family.has(server.ip()) && own.contains(&Some(server.ip())));
+        let on_this_node = config
+            .api_servers
+            .iter()
+            .filter(|server| family.has(server.ip()) && own.contains(&Some(server.ip())));
         traffic.extend(on_this_node.map(|server| PodTraffic::TcpToNode(pods, *server)));
         traffic.push(PodTraffic::Probes(pods));
     }

@@ -5,8 +5,8 @@
 use std::net::IpAddr;
 
 use hostnet::nftables::HeaderAddress::{Destination, Source};
-use hostnet::{IpFamily, IpNet};
 use hostnet::nftables::{Hook, NftExpr, NftTransaction, REGISTER, match_network};
+use hostnet::{IpFamily, IpNet};
 
 use super::{PEER_PODS, SERVICES, in_set, input_link, output_link, within};
 use crate::LINK_PREFIX;

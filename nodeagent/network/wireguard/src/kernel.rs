@@ -79,7 +79,9 @@ pub(crate) async fn keep(
 
 async fn apply(netlink: &Netlink, desired: &Desired, state: &mut Applied) -> Result<(), NetError> {
     // Until the addresses are known, those of an earlier process stay.
-    if desired.addresses.is_empty() { return Ok(()); }
+    if desired.addresses.is_empty() {
+        return Ok(());
+    }
     let device = netlink.index_of(DEVICE).await?;
     let device = device.ok_or_else(|| NetError::new(format!("configure {DEVICE}"), "it was deleted"))?;
     netlink.up(device).await?;
@@ -89,7 +91,9 @@ async fn apply(netlink: &Netlink, desired: &Desired, state: &mut Applied) -> Res
         netlink.set_only_address(device, source, IpNet::from(source).prefix_len()).await?;
         let family = IpFamily::of(source);
         let route = |to| DeviceRoute { to, device, source, metric: METRIC, protocol: PROTOCOL };
-        for outdated in installed.iter().filter(|it| family.has(it.to) && !desired.routes.contains_key(&it.to)) {
+        for outdated in
+            installed.iter().filter(|it| family.has(it.to) && !desired.routes.contains_key(&it.to))
+        {
             outcome = outcome.and(netlink.delete_device_route(route(outdated.to)).await);
         }
         for (to, wanted) in desired.routes.iter().filter(|(to, _)| family.has(**to)) {

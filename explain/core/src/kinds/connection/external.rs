@@ -113,7 +113,10 @@ fn check_paths(
         return Ok(());
     }
     // The first address of a node is the one in the overlay network.
-    let overlay_node = entry.node.as_deref().filter(|node| node_address(node, IpFamily::of(entry.address)) == Some(entry.address));
+    let overlay_node = entry
+        .node
+        .as_deref()
+        .filter(|node| node_address(node, IpFamily::of(entry.address)) == Some(entry.address));
     if let Some((client, node)) = client.zip(overlay_node) {
         traffic.problems.extend(overlay_network::to_node(cx, client, node.name()));
     }
