@@ -222,8 +222,10 @@ async fn connect_to_relay(
     let protocol = std::str::from_utf8(ALPN).expect("text");
     let mut stream = cluster.connect_with_key(certificate, &pair.serialize_pem(), protocol).await;
     let registration = Registration { keys: vec![PublicKey([key; 32])], ..Registration::default() };
-    let mut messages =
-        vec![ToServer::Hello { version: String::new(), relays: true }, ToServer::Register(registration)];
+    let mut messages = vec![
+        ToServer::Hello { version: String::new(), protocol: 0, relays: true },
+        ToServer::Register(registration),
+    ];
     // A report counts only once the host is in the peer list.
     AbortOnDropHandle::new(tokio::spawn(async move {
         loop {

@@ -93,7 +93,7 @@ impl TestNodes {
         let config = LocalNetworkConfig {
             cluster: format!("packets-{}", std::process::id()),
             nodes: vec!["node-1".to_owned(), "node-2".to_owned()],
-            service_cidr: SERVICE_CIDR,
+            service_cidr: SERVICE_CIDR.into(),
             state_dir: dir.path().to_owned(),
         };
         let network = runtime.block_on(local_network::up(&config))?;
@@ -208,7 +208,8 @@ impl TestNodes {
 
     /// Adds the exceptions in other firewalls. The nodes forward no foreign packets from `closed_links`.
     pub fn open_firewalls(&self, closed_links: &[&str]) {
-        let closed_links = closed_links.iter().map(ToString::to_string).collect();
+        let closed_links =
+            closed_links.iter().map(|link| (hostnet::IpFamily::V4, link.to_string())).collect();
         self.runtime.block_on(async {
             for (node, pod_network) in self.pod_networks.iter().enumerate() {
                 let config = NetworkConfig {

@@ -174,7 +174,7 @@ mod tests {
             let (flags, mut file) = (NodeArgs::from_arg_matches(&matches).unwrap(), node());
             set_address(&mut file, host.into());
             let (overlay, tunnels) =
-                (Some([10, 243, 0, 1].into()), tokio::sync::watch::channel(Vec::new()).1);
+                (Some(vec![[10, 243, 0, 1].into()]), tokio::sync::watch::channel(Vec::new()).1);
             let config = crate::kubelet_config(&file, &flags, overlay, tunnels).unwrap();
             let (first, further, external) =
                 (config.addresses, config.further_addresses, config.external_addresses);
