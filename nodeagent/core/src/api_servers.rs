@@ -1,18 +1,19 @@
 //! Finds the API servers in the EndpointSlices of `default/kubernetes`.
 
+use std::net::SocketAddr;
+
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 /// Returns the ready endpoints as sorted `HOST:PORT`.
 pub fn addresses<'a>(slices: impl Iterator<Item = &'a EndpointSlice>) -> Vec<String> {
     let mut found = Vec::new();
     for slice in slices {
-        let port = slice.ports.iter().flatten().find_map(|port| port.port);
+        let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
         let Some(port) = port else { continue };
         for endpoint in slice.endpoints.iter().flatten() {
             let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
-            found.extend(
-                endpoint.addresses.iter().filter(|_| ready).map(|address| format!("{address}:{port}")),
-            );
+            let ips = endpoint.addresses.iter().filter(|_| ready).filter_map(|address| address.parse().ok());
+            found.extend(ips.map(|ip| SocketAddr::new(ip, port).to_string()));
         }
     }
     found.sort_unstable();
@@ -32,9 +33,10 @@ mod tests {
                 {"addresses": ["10.0.0.3"], "conditions": {"ready": true}},
                 {"addresses": ["10.0.0.2"], "conditions": {"ready": false}},
                 {"addresses": ["10.0.0.1"], "conditions": {}},
+                {"addresses": ["fd00::1"], "conditions": {}},
             ],
         });
         let slice: EndpointSlice = serde_json::from_value(slice).unwrap();
-        assert_eq!(addresses([&slice].into_iter()), ["10.0.0.1:6443", "10.0.0.3:6443"]);
+        assert_eq!(addresses([&slice].into_iter()), ["10.0.0.1:6443", "10.0.0.3:6443", "[fd00::1]:6443"]);
     }
 }

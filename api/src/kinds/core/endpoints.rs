@@ -36,7 +36,8 @@ fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
             if ports.is_empty() {
                 all.push(address.to_owned());
             }
-            all.extend(ports.iter().map(|port| format!("{address}:{}", port["port"])));
+            let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+            all.extend(ports.iter().map(|port| format!("{host}:{}", port["port"])));
         }
     }
     vec![cell::name(object), cell::shortened(&all, "<none>"), cell::age(object, now)]

@@ -86,7 +86,9 @@ pub fn endpoints(port_name: &str, slices: &[Value]) -> String {
             let ready = endpoint.pointer("/conditions/ready").and_then(Value::as_bool).unwrap_or(true);
             for address in endpoint.get("addresses").and_then(Value::as_array).into_iter().flatten() {
                 if ready {
-                    found.push(format!("{}:{}", plain(address), plain(port)));
+                    let ip = plain(address);
+                    let host = if ip.contains(':') { format!("[{ip}]") } else { ip };
+                    found.push(format!("{host}:{}", plain(port)));
                 }
             }
         }
