@@ -68,7 +68,16 @@ pub async fn follow(
                 api_servers::addresses(listed.by_index(BY_SERVICE, "default/kubernetes").map(AsRef::as_ref));
             if let Some(wireguard) = &wireguard {
                 let servers = &wireguard.status.borrow().servers;
+                // The endpoints have only addresses of the primary family.
+                let is_left_out = |address: &String| {
+                    address
+                        .parse::<SocketAddr>()
+                        .is_ok_and(|it| it.is_ipv4() != file.networks.cluster_dns.is_ipv4())
+                };
+                current.extend(servers.iter().map(|server| server.announced.clone()).filter(is_left_out));
                 current.iter_mut().for_each(|endpoint| use_reached_address(endpoint, servers));
+                let mut seen = BTreeSet::new();
+                current.retain(|endpoint| seen.insert(endpoint.clone()));
             }
             // Unchanged endpoints must not replace the result of a search: they may be outdated.
             if std::mem::replace(&mut endpoints, current) == endpoints {
