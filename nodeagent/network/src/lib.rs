@@ -404,6 +404,9 @@ async fn remove_exceptions_and_routes(netns: Option<&Path>, netlink: &Netlink) -
     Ok(removed.map_err(NetError::of("remove the rules in other firewalls"))??)
 }
 
+/// Size in bytes of the IPv6 packets that each link carries (RFC 8200, section 5).
+const IPV6_MIN_MTU: u32 = 1280;
+
 /// Configures the pod's end of its veth pair. Idempotent.
 async fn connect_pod_end(inside: &Netlink, ips: &[IpAddr]) -> Result<(), NetError> {
     let eth0 = inside.index_of("eth0").await?;
@@ -414,7 +417,8 @@ async fn connect_pod_end(inside: &Netlink, ips: &[IpAddr]) -> Result<(), NetErro
         let gateway = if ip.is_ipv4() { GATEWAY_V4 } else { GATEWAY_V6 };
         inside.set_only_address(eth0, *ip, IpNet::from(*ip).prefix_len()).await?;
         inside.set_neighbour(eth0, gateway, GATEWAY_MAC).await?;
-        inside.set_onlink_default_route(eth0, gateway).await?;
+        // A node may not fragment IPv6 packets, so the first large datagram to each other node would be lost.
+        inside.set_onlink_default_route(eth0, gateway, ip.is_ipv6().then_some(IPV6_MIN_MTU)).await?;
     }
     Ok(())
 }

@@ -7,6 +7,9 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, 
 use super::{Netlink, routes};
 use crate::{IpNet, NetError};
 
+/// Number of the metric for the MTU, from `linux/rtnetlink.h`.
+const RTAX_MTU: u32 = 2;
+
 /// Route without a gateway.
 #[derive(Clone, Copy, Debug)]
 pub struct DeviceRoute {
@@ -39,7 +42,12 @@ impl Netlink {
     /// Adds or replaces a route. `mtu` is in bytes.
     pub async fn set_device_route(&self, route: DeviceRoute, mtu: u32) -> Result<(), NetError> {
         let mut message = route.message();
-        message.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)]));
+        let mut metrics = vec![RouteMetric::Mtu(mtu)];
+        if route.source.is_ipv6() {
+            // For forwarded IPv6 packets, the kernel ignores an MTU that is not locked.
+            metrics.push(RouteMetric::Lock(1 << RTAX_MTU));
+        }
+        message.attributes.push(RouteAttribute::Metrics(metrics));
         let request = self.handle.route().add(message).replace();
         request.execute().await.map_err(NetError::of(format!("set the route to {}", route.to)))
     }

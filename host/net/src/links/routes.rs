@@ -32,13 +32,16 @@ impl Netlink {
     }
 
     /// Replaces the default route. `gateway` needs no route of its own: it is reached directly through the link.
+    /// `mtu` is in bytes; without it, that of the link applies.
     pub async fn set_onlink_default_route(
         &self,
         index: u32,
         gateway: impl Into<IpAddr>,
+        mtu: Option<u32>,
     ) -> Result<(), NetError> {
-        let route = default_route(gateway.into()).output_interface(index).onlink();
-        let request = self.handle.route().add(route.build()).replace();
+        let mut route = default_route(gateway.into()).output_interface(index).onlink().build();
+        route.attributes.extend(mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])));
+        let request = self.handle.route().add(route).replace();
         request.execute().await.map_err(NetError::of("set the default route"))
     }
 
