@@ -25,6 +25,8 @@ struct Files {
     switch: PathBuf,
     /// Name of the [`Record`] in the state directory.
     record: &'static str,
+    /// Whether a device's own setting forwards packets while the switch is off. For IPv6, it does not.
+    devices_decide: bool,
 }
 
 /// Settings of a host on which IP forwarding was off.
@@ -101,7 +103,9 @@ fn record_in(state_dir: &Path, files: &Files) -> io::Result<BTreeSet<String>> {
             record
         }
     };
-    let closed = record.devices.into_iter().filter(|(name, forwards)| !forwards && name != "default");
+    let is_open = |forwards: bool| forwards && files.devices_decide;
+    let closed =
+        record.devices.into_iter().filter(|(name, forwards)| !is_open(*forwards) && name != "default");
     Ok(closed.map(|(name, _)| name).collect())
 }
 
@@ -156,7 +160,12 @@ impl Files {
                 (Path::new("/proc/sys/net/ipv6"), "conf/all/forwarding", "host-forwarding-ipv6.json")
             }
         };
-        Files { settings: settings.to_owned(), switch: settings.join(switch), record }
+        Files {
+            settings: settings.to_owned(),
+            switch: settings.join(switch),
+            record,
+            devices_decide: family == IpFamily::V4,
+        }
     }
 }
 
@@ -186,7 +195,12 @@ mod tests {
     }
 
     fn files(dir: &Path) -> Files {
-        Files { settings: dir.to_owned(), switch: dir.join("ip_forward"), record: "record" }
+        Files {
+            settings: dir.to_owned(),
+            switch: dir.join("ip_forward"),
+            record: "record",
+            devices_decide: true,
+        }
     }
 
     #[test]
