@@ -504,9 +504,17 @@ fn kubelet_config(
     config.external_addresses = flags.node_external_ip.clone();
     if has_overlay {
         config.labels.insert(api_typed::load_balancer::OVERLAY_LABEL.to_owned(), "true".to_owned());
-        config.further_addresses.extend(Some(*address).filter(|address| !address.is_loopback()));
-        if config.external_addresses.is_empty() && overlay::is_public(*address) {
-            config.external_addresses.push(*address);
+        // Load balancers need an address of the host in each family of the cluster.
+        let families = file.networks.families()?.into_iter().filter(|family| !family.has(*address));
+        let all = std::iter::once(*address).chain(families.filter_map(::config::host::default_address));
+        let overlay_cidrs = file.networks.overlay_cidrs()?;
+        let is_of_host =
+            |ip: &IpAddr| !ip.is_loopback() && !overlay_cidrs.iter().any(|cidr| cidr.contains(ip));
+        config.further_addresses.extend(all.filter(is_of_host));
+        if config.external_addresses.is_empty() {
+            config
+                .external_addresses
+                .extend(config.further_addresses.iter().filter(|ip| overlay::is_public(**ip)));
         }
     }
     config.taints = flags.node_taint.clone();

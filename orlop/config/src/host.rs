@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, Result, bail};
+use cidr_core::IpFamily;
 
 /// Address from a documentation range (RFC 5737). A UDP socket connected to it shows the source address of the default
 /// route, without sending anything.
@@ -18,6 +19,15 @@ pub fn advertise_address(configured: Option<IpAddr>) -> IpAddr {
         );
         Ipv4Addr::LOCALHOST.into()
     })
+}
+
+/// Returns the source address of the default route of an IP family, if this host has one.
+pub fn default_address(family: IpFamily) -> Option<IpAddr> {
+    let target = match family {
+        IpFamily::V4 => DEFAULT_ROUTE_TARGET.into(),
+        IpFamily::V6 => (DEFAULT_IPV6_ROUTE_TARGET, DEFAULT_ROUTE_TARGET.1).into(),
+    };
+    own_address(target).filter(|address| !cidr_core::is_link_local(*address))
 }
 
 /// Parses the value of `--join`: addresses that are separated by commas.
