@@ -24,21 +24,16 @@ pub struct Endpoint {
 /// Parses an address to which the server, or a node for it, may connect. Loopback, link-local and multicast
 /// addresses are not allowed.
 pub(crate) fn parse_reachable_ip(address: &str) -> Option<IpAddr> {
-    let usable = |ip: &IpAddr| match ip {
-        IpAddr::V4(ip) => {
-            !(ip.is_loopback()
-                || ip.is_link_local()
-                || ip.is_multicast()
-                || ip.is_broadcast()
-                || ip.is_unspecified())
-        }
-        IpAddr::V6(ip) => {
-            !(ip.is_loopback()
-                || ip.is_unicast_link_local()
-                || ip.is_multicast()
-                || ip.is_unspecified()
-                || ip.to_ipv4_mapped().is_some())
-        }
+    let usable = |ip: &IpAddr| {
+        let is_special = match ip {
+            IpAddr::V4(ip) => ip.is_broadcast(),
+            IpAddr::V6(ip) => ip.to_ipv4_mapped().is_some(),
+        };
+        !(is_special
+            || ip.is_loopback()
+            || ip.is_multicast()
+            || ip.is_unspecified()
+            || cidr_core::may_be_cloud_metadata(*ip))
     };
     address.parse().ok().filter(usable)
 }

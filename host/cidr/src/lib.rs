@@ -72,6 +72,21 @@ impl fmt::Display for IpFamily {
     }
 }
 
+/// Returns whether an address is valid only on one link: 169.254.0.0/16 or fe80::/10.
+pub fn is_link_local(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    }
+}
+
+/// Returns whether a cloud's metadata service, which hands out the credentials of a host, can have this address. In IPv6,
+/// those of AWS and Google Cloud are not link-local.
+pub fn may_be_cloud_metadata(ip: IpAddr) -> bool {
+    let is_known = |first, second| ip == Ipv6Addr::new(first, second, 0, 0, 0, 0, 0, 0x254);
+    is_link_local(ip.to_canonical()) || is_known(0xfd00, 0xec2) || is_known(0xfd20, 0xce)
+}
+
 /// Returns whether two networks have common addresses.
 pub fn overlap(one: impl Into<IpNet>, other: impl Into<IpNet>) -> bool {
     let (one, other) = (one.into(), other.into());
@@ -126,6 +141,16 @@ mod tests {
             assert_eq!(nth(network, u128::MAX), None);
         }
         assert_eq!(offset(net("10.244.1.0/24"), "10.244.0.7".parse().unwrap()), None);
+    }
+
+    #[test]
+    fn metadata_services_are_recognised_in_both_families() {
+        for ip in
+            ["169.254.169.254", "::ffff:169.254.169.254", "fe80::a9fe:a9fe", "fd00:ec2::254", "fd20:ce::254"]
+        {
+            assert!(may_be_cloud_metadata(ip.parse().unwrap()), "{ip}");
+        }
+        assert!(!may_be_cloud_metadata("fd00:10:244::254".parse().unwrap()));
     }
 
     #[test]

@@ -203,14 +203,10 @@ pub fn names_only_systemd_resolved(resolv_conf: &str) -> bool {
 
 fn is_reachable_from_pods(server: &str, node_dns: IpAddr) -> bool {
     let Ok(address) = server.parse::<IpAddr>() else { return false };
-    let is_link_local = match address {
-        IpAddr::V4(ip) => ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unicast_link_local(),
-    };
     address.is_ipv4() == node_dns.is_ipv4()
         && !address.is_loopback()
         && !address.is_unspecified()
-        && !is_link_local
+        && !cidr_core::is_link_local(address)
 }
 
 fn append_missing<'a>(list: &mut Vec<String>, items: impl Iterator<Item = &'a String>) {

@@ -246,8 +246,7 @@ fn check_realm(registry: &Url, realm: &Url) -> Result<(), ImageError> {
     let address = realm.host_str().unwrap_or_default().trim_matches(['[', ']']).parse::<IpAddr>();
     let is_local = address.is_ok_and(|address| match address.to_canonical() {
         ip if ip.is_loopback() || ip.is_unspecified() => !reference::is_loopback(registry.authority()),
-        IpAddr::V4(ip) => ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        ip => cidr_core::may_be_cloud_metadata(ip),
     });
     let reason = if registry.scheme() == "https" && realm.scheme() != "https" {
         "does not use HTTPS"

@@ -147,12 +147,8 @@ impl AddressSelector {
             return Some(address);
         }
         let is_usable = |device: &&DeviceAddress| {
-            let is_link_local = match device.ip {
-                IpAddr::V4(ip) => ip.is_link_local(),
-                IpAddr::V6(ip) => ip.is_unicast_link_local(),
-            };
             let is_excluded = policy.excluded.iter().any(|cidr| cidr.contains(&device.ip));
-            !device.ip.is_loopback() && !is_link_local && !is_excluded
+            !device.ip.is_loopback() && !cidr_core::is_link_local(device.ip) && !is_excluded
         };
         if let Some(device) = sources.filter_map(find).find(is_usable) {
             // A single address may be a floating one. On some clouds, it is the only kind that a host has.

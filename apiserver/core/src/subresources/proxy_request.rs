@@ -219,7 +219,8 @@ mod tests {
 
     #[test]
     fn rejects_addresses_outside_the_pod_network() {
-        let forbidden = ["", "127.0.0.1", "169.254.169.254", "0.0.0.0", "224.0.0.1", "::1", "fe80::1"];
+        let forbidden =
+            ["", "127.0.0.1", "169.254.169.254", "0.0.0.0", "224.0.0.1", "::1", "fe80::1", "fd00:ec2::254"];
         for ip in forbidden.into_iter().chain(["::ffff:127.0.0.1", "host.example"]) {
             check_pod("web", ip, Err("address not allowed"));
         }

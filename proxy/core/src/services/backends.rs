@@ -1,6 +1,7 @@
 //! Selects the backends of a Service port from its EndpointSlices.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use cidr_core::IpFamily;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
@@ -75,7 +76,9 @@ impl<'a> PortEndpoints<'a> {
         // An endpoint can be in several slices.
         let mut backends = BTreeMap::new();
         for (endpoint, port) in self.endpoints.iter().filter(|(endpoint, _)| matches(endpoint)) {
-            for address in addresses(endpoint.addresses.iter()).filter(|it| self.family.has(*it)) {
+            // The API refuses only link-local addresses, as in Kubernetes.
+            let is_usable = |it: &IpAddr| self.family.has(*it) && !cidr_core::may_be_cloud_metadata(*it);
+            for address in addresses(endpoint.addresses.iter()).filter(is_usable) {
                 let backend = Backend { address, port: *port, is_local: is_on(endpoint, self.node) };
                 backends.insert((address, port), backend);
             }
