@@ -62,6 +62,8 @@ const STAGES: &[Stage] = &[
 
 /// Test of the gateway's memory limit, which runs on the host and in the virtual machine.
 const STALLED_DOWNLOADS: &str = "e2e/vm/stalled-downloads";
+/// Test of `orlop node add` with systemd and a reboot.
+const NODE_ADD: &str = "e2e/vm/node-add";
 
 /// Subcommands of `cargo benchmark`.
 const BENCHMARKS: &[&str] = &[
@@ -177,13 +179,19 @@ fn vm() -> Result<()> {
     let tests = tests.context("cargo did not build the tests of the runtime")?;
     let image = sources::root().join("target/vm");
     if !image.join("root.img").exists() {
-        execute(script("e2e/vm/vm").arg("build").arg(&image))?;
+        execute(
+            script("e2e/vm/vm").arg("build").arg(&image).args(["--include", "openssh-server,openssh-client"]),
+        )?;
     }
     let in_machine = |program: &str, command: &str| {
         let mut vm = script("e2e/vm/vm");
         vm.arg("run").arg(&image).args([
             "--timeout",
             "2400",
+            "--on-reboot",
+            "restart",
+            "--put",
+            NODE_ADD,
             "--put",
             program,
             "--put",
@@ -198,6 +206,7 @@ fn vm() -> Result<()> {
     all([
         in_machine(&orlop, "./orlop demo"),
         in_machine(&orlop, "unshare --net ./stalled-downloads ./orlop"),
+        in_machine(&orlop, "./node-add ./orlop"),
         in_machine(tests.as_str(), runtime),
     ])
 }
