@@ -157,10 +157,24 @@ impl Installation {
         let is_over = matches!(phase, Phase::Done | Phase::Failed(_));
         let mut marker = marker.clone();
         marker.progress.phase = phase;
-        if is_over {
-            self.remove_candidate();
+        let (path, content) = (self.marker_file(), serde_json::to_vec(&marker)?);
+        if !is_over {
+            return self.write(&path, &content);
         }
-        self.write(&self.marker_file(), &serde_json::to_vec(&marker)?)
+        // The candidate must exist until the result is saved: without it, a trial counts as passed.
+        if self.write(&path, &content).is_err() {
+            // Makes space on a full disk. If that fails, the second write reports the cause.
+            let _ = File::options().write(true).truncate(true).open(self.candidate());
+            self.write(&path, &content)?;
+        }
+        self.remove_candidate();
+        Ok(())
+    }
+
+    /// Whether the candidate was renamed, and is `binary`. The digest alone does not show that a trial was passed: a
+    /// package manager, or another process on this host, may have installed the same binary.
+    pub(crate) fn is_replaced(&self, marker: &Marker, binary: &Path) -> bool {
+        matches!(self.candidate().try_exists(), Ok(false)) && has_digest(binary, &marker.digest)
     }
 
     pub(crate) fn record_cluster_version(&self, version: u32) -> Result<()> {
@@ -209,7 +223,7 @@ impl Installation {
 
     /// Obeys the marker at the start of a process whose executable is `running`. Returns whether a trial begins.
     pub(crate) fn resume(&self, marker: &Marker, running: &Path) -> Result<bool> {
-        match host::on_start(&marker.progress.phase, || has_digest(running, &marker.digest)) {
+        match host::on_start(&marker.progress.phase, || self.is_replaced(marker, running)) {
             Start::Run => Ok(false),
             Start::Record(phase) => self.record(marker, phase).map(|()| false),
             Start::Try => {
@@ -278,5 +292,25 @@ mod tests {
             host.record_cluster_version(recorded).unwrap();
             assert_eq!(check_data_dir(folder.path()).is_ok(), is_usable, "{recorded}");
         }
+    }
+
+    #[test]
+    fn binary_that_was_installed_by_others_has_not_passed_its_trial() {
+        let folder = tempfile::tempdir().unwrap();
+        let installed = folder.path().join("orlop");
+        fs::write(&installed, "new").unwrap();
+        let host = Installation { dir: folder.path().join(DIR), command: "agent", installed };
+        let progress = Progress { rollout: "1".to_owned(), phase: Phase::Trying };
+        let marker = Marker { progress, digest: hex::encode(Sha256::digest("new")), processes: Vec::new() };
+        host.stage(&host.installed).unwrap();
+
+        // A failure that cannot be saved must not look like a success at the next start.
+        fs::write(&host.dir, "not a directory").unwrap();
+        assert!(host.record(&marker, Phase::Failed(String::new())).is_err());
+        fs::remove_file(&host.dir).unwrap();
+
+        assert!(!host.resume(&marker, &host.installed).unwrap());
+        assert!(matches!(host.marker().unwrap().unwrap().progress.phase, Phase::Failed(_)));
+        assert!(!host.candidate().exists());
     }
 }

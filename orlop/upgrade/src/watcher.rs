@@ -3,8 +3,10 @@
 //! The watcher keeps the process ID that systemd or another supervisor knows, and forwards signals. After a successful
 //! trial it stays until the child exits or restarts, because a second restart would be a second interruption.
 
+use std::fs::File;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::process::{CommandExt as _, parent_id};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use upgrade_core::host::{COMMIT, TRIAL_TIMEOUT};
 
 use crate::installation::{Installation, Marker, RUNNING, Role, has_digest};
 
-/// Exit code with which a watched process asks its watcher to start the installed binary. `EX_TEMPFAIL` of sysexits.h.
+/// Exit code with which a watched process asks its watcher to start its binary again. `EX_TEMPFAIL` of sysexits.h.
 pub const RESTART_CODE: u8 = 75;
 /// Environment variable with the process ID of the watcher.
 const VARIABLE: &str = "ORLOP_UPGRADE_WATCHER";
@@ -30,10 +32,22 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// New binary, with the signals that are forwarded to it.
 struct Watched {
     child: Child,
+    /// Executable of the child. Its path changes, and may later belong to another binary.
+    binary: File,
     terminate: unix::Signal,
     interrupt: unix::Signal,
     /// Whether the watcher was told to stop.
     is_stopping: bool,
+}
+
+/// What a watcher does when its child has exited.
+enum Outcome {
+    /// Exit with this code.
+    Exit(ExitCode),
+    /// Start the binary of the watcher again.
+    Rollback,
+    /// Start this binary, which has passed its trial.
+    Successor(File),
 }
 
 /// Whether the parent of this process is a watcher.
@@ -45,7 +59,7 @@ pub fn is_watched() -> bool {
 /// the code with which it must exit. Must be called on the main thread, before it has any other.
 ///
 /// # Errors
-/// If the installed binary cannot be started after a trial.
+/// If no binary can be started after a trial.
 pub fn before_start(data_dir: &Path, role: Role) -> Result<Option<ExitCode>> {
     if is_watched() {
         return Ok(None);
@@ -55,15 +69,22 @@ pub fn before_start(data_dir: &Path, role: Role) -> Result<Option<ExitCode>> {
         .inspect_err(|error| eprintln!("warning: cannot continue the upgrade: {error:#}"));
     let Ok(Some((installation, marker, lock))) = begun else { return Ok(None) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if let Some(code) = runtime.block_on(watch(&installation, &marker, lock)) {
-        return Ok(Some(code));
+    // The installed file may be an untried binary: a package manager, or another process on this host, can replace it.
+    match runtime.block_on(watch(&installation, &marker, lock)) {
+        Outcome::Exit(code) => Ok(Some(code)),
+        Outcome::Rollback => Err(config::restart::exec()),
+        Outcome::Successor(binary) => {
+            let link = PathBuf::from(format!("/proc/self/fd/{}", binary.as_raw_fd()));
+            // The path keeps the name of the process. That of a replaced file does not exist.
+            let program = std::fs::read_link(&link).ok().filter(|path| path.exists()).unwrap_or(link);
+            let error = command(&program).exec();
+            Err(error).with_context(|| format!("cannot start {}", program.display()))
+        }
     }
-    let error = command(&installation.installed).exec();
-    Err(error).with_context(|| format!("cannot start {}", installation.installed.display()))
 }
 
 /// Returns what a trial needs, if one begins.
-fn begin(data_dir: &Path, role: Role) -> Result<Option<(Installation, Marker, std::fs::File)>> {
+fn begin(data_dir: &Path, role: Role) -> Result<Option<(Installation, Marker, File)>> {
     let installation = Installation::new(data_dir, role)?;
     let Some(marker) = installation.marker()? else { return Ok(None) };
     // A second process, started by mistake, must not end the trial of the first.
@@ -78,38 +99,54 @@ fn command(program: &Path) -> Command {
     command
 }
 
-/// Runs the new binary. Returns the exit code, or `None` if the installed binary is to be started.
-async fn watch(installation: &Installation, marker: &Marker, lock: std::fs::File) -> Option<ExitCode> {
+/// Runs the new binary, and installs it if it passes its trial.
+async fn watch(installation: &Installation, marker: &Marker, lock: File) -> Outcome {
     let mut watched = match Watched::spawn(&installation.candidate()) {
         Ok(watched) => watched,
         Err(error) => {
             record_failure(installation, marker, &error.context("cannot start the new binary"));
-            return None;
+            return Outcome::Rollback;
         }
     };
     let passed = watched.trial(installation, marker).await;
+    let has_passed = passed.is_ok();
     if let Err(error) =
         passed.and_then(|()| COMMIT.iter().try_for_each(|step| installation.commit_step(marker, *step)))
     {
         watched.kill().await;
-        // If the binary was replaced before the error, its next start records that.
-        if !has_digest(&installation.installed, &marker.digest) {
+        // If this watcher has replaced the binary before the error, its next start records that.
+        let is_replaced = has_passed && installation.is_replaced(marker, &installation.installed);
+        if !is_replaced {
             record_failure(installation, marker, &error);
         }
-        return watched.is_stopping.then_some(ExitCode::SUCCESS);
+        return if watched.is_stopping {
+            Outcome::Exit(ExitCode::SUCCESS)
+        } else if is_replaced {
+            Outcome::Successor(watched.binary)
+        } else {
+            Outcome::Rollback
+        };
     }
     drop(lock);
     let code = watched.exit().await.ok().and_then(|status| u8::try_from(status.code()?).ok()).unwrap_or(1);
     match code {
-        RESTART_CODE => watched.is_stopping.then_some(ExitCode::SUCCESS),
-        code => Some(ExitCode::from(code)),
+        RESTART_CODE if watched.is_stopping => Outcome::Exit(ExitCode::SUCCESS),
+        RESTART_CODE => Outcome::Successor(watched.binary),
+        code => Outcome::Exit(ExitCode::from(code)),
     }
 }
 
 fn record_failure(installation: &Installation, marker: &Marker, error: &anyhow::Error) {
-    eprintln!("warning: the upgrade has failed, keeping the previous binary: {error:#}");
+    let mut reason = format!("{error:#}");
+    if has_digest(&installation.installed, &marker.digest) {
+        let path = installation.installed.display();
+        reason.push_str(&format!(
+            ". {path} already is the new binary, so the next start runs it without a trial"
+        ));
+    }
+    eprintln!("warning: the upgrade has failed, keeping the previous binary: {reason}");
     // Without the record, the next start finds an interrupted trial, which is a failure too.
-    let _ = installation.record(marker, Phase::Failed(format!("{error:#}")));
+    let _ = installation.record(marker, Phase::Failed(reason));
 }
 
 // === impl Watched ===
@@ -117,13 +154,14 @@ fn record_failure(installation: &Installation, marker: &Marker, error: &anyhow::
 impl Watched {
     fn spawn(program: &Path) -> Result<Watched> {
         let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let binary = File::open(program)?;
         let mut command = command(program);
         // Ctrl-C must reach the child only once. It dies with the watcher, as the one process that it stands for would.
         command.env(VARIABLE, std::process::id().to_string()).process_group(0);
         // SAFETY: the closure makes one system call, and does not allocate.
         unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?)) };
         let child = tokio::process::Command::from(command).spawn()?;
-        Ok(Watched { child, terminate, interrupt, is_stopping: false })
+        Ok(Watched { child, binary, terminate, interrupt, is_stopping: false })
     }
 
     /// Waits until all processes of the new binary are healthy.

@@ -58,11 +58,12 @@ pub fn on_order(progress: Option<&Progress>, order: &Order) -> Action {
     }
 }
 
-/// Decides at the start of a process. `is_new_binary` says whether this process runs the binary of the rollout.
-pub fn on_start(phase: &Phase, is_new_binary: impl FnOnce() -> bool) -> Start {
+/// Decides at the start of a process. `is_replaced` says whether this process runs the binary of the rollout, and
+/// [`CommitStep::Replace`] has installed it.
+pub fn on_start(phase: &Phase, is_replaced: impl FnOnce() -> bool) -> Start {
     match phase {
         Phase::Restarting => Start::Try,
-        Phase::Trying if is_new_binary() => Start::Record(Phase::Done),
+        Phase::Trying if is_replaced() => Start::Record(Phase::Done),
         // The new binary may have brought the host down.
         Phase::Trying => {
             Start::Record(Phase::Failed("the host or the service stopped during the trial".to_owned()))
