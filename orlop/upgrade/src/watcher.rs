@@ -68,6 +68,8 @@ pub fn before_start(data_dir: &Path, role: Role) -> Result<Option<ExitCode>> {
     let begun = begin(data_dir, role)
         .inspect_err(|error| eprintln!("warning: cannot continue the upgrade: {error:#}"));
     let Ok(Some((installation, marker, lock))) = begun else { return Ok(None) };
+    // The child dies with the watcher. It reports a failure itself, if the host has pods.
+    let _ = config::oom_score::lower();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // The installed file may be an untried binary: a package manager, or another process on this host, can replace it.
     match runtime.block_on(watch(&installation, &marker, lock)) {
