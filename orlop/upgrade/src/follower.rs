@@ -12,6 +12,7 @@ use upgrade_core::host::{self, Action, STABLE_TIME};
 
 use crate::download::{self, DownloadError};
 use crate::installation::{Installation, Marker, RUNNING, Role, has_digest};
+use crate::watcher::is_watched;
 
 /// Interval of reports without a rollout. A report that has not changed causes no write.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -73,7 +74,12 @@ impl Follower {
     async fn step(&self, healthy_since: &mut Option<Instant>) -> Result<Next> {
         // The path of a new binary changes when it is installed.
         let installation = Installation::new(&self.data_dir, self.role)?;
-        let marker = on_disk(&installation, Installation::marker).await?;
+        // The parent of a server's agent is the server, also during a trial.
+        let marker = if self.role == Role::ServerAgent || is_watched() {
+            on_disk(&installation, Installation::marker).await?
+        } else {
+            on_disk(&installation, end_unwatched_trial).await?
+        };
         let available_bytes = on_disk(&installation, |it| Ok(it.available_bytes())).await?;
         let report = Report { available_bytes, ..self.report(marker.as_ref()) };
         let is_on_trial = report.is_on_trial();
@@ -183,6 +189,20 @@ impl Follower {
         errors.dedup();
         Ok(Phase::Downloading(Some(shorten(&errors.join("; ")))))
     }
+}
+
+/// Returns the marker of a process without a watcher. A trial in it gets a result, so that the host gives up its turn.
+fn end_unwatched_trial(installation: &Installation) -> Result<Option<Marker>> {
+    let Some(mut marker) = installation.marker()? else { return Ok(None) };
+    let is_replaced = || installation.is_replaced(&marker, Path::new(RUNNING));
+    if let Some(phase) = host::on_unwatched(&marker.progress.phase, is_replaced) {
+        // The disk may still be full. The result is reported anyway, and the next step tries to save it again.
+        if let Err(error) = installation.record(&marker, phase.clone()) {
+            debug!("cannot save the result of the trial: {error:#}");
+        }
+        marker.progress.phase = phase;
+    }
+    Ok(Some(marker))
 }
 
 async fn check_executable(path: &Path) -> Result<()> {

@@ -72,6 +72,18 @@ pub fn on_start(phase: &Phase, is_replaced: impl FnOnce() -> bool) -> Start {
     }
 }
 
+/// Returns the result of a trial that no watcher runs, and so would never end. `None` if no trial is due. For
+/// `is_replaced`, see [`on_start`].
+pub fn on_unwatched(phase: &Phase, is_replaced: impl FnOnce() -> bool) -> Option<Phase> {
+    let reason = match phase {
+        Phase::Restarting => "the trial could not start",
+        Phase::Trying if is_replaced() => return Some(Phase::Done),
+        Phase::Trying => "the trial could not start, or its result could not be saved",
+        Phase::Downloading(_) | Phase::Prepared | Phase::Done | Phase::Failed(_) => return None,
+    };
+    Some(Phase::Failed(format!("{reason}; see the log of the host")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,5 +105,16 @@ mod tests {
             let order = Order { rollout: "1".to_owned(), may_restart, ..Order::default() };
             assert_eq!(on_order(Some(&progress), &order), expected, "{progress:?}");
         }
+    }
+
+    #[test]
+    fn trial_without_a_watcher_ends() {
+        for (phase, is_replaced) in
+            [(Phase::Restarting, false), (Phase::Restarting, true), (Phase::Trying, false)]
+        {
+            assert!(matches!(on_unwatched(&phase, || is_replaced), Some(Phase::Failed(_))), "{phase:?}");
+        }
+        assert_eq!(on_unwatched(&Phase::Trying, || true), Some(Phase::Done));
+        assert_eq!(on_unwatched(&Phase::Prepared, || true), None);
     }
 }
