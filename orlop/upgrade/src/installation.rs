@@ -125,8 +125,9 @@ impl Installation {
         Some(least.min(AMPLE_SPACE) / SPACE_UNIT * SPACE_UNIT)
     }
 
+    /// Returns the download directory. An agent deletes its downloads, so it must not use that of a server.
     pub(crate) fn binaries(&self) -> PathBuf {
-        self.dir.join("binaries")
+        self.dir.join(if self.command == "agent" { "agent-binaries" } else { "binaries" })
     }
 
     /// Returns the lock that the watcher holds during a trial.
@@ -312,5 +313,13 @@ mod tests {
         assert!(!host.resume(&marker, &host.installed).unwrap());
         assert!(matches!(host.marker().unwrap().unwrap().progress.phase, Phase::Failed(_)));
         assert!(!host.candidate().exists());
+    }
+
+    #[test]
+    fn agent_does_not_download_into_the_directory_of_a_server() {
+        let data_dir = Path::new("/data");
+        let binaries = |role| Installation::new(data_dir, role).unwrap().binaries();
+        assert_eq!(binaries(Role::Server), binaries_dir(data_dir));
+        assert_ne!(binaries(Role::Agent), binaries_dir(data_dir));
     }
 }
