@@ -61,10 +61,11 @@ fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
         let state = Member { is_leader, is_reachable, available_bytes: member.available_bytes };
         (format!("server/{}", member.name), Some(state))
     });
-    let claims = storage_keys::node_name("");
-    let nodes = snapshot.prefix(&claims);
-    let nodes =
-        nodes.map(|(key, _)| (format!("node/{}", String::from_utf8_lossy(&key[claims.len()..])), None));
+    let claims = snapshot.prefix(storage_keys::NODE_NAMES);
+    let names = claims.map(|(key, _)| String::from_utf8_lossy(&key[storage_keys::NODE_NAMES.len()..]));
+    // A host that has abandoned its join has a claim, but will never report.
+    let nodes = names.filter(|name| snapshot.get(&storage_keys::object("", "nodes", "", name)).is_some());
+    let nodes = nodes.map(|name| (format!("node/{name}"), None));
     let mut hosts = BTreeMap::new();
     for (name, member) in servers.chain(nodes) {
         let report: Option<Report> = read(snapshot, &format!("{REPORTS}{name}"));
@@ -215,11 +216,23 @@ fn reports_of_removed_hosts(snapshot: &Snapshot, cluster: &Cluster) -> impl Iter
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     /// A server of the previous version must be able to read what is written before the cluster version is raised. To
     /// change a format, raise the protocol version, and write the previous format while `cluster_version` is lower.
     #[test]
     fn formats_of_the_store_belong_to_a_protocol_version() {
         let formats = (store_core::command::FORMAT, store_core::checkpoint::VERSION);
         assert_eq!((version::own().protocol, formats), (1, (2, 2)));
+    }
+
+    #[test]
+    fn claim_without_a_node_is_not_a_host() {
+        let snapshot = Snapshot::for_tests([
+            ("/claims/nodename/a", "1"),
+            ("/claims/nodename/b", "2"),
+            ("/core/nodes/b", "{}"),
+        ]);
+        assert_eq!(Vec::from_iter(cluster(&snapshot, &[]).hosts.into_keys()), ["node/b"]);
     }
 }
