@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use api::status::Status;
 use apiserver_core::errors::{self, ApiError};
-use apiserver_core::{ParsedRequest, Response, storage_keys, user};
+use apiserver_core::{ParsedRequest, Response, node_names, storage_keys, user};
 use bytes::Bytes;
 use http::Method;
 use serde::Serialize;
@@ -56,21 +56,28 @@ fn if_unchanged(txn: Txn, snapshot: &Snapshot, key: &str) -> Txn {
 
 /// Returns the servers, and the nodes that have joined by themselves.
 fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
-    let servers = members.iter().map(|member| {
+    let report_of = |name: &str| read::<Report>(snapshot, &format!("{REPORTS}{name}"));
+    let mut hosts = BTreeMap::new();
+    for member in members {
         let (is_leader, is_reachable) = (member.is_leader, member.applied.is_some());
         let state = Member { is_leader, is_reachable, available_bytes: member.available_bytes };
-        (format!("server/{}", member.name), Some(state))
-    });
-    let claims = snapshot.prefix(storage_keys::NODE_NAMES);
-    let names = claims.map(|(key, _)| String::from_utf8_lossy(&key[storage_keys::NODE_NAMES.len()..]));
-    // A host that has abandoned its join has a claim, but will never report.
-    let nodes = names.filter(|name| snapshot.get(&storage_keys::object("", "nodes", "", name)).is_some());
-    let nodes = nodes.map(|name| (format!("node/{name}"), None));
-    let mut hosts = BTreeMap::new();
-    for (name, member) in servers.chain(nodes) {
-        let report: Option<Report> = read(snapshot, &format!("{REPORTS}{name}"));
-        if !report.as_ref().is_some_and(|report| report.follows_server) {
-            hosts.insert(name, Host { member, report });
+        let name = format!("server/{}", member.name);
+        let report = report_of(&name);
+        hosts.insert(name, Host { member: Some(state), report });
+    }
+    for (key, claim) in snapshot.prefix(storage_keys::NODE_NAMES) {
+        let node = String::from_utf8_lossy(&key[storage_keys::NODE_NAMES.len()..]);
+        // A host that has abandoned its join has a claim, but will never report.
+        if snapshot.get(&storage_keys::object("", "nodes", "", &node)).is_none() {
+            continue;
+        }
+        let (name, uid) = (format!("node/{node}"), String::from_utf8_lossy(&claim.value));
+        let report = report_of(&name);
+        // A node can report anything, but cannot choose its UID.
+        let follows_server = report.as_ref().is_some_and(|report| report.follows_server)
+            && node_names::server_name(&uid).is_some_and(|server| members.iter().any(|it| it.name == server));
+        if !follows_server {
+            hosts.insert(name, Host { member: None, report });
         }
     }
     Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts }
@@ -234,5 +241,28 @@ mod tests {
             ("/core/nodes/b", "{}"),
         ]);
         assert_eq!(Vec::from_iter(cluster(&snapshot, &[]).hosts.into_keys()), ["node/b"]);
+    }
+
+    #[test]
+    fn only_the_node_of_a_member_follows_its_server() {
+        let members = [MemberStatus {
+            id: 1,
+            name: "s1".to_owned(),
+            address: String::new(),
+            role: store::Role::Voter,
+            is_leader: true,
+            applied: None,
+            match_index: None,
+            available_bytes: None,
+        }];
+        let report = serde_json::to_string(&Report { follows_server: true, ..Report::default() }).unwrap();
+        for (uid, is_listed) in [("server-s1/1", false), ("server-removed/1", true), ("1", true)] {
+            let snapshot = Snapshot::for_tests([
+                ("/claims/nodename/a", uid.to_owned()),
+                ("/core/nodes/a", "{}".to_owned()),
+                ("/upgrade/reports/node/a", report.clone()),
+            ]);
+            assert_eq!(cluster(&snapshot, &members).hosts.contains_key("node/a"), is_listed, "{uid}");
+        }
     }
 }

@@ -39,7 +39,7 @@ fn server_of(uid: &str) -> Option<&str> {
 }
 
 /// Returns the name of the server that runs the node with this UID.
-pub(crate) fn server_name(uid: &str) -> Option<&str> {
+pub fn server_name(uid: &str) -> Option<&str> {
     server_of(uid)?.strip_prefix(SERVER_NODE_UID)
 }
 
