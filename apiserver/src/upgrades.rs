@@ -63,7 +63,7 @@ fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
         let state = Member { is_leader, is_reachable, available_bytes: member.available_bytes };
         let name = format!("server/{}", member.name);
         let report = report_of(&name);
-        hosts.insert(name, Host { member: Some(state), report });
+        hosts.insert(name, Host { id: member.id.to_string(), member: Some(state), report });
     }
     for (key, claim) in snapshot.prefix(storage_keys::NODE_NAMES) {
         let node = String::from_utf8_lossy(&key[storage_keys::NODE_NAMES.len()..]);
@@ -77,7 +77,7 @@ fn cluster(snapshot: &Snapshot, members: &[MemberStatus]) -> Cluster {
         let follows_server = report.as_ref().is_some_and(|report| report.follows_server)
             && node_names::server_name(&uid).is_some_and(|server| members.iter().any(|it| it.name == server));
         if !follows_server {
-            hosts.insert(name, Host { member: None, report });
+            hosts.insert(name, Host { id: uid.into_owned(), member: None, report });
         }
     }
     Cluster { version: cluster_version(snapshot), rollout: read(snapshot, ROLLOUT_KEY), hosts }
@@ -169,11 +169,18 @@ impl ServerState {
         {
             return Err(errors::conflict("another report of this host was stored meanwhile; try again"));
         }
-        let is_pending = |rollout: &Rollout| {
+        let mut rollout = read::<Rollout>(&snapshot, ROLLOUT_KEY);
+        if let Some(rollout) = &mut rollout
+            && rollout.record_done(&name, &report)
+        {
+            // After a conflict, the next report records it.
+            self.try_commit(replace(&snapshot, ROLLOUT_KEY, &*rollout)?).await?;
+        }
+        let has_order = rollout.is_some_and(|rollout| {
             rollout.hosts.contains(&name)
-                && !matches!(report.phase(rollout), Some(Phase::Done | Phase::Failed(_)))
-        };
-        let has_order = read::<Rollout>(&snapshot, ROLLOUT_KEY).is_some_and(|rollout| is_pending(&rollout));
+                && !rollout.done.contains(&name)
+                && !matches!(report.phase(&rollout), Some(Phase::Failed(_)))
+        });
         let version = cluster_version(&snapshot);
         // During a trial, the answer must prove that the host works with a quorum.
         let needs_quorum =

@@ -122,7 +122,7 @@ async fn wait(client: &Client, rollout: &Rollout, timeout: Duration) -> Result<(
                 "another upgrade has replaced this one; see `orlop status`".to_owned(),
             ));
         }
-        for (name, host) in cluster.hosts.iter().filter(|(name, _)| rollout.hosts.contains(name)) {
+        for (name, host) in cluster.hosts.iter().filter(|(name, host)| rollout.includes(name, host)) {
             let state = state(host.report.as_ref().and_then(|report| report.phase(rollout)));
             if shown.insert(name.clone(), state.clone()).as_ref() != Some(&state) {
                 report!("{name}: {state}");
@@ -149,8 +149,9 @@ fn result(
     timeout: Duration,
 ) -> Option<Result<(), String>> {
     let pending = cluster.pending();
-    let joined = cluster.hosts.keys().filter(|name| !rollout.hosts.contains(name));
-    let joined = joined.map(|name| format!("\n  {name}: has joined during the upgrade; repeat the command"));
+    let joined = cluster.hosts.iter().filter(|(name, host)| !rollout.includes(name, host));
+    let joined =
+        joined.map(|(name, _)| format!("\n  {name}: has joined during the upgrade; repeat the command"));
     let hosts: String =
         pending.iter().map(|(name, phase)| format!("\n  {name}: {}", state(*phase))).chain(joined).collect();
     let are_off = pending.iter().all(|(name, phase)| name.starts_with("node/") && phase.is_none());
@@ -197,7 +198,7 @@ mod tests {
             (None, 30, Some(false)),
         ] {
             let progress = phase.map(|phase| Progress { rollout: String::new(), phase });
-            let host = Host { member: None, report: Some(Report { progress, ..Report::default() }) };
+            let host = Host { report: Some(Report { progress, ..Report::default() }), ..Host::default() };
             let mut cluster = Cluster { hosts: [("node/a".to_owned(), host)].into(), ..Cluster::default() };
             let rollout = cluster.start(String::new(), Binary::default());
             cluster.rollout = Some(rollout.clone());

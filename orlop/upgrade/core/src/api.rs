@@ -1,6 +1,6 @@
 //! Paths, requests and responses under `/orlop/v1/upgrade`. Neighbouring versions must understand them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -47,6 +47,12 @@ pub struct Rollout {
     pub binary: Binary,
     /// Hosts that the cluster had at the start. One that joins later keeps its binary.
     pub hosts: Vec<String>,
+    /// [`Host::id`] of these hosts. One that is removed and joins again has another one, and keeps its binary too.
+    #[serde(default)]
+    pub ids: BTreeMap<String, String>,
+    /// Hosts that have installed the binary. They get no further order, even if they forget the rollout.
+    #[serde(default)]
+    pub done: BTreeSet<String>,
     /// Host that was last allowed to restart. No other one is, until it has succeeded.
     pub turn: Option<String>,
 }
@@ -121,6 +127,9 @@ pub struct Order {
 /// Server, or node without a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
+    /// ID of its Raft member, or UID of its claim on the node name. It changes when the host joins again.
+    #[serde(default)]
+    pub id: String,
     /// State of its Raft member, if it is a server.
     pub member: Option<Member>,
     /// Its last report.

@@ -1,6 +1,6 @@
 //! Decisions for the cluster: whether a rollout may start, whose turn it is, and the cluster version.
 
-use crate::api::{Binary, Cluster, Host, Phase, Rollout};
+use crate::api::{Binary, Cluster, Host, Phase, Report, Rollout};
 
 /// Copies of the binary for which a host needs space: one to serve, one to install, and one in reserve.
 const COPIES: u64 = 3;
@@ -58,6 +58,20 @@ impl Host {
     }
 }
 
+impl Rollout {
+    /// Whether the rollout was started for this host, and not for an earlier one with the same name.
+    pub fn includes(&self, name: &str, host: &Host) -> bool {
+        self.hosts.iter().any(|it| it == name) && self.ids.get(name).is_none_or(|id| *id == host.id)
+    }
+
+    /// Records that a host is done, if its report says so. Returns whether the rollout has changed.
+    pub fn record_done(&mut self, name: &str, report: &Report) -> bool {
+        report.phase(self) == Some(&Phase::Done)
+            && self.hosts.iter().any(|it| it == name)
+            && self.done.insert(name.to_owned())
+    }
+}
+
 impl Cluster {
     fn servers(&self) -> impl Iterator<Item = (&String, &Host)> {
         self.hosts.iter().filter(|(_, host)| host.member.is_some())
@@ -80,13 +94,22 @@ impl Cluster {
     pub fn start(&self, id: String, binary: Binary) -> Rollout {
         // A server that has its turn may still restart, so it keeps it. A node may be off, and must not block the others.
         let turn = self.turn().filter(|name| self.servers().any(|(server, _)| server == name));
-        Rollout { id, binary, hosts: self.hosts.keys().cloned().collect(), turn: turn.map(str::to_owned) }
+        Rollout {
+            id,
+            binary,
+            hosts: self.hosts.keys().cloned().collect(),
+            ids: self.hosts.iter().map(|(name, host)| (name.clone(), host.id.clone())).collect(),
+            turn: turn.map(str::to_owned),
+            ..Rollout::default()
+        }
     }
 
     /// Returns the hosts of the rollout that are not done, with their phases. Removed hosts do not count.
     pub fn pending(&self) -> Vec<(&str, Option<&Phase>)> {
         let Some(rollout) = &self.rollout else { return Vec::new() };
         let hosts = rollout.hosts.iter().filter_map(|name| Some((name.as_str(), self.hosts.get(name)?)));
+        let hosts =
+            hosts.filter(|(name, host)| rollout.includes(name, host) && !rollout.done.contains(*name));
         let phases = hosts.map(|(name, host)| (name, host.report.as_ref().and_then(|it| it.phase(rollout))));
         phases.filter(|(_, phase)| *phase != Some(&Phase::Done)).collect()
     }
@@ -140,7 +163,7 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Build, Member, Progress, Report};
+    use crate::api::{Build, Member, Progress};
 
     fn binary(protocol: u32) -> Binary {
         Binary { size: 1 << 20, build: Build { protocol, ..Build::default() }, ..Binary::default() }
@@ -153,7 +176,7 @@ mod tests {
             let member = Member { is_leader: name == "a", is_reachable: true, available_bytes: None };
             cluster
                 .hosts
-                .insert(name.to_owned(), Host { member: (name < "m").then_some(member), report: None });
+                .insert(name.to_owned(), Host { member: (name < "m").then_some(member), ..Host::default() });
         }
         cluster.rollout = Some(cluster.start("1".to_owned(), binary(2)));
         for name in ["a", "b", "c", "m", "n"] {
@@ -242,5 +265,19 @@ mod tests {
             Obstacle::NoLeader,
         ];
         assert_eq!(cluster.obstacles(&binary(2)), expected);
+    }
+
+    #[test]
+    fn host_that_was_done_or_has_joined_again_gets_no_order() {
+        let mut cluster = cluster();
+        report(&mut cluster, "m", 2, Phase::Done);
+        let rollout = cluster.rollout.as_mut().unwrap();
+        for (name, has_changed) in [("m", true), ("m", false), ("n", false)] {
+            let report = cluster.hosts[name].report.as_ref().unwrap();
+            assert_eq!(rollout.record_done(name, report), has_changed, "{name}");
+        }
+        cluster.hosts.get_mut("m").unwrap().report = Some(Report::default());
+        cluster.hosts.get_mut("n").unwrap().id = "another".to_owned();
+        assert_eq!(Vec::from_iter(cluster.pending().into_iter().map(|(name, _)| name)), ["a", "b", "c"]);
     }
 }
