@@ -64,4 +64,4 @@ pub use server::{Server, ServerOptions, StartError};
 pub use server_state::ConnectionLimits;
 pub use streams::spdy::frames as spdy;
 pub use tls::TlsError;
-pub use upgrades::cluster_version;
+pub use upgrades::{cluster_version, without_upgrade_state};

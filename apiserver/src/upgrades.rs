@@ -36,6 +36,13 @@ pub fn cluster_version(snapshot: &Snapshot) -> u32 {
     read(snapshot, VERSION_KEY).unwrap_or_default()
 }
 
+/// Returns the state of a backup without what does not apply to the restored cluster.
+///
+/// A backup does not have the binary of its rollout, and the hosts may run other binaries than they have reported.
+pub fn without_upgrade_state(snapshot: Snapshot) -> Snapshot {
+    snapshot.without_prefix(ROLLOUT_KEY.as_bytes()).without_prefix(REPORTS.as_bytes())
+}
+
 fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
     serde_json::from_slice(&snapshot.get(key.as_bytes())?.value).ok()
 }
@@ -271,5 +278,13 @@ mod tests {
             ]);
             assert_eq!(cluster(&snapshot, &members).hosts.contains_key("node/a"), is_listed, "{uid}");
         }
+    }
+
+    #[test]
+    fn upgrade_state_is_not_restored() {
+        let keys = ["/core/nodes/a", ROLLOUT_KEY, "/upgrade/reports/node/a"];
+        let restored = without_upgrade_state(Snapshot::for_tests(keys.map(|key| (key, "2"))));
+        let expected = Snapshot::for_tests([("/core/nodes/a", "2")]);
+        assert_eq!((restored.len(), restored.hash()), (1, expected.hash()));
     }
 }

@@ -45,7 +45,8 @@ pub fn restore(
     name: String,
     address: SocketAddr,
 ) -> Result<ServerConfig> {
-    let BackupContents { metadata, state } = contents;
+    let BackupContents { metadata, mut state } = contents;
+    state.snapshot = apiserver::without_upgrade_state(state.snapshot);
     let networks = serde_json::from_value(metadata.cluster).context("unsupported backup format")?;
     let token_key = base64::engine::general_purpose::STANDARD
         .decode(&metadata.token_seed)

@@ -130,6 +130,16 @@ impl Snapshot {
         self
     }
 
+    /// Returns this snapshot without the keys that have this prefix. There are no events for the removal, so this is only
+    /// for the initial state of a new cluster.
+    pub fn without_prefix(mut self, prefix: &[u8]) -> Self {
+        let keys: Vec<Bytes> = self.prefix(prefix).map(|(key, _)| key.clone()).collect();
+        for key in keys {
+            self.remove(&key);
+        }
+        self
+    }
+
     /// Returns the state hash: the sum of the hashes of all live (key, revision, value).
     pub fn hash(&self) -> u64 {
         self.hash
