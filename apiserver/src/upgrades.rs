@@ -38,9 +38,11 @@ pub fn cluster_version(snapshot: &Snapshot) -> u32 {
 
 /// Returns the state of a backup without what does not apply to the restored cluster.
 ///
-/// A backup does not have the binary of its rollout, and the hosts may run other binaries than they have reported.
+/// A backup does not have the binary of its rollout, and the hosts may run other binaries than they have reported. The
+/// cluster version may be that of a newer binary, which has written the backup for a downgrade: the format of the backup
+/// decides whether it can be read. The first report of the server sets the version again.
 pub fn without_upgrade_state(snapshot: Snapshot) -> Snapshot {
-    snapshot.without_prefix(ROLLOUT_KEY.as_bytes()).without_prefix(REPORTS.as_bytes())
+    [ROLLOUT_KEY, REPORTS, VERSION_KEY].iter().fold(snapshot, |rest, key| rest.without_prefix(key.as_bytes()))
 }
 
 fn read<T: DeserializeOwned>(snapshot: &Snapshot, key: &str) -> Option<T> {
@@ -282,7 +284,7 @@ mod tests {
 
     #[test]
     fn upgrade_state_is_not_restored() {
-        let keys = ["/core/nodes/a", ROLLOUT_KEY, "/upgrade/reports/node/a"];
+        let keys = ["/core/nodes/a", ROLLOUT_KEY, VERSION_KEY, "/upgrade/reports/node/a"];
         let restored = without_upgrade_state(Snapshot::for_tests(keys.map(|key| (key, "2"))));
         let expected = Snapshot::for_tests([("/core/nodes/a", "2")]);
         assert_eq!((restored.len(), restored.hash()), (1, expected.hash()));

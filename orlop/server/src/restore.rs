@@ -64,6 +64,7 @@ pub fn restore(
         );
     };
     begin_restore(&layout)?;
+    upgrade::forget_cluster_version(layout.root())?;
     CertificateAuthority::install(&layout.pki(), &keyring)?;
     let ca = CertificateAuthority::load_or_create(&layout.pki())?;
     let member = state.members.next_member_id();

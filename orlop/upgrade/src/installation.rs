@@ -82,6 +82,20 @@ pub fn check_data_dir(data_dir: &Path) -> Result<()> {
     check_cluster_version(recorded_version(&data_dir.join(DIR)))
 }
 
+/// Removes the cluster version that an earlier cluster has left in a data directory.
+///
+/// # Errors
+/// If the file exists, and cannot be removed.
+pub fn forget_cluster_version(data_dir: &Path) -> Result<()> {
+    let path = data_dir.join(DIR).join(VERSION_FILE);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed
+            .and_then(|()| hostfile::sync_dir(&data_dir.join(DIR)))
+            .with_context(|| format!("cannot remove {}", path.display())),
+    }
+}
+
 /// Returns 0 without a readable file. The version in the store is checked too.
 fn recorded_version(dir: &Path) -> u32 {
     fs::read_to_string(dir.join(VERSION_FILE))
@@ -293,6 +307,8 @@ mod tests {
             host.record_cluster_version(recorded).unwrap();
             assert_eq!(check_data_dir(folder.path()).is_ok(), is_usable, "{recorded}");
         }
+        forget_cluster_version(folder.path()).unwrap();
+        check_data_dir(folder.path()).unwrap();
     }
 
     #[test]
