@@ -110,9 +110,12 @@ impl ServerState {
             (&Method::GET, admin_api::CA, _) => {
                 Ok(with_date(CoreResponse::text(StatusCode::OK, self.ca.ca_pem())))
             }
-            (&Method::POST, admin_api::JOIN_NODE, _) => self.join_node(&parse_body(request)?, caller).await,
+            (&Method::POST, admin_api::JOIN_NODE, _) => {
+                self.check_node_version(protocol_of(request))?;
+                self.join_node(&parse_body(request)?, caller).await
+            }
             (&Method::POST, admin_api::JOIN_SERVER, _) => {
-                self.join_server(parse_body(request)?, caller).await
+                self.join_server(parse_body(request)?, protocol_of(request), caller).await
             }
             (&Method::POST, admin_api::CERTIFICATE, _) => self.renew(&parse_body(request)?, caller).await,
             (&Method::GET, overlay::status::PATH, _) => Ok(json_response(&self.relay.status())),
@@ -145,7 +148,6 @@ impl ServerState {
         request: &JoinNodeRequest,
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
-        self.check_node_version(request.protocol)?;
         let uid = node_names::node_uid(&caller.user, IdGenerator::new(&mut rand::rng()).uid());
         let snapshot = self.latest().await?;
         let token = bootstrap::consume(&snapshot, &caller.user)?.unwrap_or_default();
@@ -225,6 +227,7 @@ impl ServerState {
     async fn join_server(
         &self,
         request: JoinServerRequest,
+        protocol: u32,
         caller: &AuthenticatedUser,
     ) -> Result<CoreResponse, ApiError> {
         check_name(&request.name)?;
@@ -232,7 +235,7 @@ impl ServerState {
             return Err(errors::bad_request("address: must be HOST:PORT"));
         }
         let token = bootstrap::consume(&*self.latest().await?, &caller.user)?;
-        self.check_server_version(request.protocol).await?;
+        self.check_server_version(protocol).await?;
         let known = self.store.members().await;
         match known.iter().find(|member| member.name == request.name) {
             Some(member) if member.role == Role::Voter || member.applied.is_some() => {
@@ -378,6 +381,12 @@ fn is_host_and_port(address: &str) -> bool {
     address
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
+}
+
+/// Returns the protocol version of the host that has sent a request. One that sends none has version 0.
+fn protocol_of(request: &ParsedRequest) -> u32 {
+    let header = request.headers.get(version::METADATA_KEY);
+    header.and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default()
 }
 
 pub(crate) fn parse_body<T: DeserializeOwned>(request: &ParsedRequest) -> Result<T, ApiError> {

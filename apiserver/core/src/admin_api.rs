@@ -44,9 +44,6 @@ pub struct JoinNodeRequest {
     pub name: String,
     /// PKCS#10 certificate signing request, PEM. Only its public key is used.
     pub csr: String,
-    /// Protocol version of the host.
-    #[serde(default)]
-    pub protocol: u32,
 }
 
 /// What a node needs to run: its certificate, the cluster settings and the servers.
@@ -71,9 +68,6 @@ pub struct JoinServerRequest {
     pub name: String,
     /// `HOST:PORT` at which the other servers reach this one.
     pub address: String,
-    /// Protocol version of the host.
-    #[serde(default)]
-    pub protocol: u32,
 }
 
 /// What a server needs to run: its member id, the shared keys and the cluster settings.

@@ -211,7 +211,10 @@ pub async fn post<T: DeserializeOwned>(
     request: &impl Serialize,
 ) -> Result<T, ClientError> {
     let body = serde_json::to_vec(request).map_err(ClientError::request)?;
-    client.request(Client::new_request_with_body(Method::POST, path, "application/json", body)?).await
+    let mut request = Client::new_request_with_body(Method::POST, path, "application/json", body)?;
+    // Not in the body: servers without a protocol version refuse unknown fields.
+    request.headers_mut().insert(version::METADATA_KEY, http::HeaderValue::from(version::own().protocol));
+    client.request(request).await
 }
 
 #[cfg(test)]

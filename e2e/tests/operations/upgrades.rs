@@ -143,7 +143,8 @@ pub fn server_and_node() -> Result<()> {
 
         let (succeeded, messages) = upgrade(server, e2e::binary::path()?)?;
         ensure!(!succeeded && messages.contains("the cluster version is 2"), "{messages}");
-        let too_old = r#"echo '{"name": "a", "csr": "", "protocol": 0, "future": 1}' > /run/request"#;
+        // A request without the header has protocol version 0.
+        let too_old = r#"echo '{"name": "a", "csr": "", "future": 1}' > /run/request"#;
         server.shell(too_old)?;
         let refused =
             String::from_utf8(server.orlop("create --raw /orlop/v1/join/node -f /run/request")?.stderr)?;

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-/// Key of the protocol version in gRPC metadata.
+/// Key of the protocol version in gRPC metadata and HTTP headers.
 pub const METADATA_KEY: &str = "orlop-protocol";
 
 /// Protocol version and release. They are text in the executable, so that `orlop upgrade` can read them from a file that

@@ -155,10 +155,7 @@ pub fn signing_request(name: &str) -> Result<(String, JoinNodeRequest)> {
         .serialize_request(&key)
         .and_then(|request| request.pem())
         .context("creating a certificate signing request")?;
-    Ok((
-        key.serialize_pem(),
-        JoinNodeRequest { name: name.to_owned(), csr: request, protocol: version::own().protocol },
-    ))
+    Ok((key.serialize_pem(), JoinNodeRequest { name: name.to_owned(), csr: request }))
 }
 
 /// Writes the files of a renewed identity, if there is one. It is first stored in a single file, because a power cut

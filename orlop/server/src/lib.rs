@@ -517,11 +517,7 @@ async fn join(
         })?,
     };
     let address = SocketAddr::new(address, arguments.port);
-    let request = JoinServerRequest {
-        name: name.clone(),
-        address: address.to_string(),
-        protocol: version::own().protocol,
-    };
+    let request = JoinServerRequest { name: name.clone(), address: address.to_string() };
     let response: JoinServerResponse = bootstrap
         .post(JOIN_SERVER, &request)
         .await
