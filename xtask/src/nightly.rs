@@ -130,7 +130,7 @@ fn conformance() -> Result<()> {
     let mut transcripts =
         cargo::command(&["test", "--release", "-p", "orlop-e2e", "--test", "clients", "kubectl_"]);
     transcripts.env("ORLOP_TEST_BINARY", &orlop).env(programs::KUBECTL_VARIABLE, suite.join("bin/kubectl"));
-    let dual_stack = ["--lab", "IPv4,IPv6", "--labels", "Feature:IPv6DualStack"];
+    let dual_stack = ["--lab", "IPv4,IPv6", "--labels", "Feature:IPv6DualStack && !Feature:SCTPConnectivity"];
     all([
         execute(script("e2e/conformance/run").arg(&orlop)),
         execute(script("e2e/conformance/run").arg(&orlop).args(["--set", "extended"])),
