@@ -50,7 +50,8 @@ pub fn services(mut node: Node) -> Result<(), Failed> {
         assert_eq!(fetch(address, port).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     }
     for (range, is_allowed) in [("2001:db8::/33", true), ("2001:db8:8000::/33", false)] {
-        let mut all = rules(Protocol::Tcp, service, &[first], SessionAffinity::ClientIp(60));
+        // Without session affinity, because nft 1.0.6 cannot load updates of a map whose key has more than 16 bytes.
+        let mut all = rules(Protocol::Tcp, service, &[first], SessionAffinity::None);
         all.values_mut().for_each(|pool| pool.source_ranges = Some(vec![range.parse().unwrap()]));
         node.apply(all);
         assert_eq!(fetch(service, 80).is_ok(), is_allowed, "{range}");
