@@ -147,13 +147,13 @@ impl Cluster {
         all_answer && is_next && servers.iter().all(|(_, phase)| is_prepared(phase))
     }
 
-    /// Returns the new cluster version, if all servers have installed a higher one for good.
+    /// Returns the new cluster version, if all servers have installed a higher one permanently.
     pub fn raised_version(&self) -> Option<u32> {
         let installed = |host: &Host| {
             host.report.as_ref().filter(|it| !it.is_on_trial()).map_or(0, |it| it.build.protocol)
         };
         let lowest = self.servers().map(|(_, host)| installed(host)).min()?;
-        // A rollout that is under way may take the servers back to the previous version.
+        // A rollout that is in progress may take the servers back to the previous version.
         let target = self.rollout.as_ref().filter(|_| !self.pending().is_empty());
         let limit = target.map_or(u32::MAX, |rollout| rollout.binary.build.protocol);
         Some(lowest.min(limit)).filter(|version| *version > self.version)

@@ -1,4 +1,4 @@
-//! Section about the versions of the hosts, and an upgrade that is under way.
+//! Section about the versions of the hosts, and an upgrade that is in progress.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
         format!("{}, cluster version {}", Vec::from_iter(releases).join(" and "), cluster.version);
     let (pending, has_failed, mut findings) = (cluster.pending(), cluster.has_failed(), Vec::new());
     if let Some(rollout) = cluster.rollout.as_ref().filter(|_| !pending.is_empty()) {
-        let state = if has_failed { "has stopped" } else { "is under way" };
+        let state = if has_failed { "has stopped" } else { "is in progress" };
         summary.push_str(&format!("; the upgrade to {} {state}", rollout.binary.build.release));
     }
     for (name, phase) in pending {
