@@ -70,6 +70,7 @@ refuses 'it is node b' node remove w
 cli node remove w --ssh "root@${ip[w]}" --abandon-volumes
 on w 'test ! -e /usr/local/bin/orlop; test ! -e /etc/orlop; ! pgrep -a orlop'
 cli node remove c
+on c 'test -z "$(ls -A /var/lib/orlop/ 2>/dev/null)"'
 cli node add "root@${ip[c]}" --server
 
 echo '== a dead server'

@@ -11,7 +11,7 @@ if [ -d "$data/nodes" ]; then
     echo "$output" | grep -v '^removed node ' || true
 fi
 cd "$data"
-rm -rf --one-file-system store images kubeconfig addresses.json agent.enabled lock
+rm -rf --one-file-system store images upgrade kubeconfig addresses.json agent.enabled lock
 for node in nodes/*/; do
     [ -d "$node" ] || continue
     find "$node" -mindepth 1 -maxdepth 1 ! -name local-volumes ! -name local-snapshots \
