@@ -91,9 +91,20 @@ fn describe(path: &Path, content: &[u8]) -> Result<Binary> {
             "{path} is not a Linux binary of Orlop; select one with --binary"
         )));
     };
+    if elf_length(content).is_none_or(|length| length > content.len() as u64) {
+        let path = path.display();
+        return Err(Error::Message(format!("{path} is shorter than its header says; download it again")));
+    }
     let build =
         Build { release: version.release, protocol: version.protocol, architecture: architecture.to_owned() };
     Ok(Binary { digest: hex::encode(Sha256::digest(content)), size: content.len() as u64, build })
+}
+
+/// Returns the minimum length in bytes of a little-endian 64-bit ELF file: the end of its section headers, which linkers
+/// write last (`e_shoff`, `e_shentsize` and `e_shnum` in the System V ABI).
+fn elf_length(file: &[u8]) -> Option<u64> {
+    let number = |at: usize| Some(u64::from(u16::from_le_bytes(*file.get(at..)?.first_chunk()?)));
+    u64::from_le_bytes(*file.get(40..)?.first_chunk()?).checked_add(number(58)? * number(60)?)
 }
 
 /// Returns the state of a host that is not done.
@@ -222,5 +233,17 @@ mod tests {
     #[test]
     fn other_files_are_refused() {
         assert!(describe(Path::new("script"), b"#!/bin/sh").is_err());
+    }
+
+    #[test]
+    fn truncated_binary_is_refused() {
+        let mut file =
+            [b"\x7fELF\x02\x01".as_slice(), &[0; 58], b"orlop-version-", b"marker:0001:1.0.0;"].concat();
+        // x86_64, with one section header of 64 bytes at offset 128.
+        (file[18], file[40], file[58], file[60]) = (62, 128, 64, 1);
+        file.resize(192, 0);
+        assert!(describe(Path::new("orlop"), &file).is_ok());
+        let error = describe(Path::new("orlop"), &file[..191]).unwrap_err().to_string();
+        assert!(error.contains("shorter"), "{error}");
     }
 }

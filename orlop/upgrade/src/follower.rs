@@ -210,7 +210,8 @@ async fn check_executable(path: &Path) -> Result<()> {
     command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
     let output =
         tokio::time::timeout(EXEC_TIMEOUT, command.output()).await.context("it does not respond")??;
-    ensure!(output.status.success(), "{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+    let message = format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
+    ensure!(output.status.success(), "{}", message.trim_end_matches(": "));
     Ok(())
 }
 
