@@ -81,6 +81,7 @@ pub async fn run(arguments: &UpgradeArgs) -> Result<()> {
     }
     drop(content);
     let rollout: Rollout = join::post(client, PATH, &binary).await?;
+    report!("the upgrade has started, and continues if this command is interrupted");
     wait(client, &rollout, arguments.timeout).await
 }
 
@@ -107,15 +108,21 @@ fn elf_length(file: &[u8]) -> Option<u64> {
     u64::from_le_bytes(*file.get(40..)?.first_chunk()?).checked_add(number(58)? * number(60)?)
 }
 
-/// Returns the state of a host that is not done.
-pub(crate) fn state(phase: Option<&Phase>) -> String {
-    phase.map_or("has not answered yet".to_owned(), Phase::to_string)
+/// Returns the state of a host that is not done. `has_stopped`: whether the upgrade has failed on any host.
+pub(crate) fn state(phase: Option<&Phase>, has_stopped: bool) -> String {
+    match phase {
+        None | Some(Phase::Prepared) if has_stopped => {
+            "keeps its binary, because the upgrade has stopped".to_owned()
+        }
+        None => "has not answered yet".to_owned(),
+        Some(phase) => phase.to_string(),
+    }
 }
 
 /// Shows the progress until all hosts run the binary, one has failed, or nothing happens any more.
 async fn wait(client: &Client, rollout: &Rollout, timeout: Duration) -> Result<()> {
     let mut shown: BTreeMap<String, String> =
-        rollout.hosts.iter().map(|name| (name.clone(), state(None))).collect();
+        rollout.hosts.iter().map(|name| (name.clone(), state(None, false))).collect();
     let mut changed_at = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -134,7 +141,7 @@ async fn wait(client: &Client, rollout: &Rollout, timeout: Duration) -> Result<(
             ));
         }
         for (name, host) in cluster.hosts.iter().filter(|(name, host)| rollout.includes(name, host)) {
-            let state = state(host.report.as_ref().and_then(|report| report.phase(rollout)));
+            let state = state(host.report.as_ref().and_then(|report| report.phase(rollout)), false);
             if shown.insert(name.clone(), state.clone()).as_ref() != Some(&state) {
                 report!("{name}: {state}");
                 changed_at = Instant::now();
@@ -163,8 +170,11 @@ fn result(
     let joined = cluster.hosts.iter().filter(|(name, host)| !rollout.includes(name, host));
     let joined =
         joined.map(|(name, _)| format!("\n  {name}: has joined during the upgrade; repeat the command"));
-    let hosts: String =
-        pending.iter().map(|(name, phase)| format!("\n  {name}: {}", state(*phase))).chain(joined).collect();
+    let hosts: String = pending
+        .iter()
+        .map(|(name, phase)| format!("\n  {name}: {}", state(*phase, cluster.has_failed())))
+        .chain(joined)
+        .collect();
     let are_off = pending.iter().all(|(name, phase)| name.starts_with("node/") && phase.is_none());
     let summary = if hosts.is_empty() {
         if cluster.version >= rollout.binary.build.protocol {

@@ -28,7 +28,7 @@ pub fn check(observation: &Observation) -> Reading<Section> {
         summary.push_str(&format!("; the upgrade to {} {state}", rollout.binary.build.release));
     }
     for (name, phase) in pending {
-        let message = format!("{name}: {}", crate::upgrade::state(phase));
+        let message = format!("{name}: {}", crate::upgrade::state(phase, has_failed));
         findings.push(match phase {
             Some(Phase::Failed(_)) => Health::Problem.finding("UpgradeFailed", message),
             Some(Phase::Downloading(Some(_))) | None => Health::Warning.finding("UpgradePending", message),
