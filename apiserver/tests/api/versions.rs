@@ -1,4 +1,5 @@
-//! Who may hand out binaries, and which protocol versions the relay accepts (ADR 050).
+//! Only cluster administrators may upload binaries, and the relay refuses hosts that are more than one protocol version
+//! apart (ADR 050).
 
 use futures::{SinkExt as _, StreamExt as _};
 use http::{Method, StatusCode};
