@@ -85,15 +85,19 @@ struct ForwardSeries {
 impl Query {
     /// Records the query, with its size in bytes.
     pub(super) fn record(self, size: usize, duration: Duration) {
-        // Clients choose the type, and upstream servers the code, so the rare ones share a series.
-        let kind = self.kind.filter(|kind| has_own_series(*kind));
-        let code = if code_name(self.code) == "other" { ResponseCode::Unknown(u16::MAX) } else { self.code };
-        METRICS.series.record(Query { kind, code, ..self }, Query::series, |series| {
+        METRICS.series.record(self.with_bounded_labels(), Query::series, |series| {
             series.requests.inc();
             series.responses.inc();
             series.duration.observe(duration.as_secs_f64());
             series.size.observe(size as f64);
         });
+    }
+
+    /// Clients choose the type, and upstream servers the code, so the rare ones share a series.
+    fn with_bounded_labels(self) -> Query {
+        let kind = self.kind.filter(|kind| has_own_series(*kind));
+        let code = if code_name(self.code) == "other" { ResponseCode::Unknown(u16::MAX) } else { self.code };
+        Query { kind, code, ..self }
     }
 
     fn series(&self) -> QuerySeries {
@@ -159,9 +163,14 @@ mod tests {
 
     #[test]
     fn rare_types_and_codes_share_a_series() {
-        for (kind, code) in [(28, 3), (4711, 9), (4712, 10)] {
+        let queries = [(28, 3), (4711, 9), (4712, 10)].map(|(kind, code)| {
             let (kind, code) = (Some(RecordType::from(kind)), ResponseCode::from_low(code));
-            Query { is_udp: true, kind, code, forwarded: false }.record(40, Duration::ZERO);
+            Query { is_udp: true, kind, code, forwarded: false }
+        });
+        let [common, rare, other_rare] = queries.map(Query::with_bounded_labels);
+        assert!(common == queries[0] && rare == other_rare);
+        for query in queries {
+            query.record(40, Duration::ZERO);
         }
         let text = metrics::text();
         for (name, labels, count) in [
@@ -172,7 +181,8 @@ mod tests {
             ("request_size_bytes_sum", r#"proto="udp""#, 120.0),
         ] {
             let series = format!(r#"coredns_dns_{name}{{server="dns://:53",view="",zone=".",{labels}}}"#);
-            assert_eq!(metrics::value_of(&text, &series), Some(count), "{series} in {text}");
+            // The tests of the DNS server in this process add to the same series.
+            assert!(metrics::value_of(&text, &series) >= Some(count), "{series} in {text}");
         }
     }
 
