@@ -125,6 +125,11 @@ impl RawClient {
     /// If there is no response.
     pub fn send(&self, method: &str, path: &str, content_type: &str, body: &[u8]) -> Result<Response> {
         let mut stream = self.open(self.timeout)?;
+        // A listener that closes resets the connections that it has not accepted. No request was sent on those.
+        while stream.conn.is_handshaking() {
+            let handshake = stream.conn.complete_io(&mut stream.sock);
+            handshake.with_context(|| format!("connecting to {}:{}", self.host, self.port))?;
+        }
         stream.write_all(self.head(method, path, content_type, body.len()).as_bytes())?;
         // The server may respond, and close the connection, before it has read the whole body. So a write error counts
         // only if there is no response.
