@@ -1,0 +1,120 @@
+//! The kind `Build`: the record of one build.
+
+pub mod output;
+pub mod placement;
+pub mod pod;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::digest::Digest;
+use crate::metadata::Metadata;
+
+/// One build of a Dockerfile.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Build {
+    /// [`API_VERSION`](crate::API_VERSION).
+    pub api_version: String,
+    /// `Build`.
+    pub kind: String,
+    /// Metadata of the object.
+    pub metadata: Metadata,
+    /// What the user asked for.
+    pub spec: BuildSpec,
+    /// Progress and result.
+    pub status: BuildStatus,
+}
+
+/// What is built. Arguments and secrets are not recorded.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BuildSpec {
+    /// Full names that the image gets.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
+    /// The stage to build, if not the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// The platform to build for, such as `linux/arm64`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub platform: Option<String>,
+}
+
+/// Progress and result of a build.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BuildStatus {
+    /// How far the build is.
+    pub phase: Phase,
+    /// The node that runs the build.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The pod in which the steps run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_name: Option<String>,
+    /// When the build started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_time: Option<Timestamp>,
+    /// When the build finished.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completion_time: Option<Timestamp>,
+    /// When the server that relays the build last showed that it is alive. A build fails if this stays the same for
+    /// 60 seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub renew_time: Option<Timestamp>,
+    /// Digest of the manifest that was built.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest: Option<Digest>,
+    /// Why the build failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
+}
+
+/// How far a build is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// The pod does not run yet.
+    #[default]
+    Pending,
+    /// A node runs the steps.
+    Running,
+    /// The image is stored and tagged.
+    Succeeded,
+    /// See [`BuildStatus::failure`].
+    Failed,
+    /// The client closed the connection.
+    Cancelled,
+}
+
+/// Why a build failed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Failure {
+    /// What failed.
+    pub message: String,
+    /// Line of the Dockerfile, starting at 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub line: Option<u32>,
+    /// Text of the instruction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instruction: Option<String>,
+    /// The last lines that the instruction printed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub output: Vec<String>,
+}
+
+impl Build {
+    /// Returns a pending build.
+    pub fn new(metadata: Metadata, spec: BuildSpec) -> Self {
+        let (api_version, kind) = (crate::API_VERSION.to_owned(), "Build".to_owned());
+        Self { api_version, kind, metadata, spec, status: BuildStatus::default() }
+    }
+}
+
+impl Phase {
+    /// Returns whether the phase is final.
+    pub fn is_finished(self) -> bool {
+        !matches!(self, Self::Pending | Self::Running)
+    }
+}

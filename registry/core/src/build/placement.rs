@@ -1,0 +1,243 @@
+//! Chooses the nodes on which the pod of a build may run.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::Build;
+
+/// Label of a node with its architecture.
+pub(super) const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
+/// First version of Linux whose overlayfs works on ID-mapped mounts.
+const MIN_USER_NAMESPACE_KERNEL: (u32, u32) = (5, 19);
+/// Maximum number of nodes that a pod names.
+const MAX_NODES: usize = 100;
+
+/// What a build needs to know of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BuildNode {
+    /// Name of the node.
+    pub name: String,
+    /// Its architecture, such as `arm64`.
+    pub architecture: String,
+    /// Whether it is neither down nor cordoned.
+    pub is_usable: bool,
+    /// Whether its agent is not connected, or it is not ready.
+    pub is_down: bool,
+    /// Whether it runs pods with `hostUsers: false`.
+    pub has_user_namespaces: bool,
+}
+
+/// What the user asks for.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Wishes<'a> {
+    /// `--node`.
+    pub node: Option<&'a str>,
+    /// Architecture of `--platform`.
+    pub architecture: Option<&'a str>,
+}
+
+/// Constraints for the scheduler.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Placement {
+    /// Architecture of the node, and so of the image.
+    pub architecture: String,
+    /// The allowed nodes. Empty if all nodes of the architecture are.
+    pub nodes: Vec<String>,
+    /// The node that has the namespace's build cache.
+    pub preferred: Option<String>,
+    /// Whether the pod has a user namespace.
+    pub has_user_namespace: bool,
+}
+
+/// Why no node can run a build.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PlacementError {
+    /// The cluster has no node.
+    #[error("the cluster has no node that could run a build; join one with `orlop agent`")]
+    NoNodes,
+    /// `--node` names no node.
+    #[error("node {0:?} does not exist; `orlop get nodes` lists the nodes")]
+    UnknownNode(String),
+    /// `--node` names a node that is down.
+    #[error(
+        "node {0} is not connected or not ready; `orlop why node/{0}` says why; or choose another --node"
+    )]
+    NodeDown(String),
+    /// No node has the architecture. Builds are not emulated.
+    #[error(
+        "cannot build for {wanted}: builds are not emulated, and {nodes} only {available}; choose another --platform, \
+         or use a node with that architecture"
+    )]
+    Architecture {
+        /// The architecture of `--platform`.
+        wanted: String,
+        /// `the nodes have`, or `node NAME has`.
+        nodes: String,
+        /// Their architectures.
+        available: String,
+    },
+}
+
+// === impl BuildNode ===
+
+impl BuildNode {
+    /// Reads a Node. Returns `None` if it has no architecture, and so no agent.
+    pub fn read(node: &Value, connected: &[String]) -> Option<Self> {
+        let (name, status) = (node["metadata"]["name"].as_str()?, &node["status"]);
+        let mut handlers = status["runtimeHandlers"].as_array().into_iter().flatten();
+        let default_handler =
+            handlers.find(|handler| handler["name"].as_str().unwrap_or_default().is_empty());
+        let kernel = status["nodeInfo"]["kernelVersion"].as_str().and_then(kernel_version);
+        let mut conditions = status["conditions"].as_array().into_iter().flatten();
+        let is_down = !connected.iter().any(|it| it == name)
+            || conditions.any(|it| it["type"] == "Ready" && it["status"] != "True");
+        Some(Self {
+            name: name.to_owned(),
+            architecture: node["metadata"]["labels"][ARCHITECTURE_LABEL].as_str()?.to_owned(),
+            is_usable: node["spec"]["unschedulable"] != true && !is_down,
+            is_down,
+            has_user_namespaces: default_handler.is_some_and(|it| it["features"]["userNamespaces"] == true)
+                && kernel.is_none_or(|version| version >= MIN_USER_NAMESPACE_KERNEL),
+        })
+    }
+}
+
+fn kernel_version(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+/// Returns where a build may run. `earlier` are the Builds of its namespace.
+pub fn place(
+    nodes: &[BuildNode],
+    earlier: &[Build],
+    wishes: Wishes<'_>,
+) -> Result<Placement, PlacementError> {
+    let named: Vec<_> =
+        nodes.iter().filter(|node| wishes.node.is_none_or(|name| node.name == name)).collect();
+    if named.is_empty() {
+        return Err(wishes
+            .node
+            .map_or(PlacementError::NoNodes, |name| PlacementError::UnknownNode(name.into())));
+    }
+    let architecture = wishes.architecture.unwrap_or_else(|| most_common_architecture(&named));
+    let candidates: Vec<_> = named.iter().copied().filter(|node| node.architecture == architecture).collect();
+    if candidates.is_empty() {
+        return Err(PlacementError::Architecture {
+            wanted: architecture.to_owned(),
+            nodes: wishes.node.map_or("the nodes have".to_owned(), |name| format!("node {name} has")),
+            available: Vec::from_iter(count_architectures(&named).into_keys()).join(", "),
+        });
+    }
+    if let Some(name) = wishes.node.filter(|_| candidates.iter().all(|node| node.is_down)) {
+        return Err(PlacementError::NodeDown(name.into()));
+    }
+    // If no node is usable at the moment, the scheduler says why the pod waits.
+    let usable = narrowed(candidates, |node| node.is_usable);
+    let mut allowed = narrowed(usable, |node| node.has_user_namespaces);
+    let caches =
+        earlier.iter().filter_map(|build| Some((build.status.start_time?, build.status.node.as_ref()?)));
+    let preferred = caches.filter(|(_, name)| allowed.iter().any(|node| node.name == **name)).max();
+    let preferred = preferred.map(|(_, name)| name.clone());
+    let has_user_namespace = allowed.iter().all(|node| node.has_user_namespaces);
+    let of_architecture = nodes.iter().filter(|node| node.architecture == architecture);
+    if wishes.node.is_none() && allowed.len() == of_architecture.count() {
+        allowed.clear();
+    }
+    allowed.sort_by_key(|node| Some(&node.name) != preferred.as_ref());
+    let nodes = allowed.iter().take(MAX_NODES).map(|node| node.name.clone()).collect();
+    Ok(Placement { architecture: architecture.to_owned(), nodes, preferred, has_user_namespace })
+}
+
+/// Returns the nodes with a property, or all if none has it.
+fn narrowed(mut nodes: Vec<&BuildNode>, property: fn(&BuildNode) -> bool) -> Vec<&BuildNode> {
+    if nodes.iter().any(|node| property(node)) {
+        nodes.retain(|node| property(node));
+    }
+    nodes
+}
+
+fn count_architectures<'a>(nodes: &[&'a BuildNode]) -> BTreeMap<&'a str, usize> {
+    let mut counts = BTreeMap::new();
+    for node in nodes {
+        *counts.entry(node.architecture.as_str()).or_default() += 1;
+    }
+    counts
+}
+
+/// Counts all nodes, so that the platform of images does not change while some are down. Of equals, the first name wins.
+fn most_common_architecture<'a>(nodes: &[&'a BuildNode]) -> &'a str {
+    count_architectures(nodes).into_iter().rev().max_by_key(|(_, count)| *count).map_or("", |(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Parses nodes such as `a:arm64 b:amd64:down c:amd64:old`.
+    fn nodes(text: &str) -> Vec<BuildNode> {
+        let node = |text: &str| {
+            let parts: Vec<_> = text.split(':').collect();
+            let kernel = if parts.contains(&"old") { "5.15.0-1-generic" } else { "6.1-rc1" };
+            let ready = if parts.contains(&"unready") { "False" } else { "True" };
+            let node = json!({"metadata": {"name": parts[0], "labels": {ARCHITECTURE_LABEL: parts[1]}},
+                "status": {"conditions": [{"type": "Ready", "status": ready}], "nodeInfo": {"kernelVersion": kernel},
+                    "runtimeHandlers": [{"features": {"userNamespaces": !parts.contains(&"unable")}}]}});
+            let connected = if parts.contains(&"down") { Vec::new() } else { vec![parts[0].to_owned()] };
+            BuildNode::read(&node, &connected).unwrap()
+        };
+        text.split_whitespace().map(node).collect()
+    }
+
+    #[track_caller]
+    fn check(cluster: &str, node: Option<&str>, architecture: Option<&str>, expected: &str) {
+        let found = match place(&nodes(cluster), &[], Wishes { node, architecture }) {
+            Ok(it) => {
+                format!("{} [{}] isolated={}", it.architecture, it.nodes.join(" "), it.has_user_namespace)
+            }
+            Err(error) => error.to_string(),
+        };
+        assert!(found.contains(expected), "{found}");
+    }
+
+    #[test]
+    fn architecture_defaults_to_that_of_most_nodes() {
+        check("a:amd64 b:arm64 c:arm64:down", None, None, "arm64 [b] isolated=true");
+        check("a:arm64 b:amd64", None, None, "amd64 [] isolated=true");
+        check("a:arm64 b:amd64", Some("a"), None, "arm64 [a]");
+        check("a:arm64 b:amd64", None, Some("arm64"), "arm64 []");
+    }
+
+    #[test]
+    fn nodes_with_user_namespaces_come_first() {
+        check("a:amd64:old b:amd64 c:amd64:unable", None, None, "[b] isolated=true");
+        check("a:amd64:old b:amd64:down", None, None, "[a] isolated=false");
+        check("a:amd64:down", None, None, "[] isolated=true");
+    }
+
+    #[test]
+    fn impossible_wishes_are_refused() {
+        check("", None, None, "no node");
+        check("a:amd64 b:amd64:down", Some("b"), None, "node b is not connected or not ready");
+        check("a:amd64 b:amd64:unready", Some("b"), None, "node b is not connected or not ready");
+        check("a:amd64", Some("b"), None, "node \"b\" does not exist");
+        check("a:amd64 b:arm64", None, Some("riscv64"), "the nodes have only amd64, arm64");
+        check("a:amd64 b:arm64", Some("a"), Some("arm64"), "node a has only amd64");
+    }
+
+    #[test]
+    fn last_allowed_node_of_the_namespace_is_preferred() {
+        let build = |(second, node): (i64, &str)| {
+            let mut build = Build::default();
+            build.status.start_time = jiff::Timestamp::from_second(second).ok();
+            build.status.node = Some(node.to_owned());
+            build
+        };
+        let earlier = [(2, "a"), (3, "c"), (1, "b")].map(build);
+        let placement = place(&nodes("a:amd64 b:amd64 c:arm64"), &earlier, Wishes::default()).unwrap();
+        assert_eq!(placement.preferred.as_deref(), Some("a"));
+    }
+}

@@ -1,0 +1,206 @@
+//! The kind `Image`: one repository, so that its tags, manifests and blobs change atomically.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::digest::Digest;
+use crate::metadata::Metadata;
+use crate::name::{ImageName, Reference};
+
+/// Type of the condition that is true if every blob has two copies, or one in a cluster of one node.
+pub const REPLICATED: &str = "Replicated";
+
+/// Type of the condition that is true if every blob has a copy on a reachable node.
+pub const AVAILABLE: &str = "Available";
+
+/// A repository of images.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Image {
+    /// [`API_VERSION`](crate::API_VERSION).
+    pub api_version: String,
+    /// `Image`.
+    pub kind: String,
+    /// The name is [`object_name`](crate::name::object_name) of the repository.
+    pub metadata: Metadata,
+    /// Which repository this is.
+    pub spec: ImageSpec,
+    /// The content, which only the registry writes.
+    pub status: ImageStatus,
+}
+
+/// Identity of a repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageSpec {
+    /// Name of the repository in its namespace.
+    pub repository: String,
+}
+
+/// Content of a repository.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ImageStatus {
+    /// The manifest of each tag.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, Digest>,
+    /// Manifests and indexes. Each is also in `blobs`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub manifests: BTreeMap<Digest, ManifestEntry>,
+    /// All content that can be read through this repository.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub blobs: BTreeMap<Digest, BlobEntry>,
+    /// The newest tags, for a table column: `v3,v2,v1 + 4 more`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub tag_list: String,
+    /// Size of all blobs, for a table column: `12.3MB`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub size: String,
+    /// [`REPLICATED`] and [`AVAILABLE`], as `metav1.Condition`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Value>,
+}
+
+/// What the registry knows of a manifest without reading it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ManifestEntry {
+    /// Media type of the manifest.
+    pub media_type: String,
+    /// Size of the manifest itself in bytes.
+    pub size: u64,
+    /// The configuration, followed by the layers that the repository has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub blobs: Vec<Digest>,
+    /// The manifests of an index.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub children: Vec<Digest>,
+    /// The manifest that this one refers to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Digest>,
+    /// Type of the artifact, for the referrers API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub artifact_type: Option<String>,
+    /// Annotations of a manifest with a subject, for the referrers API.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
+    /// Platform of a container image, such as `linux/amd64`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub platform: Option<String>,
+    /// When the manifest was last pushed.
+    pub push_time: Timestamp,
+}
+
+/// A blob of a repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BlobEntry {
+    /// Size in bytes.
+    pub size: u64,
+    /// When a push last relied on the blob. It is not collected for a grace period after that.
+    pub link_time: Timestamp,
+    /// The nodes that have a copy.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub holders: BTreeSet<String>,
+}
+
+// === impl Image ===
+
+impl Image {
+    /// Returns an empty repository.
+    pub fn new(name: &ImageName) -> Self {
+        Self {
+            api_version: crate::API_VERSION.to_owned(),
+            kind: "Image".to_owned(),
+            metadata: Metadata {
+                name: name.object_name(),
+                namespace: name.namespace.clone(),
+                ..Metadata::default()
+            },
+            spec: ImageSpec { repository: name.repository.clone() },
+            status: ImageStatus::default(),
+        }
+    }
+
+    /// Returns the name of the repository, unless `spec.repository` does not belong to the name of the object.
+    pub fn name(&self) -> Option<ImageName> {
+        let name = ImageName::new(&self.metadata.namespace, &self.spec.repository).ok()?;
+        (name.object_name() == self.metadata.name).then_some(name)
+    }
+}
+
+// === impl ImageStatus ===
+
+impl ImageStatus {
+    /// Returns the manifest that a tag or a digest selects.
+    pub fn resolve(&self, reference: &Reference) -> Option<(&Digest, &ManifestEntry)> {
+        match reference {
+            Reference::Tag(tag) => self.manifests.get_key_value(self.tags.get(tag)?),
+            Reference::Digest(digest) => self.manifests.get_key_value(digest),
+        }
+    }
+
+    /// Returns a manifest, its children and all their blobs.
+    pub fn content(&self, manifest: &Digest) -> BTreeSet<&Digest> {
+        self.content_of_all([manifest])
+    }
+
+    /// Returns the [`content`](Self::content) of several manifests.
+    pub fn content_of_all<'a>(&self, roots: impl IntoIterator<Item = &'a Digest>) -> BTreeSet<&Digest> {
+        let mut manifests = BTreeSet::new();
+        let mut blobs = BTreeSet::new();
+        let mut pending: Vec<&Digest> = roots.into_iter().collect();
+        while let Some(digest) = pending.pop() {
+            if let Some((digest, entry)) = self.manifests.get_key_value(digest)
+                && manifests.insert(digest)
+            {
+                blobs.extend(&entry.blobs);
+                pending.extend(&entry.children);
+            }
+        }
+        blobs.append(&mut manifests);
+        blobs
+    }
+
+    /// Returns the size in bytes of the [`content`](Self::content) of a manifest, as it is stored.
+    pub fn content_size(&self, manifest: &Digest) -> u64 {
+        let blobs = self.content(manifest).into_iter().filter_map(|digest| self.blobs.get(digest));
+        blobs.fold(0, |sum, blob| sum.saturating_add(blob.size))
+    }
+}
+
+/// Formats a number of bytes as Docker does: with three digits and a decimal unit.
+pub fn format_size(bytes: u64) -> String {
+    let mut value = bytes as f64;
+    let mut unit = "B";
+    for larger in ["kB", "MB", "GB", "TB", "PB", "EB"] {
+        if value >= 999.5 {
+            value /= 1000.0;
+            unit = larger;
+        }
+    }
+    let scale = if value >= 100.0 {
+        1.0
+    } else if value >= 10.0 {
+        10.0
+    } else {
+        100.0
+    };
+    format!("{}{unit}", (value * scale).round() / scale)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_three_digits() {
+        assert_eq!(
+            [0, 999, 1000, 12_345, 999_999, 1_234_567].map(format_size),
+            ["0B", "999B", "1kB", "12.3kB", "1MB", "1.23MB"]
+        );
+    }
+}
