@@ -9,6 +9,7 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a target fails by a panic")]
 
+mod dockerfile;
 mod gateway;
 mod server;
 mod targets;
@@ -35,6 +36,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "route", run: gateway::route },
     Target { name: "proxy_header", run: gateway::proxy_header },
     Target { name: "annotations", run: gateway::annotations },
+    Target { name: "dockerfile", run: dockerfile::dockerfile },
 ];
 
 /// Runs one input with the target `name`.

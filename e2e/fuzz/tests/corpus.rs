@@ -125,4 +125,4 @@ macro_rules! targets {
     };
 }
 
-targets!(decode patch apply selector cel protobuf spdy request route proxy_header annotations);
+targets!(decode patch apply selector cel protobuf spdy request route proxy_header annotations dockerfile);
