@@ -1,0 +1,92 @@
+//! Result of planning: the stages that a build needs, and their steps.
+
+use crate::error::{PlanError, Warning};
+use crate::image_config::{ImageConfig, StepLayer};
+use crate::options::Platform;
+use crate::step::{Source, Step};
+
+/// Result of [`crate::plan`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Planned {
+    /// The configurations of these images are needed. Never empty, and without images that were given.
+    NeedsImages(Vec<NeededImage>),
+    /// The plan is complete.
+    Ready(Box<Plan>),
+}
+
+/// Image that the Dockerfile refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NeededImage {
+    /// Reference as it is written, after variables and named contexts were replaced: `debian:bookworm`.
+    pub name: String,
+    /// Line of an instruction that needs it.
+    pub line: usize,
+}
+
+/// Everything that a build has to do.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Plan {
+    /// Stages that the target needs. Each comes after those that it reads. Never empty: the last one is the target.
+    pub stages: Vec<Stage>,
+    /// Platform of the image.
+    pub platform: Platform,
+    /// `SOURCE_DATE_EPOCH` in seconds since 1970: the latest time that files in new layers may have.
+    pub source_date_epoch: Option<i64>,
+    /// Probable mistakes. They include those that [`crate::check`] returns.
+    pub warnings: Vec<Warning>,
+    pub(crate) image: ImageConfig,
+}
+
+/// `FROM` and the instructions after it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stage {
+    /// Name in lower case, or `stage-N`.
+    pub name: String,
+    /// Line of `FROM`.
+    pub line: usize,
+    /// File system that the stage begins with.
+    pub base: Base,
+    /// Name of the `FROM` in the progress output: `[build 1/5] FROM debian:bookworm`. Empty unless it is an image.
+    pub base_name: String,
+    /// Steps, in order.
+    pub steps: Vec<Step>,
+}
+
+/// File system that a [`Stage`] begins with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Base {
+    /// Empty file system.
+    Scratch,
+    /// Image: a key of the configurations that [`crate::plan`] was given.
+    Image(String),
+    /// Result of a stage: a lower index into [`Plan::stages`].
+    Stage(usize),
+}
+
+// === impl Plan ===
+
+impl Plan {
+    /// Returns the configuration of the image as JSON. `layers` has the result of each step of the target and of the
+    /// stages that it is based on, in the order in which they ran. The same arguments give the same bytes.
+    pub fn image_config(&self, layers: &[StepLayer]) -> Result<Vec<u8>, PlanError> {
+        self.image.clone().finish(layers, self.source_date_epoch)
+    }
+}
+
+// === impl Stage ===
+
+impl Stage {
+    /// Returns the indices of the stages that this one is based on or reads, in ascending order.
+    pub fn dependencies(&self) -> Vec<usize> {
+        let read = self.steps.iter().flat_map(Step::dependencies);
+        let mut stages: Vec<usize> = read
+            .filter_map(|source| if let Source::Stage(index) = source { Some(*index) } else { None })
+            .collect();
+        if let Base::Stage(index) = self.base {
+            stages.push(index);
+        }
+        stages.sort_unstable();
+        stages.dedup();
+        stages
+    }
+}

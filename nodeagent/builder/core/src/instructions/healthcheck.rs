@@ -1,0 +1,83 @@
+//! `HEALTHCHECK`.
+
+use dockerfile_core::{Command, Instruction};
+use jiff::SignedDuration;
+
+use super::Operation;
+use crate::error::{PlanError, refuse};
+use crate::flags::Flags;
+use crate::image_config::HealthConfig;
+use crate::stage_builder::ELEMENT_SIZE;
+
+pub(super) const FLAGS: &[&str] = &["interval", "retries", "start-interval", "start-period", "timeout"];
+
+const MILLISECOND: i64 = 1_000_000;
+const SECOND: i64 = 1000 * MILLISECOND;
+
+pub(super) fn parse(instruction: &Instruction, flags: &Flags<'_>) -> Result<Operation, PlanError> {
+    let (kind, command) = instruction.health_check()?;
+    let config = match (kind.as_str(), command) {
+        ("NONE", Command::Shell(text)) if text.is_empty() => {
+            HealthConfig { test: vec![kind], ..HealthConfig::default() }
+        }
+        ("CMD", Command::Shell(text)) if !text.is_empty() => {
+            with_flags(vec!["CMD-SHELL".to_owned(), text], flags)?
+        }
+        ("CMD", Command::Exec(args)) if !args.is_empty() => with_flags([vec![kind], args].concat(), flags)?,
+        _ => refuse!("HEALTHCHECK needs either CMD and a command, or NONE"),
+    };
+    let created_by = format!(
+        "HEALTHCHECK {{Test:[{}] Interval:{} Timeout:{} StartPeriod:{} StartInterval:{} Retries:{}}}",
+        config.test.join(" "),
+        format_duration(config.interval),
+        format_duration(config.timeout),
+        format_duration(config.start_period),
+        format_duration(config.start_interval),
+        config.retries,
+    );
+    Ok(Operation::new(move |stage| {
+        stage.expect_once("HEALTHCHECK");
+        stage.grow(config.test.len() * ELEMENT_SIZE)?;
+        stage.state.image.config.healthcheck = Some(config.clone());
+        stage.record(created_by.clone())
+    }))
+}
+
+fn with_flags(test: Vec<String>, flags: &Flags<'_>) -> Result<HealthConfig, PlanError> {
+    let retries = flags.value("retries")?;
+    let retries = match retries.parse::<i32>() {
+        Ok(retries @ 0..) => retries.into(),
+        _ if retries.is_empty() => 0,
+        _ => refuse!("invalid --retries={retries}: expected a number that is not negative"),
+    };
+    Ok(HealthConfig {
+        test,
+        interval: duration(flags, "interval")?,
+        timeout: duration(flags, "timeout")?,
+        start_period: duration(flags, "start-period")?,
+        start_interval: duration(flags, "start-interval")?,
+        retries,
+    })
+}
+
+/// Returns the value of a flag in nanoseconds.
+fn duration(flags: &Flags<'_>, name: &str) -> Result<i64, PlanError> {
+    let text = flags.value(name)?;
+    match text.parse::<SignedDuration>().ok().and_then(|duration| i64::try_from(duration.as_nanos()).ok()) {
+        Some(nanoseconds @ (0 | MILLISECOND..)) => Ok(nanoseconds),
+        _ if text.is_empty() || text == "0" => Ok(0),
+        _ => refuse!("invalid --{name}={text}: expected a duration of at least 1ms, such as 30s or 1m30s"),
+    }
+}
+
+/// Formats a duration that is zero or at least a millisecond, as Go does.
+fn format_duration(nanoseconds: i64) -> String {
+    let decimal = |value: i64, unit: i64| (value as f64 / unit as f64).to_string();
+    let (minutes, seconds) = (nanoseconds / (60 * SECOND), decimal(nanoseconds % (60 * SECOND), SECOND));
+    match minutes {
+        0 if (1..SECOND).contains(&nanoseconds) => format!("{}ms", decimal(nanoseconds, MILLISECOND)),
+        0 => format!("{seconds}s"),
+        1..60 => format!("{minutes}m{seconds}s"),
+        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
+    }
+}

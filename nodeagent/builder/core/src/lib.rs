@@ -1,0 +1,35 @@
+//! Plans builds: the meaning of Dockerfile instructions, cache keys and image configurations.
+//!
+//! - [`check`] finds what is wrong with a Dockerfile without knowing its base images. Clients call it first.
+//! - [`plan`] turns a Dockerfile and the configurations of its images into a [`Plan`]: stages, and their [`Step`]s.
+//! - [`Step::cache_key`] names the result of a step, and [`Plan::image_config`] describes the finished image.
+//!
+//! Instructions mean what they mean in BuildKit. Each has a file in `instructions/`, and a line in `instructions.rs`.
+
+mod cache_key;
+mod chmod;
+mod error;
+mod flags;
+mod graph;
+mod image_config;
+mod instructions;
+mod options;
+mod outline;
+mod paths;
+mod planner;
+mod progress;
+mod stage_builder;
+mod step;
+#[cfg(test)]
+mod tests;
+
+pub use chmod::Chmod;
+pub use error::{PlanError, Warning};
+pub use graph::{Base, NeededImage, Plan, Planned, Stage};
+pub use image_config::{StepLayer, base_diff_ids};
+pub use options::{BuildOptions, InvalidPlatform, Platform};
+pub use planner::{check, plan};
+pub use step::{
+    Action, CacheMount, CopyFiles, CopySource, Mkdir, Mount, MountKind, Run, SecretVariable, Sharing, Source,
+    Step,
+};
