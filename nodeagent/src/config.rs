@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use api_typed::heartbeat::NodeUsage;
 use api_typed::observation::{FailedLookup, GatewayError, PolicyDrop};
+use cri::build::BuildPod;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Taint;
 use nodeagent_core::eviction::EvictionConfig;
 use nodeagent_core::lifecycle::NodeStopReason;
 use nodeagent_core::node_shutdown::ShutdownGracePeriods;
 use nodeagent_core::reservation::Reserved;
+use tokio::io::DuplexStream;
 use tokio::sync::watch;
 
 /// Default of [`KubeletConfig::max_pods`], as in Kubernetes.
@@ -85,6 +87,18 @@ pub struct KubeletConfig {
     pub gateway_metrics: MetricsSource,
     /// Source of the observations of the network, for `orlop why`.
     pub network_observer: Option<Arc<dyn NetworkObserver>>,
+    /// Blob store and builder. Without them, the node neither keeps nor builds images for the cluster.
+    pub image_services: Option<Arc<dyn ImageServices>>,
+}
+
+/// Services for the images of the cluster, to which the servers connect through the tunnel.
+pub trait ImageServices: std::fmt::Debug + Send + Sync {
+    /// Serves one connection to the HTTP API for blobs.
+    fn serve_blobs(&self, connection: DuplexStream) -> BoxFuture<'static, ()>;
+    /// Runs one build, until it has ended or its connection is closed.
+    fn serve_build(&self, pod: Arc<dyn BuildPod>, connection: DuplexStream) -> BoxFuture<'static, ()>;
+    /// Returns whether new containers may use a stored image. Not if it is one of a namespace that has been deleted.
+    fn is_image_usable<'a>(&'a self, id: &'a str) -> BoxFuture<'a, bool>;
 }
 
 /// What the DNS server, the packet filter and the gateway of a node have observed recently.
@@ -148,6 +162,7 @@ impl KubeletConfig {
             server_clock_steps: watch::Sender::default().subscribe(),
             gateway_metrics: |_| Box::pin(async { String::new() }),
             network_observer: None,
+            image_services: None,
         }
     }
 

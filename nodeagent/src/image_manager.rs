@@ -10,6 +10,7 @@ use nodeagent_core::image_pull::{self, ImageRequest};
 use nodeagent_core::keyring::Keyring;
 use nodeagent_core::lifecycle::ImagePullError;
 use nodeagent_core::pod;
+use registry_core::isolation;
 
 use crate::context::KubeletContext;
 
@@ -45,10 +46,19 @@ impl ImageManager<'_> {
 
     async fn ensure_image(&self, request: ImageRequest<'_>, on_pull: impl FnOnce()) -> Outcome {
         let name = request.name;
-        let present = self.node.runtime.image_status(name).await.map_err(|error| match error {
+        self.check_namespace([name])?;
+        let mut present = self.node.runtime.image_status(name).await.map_err(|error| match error {
             RuntimeError::InvalidImageName { detail, .. } => ImagePullError::InvalidName(detail),
             error => ImagePullError::Pull(error.to_string()),
         })?;
+        // The name may be an image ID.
+        let known_names = present.iter().flat_map(|image| image.tags.iter().chain(&image.digests));
+        self.check_namespace(known_names.map(String::as_str))?;
+        if let (Some(image), Some(services)) = (&present, &self.node.config.image_services)
+            && !services.is_image_usable(&image.id).await
+        {
+            present = None;
+        }
         if let Some(outcome) = request.without_pull(present.as_ref()) {
             return Ok((outcome?, None));
         }
@@ -74,8 +84,13 @@ impl ImageManager<'_> {
         Ok((image, None))
     }
 
+    /// Refuses images of the cluster that belong to another namespace, whatever the pull policy is.
+    fn check_namespace<'n>(&self, names: impl IntoIterator<Item = &'n str>) -> Result<(), ImagePullError> {
+        isolation::check(self.pod.namespace(), names).map_err(|error| ImagePullError::Pull(error.to_string()))
+    }
+
     /// Reads the pod's pull secrets. Reports those that are missing or invalid as events.
-    async fn keyring(&self) -> Keyring {
+    pub(crate) async fn keyring(&self) -> Keyring {
         let (mut keyring, mut missing) = (Keyring::default(), Vec::new());
         for reference in pod::spec(self.pod).image_pull_secrets.as_deref().unwrap_or_default() {
             let name = reference.name.as_str();

@@ -1,6 +1,7 @@
 //! Node agent (kubelet): runs the pods of one node with a container runtime.
 
 pub mod agent;
+mod build_pod;
 mod certificate_manager;
 mod config;
 mod container_file;
@@ -48,7 +49,7 @@ mod volumes;
 mod watchdog;
 
 pub use self::agent::{KubeletError, run};
-pub use self::config::{DEFAULT_MAX_PODS, KubeletConfig, NetworkObserver, TunnelConfig};
+pub use self::config::{DEFAULT_MAX_PODS, ImageServices, KubeletConfig, NetworkObserver, TunnelConfig};
 pub use self::node_resources::measure_usage;
 pub use self::pod_logs::remove_pod_logs;
 pub use self::volume_manager::unmount_volumes;

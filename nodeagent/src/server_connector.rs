@@ -96,7 +96,9 @@ impl ServerConnector {
         // The scheme is `http` because the connector adds TLS.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_while_idle(true);
+            .keep_alive_while_idle(true)
+            // Each session has a window of its own. Stalled ones must not use up that of the connection.
+            .initial_connection_window_size(1 << 30);
         let connect = tower::service_fn(move |_: http::Uri| {
             let (connector, name, address) = (connector.clone(), name.clone(), address.clone());
             async move {

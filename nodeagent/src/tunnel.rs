@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_typed::object::Object as _;
-use cri::{ContainerState, ContainerStatus, ExecRequest, RuntimeError};
+use cri::{ContainerState, ContainerStatus, ExecRequest, RuntimeError, SandboxId};
 use nodeagent_core::pod;
 use proto::tunnel::{
     Frame, Heartbeat, SessionError, SessionRequest, frame, session_request, tunnel_client::TunnelClient,
@@ -18,7 +18,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Request;
 use tonic::transport::Channel;
 
-use crate::config::TunnelConfig;
+use crate::build_pod::RunningBuildPod;
+use crate::config::{ImageServices, TunnelConfig};
 use crate::pod_manager::PodManager;
 use crate::pod_worker::PodHandle;
 use crate::server_connector::{KEEP_ALIVE_INTERVAL, ServerConnector, for_each_server};
@@ -30,6 +31,8 @@ mod logs;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Size of the buffer for reading connections, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
+/// Size of the buffer of a connection for blobs or a build, in bytes.
+const IMAGE_BUFFER_BYTES: usize = 256 * 1024;
 /// Maximum time to wait until the server closes its side of a session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -187,8 +190,41 @@ async fn serve_request(
             let _serving = AbortOnDropHandle::new(tokio::spawn(server::serve(server_io, pods.clone())));
             copy_bidirectional(Ok(client_io), incoming, frames).await
         }
+        Some(session_request::Request::Blobs(_)) => {
+            let (client_io, server_io) = tokio::io::duplex(IMAGE_BUFFER_BYTES);
+            // The task exits when the connection is closed, after it has cleaned up.
+            tokio::spawn(image_services(pods)?.serve_blobs(server_io));
+            copy_bidirectional(Ok(client_io), incoming, frames).await
+        }
+        Some(session_request::Request::Build(build)) => {
+            let handle =
+                pods.find(&build.namespace, &build.pod, &build.uid).ok_or_else(|| not_found(&build.pod))?;
+            let sandbox = ready_sandbox(pods, &handle).await?;
+            let pod = RunningBuildPod::new(pods.node.clone(), handle.pod(), sandbox)
+                .await
+                .map_err(to_http_error)?;
+            let (client_io, server_io) = tokio::io::duplex(IMAGE_BUFFER_BYTES);
+            tokio::spawn(image_services(pods)?.serve_build(Arc::new(pod), server_io));
+            copy_bidirectional(Ok(client_io), incoming, frames).await
+        }
         None => Err(HttpError(501, "this version of the node agent does not support the request".into())),
     }
+}
+
+fn image_services(pods: &PodManager) -> Result<&dyn ImageServices, HttpError> {
+    let services = pods.node.config.image_services.as_deref();
+    services.ok_or_else(|| HttpError(501, "this node neither keeps nor builds images".into()))
+}
+
+/// Returns the current sandbox of a pod.
+async fn ready_sandbox(pods: &PodManager, handle: &PodHandle) -> Result<SandboxId, HttpError> {
+    let pod = handle.pod();
+    let sandboxes = pods.node.runtime.list_sandboxes().await.map_err(to_http_error)?;
+    let sandbox =
+        sandboxes.into_iter().filter(|it| it.ready && it.pod_uid == pod.uid()).max_by_key(|it| it.attempt);
+    sandbox
+        .map(|it| it.id)
+        .ok_or_else(|| HttpError(500, format!("failed to find sandbox of pod {}", pod.name())))
 }
 
 fn not_found(pod: &str) -> HttpError {
@@ -229,14 +265,8 @@ fn find_running_container(
 /// Connects to a pod's port from inside its network namespace, so that servers that listen only on loopback are
 /// reachable.
 async fn connect_to_pod(pods: &PodManager, handle: &PodHandle, port: u16) -> Result<TcpStream, HttpError> {
-    let pod = handle.pod();
-    let sandboxes = pods.node.runtime.list_sandboxes().await.map_err(to_http_error)?;
-    let sandbox = sandboxes
-        .into_iter()
-        .filter(|it| it.ready && it.pod_uid == pod.uid())
-        .max_by_key(|it| it.attempt)
-        .ok_or_else(|| HttpError(500, format!("failed to find sandbox of pod {}", pod.name())))?;
-    let netns = pods.node.runtime.network_namespace(&sandbox.id).await.map_err(to_http_error)?;
+    let sandbox = ready_sandbox(pods, handle).await?;
+    let netns = pods.node.runtime.network_namespace(&sandbox).await.map_err(to_http_error)?;
     let connect_to =
         |ip: IpAddr| netns_tcp::connect(netns.as_deref(), SocketAddr::new(ip, port), CONNECT_TIMEOUT);
     let ipv4_error = match connect_to(Ipv4Addr::LOCALHOST.into()).await {
@@ -244,7 +274,7 @@ async fn connect_to_pod(pods: &PodManager, handle: &PodHandle, port: u16) -> Res
         Err(error) => error,
     };
     connect_to(Ipv6Addr::LOCALHOST.into()).await.map_err(|ipv6_error| {
-        let inside = &sandbox.id.0;
+        let inside = &sandbox.0;
         HttpError(
             502,
             format!(

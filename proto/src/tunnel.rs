@@ -12,7 +12,7 @@ pub struct Heartbeat {
 pub struct SessionRequest {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    #[prost(oneof = "session_request::Request", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "session_request::Request", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub request: ::core::option::Option<session_request::Request>,
 }
 /// Nested message and enum types in `SessionRequest`.
@@ -31,6 +31,10 @@ pub mod session_request {
         PortForward(super::PortForward),
         #[prost(message, tag = "7")]
         KubeletApi(super::KubeletApi),
+        #[prost(message, tag = "8")]
+        Blobs(super::Blobs),
+        #[prost(message, tag = "9")]
+        Build(super::Build),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -122,6 +126,19 @@ pub struct PortForward {
 /// A connection to the agent's kubelet HTTP API (port 10250 of a kubelet).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KubeletApi {}
+/// A connection to the HTTP API for the blobs of images. `nodes/proxy` does not reach it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Blobs {}
+/// A connection to the builder, which runs the commands of one build in this pod.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Build {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub pod: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub uid: ::prost::alloc::string::String,
+}
 /// Message of a session, in either direction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Frame {

@@ -1,6 +1,7 @@
 //! Interface of a container runtime: sandboxes, containers and images. Modeled on CRI v1, without its transport.
 
 mod auth;
+pub mod build;
 mod cdi;
 pub mod image_name;
 pub mod metrics;
@@ -143,7 +144,7 @@ pub struct SandboxStatus {
 }
 
 /// Configuration of a container to create in a sandbox.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerConfig {
     /// `name` in the pod's spec.
     pub name: String,
@@ -235,7 +236,7 @@ pub enum MountPropagation {
 }
 
 /// Security settings, merged from the `securityContext` of the pod and the container.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecurityContext {
     /// User id. `None`: the user of the image.
     pub run_as_user: Option<i64>,
@@ -590,6 +591,23 @@ pub trait ContainerRuntime: Send + Sync {
     ) -> BoxFuture<'a, Result<StreamSession, RuntimeError>>;
     /// Connects to the streams of the container's main process.
     fn attach<'a>(&'a self, id: &'a ContainerId) -> BoxFuture<'a, Result<StreamSession, RuntimeError>>;
+    /// Runs a command of a build: see [`build::BuildPod::run`]. `files` are the pod's `/etc/hosts` and the like. Its
+    /// container is in no list of this trait.
+    fn run_build_step<'a>(
+        &'a self,
+        _sandbox: &'a SandboxId,
+        _step: build::StepConfig,
+        _files: Vec<Mount>,
+        _output: futures::channel::mpsc::Sender<Bytes>,
+    ) -> BoxFuture<'a, Result<build::StepExit, RuntimeError>> {
+        Box::pin(std::future::ready(Err(RuntimeError::InvalidConfig(
+            "this node cannot build images".to_owned(),
+        ))))
+    }
+    /// Returns the ids of a sandbox's user namespace. `None` if it has those of the host.
+    fn id_mapping(&self, _sandbox: &SandboxId) -> Option<IdMapping> {
+        None
+    }
     /// Returns the resource usage of all running containers.
     fn stats(&self) -> BoxFuture<'_, Result<Vec<ContainerStats>, RuntimeError>>;
     /// Returns the directory on the node with all files that a container has written outside of its mounts.
